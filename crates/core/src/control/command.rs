@@ -11,31 +11,35 @@ use jumpgate_types::base::{
 ///
 /// The position of a variant decides its encoding. So new commands go to the end, each with its level
 /// ([`Command::level`]).
+///
+/// Three commands [found a cluster](crate::founding): [`Self::Found`], [`Self::Resume`] and [`Self::Restore`]. Only the
+/// first of them in a log has an effect.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Command {
-    /// The first command of a cluster: its settings and founders. Later ones have no effect.
+    /// Founds an empty cluster.
     #[doc(alias = "FoundEmpty")]
     Found {
-        /// The settings.
+        /// The settings of the new cluster.
         settings: Settings,
         /// The slots of the cluster. A slot without a founder is empty until a process joins.
         slots: SlotSet,
-        /// The processes that found it.
+        /// The processes that found the cluster, sorted by slot.
         founders: Vec<NodeId>,
     },
-    /// The node is registered in its slot, and learns the partitions that it should hold.
+    /// Declares a node up: registers it in its slot, and makes it a learner of the partitions that it should hold.
     NodeUp {
         /// The node.
         node: NodeId,
     },
-    /// The node is silent and loses its data roles, not its vote. It leaves an in-sync set only if a witness remains
-    /// there: the other members may be just as silent, and this node may be the one that returns.
+    /// Declares a node down: it stops being a primary or a learner, and keeps its vote. It leaves an in-sync set only
+    /// if one of the `witnesses` remains in that set. The other members may be just as silent, and this node may be the
+    /// only one that returns.
     ///
     /// A repeated `NodeDown` removes the node from the sets that have a witness by now.
     NodeDown {
         /// The node.
         node: NodeId,
-        /// The nodes that were heard shortly before the leader proposed this.
+        /// The nodes that the leader knew to be healthy when it proposed this.
         witnesses: SlotSet,
     },
     /// Changes the roster. Applies only if the roster is still `before`: a restart may have changed it.
@@ -45,13 +49,14 @@ pub enum Command {
         /// The new roster.
         after: Roster,
     },
-    /// The first command of a new generation. All other nodes are gone for good, and every partition begins a new epoch
-    /// with what the survivors hold.
+    /// Begins a new generation after the loss of a majority. All nodes but the survivors are gone for good, and every
+    /// partition begins a new epoch with the best surviving copy.
     Recover {
         /// The nodes that go on.
         survivors: Vec<NodeId>,
     },
-    /// An operator gives up lost data: partitions without a complete copy start over empty.
+    /// An operator gives up lost data. Each lost partition starts again: with a copy from its reserve if there is one,
+    /// or else empty.
     AcceptLoss,
     /// Primaries change their in-sync sets. Each change applies only if the partition's record is still the one that it
     /// was made for.
@@ -61,35 +66,37 @@ pub enum Command {
         /// The node.
         node: NodeId,
     },
-    /// All nodes know this level. Its rules and messages count from here on.
+    /// Raises the cluster's level, which all nodes must know. The rules and messages of that level apply from this
+    /// entry on.
     RaiseLevel {
         /// The new level.
         to: Level,
     },
-    /// Like [`Self::Found`], with data that the founders kept while no node ran.
+    /// Founds a cluster with the data in the files that its nodes wrote at a planned stop.
     #[doc(alias = "FoundFromKept")]
     Resume {
-        /// The settings.
+        /// The settings of the new cluster.
         settings: Settings,
         /// The slots of the cluster.
         slots: SlotSet,
-        /// The processes that found it.
+        /// The processes that found the cluster, sorted by slot.
         founders: Vec<NodeId>,
-        /// The slots whose copies continue, by partition.
+        /// By partition: the slots with the longest kept copy. They become its in-sync set.
         in_sync: Vec<SlotSet>,
-        /// The slots whose copies are complete, too, but not equal to those, by partition.
+        /// By partition: the slots whose kept copies are shorter, but have every acknowledged write. They become its
+        /// reserve.
         complete: Vec<SlotSet>,
-        /// What was found of each partition.
+        /// Which partitions are clean, lossy or lost.
         found: Recovery,
-        /// How keys were hashed, and are from then on.
+        /// How the previous cluster hashed keys. The new cluster must do the same.
         key_hash: KeyHash,
     },
-    /// Like [`Self::Resume`], if some founders have a journal.
+    /// Founds a cluster with the data in its nodes' journals, and in any kept files.
     #[doc(alias = "FoundFromJournal")]
     Restore(Box<Restoration>),
 }
 
-/// The fields of [`Command::Resume`], and where the data comes from.
+/// The content of [`Command::Restore`]: the fields of [`Command::Resume`], and the origin of the data.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[allow(missing_docs, reason = "they are those of the variant")]
 pub struct Restoration {
@@ -106,33 +113,37 @@ pub struct Restoration {
 /// Where the data of a cluster comes from, if journals had a part in its founding.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Origin {
-    /// The clusters that it was founded from, one from the other, the earliest first.
+    /// The lineage of the data: the earlier clusters, oldest first. Each was founded from the files of the one before.
     pub ancestors: Vec<ClusterId>,
-    /// The slots whose files were considered.
+    /// The slots whose files the founding chose its copies from.
     pub taken: SlotSet,
-    /// Those of them whose files may have data that was given up after they were written.
+    /// The slots in `taken` whose files are suspect: they may hold data that an earlier cluster gave up later. Such
+    /// files are set aside instead of deleted.
     pub doubtful: SlotSet,
-    /// Whether the files of some node of the last cluster weren't considered. They may have anything.
+    /// Whether the founding lacked the files of a node of the previous cluster. Those files may hold data that this
+    /// cluster doesn't have.
     pub lacks_files: bool,
-    /// The last entry of an ancestor in which data may have been given up; entry 0 stands for its founding.
+    /// The last log entry, of any ancestor, at which data may have been given up. Index 0 stands for that ancestor's
+    /// founding.
     pub last_loss: Option<(ClusterId, LogIndex)>,
-    /// Whether acknowledged writes may be missing, and whether an operator had to agree to that.
+    /// Whether the cluster may lack writes that an ancestor had acknowledged.
     pub may_lack_writes: bool,
-    /// See `may_lack_writes`.
+    /// Whether so much may be missing that an operator had to agree to the founding.
     pub is_agreed: bool,
-    /// If they may: the time of day up to which none is, if there is one.
+    /// With `may_lack_writes`: no write that was acknowledged before this Unix time is missing. `None` if no such time
+    /// is known.
     pub complete_until_ms: Option<u64>,
-    /// Where the cluster's clock begins.
+    /// The first value of the cluster's clock, which counts how long this cluster and its ancestors have run.
     pub clock_ms: u64,
-    /// All its versions are higher.
+    /// Every version that this cluster gives is higher than this, so that it repeats no version of a lost write.
     pub version_floor: Version,
 }
 
 impl Origin {
-    /// How many ancestors are remembered. Files of earlier ones count as those of another run.
+    /// How many ancestors are remembered. Files of older ancestors are treated like those of an unrelated cluster.
     pub const ANCESTORS_MAX: usize = 32;
 
-    /// Whether its numbers are within bounds.
+    /// Whether the numbers in an origin from a peer or a file are within bounds.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         self.ancestors.len() <= Self::ANCESTORS_MAX && self.clock_ms < 1 << 61 && self.version_floor.0 < 1 << 61
@@ -142,9 +153,10 @@ impl Origin {
 /// The slots of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Roster {
-    /// All slots that belong to it. Their processes are let in.
+    /// All slots that belong to the cluster. The leader lets in only processes of these slots.
     pub slots: SlotSet,
-    /// Slots whose copies move to other nodes until they restart or are added again. They keep their votes.
+    /// Slots that an operator drains: their copies move to other nodes, and they keep their votes. A restart or
+    /// `jumpgate node add` ends the drain.
     pub draining: SlotSet,
     /// Slots that leave the cluster once they hold nothing.
     pub leaving: SlotSet,
@@ -168,12 +180,12 @@ impl Roster {
     }
 }
 
-/// What a forced recovery found, or a founding with kept data.
+/// How much of each partition is left after a forced recovery, or after a founding from files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Recovery {
-    /// Partitions with a survivor that was in sync, or with a complete kept copy.
+    /// The number of partitions that have every acknowledged write: a survivor was in sync, or a kept copy is complete.
     pub clean: u32,
-    /// Partitions with only an incomplete copy. It continues, and acknowledged writes may be missing.
+    /// Partitions that continue with a copy that may lack acknowledged writes.
     pub lossy: Vec<PartitionId>,
     /// Partitions without any copy.
     pub lost: Vec<PartitionId>,
@@ -251,7 +263,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Whether a cluster can be founded with them.
+    /// Whether a cluster can be founded with these settings.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         (1..=limits::PARTITIONS_MAX).contains(&usize::from(self.partitions))

@@ -1,8 +1,8 @@
-//! Gossip: what nodes tell each other about all nodes, so that a node without a leader can still show the cluster's
-//! status.
+//! Gossip: each node's report about itself, which all nodes pass on, so that even a node without a leader can show the
+//! cluster's status.
 //!
-//! Every [`GOSSIP_EVERY`] a node sends its view to one random peer over the pulse plane. No decision depends on gossip,
-//! except that a node's [`Fullness`] says which copies and writes it takes.
+//! Every [`GOSSIP_EVERY`] a node sends the reports that it knows to one random peer over the pulse plane. No decision
+//! of the control log depends on gossip. But a node's [`Fullness`] tells the others which copies and writes it accepts.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use jumpgate_types::codec;
 
 /// How often a node sends its view to one peer.
 pub const GOSSIP_EVERY: Duration = Duration::from_millis(200);
-/// The bytes of all entries in one datagram: the largest payload without the fields beside them.
+/// The most bytes that the entries in one datagram may take: the largest payload, less the other fields of the
+/// datagram.
 pub const GOSSIP_BYTES_MAX: usize = 1010;
 /// Entries in one datagram. Without [`PeerReport`]s each takes at most 80 bytes.
 const ENTRIES_MAX: usize = 12;
@@ -41,7 +42,7 @@ pub enum Fullness {
     Ample,
     /// Little is left; the node logs a warning.
     Crowded,
-    /// It takes only copies that `min_copies` needs. The rest is for writes.
+    /// The node accepts only the copies that `min_copies` needs, and keeps its remaining memory for writes.
     Tight,
     /// It refuses writes that need room.
     Full,
@@ -49,8 +50,8 @@ pub enum Fullness {
     Overfull,
 }
 
-/// How full a node's memory is, and how often that has changed (the count wraps). The count orders the reports: a late
-/// datagram looks young by its time, and an old report would replace a newer one.
+/// How full a node's memory is, and how often that has changed. The count, which wraps, orders the reports. Their age
+/// can't do that: a delayed datagram looks fresh, so its old report would replace a newer one.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct FullnessReport {
     /// How full it is.
@@ -86,11 +87,11 @@ jumpgate_types::debug_as!(PeerReport { slot, heard_ms, round_trip_us, lost_perce
 /// How far a node has filled its learners, in KiB.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Encode, Decode)]
 pub struct FillingReport {
-    /// What they have.
+    /// The data that the learners have.
     pub done_kib: u32,
-    /// What they lack.
+    /// The data that the learners lack.
     pub left_kib: u32,
-    /// What the node sends them each second.
+    /// The data that the node sends them each second.
     pub kib_per_second: u32,
 }
 
@@ -101,17 +102,17 @@ jumpgate_types::debug_as!(FillingReport { done_kib, left_kib, kib_per_second }, 
 pub struct HeldBackReport {
     /// Its slot.
     pub slot: Slot,
-    /// How often it failed lately.
+    /// How often it was declared down lately.
     pub falls: u8,
-    /// For how many more milliseconds it stays out because of that, at least.
+    /// For at least how many more milliseconds it stays out because of these failures.
     pub for_ms: u32,
-    /// How late it wakes up, in percent of the intended pause, if only that keeps it out.
+    /// If it stays out because it gets too little CPU time: how late it wakes up, in percent of the intended pause.
     pub late_percent: Option<u8>,
 }
 
 jumpgate_types::debug_as!(HeldBackReport { slot, falls, for_ms, late_percent }, "HeldWord");
 
-/// What is known about one node.
+/// One node's report about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct GossipEntry {
     /// Its slot.
@@ -142,7 +143,7 @@ pub struct GossipEntry {
     pub damage: Option<(u32, u32)>,
     /// The nodes that it keeps out of the in-sync sets. Only a leader does.
     pub held: Vec<HeldBackReport>,
-    /// How well it hears the other nodes; empty if there was no room.
+    /// How well it hears the other nodes; empty if that didn't fit into the datagram.
     pub peers: Vec<PeerReport>,
     /// The age of this report when the datagram was sent.
     pub age: Duration,
@@ -151,7 +152,8 @@ pub struct GossipEntry {
 /// What one node knows about all nodes.
 #[derive(Clone, Debug, Default)]
 pub struct GossipView {
-    /// Each with the time of its arrival. The clock has no time for what was said before this process started.
+    /// The newest report by slot, with its time of arrival. The time at which it was made isn't stored, because that
+    /// may be before this process's clock began.
     entries: Vec<Option<(GossipEntry, Instant)>>,
 }
 
@@ -179,13 +181,13 @@ impl GossipView {
         }
     }
 
-    /// What is known about the node in `slot`, and since when.
+    /// The newest report of the node in `slot`, and when the node made it.
     #[must_use]
     pub fn entry(&self, slot: Slot) -> Option<(&GossipEntry, Instant)> {
         self.entries.get(slot.index())?.as_ref().map(|(entry, at)| (entry, *at - entry.age))
     }
 
-    /// How old that is. It may be older than this process.
+    /// The age of the report of the node in `slot`. It may be older than this process.
     pub(crate) fn age(&self, now: Instant, slot: Slot) -> Option<Duration> {
         Some(age_of(self.entries.get(slot.index())?.as_ref()?, now))
     }
@@ -336,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn seven_nodes_with_all_their_pairs_fit_and_of_more_the_youngest_are_told() {
+    fn a_datagram_fits_the_gossip_of_seven_nodes_and_prefers_the_newest_reports() {
         let now = Instant(10_000_000_000);
         let me = NodeId::new(Slot(0), Incarnation(1));
         // While all nodes fill others, less room is left for pairs. Earlier reports of them are kept.
@@ -357,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_without_pairs_keeps_the_known_ones_and_they_age() {
+    fn gossip_without_peer_reports_keeps_and_ages_the_known_ones() {
         let me = NodeId::new(Slot(0), Incarnation(1));
         let report = PeerReport { slot: Slot(2), heard_ms: 10, round_trip_us: None, lost_percent: None };
         let mut view = GossipView::new(3);

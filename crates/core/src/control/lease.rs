@@ -10,6 +10,9 @@
 //!          r + valid ≤ quorum contact + E: another leader is elected only after all leases have ended
 //! ```
 //!
+//! E is the election timeout. The *quorum contact* is the send time of the leader's latest heartbeats that a majority
+//! has acknowledged. That majority votes for no other node for E.
+//!
 //! See Gray and Cheriton, "Leases", 1989, and Ongaro's dissertation, section 6.4.1. Pegasus, too, grants leases through
 //! a leader.
 
@@ -34,9 +37,10 @@ pub struct LeaseRequest {
 pub struct LeaseGrant {
     /// The holder's clock at the request.
     pub asked_at: u64,
-    /// How long the lease lasts from then.
+    /// How long the lease lasts from `asked_at`.
     pub valid: Duration,
-    /// The lease counts only after the holder has applied this entry, which last gave it its roles.
+    /// The holder may use the lease only after it has applied this entry, which last declared it up or took a partition
+    /// from it.
     pub since: LogIndex,
 }
 
@@ -64,8 +68,8 @@ impl LeaseGranter {
         self.asked[slot] = Some(PendingRequest { node: from, asked_at: request.asked_at, received_at: now });
     }
 
-    /// The grant for `to`, if it has asked and the leader may grant one. `contact` is the leader's quorum contact: a
-    /// quorum has heard it then or later.
+    /// The grant for `to`, if it has asked for a lease and the quorum's promise leaves time for one. A quorum has heard
+    /// the leader at `contact` or later.
     pub fn grant(&mut self, to: NodeId, contact: Instant, timing: &Timing, since: LogIndex) -> Option<LeaseGrant> {
         let asked = self.asked.get_mut(to.slot.index())?.take_if(|asked| asked.node == to)?;
         // The quorum elects no other leader before contact + E, on clocks that may run fast.
@@ -94,7 +98,7 @@ impl LeaseGranter {
         self.ends.iter().copied().max().unwrap_or(Instant::ZERO)
     }
 
-    /// Forgets everything: this node's term as leader has ended.
+    /// Forgets all requests and grants. The leases of an earlier term have ended before a new leader is elected.
     pub fn clear(&mut self) {
         *self = Self::default();
     }
@@ -105,7 +109,7 @@ impl LeaseGranter {
 pub struct LeaseHolder {
     until: Instant,
     since: LogIndex,
-    /// The end of the last lease that has counted.
+    /// The end of the previous usable lease. It applies until this node has applied the entry `since`.
     counted: Instant,
 }
 
@@ -116,8 +120,8 @@ impl LeaseHolder {
         LeaseRequest { asked_at: now.0 }
     }
 
-    /// Takes a grant, after applying the log through `applied`. If the new lease doesn't count yet, the previous one
-    /// runs to its own end. A grant for a request from the future is ignored.
+    /// Takes a grant. This node has applied the log through `applied`. If it may not use the new lease yet, it uses the
+    /// previous one until that ends. A grant for a request from the future is ignored.
     pub fn handle_grant(&mut self, now: Instant, applied: LogIndex, grant: LeaseGrant) {
         if grant.asked_at > now.0 {
             return;
@@ -131,13 +135,13 @@ impl LeaseHolder {
         }
     }
 
-    /// The leader's own lease. It lasts as long as no other leader can have been elected.
+    /// Extends the leader's own lease from its quorum `contact`. The lease ends before another leader can be elected.
     pub fn handle_own_contact(&mut self, contact: Instant, timing: &Timing) {
         self.until = self.until.max(contact + shortened(timing.lease));
         self.since = LogIndex::ZERO;
     }
 
-    /// When the current lease ends, even if it doesn't count yet.
+    /// When the newest lease ends, even if this node may not use it yet.
     #[must_use]
     pub const fn ends_at(&self) -> Instant {
         self.until
@@ -150,12 +154,12 @@ impl LeaseHolder {
     }
 }
 
-/// `duration`, if this clock may run faster than the one it was measured with.
+/// `duration`, less a margin for clocks that drift: for a time that must certainly not have ended yet on another node.
 fn shortened(duration: Duration) -> Duration {
     duration * (1000 - 2 * DRIFT_PER_MILLE) / 1000
 }
 
-/// `duration`, if this clock may run slower than the one it was measured with.
+/// `duration`, plus a margin for clocks that drift: for a time that must certainly have ended on another node.
 fn lengthened(duration: Duration) -> Duration {
     duration * (1000 + 3 * DRIFT_PER_MILLE) / 1000
 }
@@ -198,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_has_counted_goes_on_while_the_next_one_does_not_count_yet() {
+    fn the_previous_lease_is_used_until_the_entry_of_the_next_one_is_applied() {
         let mut lease = LeaseHolder::default();
         let grant = |asked_at, since| LeaseGrant {
             asked_at: asked_at * MS,

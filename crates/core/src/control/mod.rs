@@ -1,17 +1,17 @@
-//! What the Raft log decides, and the steps before a decision.
+//! The control state, which says which nodes are up and which copies count, and the leases and gossip around it.
 //!
-//! The log holds [`Command`]s. All nodes apply them in order and get the same [`ControlState`]: the node in each slot,
-//! which nodes are up, and one [`jumpgate_types::base::PartitionRecord`] for each partition. Each node derives the new primaries
-//! by itself. So one entry is enough for a dead node, however many partitions it led.
+//! The Raft log holds [`Command`]s. All nodes apply them in order and get the same [`ControlState`]: the node in each
+//! slot, which nodes are up, and one [`jumpgate_types::base::PartitionRecord`] for each partition. Each node derives
+//! the new primaries by itself. So one entry is enough for a dead node, however many partitions it led.
 //!
-//! | file | has | used by |
-//! |---|---|---|
-//! | `command` | [`Command`], [`Settings`], [`Roster`] | the leader proposes, all apply |
-//! | `state` | [`ControlState`]: effects of commands, partition table, choice of primaries | all |
-//! | `lease` | [`LeaseGranter`], [`LeaseHolder`]: read leases | the leader; all |
-//! | `gossip` | [`GossipView`]: what nodes tell each other about all nodes | all |
+//! | file | has |
+//! |---|---|
+//! | `command` | [`Command`], [`Settings`], [`Roster`]: the leader proposes commands, and all nodes apply them |
+//! | `state` | [`ControlState`]: the effects of commands, the partition table, the choice of primaries |
+//! | `lease` | [`LeaseGranter`] on the leader, [`LeaseHolder`] on every node: read leases |
+//! | `gossip` | [`GossipView`]: the reports about themselves that nodes pass around |
 //!
-//! Consensus is in `raft`. `node::control_core` connects the parts.
+//! Consensus is in `raft`, and the beginning of a cluster in `founding`. `node::member` connects the parts.
 
 mod command;
 mod gossip;

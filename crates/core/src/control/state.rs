@@ -1,4 +1,11 @@
-//! The cluster's state, as the commands of the Raft log produce it.
+//! The control state: which nodes are up, and each partition's primary and copies, as the commands of the Raft log
+//! produce them.
+//!
+//! A failover is decided here. `on_node_down` takes the node out of the partitions' records, and `for_each_record`
+//! promotes a new primary from the in-sync copies wherever one is needed.
+//!
+//! The *owners* of a partition are the nodes that should hold it. A *stand-in* is another node that gets a copy while
+//! owners are down, so that writes still reach `min_copies` nodes.
 
 mod founding;
 mod snapshot;
@@ -47,14 +54,14 @@ pub struct ControlState {
 /// The node registered in one slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct NodeEntry {
-    /// The node whose copies count; `None` if the slot was never used.
+    /// The process that holds this slot's copies; `None` if the slot has none.
     pub node: Option<NodeId>,
-    /// Whether it is up. Only then may it be a primary or a learner.
+    /// Whether the node is up. Only then may it be a primary or a learner.
     pub up: bool,
-    /// The entry that last made it up or, if later, the one by which it last gave partitions back. A lease counts only
-    /// after the node has applied this entry. Otherwise it could answer reads by an older table.
+    /// The last entry that declared the node up, or by which it gave a partition away. The node may use a lease only
+    /// after it has applied this entry. Otherwise it could answer reads by an outdated partition table.
     pub up_since: LogIndex,
-    /// It was told to stop. This never changes back.
+    /// Whether the process was told to stop. Only another process in the slot, or a forced recovery, resets this.
     pub stopping: bool,
 }
 
@@ -83,7 +90,7 @@ impl ControlState {
         self.roster
     }
 
-    /// What the last forced recovery found, if there was one.
+    /// How much was left of the partitions at the last forced recovery or founding from files, if there was one.
     #[must_use]
     pub const fn recovery(&self) -> Option<&Recovery> {
         self.recovery.as_ref()
@@ -119,8 +126,8 @@ impl ControlState {
         self.slots_where(|entry| entry.up)
     }
 
-    /// Applies the entry at `index`, which must be later than all before. Returns whether the table or the registry
-    /// changed.
+    /// Applies the entry at `index`, which must be later than all entries before. Returns whether the command had an
+    /// effect.
     pub fn apply(&mut self, index: LogIndex, command: &Command) -> bool {
         assert!(index > self.applied, "entry {index} is applied after entry {}", self.applied);
         self.applied = index;
@@ -165,9 +172,9 @@ impl ControlState {
         self.for_each_record(epoch, SlotSet::EMPTY, |_, record| {
             record.learners.remove(node.slot);
             record.counting.remove(node.slot);
-            // Without a live witness, the node stays in the set. Nothing commits without it from now on, so its copy is
-            // complete if the process returns. Under heavy load several nodes fall silent at once, and the set could
-            // otherwise keep only dead ones.
+            // If no witness is in the set, the node stays in it. No write commits without the node from now on, so its
+            // copy is complete if the process returns. Under heavy load several nodes fall silent at once, and removing
+            // them one by one could leave only the dead ones in the set.
             if !record.in_sync.intersection(alive).is_empty() {
                 record.in_sync.remove(node.slot);
             }
@@ -186,8 +193,8 @@ impl ControlState {
         entry.node == Some(node) && !entry.up && self.table.iter().any(lingers_in)
     }
 
-    /// Whether the cluster can do without `slot`, which is up: a witness has each of its in-sync copies, and enough
-    /// other nodes are up.
+    /// Whether the cluster can do without the node in `slot`, which is up: each partition that it has in sync is also
+    /// in sync on one of the `witnesses`, and at least `min_copies` other nodes are up.
     #[must_use]
     pub fn spares(&self, slot: Slot, witnesses: SlotSet) -> bool {
         let others = self.up().without(slot);
@@ -231,8 +238,8 @@ impl ControlState {
         self.for_each_record(epoch, ended, |_, record| {
             if replaced {
                 if forbids(Rule::RestartChangesTheRecord, record.members().contains(node.slot)) {
-                    // If the new process becomes a learner again, the record looks the same. The new change number
-                    // rejects a proposal that was made for the old process.
+                    // If the new process becomes a learner like the old one, the record would look unchanged. A new
+                    // change number makes sure that a proposal about the old process is rejected.
                     record.change = record.change.next();
                 }
                 // The old process's data is gone.
@@ -255,7 +262,8 @@ impl ControlState {
         let outside = |slot: usize| !roster.slots.contains(Slot(slot as u8));
         let mut ended = SlotSet::EMPTY;
         for (slot, entry) in self.nodes.iter_mut().enumerate().filter(|(slot, _)| outside(*slot)) {
-            // A slot leaves only if it holds nothing. Otherwise the entry came too early, and this slot stays.
+            // The node is unregistered only if it holds no copy. Otherwise the roster changed too early, and the node
+            // stays registered.
             let slot = Slot(slot as u8);
             if !holds_anything(&self.table, slot) {
                 *entry = NodeEntry::default();
@@ -272,19 +280,21 @@ impl ControlState {
         holds_anything(&self.table, slot)
     }
 
-    /// Applies [`Command::Recover`] at `index`. A primary from the reserve that hasn't heard its sources yet is in sync
-    /// and may lack writes, so its partition isn't clean.
+    /// Applies [`Command::Recover`] at `index`. A partition doesn't count as clean if its primary came from the reserve
+    /// and hasn't fetched the newer writes of the other copies yet: that primary is in sync, but may lack writes.
     pub fn recover(&mut self, index: LogIndex, survivors: Vec<NodeId>) {
         let before = self.table.clone();
         self.apply(index, &Command::Recover { survivors });
         self.count_as_unclean(|partition| before[partition.index()].reserve.is_called_back);
     }
 
-    /// Counts no partition of the last recovery as clean: the lost nodes may have changed the in-sync sets.
+    /// Counts no partition of the last recovery as clean. Call it if the lost nodes may have changed the in-sync sets
+    /// without the survivors.
     pub fn count_none_as_clean(&mut self) {
         self.count_as_unclean(|_| true);
     }
 
+    /// Moves the clean partitions for which `is_suspect` holds to the lossy or the lost ones of the last recovery.
     fn count_as_unclean(&mut self, is_suspect: impl Fn(PartitionId) -> bool) {
         let all = (0..self.partitions()).map(PartitionId);
         let Some(Recovery { clean, lossy, lost }) = &mut self.recovery else { return };
@@ -324,7 +334,7 @@ impl ControlState {
                 take_from_reserve(record, successor, alive);
                 return;
             }
-            // Counting learners have the newest writes.
+            // Without an in-sync copy, prefer a counting learner: it has acknowledged the newest writes.
             match (record.in_sync.is_empty(), record.counting.lowest().or(record.learners.lowest())) {
                 (false, _) => recovery.clean += 1,
                 (true, Some(learner)) => {
@@ -370,6 +380,7 @@ impl ControlState {
         is_news
     }
 
+    /// Applies a primary's proposal, if the proposer is still the primary and the record is still the one that it saw.
     fn on_change_in_sync(&mut self, epoch: Epoch, change: &InSyncChange) -> bool {
         let Some(record) = self.table.get(change.partition.index()).copied() else { return false };
         let is_current =
@@ -390,11 +401,12 @@ impl ControlState {
         changed.in_sync = record.in_sync.union(change.add).difference(change.remove);
         changed.learners = record.learners.difference(change.add).difference(change.remove);
         changed.counting = changed.counting.intersection(changed.learners);
-        // The primary serves, so it has everything that the reserve had.
+        // Only a serving primary proposes changes, so it has fetched all newer writes from the reserve.
         (changed.reserve.is_called_back, changed.reserve.sources) = (false, SlotSet::EMPTY);
         self.fill_reserve(&record, &mut changed, SlotSet::EMPTY, up);
         if change.remove.is_empty() {
-            // Only a serving primary proposes this. So all in-sync copies have fenced earlier epochs.
+            // Only a serving primary proposes to add copies. So all in-sync copies, the former primary included, know
+            // the new epoch.
             changed.former = None;
         } else {
             // Stand-ins replace missing copies. An expelled owner starts over as a learner.
@@ -402,7 +414,7 @@ impl ControlState {
             changed.learners = changed.learners.union(self.stand_ins(change.partition, changed.members(), others));
             changed.learners = changed.learners.union(targets.intersection(up).difference(changed.in_sync));
             if forbids(Rule::LateReplacementsReturn, self.level >= Level::THIRD) {
-                // So does an expelled stand-in, if there is no other.
+                // An expelled stand-in also starts over as a learner, if no other node can stand in.
                 changed.learners = changed.learners.union(self.stand_ins(change.partition, changed.members(), up));
             }
         }
@@ -460,8 +472,8 @@ impl ControlState {
             }
             dismiss_stand_ins(&mut record, owners, self.min_copies());
             if record.primary.is_none() {
-                // Without a primary, learners aren't filled. Drop those on nodes that should hold nothing, or they
-                // would wait in vain.
+                // Without a primary, no learner is filled. Drop the learners on nodes that are drained, leaving or
+                // absent: a node that waits until it holds nothing would otherwise wait for ever.
                 record.learners = record.learners.intersection(self.roster.staying());
             }
             self.count_learners(partition, &mut record, SlotSet::EMPTY);
@@ -473,7 +485,8 @@ impl ControlState {
         }
     }
 
-    /// The stand-ins that `members` need to reach `min_copies`: the next slots of the partition's ranking that are up.
+    /// The stand-ins that a partition with the copies `members` needs to reach `min_copies`: the next slots in its
+    /// ranking that are up.
     fn stand_ins(&self, partition: PartitionId, members: SlotSet, up: SlotSet) -> SlotSet {
         let missing = self.min_copies().saturating_sub(members.len());
         if missing == 0 {
@@ -483,11 +496,12 @@ impl ControlState {
         ranking.filter(|slot| up.contains(*slot) && !members.contains(*slot)).take(missing).collect()
     }
 
-    /// Chooses the learners that count: as few as `min_copies` needs, first learners that count already, then by the
-    /// partition's ranking. Learners in `late` are left out, because writes would wait for their acks. But a partition
-    /// with a reserve can't be served without enough copies, so there they come last.
+    /// Chooses the *counting* learners, whose acks new writes need while fewer than `min_copies` copies are in sync. It
+    /// takes as few as possible: first those that count already, then by the partition's ranking. The learners in
+    /// `late` were just expelled for not answering, and are left out, because writes would wait for them. Only a
+    /// partition with a reserve takes them as a last resort, because it can't be served without enough copies.
     ///
-    /// Without a primary nothing changes: the learners that counted have the newest writes.
+    /// Without a primary the choice stays as it is, because the learners that counted have the newest writes.
     fn count_learners(&self, partition: PartitionId, record: &mut PartitionRecord, late: SlotSet) {
         record.counting = record.counting.intersection(record.learners);
         if record.primary.is_none() {
@@ -511,8 +525,8 @@ impl ControlState {
         record.counting = chosen;
     }
 
-    /// The first target owner among `candidates`, else the lowest slot. This spreads a dead node's partitions over the
-    /// others.
+    /// Chooses a partition's new primary: its first owner among `candidates`, or else the lowest slot. Partitions rank
+    /// their owners differently, so the partitions of a dead node are spread over the others.
     fn promote(&self, partition: PartitionId, candidates: SlotSet) -> Option<Slot> {
         // A stopping node comes last, because it would have to hand the partition over at once.
         let staying = candidates.difference(self.stopping());
@@ -525,8 +539,8 @@ impl ControlState {
         self.nodes.iter().enumerate().filter(|(_, entry)| is_in(entry)).map(|(slot, _)| Slot(slot as u8)).collect()
     }
 
-    /// Whether a peer's state can be the state after the entry at `index`: its numbers are within bounds, and it
-    /// doesn't contradict itself.
+    /// Whether this state, from a peer's snapshot, can be the state after the entry at `index`: its numbers are within
+    /// bounds, and it doesn't contradict itself.
     #[must_use]
     pub fn is_sound(&self, index: LogIndex) -> bool {
         let sits_there = |(slot, entry): (usize, &NodeEntry)| {
@@ -590,8 +604,8 @@ impl ControlState {
     }
 }
 
-/// Whether every partition that isn't lost has an in-sync copy with all acknowledged writes. A primary from the reserve
-/// first takes newer writes from other copies, and that needs decisions of the leader.
+/// Whether every partition that isn't lost has an in-sync copy with all acknowledged writes. That isn't so while a
+/// primary from the reserve still fetches newer writes from other copies, for which it needs decisions of the leader.
 pub(crate) fn is_settled(table: &PartitionTable) -> bool {
     table.iter().all(|record| record.is_lost() || !record.in_sync.is_empty() && !record.reserve.is_called_back)
 }
@@ -600,9 +614,9 @@ fn holds_anything(table: &PartitionTable, slot: Slot) -> bool {
     table.iter().any(|record| record.members().union(record.reserve.slots()).contains(slot))
 }
 
-/// Removes stand-ins once all owners are in sync. The primary stays, and so does the former primary while it may not
-/// know that it was replaced. If nodes leave while others die, there may be fewer owners than copies that writes need.
-/// Then all stay.
+/// Removes a partition's stand-ins once all its owners are in sync. The primary stays, and so does the former primary
+/// while it may not know that it was replaced. If nodes leave while others die, the owners may be fewer than
+/// `min_copies`. Then the stand-ins stay, too.
 fn dismiss_stand_ins(record: &mut PartitionRecord, owners: SlotSet, min_copies: usize) {
     let are_enough = !owners.is_empty() && owners.len() >= min_copies.min(record.in_sync.len());
     if are_enough && owners.is_subset(record.in_sync) {
@@ -615,8 +629,8 @@ fn dismiss_stand_ins(record: &mut PartitionRecord, owners: SlotSet, min_copies: 
 }
 
 // ---- targets --------------------------------------------------------------------------------------------------------
-// The target owners of all partitions. They follow from the roster. The result is cached, because a log entry may ask
-// for thousands of partitions.
+// The owners of all partitions follow from the roster. They are cached, because one log entry may need those of
+// thousands of partitions.
 
 /// The cached placement. It isn't part of the agreed state, so it is neither sent nor compared.
 #[derive(Clone, Debug, Default)]
@@ -691,10 +705,12 @@ impl ControlState {
         self.table.iter().enumerate().filter(is_misplaced).count()
     }
 
-    /// The primary gives the partition to its target primary. A stopping primary may choose any in-sync node that
-    /// stays, or failing that, a stopping one in a lower slot. So all but one can end, and the last one waits for
-    /// further copies. The in-sync set stays the same: the new primary must wait for the ack of the former one, which
-    /// answers no reads from then on.
+    /// Applies a primary's proposal to give its partition to the target primary. A stopping primary may choose any
+    /// in-sync node that isn't stopping or, from level 2 on, a stopping node in a lower slot. So if all in-sync nodes
+    /// stop, the lowest slot gets the partition and waits for new copies, and the others can end.
+    ///
+    /// The in-sync set stays the same: the new primary must wait for an ack of the former one, which shows that the
+    /// former one has stopped answering reads.
     fn on_given_back(&mut self, epoch: Epoch, change: &InSyncChange) -> bool {
         let Some(to) = change.give_to else { return false };
         let (up, from) = (self.up(), change.proposer.slot);
@@ -725,13 +741,14 @@ impl ControlState {
     }
 }
 
-/// A node that left the in-sync set, or leads again, is no former primary.
+/// Clears `record.former` if that node has left the in-sync set or is the primary again.
 fn forget_former(record: &mut PartitionRecord) {
     record.former = record.former.filter(|former| record.in_sync.contains(*former) && record.primary != Some(*former));
 }
 
 // ---- stopping -------------------------------------------------------------------------------------------------------
-// Nodes that were told to stop: what they hold, and whether the others can do without it.
+// Nodes that were told to stop, and whether the cluster can do without them. The leader *lets a node go* by declaring
+// it down after it has handed over its partitions.
 
 impl ControlState {
     /// The slots whose nodes are up and were told to stop.
@@ -740,20 +757,23 @@ impl ControlState {
         self.slots_where(|entry| entry.up && entry.stopping)
     }
 
-    /// The slots whose nodes were let go. They finish what they have begun, and end.
+    /// The slots whose nodes were told to stop and then declared down. They finish the requests that they have begun,
+    /// and end.
     #[must_use]
     pub fn let_go(&self) -> SlotSet {
         self.slots_where(|entry| !entry.up && entry.stopping)
     }
 
-    /// Whether `slot` leads nothing, and no former primary among its copies may still believe that it leads.
+    /// Whether `slot` is neither the primary of a partition nor a former primary, which may still believe that it
+    /// leads.
     #[must_use]
     pub fn leads_nothing(&self, slot: Slot) -> bool {
         self.table.iter().all(|record| record.primary != Some(slot) && record.former != Some(slot))
     }
 
-    /// Whether `slot`, which was told to stop, can be declared down: it leads nothing, a node of `witnesses` has each of its
-    /// in-sync copies, and no partition waits for what it has in the [reserve](jumpgate_types::base::Reserve).
+    /// Whether the node in `slot`, which was told to stop, can be declared down: it leads nothing, each partition that
+    /// it has in sync is also in sync on one of the `witnesses`, and no partition needs its copy in the
+    /// [reserve](jumpgate_types::base::Reserve).
     #[must_use]
     pub fn may_go(&self, slot: Slot, witnesses: SlotSet) -> bool {
         let alive = self.up().intersection(witnesses).without(slot);
@@ -769,8 +789,8 @@ impl ControlState {
             && self.table.iter().all(is_elsewhere)
     }
 
-    /// Whether `node` was let go, or was never registered. A node that was only found silent is not gone, even if it
-    /// holds nothing: it may be heard again, and its vote may be needed.
+    /// Whether `node` was let go and is in no in-sync set, or isn't registered. A node that was only declared down for
+    /// its silence isn't gone, even if it holds nothing: it may be heard again, and its vote may be needed.
     #[must_use]
     pub fn is_gone(&self, node: NodeId) -> bool {
         let entry = self.node(node.slot);
@@ -797,18 +817,21 @@ impl ControlState {
 }
 
 // ---- reserve --------------------------------------------------------------------------------------------------------
-// The reserve of a partition: copies that left its in-sync set and still count (see `Reserve`).
+// The reserve of a partition: copies that are outside of its in-sync set, but whose processes may live and still have
+// data (see `Reserve`).
 //
 // At least `min_copies` processes acknowledge each write, either in sync or as counting learners. So while fewer than
-// `min_copies` of them are missing, the others together have every acknowledged write, and a complete copy can become
-// primary.
+// `min_copies` of these processes are missing, the others together have every acknowledged write. A complete copy of
+// the reserve can then be *called back*: it becomes primary, and first fetches the newer writes from the other copies,
+// its *sources*.
 
 impl ControlState {
     fn has_reserves(&self) -> bool {
         requires(Rule::RulesAwaitTheLevel, self.level >= Level::SECOND)
     }
 
-    /// Notes which copies left the in-sync set between `before` and `record`. The processes in `ended` are gone for good.
+    /// Puts the copies that left the in-sync set between `before` and `record` into the reserve. The processes in
+    /// `ended` are gone for good, so their copies leave the reserve.
     fn fill_reserve(&self, before: &PartitionRecord, record: &mut PartitionRecord, ended: SlotSet, up: SlotSet) {
         if !self.has_reserves() {
             return;
@@ -819,7 +842,7 @@ impl ControlState {
         let reserve = &mut record.reserve;
         reserve.ended = reserve.ended.saturating_add(ended_here.len() as u8);
         if !dropped.is_empty() {
-            // Replace the copies that left earlier: they have missed more, and could bring deleted values back.
+            // Forget the copies that left earlier: they have missed more writes, and could bring deleted values back.
             reserve.complete = dropped;
         }
         reserve.complete = reserve.complete.difference(gone);
@@ -828,10 +851,11 @@ impl ControlState {
         if !reserve.is_called_back {
             return;
         }
-        if self.bears_missing(record, up) {
+        if self.have_every_write(record, up) {
             record.reserve.sources = record.reserve.slots().intersection(up);
         } else if !before.reserve.sources.intersection(ended).is_empty() {
-            // What only the ended process had is lost. An operator decides whether to go on without it.
+            // A source has ended before the primary had fetched its writes, so they may be lost. The partition counts
+            // as lost until an operator accepts that.
             let successor = record.in_sync;
             record.in_sync = SlotSet::EMPTY;
             record.reserve =
@@ -839,8 +863,8 @@ impl ControlState {
         }
     }
 
-    /// Empties the reserve once all owners are in sync. Its partial copies are dropped as soon as `min_copies` copies are
-    /// in sync. Until then, learners that count are added to them.
+    /// Empties the reserve once all owners are in sync. The reserve's partial copies are dropped earlier, when
+    /// `min_copies` copies are in sync. Until then, each counting learner is added to the partial copies.
     fn settle_reserve(&self, owners: SlotSet, record: &mut PartitionRecord) {
         if !self.has_reserves() || record.reserve.is_called_back {
             return;
@@ -857,11 +881,11 @@ impl ControlState {
         }
     }
 
-    /// If the processes of all in-sync copies have ended, makes a complete copy of the reserve the primary, provided
-    /// that no acknowledged write can be missing. Returns it. A node that is only down is waited for, because it may
-    /// have everything.
+    /// Makes a complete copy of the reserve the primary, and returns its slot, if the processes of all in-sync copies
+    /// have ended and no acknowledged write can be missing. An in-sync node that is only down is waited for instead,
+    /// because it has every write if it returns.
     fn call_back(&self, partition: PartitionId, record: &mut PartitionRecord, up: SlotSet) -> Option<Slot> {
-        if !record.in_sync.is_empty() || !self.bears_missing(record, up) {
+        if !record.in_sync.is_empty() || !self.have_every_write(record, up) {
             return None;
         }
         let successor = self.promote(partition, record.reserve.complete.intersection(up))?;
@@ -869,16 +893,17 @@ impl ControlState {
         Some(successor)
     }
 
-    /// Whether the copies that are up together have every acknowledged write.
-    fn bears_missing(&self, record: &PartitionRecord, up: SlotSet) -> bool {
+    /// Whether the copies that are up have every acknowledged write between them, because fewer than `min_copies` are
+    /// missing.
+    fn have_every_write(&self, record: &PartitionRecord, up: SlotSet) -> bool {
         let missing =
             record.in_sync.union(record.reserve.slots()).difference(up).len() + usize::from(record.reserve.ended);
         requires(Rule::ReserveHasAckedWrites, missing < self.min_copies())
     }
 }
 
-/// Makes `successor`, a complete copy of the reserve, the only in-sync copy. Earlier in-sync copies that are left are
-/// down.
+/// Makes `successor`, a copy of the reserve, the only in-sync copy. Any copies that were still in sync are down, and
+/// move to the reserve.
 fn take_from_reserve(record: &mut PartitionRecord, successor: Slot, up: SlotSet) {
     let others = record.reserve.slots().without(successor);
     record.reserve = Reserve {

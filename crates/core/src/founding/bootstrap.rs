@@ -1,7 +1,7 @@
-//! Founding a cluster, or finding an existing one.
+//! The first step of a founding: all processes agree on a new cluster, or discover that one exists.
 //!
-//! Nothing is on disk, so a single process can't know whether a cluster with data exists. Only *all* processes together
-//! can rule that out. So founding is unanimous, in two steps:
+//! Membership isn't stored on disk, so a single process can't know whether a cluster with data is running. Only *all*
+//! processes together can rule that out. So founding is unanimous, in two steps:
 //!
 //! ```text
 //! BLANK ──heard BLANK or ACCEPTED from every slot──▶ ACCEPTED(id) ──heard ACCEPTED(id) from every slot──▶ member(id)
@@ -15,8 +15,9 @@
 //! cluster. A process that has accepted has promised nothing yet. It may give up and take a new incarnation at any
 //! time. A majority is never enough: the others could be the survivors of a cluster with data.
 //!
-//! If a configured node is gone for good, an operator says so ([`Bootstrap::force`]). Every process that learns this
-//! leaves the named slots out, unless it hears one of them. Only the operator can know that they are no survivors.
+//! If a configured node is gone for good, an operator says so ([`Bootstrap::force`]). Announcements spread the named
+//! slots, and every process leaves them out unless it hears one of them. Only the operator can know that these nodes
+//! aren't running a cluster elsewhere.
 //!
 //! A process announces itself to every peer each [`ANNOUNCE_EVERY`], and at once when its phase changes. Only
 //! announcements are accepted from outside the cluster.
@@ -32,27 +33,27 @@ use jumpgate_types::base::{ClusterId, Generation, Incarnation, Instant, NodeId, 
 pub(super) const ANNOUNCE_EVERY: Duration = Duration::from_millis(50);
 /// Older announcements are ignored: the sender may have died.
 const HEARD_FOR: Duration = Duration::from_secs(1);
-/// How long an accepted process waits for the others. A random part of the same length is added, so that they don't all
-/// give up together again and again.
+/// How long a process that has accepted a cluster waits for the others to accept it. A random time of up to the same
+/// length is added, so that the processes don't all give up together again and again.
 const ACCEPT_FOR: Duration = Duration::from_secs(2);
 
 /// What a process says about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Announcement {
-    /// It knows no cluster.
+    /// The process knows no cluster.
     Blank {
         /// The slots that an operator has declared missing.
         without: SlotSet,
     },
-    /// It has accepted this cluster and waits for the others.
+    /// The process has accepted this cluster, and waits until the others have, too.
     Accepted {
         /// The id that follows from the incarnations it has heard.
         cluster: ClusterId,
         /// The slots that an operator has declared missing.
         without: SlotSet,
     },
-    /// It belongs to a cluster. A member answers announcements with this, and sends it when it has heard no leader for
-    /// long.
+    /// The process belongs to a cluster. A member answers announcements with this, and also sends it when it has heard
+    /// no leader for long.
     Member {
         /// The cluster's id.
         cluster: ClusterId,
@@ -92,15 +93,16 @@ pub struct Bootstrap {
     cluster_name: String,
     heard: Vec<Option<Heard>>,
     accepted: Option<Accepted>,
-    /// Slots that needn't answer.
+    /// The slots that an operator has declared missing. The founding doesn't wait for them.
     without: SlotSet,
     has_founded: bool,
     /// See [`Bootstrap::hold`].
     is_held: bool,
     began_at: Instant,
     announce_at: Instant,
-    /// A process with a new incarnation accepts nothing before this time, so that all peers hear of it first. Otherwise
-    /// one new incarnation would cause the next, as fast as datagrams travel.
+    /// After it has taken a new incarnation, the process accepts no cluster before this time, so that all peers hear of
+    /// the incarnation first. A peer that had accepted reacts with a new incarnation of its own. Without the pause, the
+    /// processes would restart each other as fast as datagrams travel.
     rests_until: Instant,
     outputs: Vec<BootstrapOutput>,
     rng: Rng,
@@ -185,7 +187,8 @@ impl Bootstrap {
         self.maybe_begin(now);
     }
 
-    /// While `is_held`, this process accepts no cluster, so none is founded with it.
+    /// While `is_held` is true, this process accepts no cluster, which blocks the founding. A process with a file uses
+    /// this to avoid founding with a release that is too old for the file.
     pub const fn hold(&mut self, is_held: bool) {
         self.is_held = is_held;
     }
@@ -194,7 +197,8 @@ impl Bootstrap {
         self.heard[slot.index()].is_some_and(|heard| now.since(heard.at) < HEARD_FOR)
     }
 
-    /// Adopts the missing slots that an operator told another process, unless this one has heard one of them.
+    /// Adopts the missing slots from a peer's announcement, because the operator has told only one process. It doesn't
+    /// if it is one of those slots, or has heard one of them lately.
     fn heed_operator(&mut self, now: Instant, from: Slot, announcement: Announcement) {
         if self.accepted.is_some() {
             return;
@@ -295,7 +299,7 @@ impl Bootstrap {
         }
     }
 
-    /// Takes a new incarnation, which isn't bound by what the old one accepted.
+    /// Withdraws this process's acceptance by taking a new incarnation, which leads to another cluster id.
     fn give_up(&mut self, now: Instant) {
         self.me.incarnation = Incarnation(self.rng.bits_128());
         self.accepted = None;
@@ -304,6 +308,7 @@ impl Bootstrap {
         self.announce(now);
     }
 
+    /// Whether every peer that isn't declared missing was heard lately, and its announcement meets `condition`.
     fn every_peer(&self, now: Instant, condition: impl Fn(&Heard) -> bool) -> bool {
         if !is_enforced(Rule::FoundingNeedsAll) {
             let fresh = self.heard.iter().flatten().filter(|heard| now.since(heard.at) < HEARD_FOR && condition(heard));
@@ -429,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_began_alone_draws_the_others_in() {
+    fn all_processes_found_one_cluster_after_the_announcements_of_one_were_lost() {
         let mut world = World::new(3);
         // Slot 0 hears everything. What it sends after it has accepted gets lost.
         world.run(Duration::from_millis(100), |from, to| to == 0 || from != 0);
@@ -439,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn losses_only_delay_and_never_split() {
+    fn lost_announcements_delay_a_founding_and_never_split_it() {
         for seed in 0..200 {
             let mut world = World::new(4);
             let mut rng = Rng::new(seed);
@@ -473,8 +478,8 @@ mod tests {
         assert!(reborn && bootstrap.accepted.is_none(), "the process that it agreed with is gone");
     }
 
-    /// A node accepts with the others and dies before they hear of it. The operator leaves it out while the others
-    /// still have their acceptance.
+    /// n1 announces itself and dies before it accepts. The others have accepted a cluster with n1 when the operator
+    /// leaves it out.
     #[test]
     fn a_process_that_accepted_a_founding_by_all_starts_over_when_a_slot_is_left_out() {
         let mut world = World::new(3);

@@ -8,45 +8,48 @@ use jumpgate_types::base::{Options, SlotSet};
 use crate::control::Recovery;
 use crate::journal::{Cost, describe_cost, describe_doubt};
 
-/// An event about kept data.
+/// An event about a founding, or about the files that a node has loaded for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeptEvent {
-    /// There is none: the cluster is new and empty.
+    /// No founder has a file, so the cluster is new and empty.
     Nothing,
-    /// The cluster continues with it.
+    /// The cluster continues with the data in its founders' files.
     Resumed(Recovery),
     /// Acknowledged writes may be missing. The cluster isn't founded until the missing files come, or an operator gives
     /// them up.
     Incomplete {
         /// The nodes whose data is missing.
         missing: SlotSet,
-        /// Whether a majority of the last voters has offered its state.
+        /// Whether a majority of the previous cluster's voters has files. Only then is it known which copies were in
+        /// sync.
         is_certain: bool,
-        /// What would be found of the partitions without it.
+        /// Which partitions would be clean, lossy and lost without the missing files.
         found: Recovery,
     },
-    /// These founders don't say whether they have kept data, or don't answer. The cluster isn't founded until they do.
+    /// These founders haven't reported their files, are silent, or are stopping. The founding waits for them.
     Unheard(SlotSet),
     /// These nodes run a release that can't continue with kept data, so the cluster isn't founded.
     TooOld(SlotSet),
-    /// This node has taken its kept data back, or the cluster continues without it. The file must never count again.
+    /// The cluster has been founded, with this node's kept file or without it. No later founding may use the file as
+    /// current data.
     OutOfUse,
-    /// Another cluster has run beside or after the one whose files would count. An operator has to choose.
+    /// The best files may be outdated: another cluster has run beside or after theirs. An operator has to agree to use
+    /// them.
     Superseded {
         /// The nodes whose data is missing.
         missing: SlotSet,
         /// The nodes with files of other clusters.
         others: SlotSet,
-        /// What would be found of the partitions.
+        /// Which partitions would be clean, lossy and lost.
         found: Recovery,
     },
     /// This node has kept data, and these nodes don't answer. The cluster isn't founded until they do.
     Absent(SlotSet),
-    /// This node has kept data, and these nodes still belong to a cluster that doesn't let it in.
+    /// This node has kept data, and these nodes still belong to a running cluster that doesn't let this node in.
     StillRunning(SlotSet),
     /// This founder has no leader, because these other founders are silent.
     FoundersSilent(SlotSet),
-    /// This node's cluster has lost its majority, and these nodes have restarted with the files of another one.
+    /// This node's cluster has lost its majority, and these nodes have restarted with the files of another cluster.
     FilesOutside(SlotSet),
     /// This node continues with a file that was written this long before its start.
     Continued(Duration),
@@ -58,9 +61,9 @@ pub enum KeptEvent {
         others: SlotSet,
         /// Whether the journals show when the cluster ended.
         is_certain: bool,
-        /// What would be found of the partitions.
+        /// Which partitions would be clean, lossy and lost.
         found: Recovery,
-        /// How old they are.
+        /// Up to which time the partitions would be complete.
         cost: Cost,
     },
     /// This node's cluster has lost its majority, and no process answers in these slots.
@@ -68,7 +71,7 @@ pub enum KeptEvent {
 }
 
 impl KeptEvent {
-    /// Whether an operator should look at it.
+    /// Whether the event should be logged as a warning.
     #[must_use]
     pub fn is_warning(&self) -> bool {
         match self {
@@ -181,7 +184,7 @@ impl KeptEvent {
     }
 }
 
-/// The names of those slots that cluster.toml has. Kept files may name more.
+/// The names of the `slots` that cluster.toml has. Kept files may name further slots, which have no name.
 fn configured_names(slots: SlotSet, options: &Options) -> String {
     let configured = slots.intersection(SlotSet::first(options.slots));
     configured.iter().map(|slot| options.name(slot)).collect::<Vec<_>>().join(",")

@@ -1,6 +1,6 @@
 //! `jumpgate init --force --without n3`: an operator lets a founding go on without nodes that are gone for good.
 //!
-//! The command has two stages, and the operator runs it once for each:
+//! The command has two stages. If both are needed, the operator runs it twice:
 //!
 //! 1. At a process without a cluster, it leaves the named slots out of the agreement ([`found_without`]). That gives up no
 //!    data: only the first leader sees all files, and so knows what would be lost.

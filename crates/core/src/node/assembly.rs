@@ -28,7 +28,8 @@ use crate::replica::KeptCopy;
 #[cfg(any(test, feature = "sim"))]
 use crate::replica::Replica;
 
-/// Rounds in which the parts exchange outputs after one input. A dozen are enough.
+/// The most rounds in which the control core and the shards exchange outputs after one input. A dozen are enough; more
+/// than this is a bug.
 const ROUNDS_MAX: u32 = 1000;
 
 /// The part of a node that gets a message of the stream plane.
@@ -54,8 +55,8 @@ impl Destination {
         }
     }
 
-    /// The shard, of `shards`, that takes a client's request. Before a cluster is known, the first one takes all, and
-    /// passes them on later.
+    /// The shard that takes a client's request, in a node of `shards` shards. Before a cluster is known, the first
+    /// shard takes all requests, and passes them on later.
     #[must_use]
     pub fn of_request(request: &Request, view: &View, shards: u16) -> ShardId {
         request.operation.key().map_or(ShardId(0), |key| Self::of_key(key, view, shards))
@@ -147,7 +148,7 @@ pub struct Node {
     /// Draws the time for which a shard gathers writes after a request; `None` if it sends them at once.
     #[cfg(any(test, feature = "sim"))]
     gathering: Option<Rng>,
-    /// Until when each shard does that; [`Instant::FAR`] if it doesn't.
+    /// Until when each shard gathers writes; [`Instant::FAR`] if it doesn't.
     gathers_until: Vec<Instant>,
 }
 
@@ -295,7 +296,7 @@ impl Node {
         self.drain(now);
     }
 
-    /// Notes what this node's process really uses.
+    /// Notes the resident size of this node's process.
     pub fn handle_resident(&mut self, now: Instant, resident: super::Resident) {
         self.control.handle_resident(now, resident);
         self.drain(now);
@@ -334,7 +335,7 @@ impl Node {
         self.shards.iter_mut().for_each(ShardCore::drop_given);
     }
 
-    /// Tells what this process has found in its folder, after [`Node::give_kept`] for its copies.
+    /// Reports the files that this process has found in its folder. Call [`Node::give_kept`] for their copies first.
     pub fn handle_folder(&mut self, now: Instant, folder: Folder) {
         self.control.handle_folder(now, folder);
         self.drain(now);
@@ -361,13 +362,13 @@ impl Node {
         journal.close(now, unix_ms, &briefing, &mut ShardsAt { node: self, now }, disk)
     }
 
-    /// Ends this process: it sends and acks nothing more. Returns the file of what it keeps, or `None` if none of it
-    /// counts.
+    /// Ends this process: it sends and acknowledges nothing more. Returns the bytes of its kept file, or `None` if it
+    /// belongs to no founded cluster.
     pub fn handle_end(&mut self, now: Instant, unix_ms: u64) -> Option<Vec<u8>> {
         let offer = self.control.handle_end(now);
         self.drain(now);
         let offer = offer?;
-        // Tell the shards that haven't heard of it.
+        // Give every shard the last view, which says that the process has ended.
         self.shard_ids().for_each(|shard| _ = self.shard(now, shard));
         Some(self.write_kept_file(now, unix_ms, offer))
     }
@@ -591,7 +592,7 @@ impl Node {
     fn on_control_output(&mut self, now: Instant, output: ControlOutput) {
         match output {
             ControlOutput::Datagram { to, bytes } => self.outputs.push_back(NodeOutput::Datagram { to, bytes }),
-            // The sender repeats it.
+            // The message meets a simulated full queue and is dropped. Its sender repeats it.
             ControlOutput::Stream { .. } if self.is_crowded() => {}
             ControlOutput::Stream { to, message } => {
                 self.outputs.push_back(NodeOutput::Message { to, message: PeerMessage::Control(Box::new(message)) });
@@ -601,7 +602,7 @@ impl Node {
                 self.lease_until = until;
                 self.tell_shards(now);
             }
-            // This kind of node has no connections.
+            // A `Node` has no connections that it could open again.
             ControlOutput::Reachable(_) => {}
             ControlOutput::Event(event) => self.outputs.push_back(NodeOutput::Event(event)),
             ControlOutput::Admin { ticket, result } => self.outputs.push_back(NodeOutput::Admin { ticket, result }),

@@ -90,7 +90,7 @@ impl Peer {
                 self.ended.pop_front();
             }
         }
-        // Earlier datagrams are refused, because some of them may have been accepted as a hello.
+        // Mark all lower numbers as seen. Some of them may have been answered as hellos, which aren't recorded here.
         self.lives.push(Window { incarnation, highest: sequence, seen: [u64::MAX; WORDS] });
         true
     }
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_agrees_with_a_list_of_all_that_has_come() {
+    fn the_replay_window_agrees_with_a_list_of_all_received_numbers() {
         let mut rng = Rng::new(7);
         for _ in 0..200 {
             let (mut guard, mut seen, mut around) = (ReplayGuard::new(2), BTreeSet::new(), 5000);

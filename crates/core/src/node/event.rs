@@ -47,7 +47,7 @@ pub enum ControlEvent {
         /// How long it has been silent.
         silent_for: Duration,
     },
-    /// The leader finds that a node's workers hang while its pulse goes on.
+    /// The leader finds that a node's worker threads hang, although it answers heartbeats.
     NodeHangs {
         /// The node.
         node: NodeId,
@@ -71,9 +71,9 @@ pub enum ControlEvent {
         /// How long they have hung.
         stalled_for: Duration,
     },
-    /// The leader proposes other times.
+    /// The leader proposes other timeouts for the cluster.
     TimingChanges {
-        /// The node whose measurements ask for them, if any, and the cause.
+        /// The node whose measurements require the change, if any, and what it has measured.
         because_of: Option<(NodeId, Cause)>,
         /// The old election timeout.
         before: Duration,
@@ -117,7 +117,7 @@ pub enum ControlEvent {
         /// Its slot.
         slot: Slot,
     },
-    /// The leader finds that a node's stream has stalled, though its pulse is good.
+    /// The leader finds that a node confirms no log entries over its connection, although it answers heartbeats.
     StreamStalls {
         /// The node.
         node: NodeId,
@@ -135,7 +135,7 @@ pub enum ControlEvent {
         bytes: u64,
         /// The configured limit.
         bytes_max: u64,
-        /// What is done when that is used up.
+        /// What the node does when it reaches the limit.
         when_full: WhenFull,
     },
     /// This node's memory has become less full.
@@ -146,7 +146,7 @@ pub enum ControlEvent {
         bytes: u64,
         /// The configured limit.
         bytes_max: u64,
-        /// What is done when that is used up.
+        /// What the node does when it reaches the limit.
         when_full: WhenFull,
     },
     /// This node's process has come near its real limit, or has more room again.
@@ -184,7 +184,7 @@ pub enum ControlEvent {
         /// The new level.
         to: Level,
     },
-    /// An event about kept data.
+    /// An event about a founding, or about kept files.
     Kept(KeptEvent),
     /// An event about journals.
     Journal(JournalEvent),
@@ -204,7 +204,8 @@ pub enum ControlEvent {
         /// The slots of those voters.
         restarted: SlotSet,
     },
-    /// The others need the vote of a stopping node, so silent nodes lose theirs together with it.
+    /// The cluster would have no majority without a stopping node. So that node and all silent nodes lose their votes
+    /// in one change.
     VotersShrink {
         /// The stopping node.
         node: NodeId,
@@ -231,7 +232,7 @@ pub enum ControlEvent {
 }
 
 impl ControlEvent {
-    /// Whether an operator should look at it.
+    /// Whether the event should be logged as a warning.
     #[must_use]
     pub fn is_warning(&self) -> bool {
         match self {
@@ -398,7 +399,7 @@ fn starves(node: &str, late_percent: u8, so: &str) -> String {
     format!("{node} gets too little CPU time, and wakes up {late_percent} % late on average; {so}")
 }
 
-/// The size of this node's tables, and the effect.
+/// The text that says how much memory this node's tables take, followed by `effect`.
 fn takes(again: &str, bytes: u64, bytes_max: u64, effect: &str) -> String {
     format!(
         "the tables of this node take {}{again}, of at most {} ([limits] memory); {effect}",
@@ -407,7 +408,7 @@ fn takes(again: &str, bytes: u64, bytes_max: u64, effect: &str) -> String {
     )
 }
 
-/// The size of this process, and the effect.
+/// The text that says how much memory this process takes, and what follows for writes.
 fn process_takes(bytes: u64, bytes_max: u64, fullness: Fullness) -> String {
     let effect = match fullness {
         Fullness::Full | Fullness::Overfull => follows(fullness, WhenFull::Refuse),
@@ -417,7 +418,7 @@ fn process_takes(bytes: u64, bytes_max: u64, fullness: Fullness) -> String {
     format!("this process takes {taken} of memory, and its container or machine has {limit}; {effect}")
 }
 
-/// The effect of how full a node's memory is.
+/// The text that says what a node does at this `fullness`.
 const fn follows(fullness: Fullness, when_full: WhenFull) -> &'static str {
     match fullness {
         Fullness::Ample => "it accepts everything",
@@ -475,7 +476,7 @@ fn describe_key(key: &Key) -> String {
     key.space().database().map_or_else(|| name.clone(), |database| format!("{name} of database {}", database.number()))
 }
 
-/// Why times must be longer, as the beginning of a sentence.
+/// Why the timeouts must be longer, as the beginning of a sentence.
 fn why(options: &Options, node: NodeId, cause: Cause) -> String {
     let node = options.name(node.slot);
     match cause {

@@ -1,4 +1,5 @@
-//! When a node last saw a fault. Its gateway doubts the jobs that were popped around that time.
+//! When a node last saw a fault: a node went down or began to stop, or this node had no lease for a while. Its gateway
+//! treats jobs that were popped around that time as suspect, because their workers' writes may have been refused.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,8 +9,8 @@ use jumpgate_types::base::{Instant, Timing};
 
 use super::View;
 
-/// A longer time without a lease is a fault: the node has stood still, or can't know what has become of the others. Shorter
-/// ones come with every change of the leader, and only delay commands.
+/// A longer time without a lease is a fault: the node was paused, or is cut off from the others. Shorter gaps come with
+/// every change of the leader, and only delay commands.
 const UNLEASED_FOR_MAX: Duration = Duration::from_millis(250);
 
 /// Written by a node's control core, and read by its gateway. Times are nanoseconds of the node's clock; 0 is never.
@@ -20,7 +21,8 @@ pub(super) struct FaultWatch {
     leased_until: AtomicU64,
     /// The longest failover with the present times, in milliseconds.
     failover_ms: AtomicU64,
-    /// How often this node was declared down, or up. Views may skip both.
+    /// How often this node was declared down or up. A shard may skip views, so it could miss a down and an up that
+    /// follow each other closely.
     declarations: AtomicU64,
 }
 
@@ -44,7 +46,7 @@ impl FaultWatch {
 
     /// Notes a new lease, or its loss.
     pub(super) fn note_lease(&self, now: Instant, until: Instant, timing: &Timing) {
-        // The fault comes first, so that a reader that sees the new lease sees the end of the lapse, too.
+        // Store the fault before the lease, so that a reader that sees the new lease also sees that there was a gap.
         if self.is_unleased(now) {
             self.fault_at.store(now.0, Ordering::SeqCst);
         }

@@ -37,8 +37,8 @@ pub struct Load {
     pub memory_bytes: u64,
     /// The progress of its learners.
     pub filling: FillingLoad,
-    /// Since then, all records were hashed and all backups compared with their primaries; `None` if that hasn't
-    /// happened yet.
+    /// All records were hashed, and all backups compared with their primaries, at this time or later; `None` if that
+    /// hasn't happened yet.
     pub verified_at: Option<Instant>,
     /// Records that were found damaged, or different from the primary's, since the process started.
     pub differences: u64,
@@ -67,7 +67,7 @@ pub struct FillingLoad {
     pub left_bytes: u64,
     /// How many of them get nothing now, because their nodes are short of memory.
     pub shut_out: u32,
-    /// The nodes whose copy isn't begun, because it wouldn't fit.
+    /// The nodes that aren't filled with some partition, because they have no room for it.
     pub unfit: SlotSet,
     /// The size of the largest table that this node has as a learner. A new fill replaces it.
     pub replaceable_bytes: u64,
@@ -89,7 +89,7 @@ impl Load {
         (self.differences > 0).then(|| (bounded(self.differences), bounded(self.repairs)))
     }
 
-    /// The sum of both.
+    /// The load of this shard and `other` together.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {
@@ -116,7 +116,7 @@ impl Load {
     }
 }
 
-/// The nodes that are short of memory. Each set contains the ones after it.
+/// The nodes that are short of memory. `tight` includes `full`, which includes `overfull`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Shortage {
     /// They take only copies that `min_copies` needs.
@@ -210,7 +210,7 @@ impl LoadWatch {
         }
         let sample = u128::from(sent_bytes.saturating_sub(before)) * 1000 / time.as_millis();
         let sample = u64::try_from(sample).unwrap_or(u64::MAX);
-        // After a pause, the first sample counts alone.
+        // When sending begins, take the first sample as it is: averaging it with zero would halve it.
         let is_first = self.bytes_per_second == 0;
         self.bytes_per_second = if is_first { sample } else { self.bytes_per_second / 2 + sample / 2 };
         self.measured = Some((now, sent_bytes));

@@ -8,19 +8,20 @@ use jumpgate_types::redis::{Reply, Step};
 
 use super::message::{AnswerMessage, PeerMessage, ShardMessage};
 
-/// What a link needs to know of a long message.
+/// The facts that a connection needs to queue a long message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LongMessage {
     /// Its queue.
     pub queue: LongQueue,
-    /// The partition of a Prepare. While one waits in the queue, a further one is a repeat.
+    /// The partition, if the message is a Prepare. While a long Prepare waits in the queue, another one for the same
+    /// partition can only be a repeat.
     pub partition: Option<PartitionId>,
     /// Its size in memory. On the wire it takes about as much, or less.
     pub bytes: usize,
 }
 
 impl PeerMessage {
-    /// How it travels, if it is long. Only messages of level 3 are.
+    /// How the message is queued, if it is long; otherwise `None`. Long messages exist from level 3 on.
     #[inline]
     #[must_use]
     pub fn as_long(&self) -> Option<LongMessage> {

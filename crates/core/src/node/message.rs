@@ -26,9 +26,9 @@ pub enum PulseMessage {
     Announce(Announcement),
     /// Heartbeats, votes and their answers.
     Raft(raft::PulseMessage),
-    /// Comes with each heartbeat ack.
+    /// A request for a lease. It comes with each heartbeat ack.
     LeaseRequest(LeaseRequest),
-    /// Comes with each heartbeat.
+    /// A lease. It comes with a heartbeat, if the leader grants one.
     LeaseGrant(LeaseGrant),
     /// What the sender knows about all nodes.
     Gossip(Vec<GossipEntry>),
@@ -36,15 +36,15 @@ pub enum PulseMessage {
     Removed,
     /// Comes with every other message between members, for their measurements.
     Report(Report),
-    /// The sender's program.
+    /// The sender's release, and the levels that it knows.
     Speaks(SupportedLevels),
     /// The sender's kept files. It comes with [`Self::Speaks`].
     Folder(FolderNote),
-    /// The room of the sender's process.
+    /// How much memory the sender's process has left.
     Room(RoomReport),
 }
 
-/// What a node tells all others about its kept files.
+/// A node's report to all others about its kept files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct FolderNote {
     /// The cluster and the ended process whose file the sender has loaded.
@@ -60,7 +60,7 @@ pub struct SetAside {
     pub files: u32,
     /// Their size.
     pub bytes: u64,
-    /// Whether they leave no room for the next stop.
+    /// Whether they leave too little disk space for the kept file of the next stop.
     pub leave_no_room: bool,
 }
 
@@ -199,22 +199,22 @@ pub enum ControlMessage {
         /// The reason, for the operator.
         why: String,
     },
-    /// The sender was told to stop. The leader commits this.
+    /// The sender was told to stop. The leader records that in the log.
     Stopping,
-    /// Like [`Self::Recover`], but the receiver first asks for a confirmation. The message may have waited while nodes
-    /// that seemed lost came back.
+    /// Like [`Self::Recover`], but the receiver asks for a confirmation before it acts, because this message may have
+    /// been delayed while nodes that seemed lost came back.
     AskRecovery {
         /// All nodes that continue, sender and receiver included, as the sender sees it now.
         survivors: Vec<NodeId>,
         /// The number in the receiver's [`Self::ConfirmRecovery`]; `None` at first.
         confirms: Option<u64>,
     },
-    /// The receiver's [`Self::AskRecovery`] can be done. Does its operator still want it?
+    /// The sender agrees to the receiver's [`Self::AskRecovery`], and asks whether the operator still waits for it.
     ConfirmRecovery {
         /// A random number. An answer with this number was made after the question.
         number: u64,
     },
-    /// A founder tells the first leader what it has kept while no node ran.
+    /// A founder tells the first leader which kept file it has, if any.
     Kept(keep::KeptData),
     /// Like [`Self::Kept`], for a leader that knows level 3.
     KeptReport(keep::Report),
@@ -229,21 +229,21 @@ pub enum ControlMessage {
     JournalReport(Box<(keep::Report, JournalReport)>),
     /// Asks for a [`Self::JournalNote`].
     AskJournal {
-        /// The sender's instant, in nanoseconds.
+        /// The time on the sender's clock, in nanoseconds. The answer repeats it.
         at: u64,
         /// The cluster's clock.
         clock_ms: u64,
         /// Whether the sender has a journal.
         has_journal: bool,
     },
-    /// The answer.
+    /// The answer to [`Self::AskJournal`].
     JournalNote(Box<JournalNote>),
 }
 
 /// What a node answers about its journal.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct JournalNote {
-    /// The instant in the question.
+    /// The `at` of the question.
     pub asked_at: u64,
     /// The cluster's clock.
     pub clock_ms: u64,
@@ -258,7 +258,7 @@ pub struct JournalNote {
 pub struct DiskNote {
     /// The age of its last synced mark.
     pub age_ms: Option<u64>,
-    /// The partitions that this covers.
+    /// The partitions that are on the disk up to that mark.
     pub partitions: PartitionSet,
     /// The size of its files.
     pub bytes: u64,
@@ -277,14 +277,16 @@ pub enum ShardMessage {
     Replica(replica::Message),
     /// A client's operation, forwarded to another node.
     Forward(Box<Forward>),
-    /// The same, with the time at which it was forwarded.
+    /// Like [`Self::Forward`], with the time at which the operation was forwarded. The receiver refuses one that is too
+    /// old.
     Asked {
         /// The receiver's clock at that time in nanoseconds, or a little less.
         at: u64,
         /// The operation.
         forward: Box<Forward>,
     },
-    /// The receiving shard has offered the least recently used values, and is to evict some, of any of its partitions.
+    /// Tells the receiving shard, which has reported the least recently used values, to evict some. They may be in any
+    /// of its partitions.
     Evict(EvictionOrder),
     /// The primary has given a client this cursor of `SCAN`. Since level 4.
     Cursor {
@@ -335,7 +337,7 @@ pub enum NodeMessage {
     FeedSince(Since),
     /// The digests of partitions that the sender leads, for comparison by in-sync backups.
     Digests(Vec<PartitionDigest>),
-    /// Asks how long the least recently used value is unused, of those that the receiver leads.
+    /// Asks for how long the receiver's least recently used value has been unused, among the partitions that it leads.
     AskOldest {
         /// The sender's number for the question.
         id: RequestId,
@@ -445,11 +447,11 @@ pub struct EvictionOrder {
     pub short: SlotSet,
     /// How much memory to free.
     pub bytes: u64,
-    /// Only values that are unused for this long. Other shards have such values, too.
+    /// Evict only values that have been unused for at least this long. Other shards have older values than the rest.
     pub idle_min_micros: u64,
 }
 
-/// What a shard can evict next.
+/// A shard's report about the values that it could evict next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct EvictionOffer {
     /// The shard's number in its node.

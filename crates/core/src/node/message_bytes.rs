@@ -1,5 +1,5 @@
-//! The encoding of messages between nodes. Those that every write needs are written and read by hand, with the bytes that
-//! bincode gives them; [`PartWriter`] says why. All others are left to bincode.
+//! The encoding of messages between nodes. The messages that every write needs have hand-written encoders and decoders,
+//! which produce the same bytes as bincode; [`PartWriter`] says why. All other messages are left to bincode.
 
 use std::sync::Arc;
 
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_those_of_bincode_and_come_back() {
+    fn hand_encoded_messages_equal_bincodes_bytes_and_decode_again() {
         for (message, is_read_by_hand) in messages() {
             let bytes = expected(&message);
             let message = PeerMessage::Shard(PartitionId(4000), ShardMessage::Replica(message));
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_read_by_hand_is_what_bincode_reads() {
+    fn the_hand_written_decoder_agrees_with_bincode() {
         for (message, _) in messages().into_iter().filter(|(_, is_read_by_hand)| *is_read_by_hand) {
             let sound = expected(&message);
             for place in 0..sound.len() {

@@ -11,20 +11,20 @@
 //!
 //! | file | has |
 //! |---|---|
-//! | `control_core` | [`ControlCore`]: datagrams, the time before a cluster, the status; kept files and the end of the process ([`HostAction`]) |
-//! | `member` | a process in a cluster: Raft, leases, operators' requests, stops |
-//! | `supervisor` | the leader's duties: deaths, returns, departures, upgrades |
-//! | `health` | whether a node is healthy, and why not; times that adapt |
+//! | `control_core` | [`ControlCore`]: checks incoming messages, looks for a cluster, reports the status; decides about kept files and the end of the process ([`HostAction`]) |
+//! | `member` | the part of a process that belongs to a cluster: Raft, leases, operators' requests, stopping, recovery |
+//! | `supervisor` | the leader's duties: declaring nodes down and up, letting processes in and out, upgrades |
+//! | `health` | whether a node is healthy, and why not; timeouts that adapt to slow machines |
 //! | `shard` | [`ShardCore`]: requests, replicas, listings |
 //! | `feed` | the change feed between nodes |
-//! | `assembly` | [`Node`], [`Destination`]: the wiring |
-//! | `message`, `message_bytes`, `long_messages` | what nodes tell each other; the encoding of frequent messages; those that take several frames |
-//! | `faults` | when the node last saw a fault, for the jobs that its gateway holds |
-//! | `view`, `load`, `event` | what the control core tells the shards ([`View`]), the shards tell it ([`Load`]), and both tell operators |
+//! | `assembly` | [`Node`]: the control core and the shards in one thread; [`Destination`]: which of them gets a message |
+//! | `message`, `message_bytes`, `long_messages` | all messages between nodes; the encoding of the frequent ones; which ones travel in fragments |
+//! | `faults` | when the node last saw a fault, which decides whether its gateway confirms popped jobs or puts them back |
+//! | `view`, `load`, `event` | the cluster's state for the shards ([`View`]); the shards' memory use for the control core ([`Load`]); events for the log |
 //! | `control_output` | [`ControlOutput`]: what the control core asks its runtime to send, show or answer |
 //! | `datagrams` | the numbering of sent datagrams, and the refusal of replayed ones |
 //! | `releases` | which release each node runs |
-//! | `room` | how much room the process of each node has below its real limit |
+//! | `room` | how much memory the process of each node has left below the limit of its container or machine |
 //!
 //! Sockets, threads and clocks are in the crate `jumpgate`, JSON and HTTP in `jumpgate_gateway`.
 

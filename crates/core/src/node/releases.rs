@@ -4,23 +4,23 @@ use std::collections::BTreeMap;
 
 use jumpgate_types::base::{Level, NodeId, Slot, SupportedLevels};
 
-/// The programs that nodes have reported, for the last process of each slot. A node without a report runs release
-/// 0.1.0.
+/// The release and levels that the last process of each slot has announced. A node that has announced none counts as
+/// release 0.1.0.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Releases(BTreeMap<Slot, (NodeId, SupportedLevels)>);
 
 impl Releases {
-    /// Notes the program of `from`. Returns whether it is new.
+    /// Notes the announcement of `from`. Returns whether it differs from the last one of that slot.
     pub(crate) fn note(&mut self, from: NodeId, levels: SupportedLevels) -> bool {
         self.0.insert(from.slot, (from, levels)) != Some((from, levels))
     }
 
-    /// The program that `node` has reported.
+    /// The release and levels that `node` has announced, if it has.
     pub(crate) fn said_by(&self, node: NodeId) -> Option<SupportedLevels> {
         self.0.get(&node.slot).filter(|(known, _)| *known == node).map(|(_, levels)| *levels)
     }
 
-    /// The program of `node`.
+    /// The release and levels of `node`; those of release 0.1.0 if it has announced none.
     pub(crate) fn of(&self, node: NodeId) -> SupportedLevels {
         self.said_by(node).unwrap_or(SupportedLevels::FIRST)
     }

@@ -1,13 +1,14 @@
-//! How much room the process of each node has below its real limit, which is that of its container or machine.
+//! How much memory the process of each node has left below the limit of its container or machine: its *room*.
 //!
-//! `[limits] memory` counts data. Allocators round and fragment, and clients cause more, so a node also watches its
-//! resident size. It tells all others what is left ([`RoomReport`], from level 4 on).
+//! `[limits] memory` counts only data. Allocators round and fragment, and clients need buffers, so a node also watches
+//! its resident size. It reports its room to all other nodes ([`RoomReport`], from level 4 on).
 //!
-//! A backup can't refuse a write, and its report takes time. So primaries keep a *pace*: together they send a node no
-//! more than its room in [`ROOM_LASTS`]. The fuller a node is, the slower it fills, and its report arrives in time.
+//! A backup can't refuse a write, and its report takes time to arrive. So primaries keep a *pace*: within
+//! [`ROOM_LASTS`], they together send a node no more bytes than it has room for. The fuller a node is, the slower it
+//! fills, so its report arrives before it runs out of memory.
 //!
 //! [`RoomWatch`] belongs to the control core. It shares [`Rooms`] with the shards, because a new view for each report
-//! would cost too much. `shard/pace.rs` has their part.
+//! would cost too much. `shard/pace.rs` applies the pace to writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,19 +25,21 @@ use crate::control::Fullness;
 
 /// From this share of its real limit on, a node is full. The rest is for pops, reads and fills that have begun.
 const STRAINED_PERCENT: u64 = 85;
-/// From this share on it is overfull. The rest is for what is already on its way.
+/// From this share of its real limit on, a node is overfull. The rest is for messages that are already on their way to
+/// it.
 const NO_ROOM_PERCENT: u64 = 92;
 /// A node is less full again only this far below these shares, because its resident size keeps moving.
 const BACK_PERCENT: u64 = 3;
 /// The resident size of a copy, in percent of its accounted size.
 const RESIDENT_PERCENT: u64 = 125;
-/// Several times as long as it takes to measure a resident size and to report it.
+/// The pace lets a node's room last at least this long: several times as long as it takes to measure a resident size
+/// and to report it.
 const ROOM_LASTS: Duration = Duration::from_millis(500);
-/// One write holds up others for at most this long. By then its receiver has reported it.
+/// The longest delay that one write can cause for later ones. By then its receiver has reported its new room.
 pub(super) const COST_MAX: Duration = Duration::from_millis(250);
 /// A report is repeated after this time, because datagrams get lost.
 const TOLD_EVERY: Duration = Duration::from_secs(1);
-/// A number that has changed by this part is told at once.
+/// A size that has changed by more than one part in this many is reported at once.
 const NEWS_PART: u64 = 8;
 
 /// The memory that a process really uses.
@@ -49,7 +52,8 @@ pub struct Resident {
 }
 
 impl Resident {
-    /// A process of `bytes`, which is killed at `bytes_max`, and in which so many `nodes` run.
+    /// A process with a resident size of `bytes`, which is killed at `bytes_max`. It runs this number of `nodes`, which
+    /// share its room.
     #[must_use]
     pub fn new(bytes: u64, bytes_max: u64, nodes: usize) -> Self {
         Self { bytes, bytes_max, nodes: nodes.max(1) as u64, has_unread_replies: false }
@@ -80,18 +84,18 @@ pub struct RoomReport {
     bytes: u64,
     /// The size of the largest copy that it takes if `min_copies` needs that.
     needed_copy_bytes: u64,
-    /// The same for other copies.
+    /// The size of the largest copy that it accepts if `min_copies` doesn't need that copy.
     spare_copy_bytes: u64,
-    /// It is full by its resident size, which no eviction lowers in time.
+    /// Whether the node is full by its resident size. Eviction wouldn't lower that size in time.
     is_strained: bool,
-    /// It couldn't keep a further long reply for its clients.
+    /// Whether unread replies take so much of the node's pool that it has no room for another long reply.
     has_unread_replies: bool,
     /// The nodes that lack the room for a copy of a partition that it leads.
     unfit: SlotSet,
 }
 
 impl RoomReport {
-    /// That of a node which has told nothing.
+    /// The report that is assumed for a node that has sent none.
     const UNLIMITED: Self = Self {
         number: 0,
         bytes: u64::MAX,
@@ -106,9 +110,9 @@ impl RoomReport {
         let differs = |size: fn(&Self) -> u64| size(self).abs_diff(size(told)) > size(told) / NEWS_PART;
         (self.is_strained, self.has_unread_replies, self.unfit)
             != (told.is_strained, told.has_unread_replies, told.unfit)
-            || differs(|it| it.bytes)
-            || differs(|it| it.needed_copy_bytes)
-            || differs(|it| it.spare_copy_bytes)
+            || differs(|report| report.bytes)
+            || differs(|report| report.needed_copy_bytes)
+            || differs(|report| report.spare_copy_bytes)
     }
 }
 
@@ -123,7 +127,7 @@ struct Room {
     spare_copy_bytes: AtomicU64,
     is_strained: AtomicBool,
     has_unread_replies: AtomicBool,
-    /// When all that was sent to it would have been sent at the pace, in nanoseconds.
+    /// The time, in nanoseconds, at which everything sent to the node would have been sent if the pace had been kept.
     paced_until: AtomicU64,
 }
 
@@ -157,7 +161,8 @@ impl Rooms {
         self.of(slots).any(|room| room.has_unread_replies.load(Ordering::Relaxed))
     }
 
-    /// The most that one write may add on these nodes. On its way it takes room a second time.
+    /// The most bytes that one write may add on these nodes. That is half of the least room, because the write's
+    /// message takes memory, too.
     pub(super) fn write_bytes_max(&self, slots: SlotSet) -> u64 {
         self.of(slots).map(|room| room.bytes.load(Ordering::Relaxed) / 2).min().unwrap_or(u64::MAX)
     }
@@ -173,7 +178,7 @@ impl Rooms {
         Instant(self.of(slots).map(|room| room.paced_until.load(Ordering::Relaxed)).max().unwrap_or(0))
     }
 
-    /// Counts `bytes` that go to the node in `slot`, whose room so many `senders` share.
+    /// Counts `bytes` against the pace for the node in `slot`. This number of `senders` share that node's room.
     pub(super) fn spend(&self, now: Instant, slot: Slot, bytes: u64, senders: usize) {
         let Some(room) = self.0.get(slot.index()) else { return };
         let share = u128::from(room.bytes.load(Ordering::Relaxed) / senders.max(1) as u64);
@@ -243,7 +248,7 @@ impl RoomWatch {
         self.heard.retain(|node, _| is_registered(*node));
     }
 
-    /// The next report is due at once, because other nodes are up.
+    /// Makes the next report due at once. Call it when the set of nodes that are up changes.
     pub(super) const fn tell_again(&mut self) {
         self.told.1 = None;
     }
@@ -252,7 +257,8 @@ impl RoomWatch {
     pub(super) fn update(&mut self, now: Instant, me: Slot, load: &Load, data_bytes_max: u64) -> Option<RoomReport> {
         let (resident, (told, told_at)) = (self.resident?, self.told);
         let copy_bytes = |resident_percent, data_percent| {
-            // Otherwise the rest of a fill that has ended early would keep the next one out.
+            // A learner's partial copy counts as free, because a new fill replaces it. Otherwise the remains of an
+            // aborted fill could keep the next fill out.
             let replaceable = load.filling.replaceable_bytes;
             let data_bytes = load.memory_bytes.saturating_sub(replaceable);
             let process =
@@ -263,7 +269,8 @@ impl RoomWatch {
         let report = RoomReport {
             number: told.number + 1,
             bytes: resident.room_below(NO_ROOM_PERCENT),
-            // Copies stay, so they leave the room above that to what is under way.
+            // A copy takes its memory for good, so it may only fill the process until that is full. The room above is
+            // for messages in transit.
             needed_copy_bytes: copy_bytes(STRAINED_PERCENT, OVERFULL_PERCENT),
             // A copy that isn't needed must not be the reason why writes are refused.
             spare_copy_bytes: copy_bytes(STRAINED_PERCENT - BACK_PERCENT, TIGHT_PERCENT),
@@ -279,7 +286,7 @@ impl RoomWatch {
         })
     }
 
-    /// The nodes that lack the room for a copy, by the word of this node and of those that are `up`.
+    /// The nodes that lack the room for a copy, according to this node and to the nodes that are `up`.
     pub(super) fn unfit(&self, up: SlotSet) -> SlotSet {
         let reports = self.heard.iter().filter(|(node, _)| up.contains(node.slot));
         reports.fold(self.told.0.unfit, |all, (_, report)| all.union(report.unfit))
@@ -308,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_report_changes_nothing_and_that_of_an_ended_process_is_forgotten() {
+    fn late_room_reports_are_ignored_and_those_of_ended_processes_forgotten() {
         let (mut watch, node) = (RoomWatch::new(2), NodeId::new(Slot(1), Incarnation(1)));
         watch.handle_report(node, RoomReport { number: 2, is_strained: true, ..RoomReport::UNLIMITED });
         watch.handle_report(node, RoomReport { number: 1, ..RoomReport::UNLIMITED });

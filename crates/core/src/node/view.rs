@@ -1,4 +1,7 @@
-//! What a node's shards and gateways know about the cluster, and what follows from it: clocks, maps, the restart check.
+//! [`View`]: the state of the cluster as a node's shards and gateways see it.
+//!
+//! The file also has the peers' [`Clocks`], and the answers that are computed from a view: the maps of partitions and
+//! hash slots for clients, and whether this node can stop without a loss.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,8 +26,8 @@ use crate::placement::{KeyPlaces, PlacementMap};
 /// How many election timeouts a node waits for a leader before it answers degraded reads. An election with a split
 /// vote, or with a candidate whose log is behind, takes two or three.
 const ELECTIONS_AWAITED: u32 = 5;
-/// The limits of that time. Elections may be short by configuration, and waiting requests have a deadline, by default
-/// of 5 s.
+/// The bounds of the wait for a leader. The lower one is for configurations with very short elections. The upper one is
+/// below the default deadline of requests, 5 s.
 const LEADER_AWAITED_MIN: Duration = Duration::from_millis(500);
 const LEADER_AWAITED_MAX: Duration = Duration::from_secs(3);
 
@@ -50,7 +53,7 @@ pub struct View {
     pub let_go: SlotSet,
     /// The nodes that are short of memory, by their last report.
     pub shortage: Shortage,
-    /// The room of their processes. It changes without a new view.
+    /// How much memory each node's process has left. This changes without a new view.
     pub rooms: Arc<Rooms>,
     /// The leader, if this node knows one.
     pub leader: Option<NodeId>,
@@ -72,11 +75,11 @@ pub struct View {
     pub applied: LogIndex,
     /// The partition table, by partition.
     pub table: PartitionTable,
-    /// The cluster was founded with kept data, or has recovered from a loss.
+    /// Whether the cluster continues older data: it was founded from files, or has begun a new generation.
     pub goes_on: bool,
-    /// All versions are higher, because the founding may have lost writes with those up to here.
+    /// Every new version must be higher than this. Writes that the founding has lost may have had versions up to here.
     pub version_floor: Version,
-    /// This process has ended and only keeps its data.
+    /// Whether this process has left its cluster, and only holds its data until that is written to a file.
     pub has_ended: bool,
     /// Whether this node has had all its copies at some time since it joined.
     pub filled: bool,
@@ -168,8 +171,8 @@ impl View {
         Some(Envelope { cluster: self.cluster, generation: self.generation, from: self.me, to })
     }
 
-    /// The nodes that get no more data of `partition` because they are short of memory. Those that
-    /// need it get it until they are overfull.
+    /// The nodes that get no more data of `partition`, because they are short of memory. The nodes in `needing_data`
+    /// still get it until they are overfull.
     #[must_use]
     pub fn shut_out(&self, partition: PartitionId) -> SlotSet {
         let Shortage { tight, overfull, .. } = self.shortage;
@@ -179,8 +182,9 @@ impl View {
         tight.difference(self.needing_data(partition)).union(overfull)
     }
 
-    /// The learners that `min_copies` needs, and those that still have a late copy. Only a fill replaces that, so a node that
-    /// it keeps full would stay full, whatever clients delete.
+    /// The nodes that are filled with `partition` even when they are short of memory: the learners that `min_copies`
+    /// needs, and nodes with an old copy in the reserve. Only a fill replaces an old copy, so a node that is full
+    /// because of one would stay full, whatever clients delete.
     pub(super) fn needing_data(&self, partition: PartitionId) -> SlotSet {
         self.record(partition).map_or(SlotSet::EMPTY, |record| record.counting.union(record.reserve.complete))
     }
@@ -215,7 +219,7 @@ pub struct Clocks {
     awake_at: AtomicU64,
     /// When this process continued after its last pause; 0 without a pause.
     woke_at: AtomicU64,
-    /// When that pause began, or the first of those that followed each other closely.
+    /// When the last pause began. Pauses that follow each other closely count as one.
     paused_at: AtomicU64,
     pub(super) faults: FaultWatch,
 }
@@ -248,7 +252,8 @@ impl Clocks {
     pub(super) fn note_peer(&self, now: Instant, slot: Slot, sent_at: u64, since: Option<Duration>) {
         let Some(ahead) = self.ahead.get(slot.index()) else { return };
         let seen = sent_at.cast_signed().wrapping_sub(now.0.cast_signed());
-        // A slower message gives a weaker bound. Keep the known one, minus the possible drift, if it is higher.
+        // A message that was delayed makes the peer's clock look further behind than it is. So keep the known offset,
+        // less the possible drift, if that is higher.
         let known = since.map(|since| {
             let drift = i64::try_from(since.as_micros()).unwrap_or(i64::MAX).saturating_mul(DRIFT_MAX);
             ahead.load(Ordering::Relaxed).saturating_sub(drift)
@@ -256,21 +261,23 @@ impl Clocks {
         ahead.store(known.map_or(seen, |known| known.max(seen)), Ordering::Relaxed);
     }
 
-    /// What the clock in `slot` shows, at least; `None` if that node was never heard.
+    /// A lower bound of the present time on the clock of the node in `slot`; `None` if that node was never heard.
     #[must_use]
     pub fn of_peer(&self, now: Instant, slot: Slot) -> Option<Instant> {
         let ahead = self.ahead.get(slot.index())?.load(Ordering::Relaxed);
         (ahead != UNKNOWN).then(|| Instant(now.0.checked_add_signed(ahead).unwrap_or_default()))
     }
 
-    /// Whether this process was paused until a moment ago. What it reads now may have waited.
+    /// Whether this process was paused until a moment ago. Messages that it reads now may have waited in its sockets
+    /// for the whole pause.
     #[must_use]
     pub fn has_just_woken(&self, now: Instant) -> bool {
         let woke_at = self.woke_at.load(Ordering::Relaxed);
         self.stands_still(now) || woke_at > 0 && now.since(Instant(woke_at)) < SETTLES_WITHIN
     }
 
-    /// When the last pause began. Nothing that this process reads after it has waited for longer.
+    /// When the last pause began. A message that this process reads after the pause has waited in its socket since then
+    /// at most.
     #[must_use]
     pub fn pause_began_at(&self, now: Instant) -> Instant {
         let [awake_at, woke_at, paused_at] =
@@ -370,7 +377,8 @@ impl View {
         })
     }
 
-    /// The primary of `partition`; while there is none, the node that would be next, so that neighbours stay together.
+    /// The slot that clients should ask for `partition`: its primary or, while it has none, the likely next one. That
+    /// keeps the ranges of hash slots few.
     pub(super) fn server_of(&self, partition: PartitionId) -> Slot {
         let is_up = |slot: &Slot| self.up.contains(*slot);
         let primary = self.record(partition).and_then(|record| record.primary).filter(is_up);
@@ -400,8 +408,8 @@ impl View {
             && (0..).zip(self.table.iter()).all(has)
     }
 
-    /// Whether no primary from the reserve still needs writes of other copies. Only then can all nodes end without a
-    /// loss.
+    /// Whether no primary from the reserve still has to fetch writes from other copies. Only then can all nodes end
+    /// without a loss.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         is_settled(&self.table)
@@ -414,7 +422,8 @@ impl View {
         min_copies.is_some_and(|count| self.table.iter().all(|record| record.in_sync.len() >= count.max(1)))
     }
 
-    /// The partitions with their last copy on this node, or with one that they wait for.
+    /// The partitions that depend on this node: it has their last in-sync copy, or a copy in the reserve that they
+    /// need.
     pub fn last_copies(&self) -> impl Iterator<Item = PartitionId> {
         let me = self.me.slot;
         let staying = self.up.difference(self.stopping).without(me);
@@ -486,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_stood_still_knows_that_for_a_second() {
+    fn a_paused_process_counts_as_just_woken_for_a_second() {
         let clocks = Clocks::default();
         assert!(!clocks.has_just_woken(at(5000)), "it has just started");
         (0..10).for_each(|nth| clocks.note_awake(at(nth * 50)));

@@ -1,4 +1,4 @@
-//! Elections.
+//! Elections: when a node campaigns, and for whom it votes.
 //!
 //! ```text
 //!             no leader heard for E + random        a majority would vote        a majority voted
@@ -10,9 +10,9 @@
 //! ```
 //!
 //! The pre-vote (Ongaro's dissertation, section 9.6) raises no term. So a node that campaigned in vain while it was cut
-//! off doesn't disturb the cluster when it returns. The *promise* does the rest: a node that has heard a leader within
-//! the election timeout E votes for no other node, and doesn't adopt the term of a request. So for E after it has sent
-//! heartbeats that a quorum acked, a leader is the only one.
+//! off doesn't disturb the cluster when it returns. Besides, a node that has heard a leader within the election timeout
+//! E keeps a *promise*: it votes for no other node, and doesn't adopt the term of a request. So once a quorum has acked
+//! a leader's heartbeats, no other leader can be elected until E after they were sent.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,11 +25,11 @@ use super::{LogPosition, PulseSequence, Raft, RaftRole, RoleState};
 
 #[derive(Debug)]
 pub(super) struct Campaign {
-    /// It is a pre-vote.
+    /// Whether this campaign is a pre-vote.
     pub(super) is_pre: bool,
     /// The term of the campaign. In a pre-vote, that is one above the node's own term.
     pub(super) term: Term,
-    /// The old leader asked for it.
+    /// Whether the old leader has asked for this campaign, to hand over leadership.
     transfer: bool,
     pub(super) granted: BTreeSet<NodeId>,
     /// Voters that refuse for the whole term.
@@ -42,8 +42,8 @@ impl Raft {
     /// Whether this node may campaign: it is a voter in the membership in force, or in the latest one that it knows to
     /// be committed.
     ///
-    /// Why the committed one counts: A leads {A B C} and appends the entry that ends the change to {A D E}. Only B
-    /// receives it.
+    /// The committed membership must count, as this case shows. A leads {A B C} and appends the entry that ends the
+    /// change to {A D E}. Only B receives it.
     ///
     /// 1. A dies.
     /// 2. D and E need a majority of {A B C}, so they need B's vote. B's log is ahead, so it refuses.
@@ -69,8 +69,9 @@ impl Raft {
         self.membership().is_voter(candidate) || last > self.log.last()
     }
 
-    /// Shorter times don't shorten a promise already made, and a candidate votes for itself. So it waits for its
-    /// promise, too.
+    /// Draws a new random time at which this node campaigns unless it hears a leader. That time is never before the end
+    /// of its promise, because a candidate votes for itself. The promise may outlast the election timeout if the times
+    /// have become shorter.
     pub(super) fn redraw_election_deadline(&mut self) {
         let silence_ends = (self.now + self.timing.election).max(self.promised_until);
         self.election_deadline = silence_ends + self.rng.duration(self.timing.election_jitter);
@@ -93,8 +94,9 @@ impl Raft {
 
     /// Answers a request for a vote.
     ///
-    /// A learner that knows a membership answers, too. Requests go only to voters, so the request proves that it is one
-    /// by the candidate's log. Without this answer the cluster could be left without a possible leader:
+    /// A learner that knows a membership answers, too. Requests go only to voters, so the request proves that the
+    /// candidate's log makes this node a voter. Without this answer the cluster could be left without a possible
+    /// leader:
     ///
     /// 1. A, leader of {A B C}, appends the change to {A B D}; only B has it.
     /// 2. A dies.
@@ -185,15 +187,16 @@ impl Raft {
         }
     }
 
-    /// When to try again after a split vote. The voters already know that the leader is gone, so this is shorter than
-    /// E: the random part keeps the candidates apart, and the rest gives the heartbeat of another winner time to
-    /// arrive.
+    /// When to campaign again after a split vote. The voters already know that the leader is gone, so the wait is
+    /// shorter than E. Its random part keeps the candidates apart, and its fixed part gives the heartbeat of a possible
+    /// winner time to arrive.
     fn try_again_at(&mut self) -> Instant {
         self.now + self.timing.election / 5 + self.rng.duration(self.timing.election_jitter)
     }
 
-    /// Another candidate competes. The old leader is among the voters that haven't answered. So with two of three
-    /// voters left, or four of five, neither of two candidates would learn that it has lost.
+    /// Ends the campaign earlier, because a refusal shows that another candidate competes. The dead leader never
+    /// answers. So with two of three voters left, or four of five, neither of two candidates would get enough refusals
+    /// to learn that it has lost.
     fn shorten_campaign(&mut self) {
         let try_again_at = self.try_again_at();
         if let RoleState::Campaigning(campaign) = &mut self.role_state {
@@ -219,7 +222,8 @@ impl Raft {
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         assert!(term >= self.term, "back from term {} to {term}", self.term);
         if let RoleState::Leading(leading) = &self.role_state {
-            // Its leases counted on its own vote, too, so its promise goes on.
+            // The leases that this leader has granted count on its own promise, too, so it keeps that promise as a
+            // follower.
             self.promised_until = self.promised_until.max(self.contact_ends_at(leading, self.contact()));
         }
         if !matches!(self.role_state, RoleState::Following) {
@@ -272,7 +276,8 @@ impl Raft {
         self.maybe_win();
     }
 
-    /// Asks all voters that haven't granted yet. It repeats this, because messages get lost and promises end.
+    /// Asks the voters that haven't granted their vote yet, if a request is due. Requests are repeated, because
+    /// datagrams get lost and promises end.
     fn maybe_ask(&mut self) {
         let last = self.log.last();
         let voters = self.membership().all_voters();
@@ -310,7 +315,8 @@ impl Raft {
         self.report_role();
     }
 
-    /// The leader hands over to this node.
+    /// Campaigns at once because the leader hands over to this node, unless a later heartbeat shows that the leader has
+    /// given up the transfer.
     pub(super) fn on_timeout_now(&mut self, from: NodeId, term: Term, valid_through: PulseSequence) {
         let follows = matches!(self.role_state, RoleState::Following) && self.leader == Some(from) && term == self.term;
         if follows && self.heard_sequence <= valid_through && self.is_eligible() {

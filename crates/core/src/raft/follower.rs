@@ -1,4 +1,4 @@
-//! How all nodes handle a leader's messages.
+//! How followers, candidates and learners handle a leader's heartbeats, appends and snapshots.
 
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{LogIndex, NodeId, Term};
@@ -7,11 +7,12 @@ use super::message::{AppendOutcome, INDEX_MAX, Output, Payload, PulseMessage, St
 use super::{Entry, LogPosition, PulseSequence, Raft, RoleState, Snapshot, is_sane_timing};
 
 impl Raft {
-    /// Handles the fact that a leader of `term` has sent a message. Returns false if it is neither the current leader
-    /// nor a new one.
+    /// Follows `from`, which has sent a leader's message in `term`, and renews this node's promise. Returns false, and
+    /// changes nothing, if the term is over or has another leader.
     ///
-    /// It trusts any authenticated sender: only the winner of an election sends such messages. The sender may be
-    /// missing in the membership known here, or be a learner there, because of entries that it has yet to send.
+    /// Any authenticated sender is trusted, because only the winner of an election sends such messages. This node's
+    /// membership may lack the sender, or have it as a learner, if the entries that made it a voter haven't arrived
+    /// yet.
     fn accept_leader(&mut self, from: NodeId, term: Term) -> bool {
         let is_of_this_term = term == self.term;
         if term < self.term || (is_of_this_term && matches!(self.role_state, RoleState::Leading(_))) {
@@ -38,7 +39,7 @@ impl Raft {
         commit: LogIndex,
     ) {
         if term < self.term {
-            // The sender doesn't know that its term is over.
+            // The ack carries this node's term, from which the sender learns that its own is over.
             return self.ack(from, sequence);
         }
         // Check this first: an old heartbeat must not even end a campaign.
@@ -79,8 +80,8 @@ impl Raft {
         if self.contradicts_commit(previous, &entries) {
             return;
         }
-        // Committed entries are the same on all nodes. So an append that builds on one matches, even if this log no
-        // longer has it.
+        // Committed entries are the same on all nodes. So an append that follows a committed entry matches, even if
+        // this log has compacted that entry.
         let is_known =
             previous.index <= self.log.last().index && requires(Rule::AppendsMatchTheLog, self.log.contains(previous));
         if previous.index > self.commit_index && !is_known {
@@ -124,7 +125,7 @@ impl Raft {
         }
     }
 
-    /// What this log has instead of the expected entry at `index`.
+    /// The answer to an append that doesn't match: this log's entry at `index`, or its last entry if it is shorter.
     fn conflict(&self, index: LogIndex) -> AppendOutcome {
         let last = self.log.last();
         let found = match self.log.term_at(index) {
@@ -150,7 +151,7 @@ impl Raft {
         }
         if term == self.term {
             if self.log.contains(position) {
-                // This log has all that the snapshot contains, and now knows that it is committed.
+                // This log already has all entries of the snapshot. The snapshot only shows that they are committed.
                 self.commit_through(position.index);
             } else if position.index > self.commit_index {
                 self.restore(snapshot);

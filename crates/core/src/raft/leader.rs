@@ -10,11 +10,12 @@ use super::message::{AppendOutcome, Output, Payload, PulseMessage, StreamMessage
 use super::progress::{Progress, Sending};
 use super::{Entry, LogPosition, Membership, ProposeError, PulseSequence, Raft, RaftRole, RoleState};
 
-/// Heartbeat numbers that a transfer reserves: more than one peer gets within the election timeout in which it must
-/// succeed.
+/// How many heartbeat numbers a `TimeoutNow` stays valid for. That is more than one peer gets within the election
+/// timeout in which the transfer must succeed. To cancel the transfer, the leader skips past these numbers.
 const TRANSFER_SEQUENCES: u64 = 1 << 20;
 
-/// How often the pause after a stalled stream plane doubles: up to 64 election timeouts.
+/// How often the extra wait of a leader that stepped down for a stalled stream plane may double: up to 64 election
+/// timeouts.
 const STALLS_MAX: u32 = 5;
 
 /// State that only a leader has.
@@ -23,15 +24,15 @@ pub(super) struct Leading {
     /// When this node began to lead, or when the members last changed. New voters may not have acked yet, so their
     /// leader gets a grace period of one election timeout.
     pub(super) grace_from: Instant,
-    /// The first entry of its own term.
+    /// The index of this leader's first entry in its term.
     pub(super) own_entry: LogIndex,
     pub(super) heartbeat_at: Instant,
-    /// The highest heartbeat number sent to any peer. A peer that is let in again in the same term ignores numbers that
-    /// it has already heard.
+    /// The highest heartbeat number sent to any peer. The numbers for a new peer begin above it: a peer that is let in
+    /// again in the same term would ignore numbers that it has heard before.
     pub(super) numbered: PulseSequence,
     /// Since when entries have waited without any commit; `None` if no entry waits.
     pub(super) pending_since: Option<Instant>,
-    /// The size of those entries.
+    /// The size of the uncommitted entries.
     pub(super) pending_bytes: usize,
     pub(super) progress: BTreeMap<NodeId, Progress>,
     pub(super) transfer: Option<Transfer>,
@@ -83,7 +84,8 @@ impl Raft {
         self.membership().quorum_value(of).flatten()
     }
 
-    /// When contact with the quorum ends. A new leader has one election timeout.
+    /// When the leader has lost contact with the quorum, unless more acks arrive: one election timeout after the last
+    /// `contact`, or after the grace period began.
     pub(super) fn contact_ends_at(&self, leading: &Leading, contact: Option<Instant>) -> Instant {
         contact.map_or(leading.grace_from, |contact| contact.max(leading.grace_from)) + self.timing.election
     }
@@ -96,7 +98,8 @@ impl Raft {
         }
     }
 
-    /// When too many voters have owed an answer for too long. Commits don't show this:
+    /// When the leader steps down because too many voters have left its entries unanswered on the stream plane. Entries
+    /// may still commit in that case:
     ///
     /// 1. A firewall drops what goes to the leader's stream port. Its own connections work, so its entries arrive.
     /// 2. Heartbeat acks name these entries, and commit them.
@@ -112,7 +115,8 @@ impl Raft {
             .unwrap_or(Instant::FAR)
     }
 
-    /// When entries have waited for too long without any progress of a quorum; never while no entry waits.
+    /// When the leader steps down because entries wait and no quorum makes progress with them; never while no entry
+    /// waits.
     fn commits_stall_at(&self, leading: &Leading) -> Instant {
         let Some(pending_since) = leading.pending_since else { return Instant::FAR };
         let of = |node| match node == self.options.me {
@@ -133,8 +137,8 @@ impl Raft {
     pub(super) fn on_leader_timeout(&mut self) {
         let RoleState::Leading(leading) = &self.role_state else { return };
         let (out_of_contact, stalled) = (self.contact_ends_at(leading, self.contact()), self.stalls_at(leading));
-        // A forced election that may still come endangers only leases. If the candidate stays silent, a new term makes
-        // it void.
+        // While the receiver of a `TimeoutNow` may still campaign, this leader can grant no leases. If the receiver
+        // stays silent, the leader steps down, because a new term makes the `TimeoutNow` void.
         let forced_ends = leading.forced.map_or(Instant::FAR, |forced| forced.sent_at + self.timing.election * 3);
         let is_lost = forbids(Rule::LeaderNeedsQuorum, self.now >= out_of_contact);
         if is_lost || self.now >= forced_ends {
@@ -144,8 +148,8 @@ impl Raft {
             // Heartbeats work, so this node would win again at once with the same dead stream plane. Let other nodes
             // win first.
             let longer = self.timing.election * 2 * (1 << self.stalls);
-            // Another node may wait longer for a leader and block the election until this one has won again. So this
-            // node waits longer each time.
+            // Another node may have a longer election timeout, and refuse all votes until this node campaigns again. So
+            // this node waits twice as long each time.
             self.stalls = (self.stalls + 1).min(STALLS_MAX);
             return self.step_down(longer);
         }
@@ -163,7 +167,7 @@ impl Raft {
         }
     }
 
-    /// Steps down in the same term, and waits `longer` than an election timeout before it campaigns.
+    /// Steps down in the same term. This node waits for the election timeout plus `longer` before it campaigns.
     fn step_down(&mut self, longer: Duration) {
         let term = self.term;
         self.become_follower(term, None);
@@ -198,8 +202,8 @@ impl Raft {
         self.maybe_send_timeout_now();
     }
 
-    /// Adopts the members in force as peers. A node that has just left stays a peer for a while, so that it learns of
-    /// this and doesn't campaign.
+    /// Makes the current members the peers that get heartbeats and entries. A node that has just been removed stays a
+    /// peer for a while, so that it learns of its removal and doesn't campaign.
     fn adopt_peers(&mut self) {
         let all_members = self.membership().all_members();
         let next = self.log.last().index.next();
@@ -213,7 +217,7 @@ impl Raft {
         }
         for node in all_members.into_iter().filter(|node| *node != self.options.me) {
             leading.progress.entry(node).or_insert_with(|| {
-                // A new peer doesn't wait for the next round.
+                // A new peer gets its first heartbeat at once.
                 leading.heartbeat_at = self.now;
                 let numbered =
                     if is_enforced(Rule::HeartbeatNumbersRise) { leading.numbered } else { PulseSequence::ZERO };
@@ -266,8 +270,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Tells the new leader to campaign once it has the whole log. Repeated with each heartbeat, because connections
-    /// break.
+    /// Tells the successor to campaign, once it has the whole log. This is repeated with each heartbeat, because
+    /// connections break.
     fn maybe_send_timeout_now(&mut self) {
         let RoleState::Leading(leading) = &mut self.role_state else { return };
         let Some(Transfer { to, .. }) = leading.transfer else { return };
@@ -281,8 +285,8 @@ impl Raft {
         self.outputs.push_back(Output::Stream { to, message });
     }
 
-    /// The node didn't take over in time. Later heartbeats to it have numbers beyond those of the transfer. So a
-    /// `TimeoutNow` that arrives after one of them is void.
+    /// Cancels a transfer whose successor didn't take over in time. Later heartbeats to the successor get numbers above
+    /// the `valid_through` of the `TimeoutNow`. So a `TimeoutNow` that arrives after such a heartbeat is void.
     fn give_up_transfer(&mut self) {
         let RoleState::Leading(leading) = &mut self.role_state else { return };
         leading.transfer = None;
@@ -294,7 +298,8 @@ impl Raft {
         }
     }
 
-    /// Begins to lead: sends heartbeats to all, and an entry of its own term, without which nothing commits.
+    /// Begins to lead: sends heartbeats to all members, and appends an entry of the new term. No entry can commit until
+    /// that one does.
     pub(super) fn become_leader(&mut self) {
         let own_entry = self.log.last().index.next();
         self.leader = Some(self.options.me);
@@ -304,7 +309,7 @@ impl Raft {
         debug_assert_eq!(self.role(), RaftRole::Leader);
         self.report_role();
         self.adopt_peers();
-        // Heartbeats first: they end other campaigns.
+        // Send the heartbeats before the entry, because they end the campaigns of other nodes.
         self.maybe_heartbeat();
         self.append_first();
     }
@@ -313,16 +318,16 @@ impl Raft {
 // ---- replication ----------------------------------------------------------------------------------------------------
 // How the leader replicates and commits entries.
 
-/// Uncommitted entries that a leader accepts. The next proposal gets [`ProposeError::Busy`].
+/// The most uncommitted entries that a leader accepts. The next proposal gets [`ProposeError::Busy`].
 pub const UNCOMMITTED_ENTRIES_MAX: usize = 4096;
-/// Their total size: more than a healthy cluster ever has in flight.
+/// The most bytes of uncommitted entries: more than a healthy cluster ever has in flight.
 pub const UNCOMMITTED_BYTES_MAX: usize = 8 << 20;
 /// The largest command. It travels in one append, which travels in one frame.
 pub const COMMAND_BYTES_MAX: usize = 1 << 20;
 
 impl Raft {
-    /// A leader's first entry. In an empty log it states the founders' membership, for nodes that receive the log from
-    /// its start. Otherwise it is empty.
+    /// Appends a new leader's first entry. In an empty log it states the founders' membership, for nodes that receive
+    /// the log from its start. Otherwise it is empty.
     fn append_first(&mut self) {
         let payload = match self.log.last() == LogPosition::ZERO {
             true => Payload::Members(self.membership().clone()),
@@ -331,7 +336,7 @@ impl Raft {
         self.append_own(payload);
     }
 
-    /// Appends an entry of its own term and sends it to all peers.
+    /// Appends an entry in this leader's term, and sends it to all peers.
     fn append_own(&mut self, payload: Payload) -> LogIndex {
         let index = self.log.last().index.next();
         let changes_members = matches!(payload, Payload::Members(_));
@@ -404,7 +409,7 @@ impl Raft {
         !self.membership().learners.intersection(voters).any(lags)
     }
 
-    /// Sends each peer what is due on the stream plane.
+    /// Sends each peer the entries, snapshot or commit index that are due for it on the stream plane.
     fn send_appends(&mut self) {
         let sending = self.sending();
         let RoleState::Leading(leading) = &mut self.role_state else { return };
@@ -446,7 +451,8 @@ impl Raft {
         let is_news = match outcome {
             AppendOutcome::Matched { through } => match self.log.term_at(through) {
                 Some(term) => progress.on_stream_matched(self.now, LogPosition::new(through, term)),
-                // `through` is compacted, so it is no news, or past the end of the log, which is invalid.
+                // Either `through` is compacted, so the answer is outdated, or it is past the end of the log, so the
+                // answer is invalid.
                 None => false,
             },
             AppendOutcome::Conflict { found, first_of_term } => {
@@ -468,7 +474,8 @@ impl Raft {
         self.on_append_answer(from, term, through, outcome);
     }
 
-    /// Commits what a quorum has, and sends the peer what it waits for.
+    /// After an answer or ack: commits further entries if the peer has confirmed new ones (`is_news`), continues a
+    /// transfer to it, and sends the appends that are due.
     fn after_answer(&mut self, from: NodeId, is_news: bool) {
         if is_news {
             self.maybe_commit();
@@ -482,7 +489,7 @@ impl Raft {
         self.send_appends();
     }
 
-    /// Commits what a quorum has, if that is an entry of the leader's own term.
+    /// Commits the last entry that a quorum has, and all before it, if that entry is of the leader's own term.
     ///
     /// Entries of earlier terms are never committed by counting (section 5.4.2, figure 8 of the paper): even if a
     /// majority has one, a later leader may overwrite it. They commit together with the first entry of the leader's own
@@ -509,8 +516,8 @@ impl Raft {
         self.maybe_finish_change();
     }
 
-    /// Once a joint membership is committed, appends the one that it leads to. Once that is committed, a leader that
-    /// isn't part of it steps down.
+    /// Continues a change of voters. Once the joint membership is committed, it appends the final one. Once the final
+    /// one is committed, a leader that is no voter in it steps down.
     fn maybe_finish_change(&mut self) {
         if self.log.memberships().latest_index() > self.commit_index {
             return;

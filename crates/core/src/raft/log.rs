@@ -1,4 +1,4 @@
-//! The log in memory.
+//! The Raft log: a snapshot and the entries after it, all in memory.
 
 use std::collections::VecDeque;
 
@@ -51,7 +51,7 @@ impl Log {
         self.entries.len()
     }
 
-    /// About how many bytes they take.
+    /// About how many bytes the entries in memory take.
     pub(super) const fn len_bytes(&self) -> usize {
         self.entries_bytes
     }
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_with_a_term_not_after_another_is_found_through_snapshots_too() {
+    fn last_not_after_finds_entries_and_falls_back_to_the_snapshot() {
         let mut log = log(&[1, 1, 2, 4, 4]);
         for (index, term, expected) in [(5, 4, (5, 4)), (5, 3, (3, 2)), (9, 9, (5, 4)), (1, 4, (1, 1)), (5, 0, (0, 0))]
         {

@@ -70,7 +70,7 @@ impl Membership {
         self.voters.union(&self.outgoing).copied().collect()
     }
 
-    /// Whether a peer may send this: there are voters, no learner is a voter, and the sets are not too large.
+    /// Whether this membership is valid: it has voters, no learner is a voter, and the sets are not too large.
     pub(super) fn is_sane(&self) -> bool {
         let small = |set: &BTreeSet<NodeId>| set.len() <= limits::NODES_MAX;
         !self.voters.is_empty()
@@ -142,7 +142,7 @@ impl<T: Clone> History<T> {
         self.changes.last().map_or(&self.base, |(_, value)| value)
     }
 
-    /// The index that set it; 0 if the log doesn't reach back so far.
+    /// The index of the entry that set the latest value; 0 if that value comes from the snapshot.
     pub(super) fn latest_index(&self) -> LogIndex {
         self.changes.last().map_or(LogIndex::ZERO, |(index, _)| *index)
     }
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn truncation_brings_the_setting_before_back_and_compaction_keeps_the_one_in_force() {
+    fn truncation_restores_the_previous_setting_and_compaction_keeps_the_current_one() {
         let mut history = History::new('a');
         history.append(LogIndex(3), 'b');
         history.append(LogIndex(7), 'c');

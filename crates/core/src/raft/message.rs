@@ -11,7 +11,7 @@ use super::Membership;
 /// A term that no real cluster reaches: at one election a nanosecond it would take a century. Messages with a later one
 /// are dropped, so that no peer can make a node's term overflow.
 pub(super) const TERM_MAX: Term = Term(1 << 61);
-/// The same limit for indices.
+/// An index that no real cluster reaches. Messages with a higher one are dropped, so that no index overflows.
 pub(super) const INDEX_MAX: LogIndex = LogIndex(1 << 61);
 
 /// An index and the term of its entry. The order is that of "more up-to-date" in the paper (section 5.4.1): the later
@@ -65,7 +65,8 @@ impl fmt::Display for PulseSequence {
 /// The content of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Payload {
-    /// Empty. A new leader's first entry shows what is committed, and later ones show whether streams work.
+    /// An empty entry. A new leader appends one to commit the entries of earlier terms. Later ones test whether the
+    /// stream plane works.
     Noop,
     /// The members from here on.
     Members(Membership),
@@ -327,7 +328,8 @@ pub enum StreamMessage {
     TimeoutNow {
         /// The leader's term.
         term: Term,
-        /// Void once the receiver has heard a heartbeat with a later number: the leader has given up.
+        /// The order is void once the receiver has heard a heartbeat with a higher number, which means that the leader
+        /// has given up the transfer.
         valid_through: PulseSequence,
     },
 }
@@ -385,7 +387,7 @@ pub enum RaftRole {
     Leader,
 }
 
-/// What the caller has to do, in this order.
+/// An output of [`super::Raft`]. The caller must carry outputs out in the order in which it gets them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Send this as a datagram.

@@ -5,19 +5,22 @@
 //! leadership transfer and snapshots. Commands are opaque bytes here. The log holds no user data.
 //!
 //! [`Raft`] is the state machine of one member. It is pure: `handle_pulse`, `handle_stream`, `handle_timeout`, the
-//! proposals and `compact` take one input each. `poll_output` returns what it caused, and `poll_timeout` says when to
-//! call `handle_timeout`. Nothing is written to disk. A [`NodeId`] stands for one run of a process, so no node can
-//! forget a vote that it gave. A restarted process is a new node: it begins as a learner and takes over its slot by a
-//! change of members.
+//! proposals and `compact` take one input each. `poll_output` returns the resulting outputs, and `poll_timeout` says
+//! when to call `handle_timeout`. Nothing is written to disk. A [`NodeId`] stands for one run of a process, so no node
+//! can forget a vote that it gave. A restarted process is a new node: it begins as a learner and takes over its slot by
+//! a change of members.
+//!
+//! Throughout this module, E is the election timeout, and *the times* are the [`Timing`]: E, the interval of
+//! heartbeats, the length of leases, and the silence after which a node is down.
 //!
 //! # Roles
 //!
 //! | [`RaftRole`] | does |
 //! |---|---|
-//! | Learner | receives the log; never campaigns; votes only in the case that `election` explains |
+//! | Learner | receives the log; never campaigns; votes only if a candidate's longer log makes it a voter |
 //! | Follower | a voter that receives the log, acks heartbeats, and promises with each ack to vote for no other node for a while |
 //! | PreCandidate | has heard no leader for the election timeout E and a random part; asks which voters would vote for it |
-//! | Candidate | would win, so it raises the term and asks for votes |
+//! | Candidate | has won the pre-vote, so it raises the term and asks for votes |
 //! | Leader | sends heartbeats, replicates its log, commits what a quorum has; steps down when it loses contact |
 //!
 //! # Two planes
@@ -25,19 +28,20 @@
 //! | message | plane | why there |
 //! |---|---|---|
 //! | Heartbeat, HeartbeatAck | pulse | small, and worthless when late; never behind large messages |
-//! | PreVote, Vote, their answers | pulse | the same; repeated until the election is decided |
-//! | Append, AppendAnswer | stream | order and flow control |
-//! | InstallSnapshot, SnapshotAnswer | stream | size |
+//! | PreVote, Vote, their answers | pulse | small, and worthless when late; repeated until the election is decided |
+//! | Append, AppendAnswer | stream | need order and flow control |
+//! | InstallSnapshot, SnapshotAnswer | stream | a snapshot is too large for a datagram |
 //! | TimeoutNow | stream | rare, and should not get lost |
 //!
-//! The pulse plane may lose, repeat, reorder and delay messages. So heartbeats are numbered, an old number changes
-//! nothing, and an ack counts from the moment when its heartbeat was *sent*. The stream plane keeps the order while a
-//! connection lives, and loses what is under way when it breaks. Each plane watches the other:
+//! The pulse plane (datagrams) may lose, repeat, reorder and delay messages. So heartbeats are numbered, an old number
+//! changes nothing, and an ack counts from the moment when its heartbeat was *sent*. The stream plane (connections)
+//! keeps the order while a connection lives, and loses the messages in transit when it breaks. Either plane can fail
+//! alone, so each is used to check the other:
 //!
 //! - An ack names the follower's last entry. If that doesn't match what the leader has sent, and no message under way
 //!   explains it, the leader probes over the stream at once (`progress`).
-//! - A leader steps down if no quorum answers its entries on the stream plane for 2 E, even if heartbeats work and their
-//!   acks commit the entries. No other node would campaign otherwise.
+//! - A leader steps down if no quorum answers its entries on the stream plane for 2 E, even if heartbeats work and
+//!   their acks commit the entries. Its heartbeats would otherwise keep all other nodes from campaigning.
 //! - A leader steps down if no quorum acks its heartbeats for E, even if its stream works.
 //!
 //! # Members
@@ -48,12 +52,12 @@
 //!
 //! # Promises and leases
 //!
-//! A node that hears a leader votes for no other node for E, whatever the requested term, and doesn't adopt that term.
-//! The leader keeps the same promise until E after its last contact. So there is no other leader for E after
-//! [`Raft::quorum_contact`], and a lease of [`Raft::lease`] < E from that moment is safe, within clock drift. Only
-//! [`Raft::transfer`] breaks promises. Nodes may promise for longer than the committed E ([`Raft::timing`],
-//! [`Raft::extend_timeouts`]). Each ack says for how long, and leases depend on that ([`Raft::promised`]). No node
-//! campaigns before its own promise has ended.
+//! A node that hears a leader *promises* to vote for no other node for E, whatever the requested term, and doesn't
+//! adopt that term. The leader keeps the same promise until E after its last contact with a quorum. So there is no
+//! other leader for E after [`Raft::quorum_contact`], and a lease of [`Raft::lease`] < E from that moment is safe,
+//! within clock drift. Only [`Raft::transfer`] breaks promises. Nodes may promise for longer than the committed E
+//! ([`Raft::timing`], [`Raft::extend_timeouts`]). Each ack says how long its promise is, and the length of leases
+//! follows from that ([`Raft::promised`]). No node campaigns before its own promise has ended.
 //!
 //! # Invariants
 //!
@@ -70,10 +74,12 @@
 //!
 //! # Left out
 //!
-//! Reads: use a lease, or propose a command. Flexible quorums: a commit by half of the voters would forget which copies
-//! were in sync. Disks. Witnesses. Forwarding of proposals: [`ProposeError::NotLeader`] names the leader. Promotion of
-//! learners and demotion of silent voters: the layer above decides by [`Raft::match_index`] and
-//! [`Raft::peer_acked_at`].
+//! - Reads: use a lease, or propose a command.
+//! - Flexible quorums: if half of the voters could commit, the other half could forget which copies were in sync.
+//! - Disks, and witness nodes.
+//! - Forwarding of proposals: [`ProposeError::NotLeader`] names the leader.
+//! - Promotion of learners and demotion of silent voters: the caller decides these by [`Raft::match_index`] and
+//!   [`Raft::peer_acked_at`].
 
 mod election;
 mod follower;
@@ -124,19 +130,20 @@ pub struct Raft {
     leader_heard_at: Option<Instant>,
     /// The number of the latest heartbeat from this term's leader.
     heard_sequence: PulseSequence,
-    /// This node votes for no node before then.
+    /// The end of this node's promise to a leader. It grants no vote before this time, except in a transfer.
     promised_until: Instant,
     election_deadline: Instant,
     role_state: RoleState,
-    /// How often it stepped down because its stream plane stood still, since a quorum last answered it there.
+    /// How often this node has stepped down because its stream plane stalled. The count is reset when a quorum answers
+    /// it there.
     stalls: u32,
     log: Log,
     commit_index: LogIndex,
-    /// The times in use: of all that may be in force on some node, the safest of each.
+    /// The times in use. While the log changes them, each is the safest of the old and the new values.
     timing: Timing,
-    /// Longer waits that this node has chosen by itself.
+    /// Longer timeouts that this node has chosen by itself ([`Raft::extend_timeouts`]).
     extended_timing: Option<Timing>,
-    /// What the caller was last told.
+    /// The role, term and leader in the last [`Output::RoleChanged`].
     reported: (RaftRole, Term, Option<NodeId>),
     summary: Summary,
     outputs: VecDeque<Output>,
@@ -152,8 +159,8 @@ impl Raft {
         Self::new(options, nothing, now, rng)
     }
 
-    /// The only voter of a log that begins with `snapshot`: a survivor of a lost majority, started by an operator. It
-    /// elects itself.
+    /// The only voter of a log that begins with `snapshot`: the survivor that begins a new generation after the loss of
+    /// a majority. It elects itself.
     #[must_use]
     pub fn survivor(options: RaftOptions, snapshot: Snapshot, now: Instant, rng: Rng) -> Self {
         let alone = Membership::of_voters(BTreeSet::from([options.me]));
@@ -330,8 +337,8 @@ impl Raft {
     /// Proposes exactly `voters` as the voters. Each must be a voter or a learner now. The change is joint, and the
     /// leader completes it once the joint membership is committed. Omitted voters leave the membership.
     ///
-    /// A learner must have received the first entry of this leader's term. The caller decides how far behind it may
-    /// still be ([`Raft::match_index`]): until it has caught up, it can't help to commit.
+    /// A learner among them must have received the first entry of this leader's term. The caller decides how far behind
+    /// it may be otherwise ([`Raft::match_index`]): until it has caught up, it can't help to commit.
     pub fn propose_voters(&mut self, now: Instant, voters: BTreeSet<NodeId>) -> Result<LogIndex, ProposeError> {
         self.advance(now);
         if !self.have_caught_up(&voters) {
@@ -387,13 +394,13 @@ impl Raft {
         self.term
     }
 
-    /// The node that got this node's vote in that term.
+    /// The node that got this node's vote in the current term.
     #[must_use]
     pub const fn voted_for(&self) -> Option<NodeId> {
         self.voted_for
     }
 
-    /// The leader of that term, if known. It may be this node.
+    /// The leader of the current term, if known. It may be this node.
     #[must_use]
     pub const fn leader(&self) -> Option<NodeId> {
         self.leader
@@ -405,13 +412,14 @@ impl Raft {
         self.log.memberships().latest()
     }
 
-    /// Whether voters other than `nodes` are a majority in a membership that may be in force: the committed one, or a
-    /// later one in this log. If they are in none, and no log of `nodes` is longer, this log has every committed entry.
+    /// Whether the voters other than `nodes` could have committed entries by themselves: they are a majority in the
+    /// committed membership, or in a later one in this log. If they aren't, the longest log among `nodes` has every
+    /// committed entry.
     #[must_use]
     pub fn may_commit_without(&self, nodes: &[NodeId]) -> bool {
         let memberships = self.log.memberships();
         let mut possible = memberships.after(self.commit_index).chain([memberships.at(self.commit_index)]);
-        // A joint membership may have been completed.
+        // The others may have completed a joint change, so judge it by its new voters alone.
         possible.any(|membership| membership.settled().is_quorum(|node| !nodes.contains(&node)))
     }
 
@@ -467,7 +475,8 @@ impl Raft {
         }
     }
 
-    /// Whether it leads and has committed an entry of its own term. Only then does it know all committed entries.
+    /// Whether this node leads and has committed an entry of its own term. Only then does it know which entries are
+    /// committed.
     #[must_use]
     pub fn is_ready_leader(&self) -> bool {
         matches!(&self.role_state, RoleState::Leading(leading) if leading.own_entry <= self.commit_index)
@@ -494,7 +503,8 @@ impl Raft {
         self.progress_of(node).and_then(Progress::acked_at)
     }
 
-    /// Leader: when `node` was last heard on the stream plane. It is asked there, too, while it sends no acks.
+    /// Leader: when `node` was last heard on the stream plane. While a node acks no heartbeats, the leader probes it on
+    /// that plane.
     #[must_use]
     pub fn peer_stream_heard_at(&self, node: NodeId) -> Option<Instant> {
         self.progress_of(node).and_then(Progress::stream_heard_at)
@@ -506,7 +516,8 @@ impl Raft {
         self.progress_of(node).and_then(Progress::round_trip)
     }
 
-    /// Appends and truncations may change the membership and the times in force.
+    /// Updates the times, the election deadline and the role. An append, a truncation or a commit may have changed the
+    /// membership or the times in force.
     fn after_log_changed(&mut self) {
         self.keep_times();
         if self.election_deadline == Instant::FAR && self.is_eligible() {
@@ -587,8 +598,8 @@ impl Raft {
 // | election, jitter, down | the longer | a promise must be kept, and waiting longer is always safe |
 // | lease | the shorter, limited by what the quorum in contact has promised | a lease must end before a promise |
 //
-// A promise holds to its end, even if the times get shorter. This is true of voters, followers and the leader itself,
-// which counts its own promise when it grants leases.
+// A promise holds to its end, even if the times get shorter. That includes the leader's own promise, because its leases
+// count on it like on those of the other voters.
 
 impl Raft {
     /// The times that this node uses. During a change, that is the safest of old and new ones.
@@ -597,14 +608,16 @@ impl Raft {
         self.timing
     }
 
-    /// Leader: the longest lease from [`Raft::quorum_contact`] on. It is the shortest one that may be in force on any
-    /// node. Its share of [`Raft::promised`] is at most the committed lease's share of the committed election timeout.
+    /// Leader: the longest lease that it may grant, counted from [`Raft::quorum_contact`]. That is the shortest `lease`
+    /// that any node may be using. If the quorum has promised less than the committed election timeout, the lease
+    /// shrinks in proportion.
     #[must_use]
     pub fn lease(&self) -> Duration {
         self.lease_within(self.promised())
     }
 
-    /// [`Raft::timing`] with [`Raft::lease`] and [`Raft::promised`], for granting leases.
+    /// The times for granting leases: [`Raft::timing`], with [`Raft::lease`] as the lease and [`Raft::promised`] as the
+    /// election timeout.
     #[must_use]
     pub fn lease_timing(&self) -> Timing {
         let promised = self.promised();
@@ -627,8 +640,8 @@ impl Raft {
     /// Uses `extended_timing` where it is longer than the times in the log; `None` ends this. It needs no agreement:
     /// longer promises, and longer waits for a leader, votes and acks, are always safe, and leases don't get longer.
     ///
-    /// It helps when the cluster can't agree on longer times because the current ones are too short. With a round trip
-    /// of E, no leader lasts long enough to commit anything.
+    /// This helps when the cluster can't agree on longer times because the current ones are too short. With a round
+    /// trip of E, no leader lasts long enough to commit anything.
     pub fn extend_timeouts(&mut self, extended_timing: Option<Timing>) {
         let extended_timing = extended_timing.filter(is_sane_timing);
         if self.extended_timing != extended_timing {
@@ -653,7 +666,9 @@ impl Raft {
         if kept.election < self.timing.election
             && let RoleState::Leading(leading) = &self.role_state
         {
-            // Earlier leases count on this leader's promise, too:
+            // The election timeout shrinks, but earlier leases count on this leader's longer promise. For example, A
+            // leads {A B C} and grants a lease of 240 ms under E = 300 ms. Then E = 100 ms is committed. A hears no
+            // other node and steps down after 100 ms. Its vote must not help C to lead while the lease runs.
             // 1. A, leader of {A B C}, grants a lease of 240 ms under E = 300 ms; 2. E = 100 ms is committed; 3. A
             //    hears no other node and steps down after 100 ms; 4. its vote must not help C to lead while the lease
             //    runs.
@@ -663,7 +678,8 @@ impl Raft {
     }
 }
 
-/// Raises the election timeout, its jitter and `down` to those of `other`. These may differ between nodes.
+/// Raises the election timeout, its jitter and `down` in `kept` to those of `other`. A node may lengthen these three
+/// without the others' agreement.
 fn wait_longer(kept: &mut Timing, other: &Timing) {
     kept.election = kept.election.max(other.election);
     kept.election_jitter = kept.election_jitter.max(other.election_jitter);
@@ -703,14 +719,14 @@ impl Raft {
         self.summary.quorum_contact
     }
 
-    /// Leader: how long after [`Raft::quorum_contact`] its voters vote for no other node. This is shorter than the
-    /// leader's own election timeout if they promised under shorter times.
+    /// Leader: for how long after [`Raft::quorum_contact`] the quorum has promised to vote for no other node. This is
+    /// shorter than the leader's own election timeout if the voters promised under shorter times.
     #[must_use]
     pub const fn promised(&self) -> Duration {
         self.summary.promised
     }
 
-    /// Ends every input.
+    /// Computes the [`Summary`], and checks the invariants in debug builds. Every input ends with this.
     fn finish(&mut self) {
         let (due_at, quorum_contact, promised) = match &self.role_state {
             RoleState::Following => (self.election_deadline, None, self.timing.election),
@@ -727,7 +743,8 @@ impl Raft {
         }
     }
 
-    /// How long the voters that make up this `contact` vote for no other node, without the leader itself.
+    /// The shortest promise among the voters that make up this `contact`, and at most the leader's own election
+    /// timeout.
     fn promised_since(&self, leading: &Leading, contact: Option<Instant>) -> Duration {
         let in_contact = leading.progress.iter().filter(|(node, progress)| {
             contact.is_some() && progress.contact() >= contact && self.membership().is_voter(**node)
@@ -761,7 +778,7 @@ impl RaftOptions {
     }
 }
 
-/// Why a proposal was refused. It has not happened, so it can be tried again.
+/// Why a proposal was refused. Nothing was appended, so it is safe to try again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProposeError {
     /// Another node leads, or no leader is known.
@@ -773,7 +790,7 @@ pub enum ProposeError {
     Busy,
     /// The leader has committed no entry of its own term yet, or a future voter hasn't caught up. Try again later.
     NotReady,
-    /// It isn't possible, now or later.
+    /// The proposal is invalid, for this reason. Trying again won't help.
     Refused(String),
 }
 

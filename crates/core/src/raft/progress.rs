@@ -1,4 +1,4 @@
-//! What a leader knows about one peer.
+//! A leader's record of one peer: how far its log matches, which messages are on their way to it, and when it last answered.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,10 +9,11 @@ use super::log::Log;
 use super::message::StreamMessage;
 use super::{LogPosition, PulseSequence};
 
-/// Appends on the way to one peer. With a round trip of 100 ms and appends of 256 KiB this allows 40 MB/s, far more
-/// than the control log needs.
+/// The most unanswered appends to one peer. With a round trip of 100 ms and appends of 256 KiB this allows 40 MB/s, far
+/// more than the control log needs.
 const IN_FLIGHT_APPENDS_MAX: usize = 16;
-/// Heartbeats with a remembered send time. Acks of older ones are useless: no lease is that long.
+/// How many heartbeats' send times are remembered. An ack of an older heartbeat is useless, because no lease lasts that
+/// long.
 const HEARTBEATS_REMEMBERED_MAX: usize = 64;
 
 /// How a peer's log is brought up to date.
@@ -49,7 +50,7 @@ struct InFlight {
     sent_at: Instant,
 }
 
-/// What a leader adds to each message.
+/// The leader's state that is needed to build a message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sending {
     pub(super) now: Instant,
@@ -70,7 +71,7 @@ pub(super) struct Progress {
     answered: LogIndex,
     /// The last entry that was sent.
     sent: LogIndex,
-    /// Since when it owes an answer on the stream plane and has given none.
+    /// Since when the peer has left entries unanswered on the stream plane, and sent no other answer there.
     unanswered_since: Option<Instant>,
     next: LogIndex,
     mode: Mode,
@@ -84,7 +85,8 @@ pub(super) struct Progress {
     acked_at: Option<Instant>,
     promise: Duration,
     round_trip: Option<Duration>,
-    /// It has left the membership, and gets messages until then so that it learns this.
+    /// If the peer was removed from the membership: until when it still gets messages, so that it learns of its
+    /// removal.
     pub(super) leaves_at: Option<Instant>,
 }
 
@@ -113,17 +115,17 @@ impl Progress {
         }
     }
 
-    /// The last entry that its log is known to share with the leader's.
+    /// The last entry that the peer's log is known to share with the leader's.
     pub(super) const fn matched(&self) -> LogPosition {
         self.matched
     }
 
-    /// The last entry that it has confirmed on the stream plane.
+    /// The last entry that the peer has confirmed on the stream plane.
     pub(super) const fn answered(&self) -> LogIndex {
         self.answered
     }
 
-    /// Since when it has given no answer on the stream plane, although entries that it was sent have none.
+    /// Since when the peer has sent no answer on the stream plane, although it has unanswered entries.
     pub(super) const fn unanswered_since(&self) -> Option<Instant> {
         self.unanswered_since
     }
@@ -133,12 +135,12 @@ impl Progress {
         self.unanswered_since = (self.answered < self.sent).then_some(now);
     }
 
-    /// When it was last heard, or made progress, on the stream plane.
+    /// When the peer last answered on the stream plane, or showed by an ack that entries have reached it there.
     pub(super) const fn stream_heard_at(&self) -> Option<Instant> {
         self.stream_heard_at
     }
 
-    /// The send time of the latest heartbeat that it acked.
+    /// The send time of the latest heartbeat that the peer has acked.
     pub(super) const fn contact(&self) -> Option<Instant> {
         self.contact
     }
@@ -151,7 +153,7 @@ impl Progress {
         self.acked_sequence
     }
 
-    /// How long it votes for no other node, according to its latest ack.
+    /// How long the peer has promised to vote for no other node, according to its latest ack.
     pub(super) const fn promise(&self) -> Duration {
         self.promise
     }
@@ -160,7 +162,7 @@ impl Progress {
         self.round_trip
     }
 
-    /// The number of the latest heartbeat sent to it.
+    /// The number of the latest heartbeat sent to the peer.
     pub(super) const fn sequence(&self) -> PulseSequence {
         self.sequence
     }
@@ -205,7 +207,8 @@ impl Progress {
         }
     }
 
-    /// Handles a stream answer: its log equals the leader's through `position`. Returns whether that is new.
+    /// Handles an answer on the stream plane which says that the peer's log equals the leader's through `position`.
+    /// Returns whether that moves `matched`.
     pub(super) fn on_stream_matched(&mut self, now: Instant, position: LogPosition) -> bool {
         self.stream_heard_at = Some(now);
         self.answered = self.answered.max(position.index);
@@ -275,8 +278,8 @@ impl Progress {
         self.in_flight.clear();
     }
 
-    /// Handles a conflict: the peer doesn't have the entry at `previous`, but `found`, whose term begins at
-    /// `first_of_term` in its log.
+    /// Handles a refused append: the peer lacks the leader's entry at `previous`. It has the entry `found` instead,
+    /// whose term begins at `first_of_term` in its log.
     pub(super) fn on_conflict(
         &mut self,
         now: Instant,
@@ -296,8 +299,9 @@ impl Progress {
         }
     }
 
-    /// Asks for a sign of life on the stream plane by an append without entries: if the peer has sent no ack for half of
-    /// `down`, because datagrams get lost, or if only its acks have confirmed entries, because connections break.
+    /// Schedules an append without entries, to get an answer on the stream plane. That is needed in two cases. If the
+    /// peer has sent no ack for half of `down`, only its datagrams may be getting lost. If it has confirmed entries
+    /// only by acks, a broken connection may have lost its answer.
     pub(super) fn maybe_ask_over_stream(&mut self, now: Instant, timing: &Timing) {
         let is_silent = self.acked_at.is_some_and(|at| now.since(at) > timing.down / 2);
         let is_overdue = self.unanswered_since.is_some_and(|since| self.is_overdue(timing, since));
@@ -306,7 +310,7 @@ impl Progress {
         }
     }
 
-    /// Sends again what has had no answer for too long.
+    /// Starts a new probe if an append or a snapshot has had no answer for too long.
     pub(super) fn maybe_resend(&mut self, now: Instant, timing: &Timing) {
         let timeout = (timing.heartbeat * 5).max(self.round_trip.unwrap_or_default() * 4);
         match self.mode {
@@ -314,7 +318,8 @@ impl Progress {
             Mode::Pipeline if self.in_flight.front().is_some_and(|append| append.sent_at + timeout <= now) => {
                 self.probe(self.matched.index.next(), true);
             }
-            // A snapshot is large, so it gets more time. For an unreachable peer it waits in the queue: one is enough.
+            // A snapshot is large, so it gets more time. It is repeated only if the peer acks later heartbeats: for an
+            // unreachable peer, the first one still waits in the queue.
             Mode::Snapshot { sent_at } if sent_at + timeout * 4 <= now && self.is_overdue(timing, sent_at) => {
                 self.probe(self.next, true);
             }
@@ -383,8 +388,8 @@ impl Progress {
     }
 }
 
-/// The last entry that the peer's log may share with the leader's, if it has `found` and that term begins at
-/// `first_of_term` there.
+/// The last index at which the peer's log may still equal the leader's. The peer has the entry `found`, whose term
+/// begins at `first_of_term` in its log.
 ///
 /// If the leader has entries of that term, both got them from the same leader and agree as far as both go. If not, no
 /// entry of that term survives, and the whole term is skipped. So repair takes one round trip for each term in which

@@ -100,7 +100,7 @@ impl Network {
         Self::founded_with(seed, voters, 4096)
     }
 
-    /// The same with appends of about `append_bytes_max` bytes.
+    /// Like [`Self::founded`], with appends of about `append_bytes_max` bytes.
     pub(super) fn founded_with(seed: u64, voters: u8, append_bytes_max: usize) -> Self {
         let members = Membership::of_voters((1..=voters).map(node).collect());
         let mut network = Self {
@@ -393,7 +393,7 @@ pub(super) struct Checker {
     known: BTreeMap<LogPosition, (Payload, LogPosition)>,
     last_seen: BTreeMap<NodeId, (Term, RaftRole, LogPosition)>,
     pub(super) membership: Membership,
-    /// How long each leader may use a lease that it had, and in which term. A lease stays valid even if the times get
+    /// For each leader: the term of its last lease, and when that lease ends. A lease stays valid even if the times get
     /// shorter. Only a transfer ends it early, because its caller waits until the lease is over.
     leases: BTreeMap<NodeId, (Term, Instant)>,
     /// How often leases were tested while one was valid. Tests use this to see that it happened.
@@ -401,7 +401,7 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    /// The state of a machine that joins all applied entries.
+    /// The state after the entry at `index`, for snapshots: all applied entries, concatenated.
     pub(super) fn state_at(&self, index: LogIndex) -> Blob {
         let mut state = String::new();
         for entry in self.committed.range(..=index).map(|(_, entry)| entry) {

@@ -1,4 +1,4 @@
-//! How a cluster begins, empty or with kept data, and how it goes on to the next level.
+//! Applies the commands that [found a cluster](crate::founding), and the one that raises its level.
 
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{
@@ -20,7 +20,8 @@ impl ControlState {
         self.found(epoch, settings, key_hash, slots, founders)
     }
 
-    /// Founds the cluster. `key_hash` never changes afterwards: another hash would look for keys in the wrong
+    /// Registers the founders and creates the table of an empty cluster. Returns false, and changes nothing, if the
+    /// cluster is founded already. `key_hash` never changes afterwards: another hash would look for keys in the wrong
     /// partitions.
     pub(super) fn found(
         &mut self,
@@ -45,8 +46,8 @@ impl ControlState {
         self.table = (0..settings.partitions)
             .map(|partition| {
                 let partition = PartitionId(partition);
-                // All copies of a new cluster are empty, so they are equal, and stand-ins for missing founders are in
-                // sync, too.
+                // All copies of a new cluster are empty and therefore equal. So the stand-ins for missing founders are
+                // in sync from the start, too.
                 let mut record = PartitionRecord { epoch, change: ChangeNumber::ZERO.next(), ..Default::default() };
                 record.in_sync = self.targets().owners(partition).set().intersection(up);
                 record.in_sync = record.in_sync.union(self.stand_ins(partition, record.in_sync, up));
@@ -57,7 +58,7 @@ impl ControlState {
         true
     }
 
-    /// Levels never fall: an earlier level can't read what a later one has written.
+    /// Raises the level. It never falls, because an earlier release can't read what was written at a later level.
     pub(super) fn on_raise_level(&mut self, to: Level) -> bool {
         let is_higher = to > self.level;
         if !is_enforced(Rule::KeysStayInPlace) {
@@ -68,8 +69,7 @@ impl ControlState {
     }
 }
 
-// ---- resuming -------------------------------------------------------------------------------------------------------
-// Founding a cluster with data that its nodes have kept.
+// ---- founding from files --------------------------------------------------------------------------------------------
 
 impl ControlState {
     /// Where the cluster's data comes from, if journals had a part in its founding.
@@ -80,7 +80,7 @@ impl ControlState {
 
     pub(super) fn on_found_from_journal(&mut self, epoch: Epoch, restoration: &Restoration) -> bool {
         let Restoration { settings, slots, founders, in_sync, complete, found, key_hash, origin } = restoration;
-        // An earlier level has no room for the origin in its snapshots.
+        // Below level 4 the command is ignored, because snapshots of those levels can't store the origin.
         let is_founded = self.level >= Level::FOURTH && self.found(epoch, *settings, *key_hash, *slots, founders);
         if is_founded {
             self.origin = Some(Box::new(origin.clone()));
@@ -88,8 +88,9 @@ impl ControlState {
         is_founded && self.take_over_copies(epoch, in_sync, complete, found)
     }
 
-    /// Takes over the in-sync sets of the kept copies. Nodes without a copy, or with a shorter one, are filled. A shorter
-    /// copy is in the reserve if it is complete.
+    /// Replaces the in-sync sets of the empty cluster by the copies that were loaded from files. Owners without a copy,
+    /// or with a shorter one, become learners. A shorter copy that has every acknowledged write is in the reserve
+    /// meanwhile.
     pub(super) fn take_over_copies(
         &mut self,
         epoch: Epoch,
@@ -99,7 +100,8 @@ impl ControlState {
     ) -> bool {
         let up = self.up();
         for index in 0..self.table.len() {
-            // Set the members directly: a node without a copy didn't leave the in-sync set, so it isn't in the reserve.
+            // Don't use the edit of `for_each_record`, which would put every node that leaves the in-sync set into the
+            // reserve, even one without a copy.
             let of = |sets: &[SlotSet]| sets.get(index).copied().unwrap_or_default().intersection(up);
             let in_sync = of(in_sync);
             let record = &mut self.table[index];

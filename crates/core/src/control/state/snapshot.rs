@@ -3,7 +3,7 @@
 //! | first byte | format |
 //! |---|---|
 //! | 0, 1 | that of release 0.1.0, which begins with the tag of `settings`; the level is 1 |
-//! | 2 | the level, then the same fields, then the reserves of partitions that have one, and how keys are hashed; from level 4 on, the origin |
+//! | 2 | the level, then the fields of release 0.1.0, the partitions' reserves and the hash of keys; from level 4 on also the origin |
 //!
 //! A state is written in the oldest format that can hold it. So during an upgrade, nodes of the earlier release can
 //! still join.
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn the_format_changes_with_the_level_and_not_before() {
+    fn the_snapshot_format_changes_only_when_the_level_rises() {
         let mut state = ControlState::default();
         state.skip_to(LogIndex(7));
         let first = encoded(&state);

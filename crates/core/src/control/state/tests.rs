@@ -52,7 +52,7 @@ fn without_the_rule_keys_move_with_the_level() {
 }
 
 #[test]
-fn a_founded_cluster_has_every_partition_in_full() {
+fn a_new_cluster_has_all_copies_of_every_partition_in_sync() {
     let state = founded(3, 2);
     for record in state.table().iter() {
         assert_eq!((record.in_sync.len(), record.learners.len(), record.epoch), (2, 0, Epoch(1)));
@@ -176,7 +176,7 @@ fn a_node_that_is_silent_together_with_all_other_in_sync_copies_stays_in_sync() 
     let mut state = founded(3, 2);
     let pair = SlotSet::EMPTY.with(Slot(0)).with(Slot(1));
     let partition = state.table().iter().position(|record| record.in_sync == pair).expect("some are theirs");
-    // Both are silent. The second is dead. The first was declared down before it and was only paused.
+    // Two in-sync nodes are silent. The first to be declared down was only paused, and the second is dead.
     let only_third = SlotSet::EMPTY.with(Slot(2));
     state.apply(LogIndex(2), &Command::NodeDown { node: node(0, 1), witnesses: only_third });
     assert_eq!(state.table()[partition].in_sync, pair);
@@ -380,7 +380,7 @@ fn a_recovery_keeps_the_copies_of_survivors_and_reports_lost_data() {
 }
 
 #[test]
-fn an_evicted_node_is_filled_again_and_has_a_stand_in_until_then() {
+fn an_expelled_node_is_filled_again_and_has_a_stand_in_until_then() {
     let mut state = founded(3, 2);
     let record = state.table()[0];
     let primary = record.primary.expect("one");
@@ -450,7 +450,7 @@ fn learners_count_while_too_few_are_in_sync_and_no_longer() {
 }
 
 #[test]
-fn a_learner_that_counts_and_answers_nothing_gives_its_place_to_another() {
+fn a_silent_counting_learner_is_replaced_by_another() {
     let mut state = founded(4, 2);
     let partition = state.table().iter().position(|record| record.in_sync.contains(Slot(0))).expect("one");
     state.apply(LogIndex(2), &down(0, 1));
@@ -533,7 +533,7 @@ fn a_drained_or_removed_node_holds_nothing_of_lost_partitions() {
     }
 }
 
-/// Without these copies the others would refuse writes, and one more death would lose data.
+/// Without the drained node's copies, the others would refuse writes, and one more death would lose data.
 #[test]
 fn a_drained_node_keeps_its_copies_while_a_death_leaves_too_few_others() {
     let mut state = founded(3, 2);

@@ -1,4 +1,5 @@
-//! When and how a process ends after a signal.
+//! When and how a process ends after a signal. It tries to hand its partitions over, and writes them to a kept file if
+//! it can't. The names at the right are those of [`Ending`].
 //!
 //! ```text
 //! signal ─▶ hands over ─┬─ no cluster is founded ─▶ falls silent ─────────────────────────▶ Unfounded
@@ -16,20 +17,23 @@ use jumpgate_types::base::{Instant, NodeId};
 
 use super::{ControlCore, Ending, HostAction, Phase};
 
-/// How long a node waits while waiting saves no data. Handing over takes two seconds. The rest is for a cluster that
-/// needs this node's vote, because another one has just restarted.
+/// How long a node waits to be let go, unless its last copies are being copied. Handing over takes two seconds. The
+/// rest is for a cluster that needs this node's vote until a node that has just restarted has got its own.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node waits for the leader's answer before it judges by its own view.
 const ANSWER_AWAITED_FOR: Duration = Duration::from_secs(1);
-/// How long a node stays after it was let go, so that it still acknowledges messages until the others know.
+/// How long a node runs on after it was let go. It acknowledges messages until the others have applied that it is down.
 const LINGERS_FOR: Duration = Duration::from_millis(100);
 /// How long a node runs on before it writes its file: a few heartbeats, so the others learn that all nodes stop.
 const ENDS_AFTER: Duration = Duration::from_millis(200);
-/// How long a founder waits for a founding that the leader proposed before it heard of the stop.
+/// How long a stopping founder waits for a founding command that the leader may have proposed before it heard of the
+/// stop.
 const FOUNDING_AWAITED_FOR: Duration = Duration::from_millis(300);
-/// The longest wait for a primary that still needs writes from other copies.
+/// The longest wait for primaries from the reserve, which must fetch newer writes from other copies before all nodes
+/// can end without a loss.
 const SETTLES_WITHIN: Duration = Duration::from_secs(30);
-/// The longest wait until the file of the last stop can be deleted. Otherwise the folder needs room for both.
+/// The longest wait until the kept file of the previous stop can be deleted. If it stays, the folder needs room for two
+/// files.
 const DELETION_AWAITED_FOR: Duration = Duration::from_secs(1);
 /// How often the next step is considered.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
@@ -43,7 +47,7 @@ pub(super) struct Departure {
     /// When the step began.
     since: Instant,
     looks_at: Instant,
-    /// When waiting could last save data.
+    /// The last moment at which running on could still save data. [`HAND_OVER_TIMEOUT`] counts from here.
     useful_at: Instant,
     reports_at: Instant,
 }
@@ -51,8 +55,10 @@ pub(super) struct Departure {
 #[derive(Clone, Debug)]
 enum Step {
     HandingOver,
-    /// It will keep its data for this reason, once every partition has a complete copy.
+    /// The node will write a kept file, once no primary needs writes from other copies. The text says why it wasn't let
+    /// go.
     Settling(String),
+    /// The node runs on for this time, and then ends in this way.
     Lingering(Duration, Ending),
     Done,
 }
@@ -78,7 +84,8 @@ impl ControlCore {
             Step::HandingOver => self.hand_over(now, &mut departure),
             Step::Settling(why) => {
                 let settles = !self.view.is_settled() && waited < SETTLES_WITHIN;
-                // With a journal, the deletion also waits for a sync of new images.
+                // With a journal, the old file is deleted only after the new journal has all partitions on the disk,
+                // which takes longer.
                 let patience = DELETION_AWAITED_FOR * if self.options.journal_queue_bytes.is_some() { 3 } else { 1 };
                 let waits = settles || self.keeper.awaits_deletion() && waited < patience;
                 (!waits).then_some(Step::Lingering(ENDS_AFTER, Ending::Keep(why)))
@@ -95,7 +102,7 @@ impl ControlCore {
 
     fn exit(&mut self, ending: Ending) -> Step {
         if ending == Ending::Unfounded {
-            // A founding that it applied from now on would count on copies that it never writes.
+            // If the process took part in a founding from now on, the cluster would count on copies that end with it.
             self.fall_silent();
         }
         self.actions.push_back(HostAction::Exit(ending));
@@ -124,7 +131,8 @@ impl ControlCore {
             let is_copying = view.are_last_copies_copied();
             let staying = view.up.difference(view.stopping).without(self.me.slot);
             let stays = |node: NodeId| staying.contains(node.slot) && view.registered(node.slot) == Some(node);
-            // A file helps only at the next founding. A cluster that goes on would lose the partitions.
+            // A kept file is read only at the next founding. If the nodes that stay are a majority, the cluster goes on
+            // instead, and would lose this node's last copies.
             let file_helps = keeps && !member.raft().membership().is_quorum(stays);
             if is_copying || !(file_helps && is_enforced(Rule::StopsEndWithoutCopying)) {
                 departure.useful_at = now;
@@ -135,7 +143,7 @@ impl ControlCore {
                 return None;
             }
         }
-        // Another node may return or become the leader.
+        // Keep waiting if the situation may still change: another node may return, or become the leader.
         let may_change = prospect != Prospect::AllStop && (has_last || refusal.is_none());
         if may_change && now.since(departure.useful_at) < HAND_OVER_TIMEOUT {
             return None;

@@ -1,10 +1,10 @@
-//! What the control core has its process do: rename, delete, write and load kept files, and exit.
+//! The orders that the control core gives its process: rename, delete, write and load kept files, and exit.
 
 use crate::keep::FileName;
 
-/// An order to the process around a core. The process decides nothing about its files or its end.
+/// An order to the process that runs a control core. The process itself decides nothing about its files or its end.
 ///
-/// It carries orders out in their order. It renames files before it passes on the core's other outputs.
+/// The process must carry out orders in sequence, and rename files before it passes on the core's other outputs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HostAction {
     /// Rename [`FileName::Kept`] to [`FileName::Used`]. If that fails, end at once and pass nothing on: the next start
@@ -21,9 +21,11 @@ pub enum HostAction {
     Delete(FileName),
     /// Load the folder again, and call [`super::ControlCore::handle_folder`].
     Reload,
-    /// If the file has room: call [`super::ControlCore::handle_end`], write the file, and go on as for [`Self::Reload`].
+    /// If the disk has room for a kept file: call [`super::ControlCore::handle_end`], write the file, and go on as for
+    /// [`Self::Reload`].
     KeepAndReload,
-    /// Tell operators that the node was told to stop, and keeps running because it has last copies.
+    /// Tell operators that the node was told to stop, and keeps running because it has the last copies of some
+    /// partitions.
     ReportStay {
         /// Whether other nodes are getting copies.
         is_copying: bool,
@@ -35,12 +37,13 @@ pub enum HostAction {
 /// How a process ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// It leads nothing, and other nodes have its data.
+    /// The leader has let the node go: it leads nothing, and other nodes have its data.
     LetGo,
-    /// It belongs to no founded cluster. Its files stay as they are.
+    /// The node belongs to no founded cluster. Its files stay as they are.
     Unfounded,
-    /// It wasn't let go for this reason. Call [`super::ControlCore::handle_end`], and write the file.
+    /// The node wasn't let go, for this reason. Call [`super::ControlCore::handle_end`], and write the kept file.
     Keep(String),
-    /// It wasn't let go for this reason, and has no folder. Its last copies are lost.
+    /// The node wasn't let go, for this reason, and has no folder for a kept file. Data that only this node has is
+    /// lost.
     Abandon(String),
 }

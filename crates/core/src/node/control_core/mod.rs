@@ -76,9 +76,9 @@ pub struct ControlCore {
     /// The stop that a signal has begun.
     departure: Option<Departure>,
     actions: VecDeque<HostAction>,
-    /// When this node next tells the others about its program.
+    /// When this node next announces its release and levels.
     tells_levels_at: Instant,
-    /// It has reported that its program is too old for the cluster.
+    /// Whether this node has logged that its program is too old for the cluster.
     is_too_old: bool,
     outputs: VecDeque<ControlOutput>,
     view: Arc<View>,
@@ -94,9 +94,10 @@ pub struct ControlCore {
 
 #[derive(Debug)]
 enum Phase {
+    /// The process knows no cluster. It tries to found one, or waits until a leader lets it in.
     Bootstrapping(Bootstrap),
     Member(Box<Member>),
-    /// It is silent, until its process exits or its folder is loaded again.
+    /// The node has left its cluster and sends nothing, until its process exits or has loaded its files again.
     Ended,
 }
 
@@ -252,7 +253,7 @@ impl ControlCore {
         self.outputs.extend(event.map(ControlOutput::Event));
     }
 
-    /// Notes what this node's process really uses. Call it about every 50 ms, after [`Self::handle_load`].
+    /// Notes the resident size of this node's process. Call it about every 50 ms, after [`Self::handle_load`].
     pub fn handle_resident(&mut self, now: Instant, resident: Resident) {
         self.has_news_of_memory = true;
         self.outputs.extend(self.room.handle_resident(resident).map(ControlOutput::Event));
@@ -314,7 +315,7 @@ impl ControlCore {
         self.member().map(Member::state)
     }
 
-    /// What nodes have told each other about all nodes.
+    /// The other nodes' reports about themselves; `None` without a cluster.
     #[must_use]
     pub fn gossip(&self) -> Option<&GossipView> {
         self.member().map(Member::gossip)
@@ -330,7 +331,7 @@ impl ControlCore {
         self.member().map_or_else(Vec::new, |member| member.refused(now))
     }
 
-    /// What this node measures about itself and the others.
+    /// This node's measurements of its own delays and of its links to the others.
     pub(super) fn measurements(&self) -> Option<&Measurements> {
         self.member().map(Member::measurements)
     }
@@ -416,8 +417,11 @@ impl ControlCore {
         Ok(Admitted::Pulses(envelope, payload))
     }
 
-    /// Checks an envelope. A process without a cluster that is addressed by its incarnation was let in by a leader. It
-    /// becomes a learner of that cluster.
+    /// Checks that a message is for this process, its cluster and its generation.
+    ///
+    /// The check also changes the phase: only members address a process by its incarnation and with a cluster id, so a
+    /// process without a cluster that gets such a message was let in, and becomes a learner of that cluster. So does a
+    /// member that gets a message of a later generation.
     fn check_envelope(&mut self, now: Instant, envelope: &Envelope) -> Result<(), &'static str> {
         self.concerns_me(envelope)?;
         let Envelope { cluster, generation, from, .. } = *envelope;
@@ -444,6 +448,8 @@ impl ControlCore {
         Ok(())
     }
 
+    /// Checks the sender's slot, the receiver and the cluster of an envelope. The error is the reason as metrics name
+    /// it.
     fn concerns_me(&self, envelope: &Envelope) -> Result<(), &'static str> {
         let Envelope { cluster, from, to, .. } = *envelope;
         if matches!(self.phase, Phase::Ended) {
@@ -525,8 +531,8 @@ impl ControlCore {
             let mut out = Vec::new();
             let releases = &self.releases;
             let starts_anew = member.advance(now, &self.options, releases, &self.load, &mut self.pulses, &mut out);
-            // Show the view first. A leader answers reads by its view, so its own shards must know a decision before
-            // any other node does.
+            // Publish the view before any message. A leader answers reads by its view, so its own shards must know a
+            // decision before any other node does.
             if is_enforced(Rule::OwnShardsKnowFirst) {
                 self.tell_view(now);
             }
@@ -563,8 +569,8 @@ impl ControlCore {
                 Some(BootstrapOutput::Announce { to, announcement }) => {
                     let any_process = NodeId::new(to, Incarnation::default());
                     self.pulses.push(ClusterId::NONE, any_process, PulseMessage::Announce(announcement));
-                    // With secrets, that was only a hello. Peers that have answered one are addressed by their
-                    // incarnation.
+                    // With secrets, a datagram to a slot is only a hello, and changes nothing at the receiver. So a
+                    // peer whose incarnation is known also gets the announcement addressed to that incarnation.
                     if let Some(peer) = bootstrap.heard(now, to).filter(|_| !self.pulses.keyring.is_empty()) {
                         self.pulses.push(ClusterId::NONE, peer, PulseMessage::Announce(announcement));
                     }
@@ -608,7 +614,7 @@ impl ControlCore {
 }
 
 // ---- views ----------------------------------------------------------------------------------------------------------
-// What this node's shards are told about the cluster.
+// The views by which this node's shards learn the state of the cluster.
 
 impl ControlCore {
     /// Publishes a new view if anything has changed.
@@ -629,13 +635,14 @@ impl ControlCore {
             }
             self.room.retain(|node| view.registered(node.slot) == Some(node));
             self.view = view;
-            // Rename the files before anything that follows from this view is acknowledged.
+            // Order any renaming of kept files before the shards get this view. Once they acknowledge a write in a new
+            // cluster, the old file must not look current any more.
             self.update_file_state(now);
             self.outputs.push_back(ControlOutput::View(Arc::clone(&self.view)));
         }
     }
 
-    /// Tells the shards and the other nodes how much room this one has, if that is due.
+    /// Tells the shards and the other nodes how much memory this process has left, if a report is due.
     fn maybe_tell_room(&mut self, now: Instant) {
         let (view, me) = (&self.view, self.me);
         let report = self.room.update(now, me.slot, &self.load.load(), self.options.memory_bytes_max_at(view.level));
@@ -702,7 +709,7 @@ impl ControlCore {
 // ---- requests before there is a cluster -----------------------------------------------------------------------------
 // Requests of operators to a process that knows no cluster.
 
-/// Requests to found a cluster by force. The member that this process becomes answers them.
+/// Requests of `jumpgate init --force` that wait for the founding. This process answers them once it is a member.
 #[derive(Debug, Default)]
 pub(super) struct FoundingRequests(Vec<PendingRequest>);
 

@@ -12,26 +12,28 @@ use crate::control::ControlState;
 use crate::node::ControlEvent;
 use crate::node::message::PulseMessage;
 
-/// How often a member repeats it. Datagrams get lost, and restarted nodes forget what they knew.
+/// How often a member repeats its announcement. Datagrams get lost, and restarted nodes forget what they knew.
 const TELL_LEVELS_EVERY: Duration = Duration::from_secs(2);
-/// The same before the cluster is founded, because the founding waits for all founders.
+/// How often it is repeated before the cluster is founded. The first leader waits for the levels of all founders.
 const FOUNDERS_TELL_LEVELS_EVERY: Duration = Duration::from_millis(50);
-/// How soon a newly heard node is answered. One answer may serve several.
+/// How soon this node announces its levels after it has heard those of a new process. The delay lets one round answer
+/// several processes.
 const ANSWERS_WITHIN: Duration = Duration::from_millis(20);
 
 impl ControlCore {
-    /// What this node says about its program.
+    /// The release and levels that this node announces.
     pub(in crate::node) fn levels(&self) -> SupportedLevels {
         let cluster = self.state().map_or(Level::FIRST, ControlState::level);
         SupportedLevels::new(self.options.level_max, cluster)
     }
 
-    /// The program of `node`, as far as this node knows.
+    /// The release and levels of `node`, as far as this node knows.
     pub(in crate::node) fn levels_of(&self, node: NodeId) -> SupportedLevels {
         if node == self.me { self.levels() } else { self.releases.of(node) }
     }
 
-    /// Notes another node's program.
+    /// Notes another node's release and levels. Logs once if that node's cluster has a level that this program doesn't
+    /// know.
     pub(super) fn on_supported_levels(&mut self, now: Instant, from: NodeId, levels: SupportedLevels) {
         let known = self.releases.said_by(from);
         if known != Some(levels) {
@@ -46,7 +48,7 @@ impl ControlCore {
         }
     }
 
-    /// Tells all nodes about this program, if that is due.
+    /// Announces this node's release and levels to all peers, if that is due.
     pub(super) fn maybe_tell_levels(&mut self, now: Instant) {
         if now < self.tells_levels_at {
             return;
@@ -67,7 +69,8 @@ impl ControlCore {
         self.tells_levels_at = now + if is_founded { TELL_LEVELS_EVERY } else { FOUNDERS_TELL_LEVELS_EVERY };
     }
 
-    /// Tells `node` about this program. `cluster` is [`ClusterId::NONE`] for a process outside.
+    /// Tells `node` this node's release and levels and, if both know level 3, which files this node has. `cluster` is
+    /// [`ClusterId::NONE`] if either of them has no cluster.
     pub(super) fn tell_levels(&mut self, cluster: ClusterId, node: NodeId) {
         // Release 0.1.0 doesn't know this message.
         if self.options.level_max > Level::FIRST {

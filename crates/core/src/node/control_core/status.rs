@@ -17,7 +17,7 @@ use crate::raft::{Raft, RaftRole};
 
 /// A node that no node has heard for this long is shown as dead.
 const DEAD_AFTER: Duration = Duration::from_secs(1);
-/// Older reports of the leader say nothing about the present.
+/// The leader's gossip is ignored when it is older than this.
 const TOLD_WITHIN: Duration = Duration::from_secs(3);
 /// Workers report progress every few heartbeats, so shorter pauses are normal.
 const STALLED_AFTER: Duration = Duration::from_millis(100);
@@ -45,9 +45,9 @@ impl ControlCore {
         let view = self.view();
         let settings = view.settings;
         let leader = view.leader.map(|leader| leader.slot);
-        let held = self.partitions_by_node();
+        let partitions = self.partitions_by_node();
         let nodes: Vec<NodeStatus> =
-            held.into_iter().enumerate().map(|(slot, held)| self.node_status(now, Slot(slot as u8), held)).collect();
+            (0..).zip(partitions).map(|(slot, held)| self.node_status(now, Slot(slot), held)).collect();
         ClusterStatus {
             name: options.cluster_name.clone(),
             cluster_id: if view.cluster == ClusterId::NONE { String::new() } else { view.cluster.to_string() },
@@ -122,8 +122,8 @@ impl ControlCore {
         (partitions > 0).then_some(healing)
     }
 
-    /// The partitions on each node, by slot. They are counted in one pass: the table is long, and the pulse waits
-    /// meanwhile.
+    /// The partitions on each node, by slot. They are counted in one pass, because the table is long and this thread
+    /// sends no heartbeats meanwhile.
     fn partitions_by_node(&self) -> Vec<NodePartitions> {
         let mut held = vec![NodePartitions::default(); self.options().slots];
         let mut count = |slot: Slot, what: fn(&mut NodePartitions) -> &mut u32| {
@@ -167,7 +167,8 @@ impl ControlCore {
         } else {
             self.describe_other(now, slot, &mut status);
         }
-        // A second process beside a live one may be silent because no answer reaches it.
+        // Call a process too old only if the slot's node is dead. A second process beside a live node gets no answers,
+        // so it may never announce its release.
         let refused = self.refused(now).into_iter().find(|node| node.slot == slot && status.role == Role::Dead);
         status.too_old = refused.map(|node| self.levels_of(node).release.to_string());
         self.describe_outsider(now, slot, &mut status);
@@ -175,8 +176,9 @@ impl ControlCore {
         status
     }
 
-    /// Shows a process that runs on the other side of the cluster's border: a new one that no leader has let in, or, at
-    /// such a process, a member. Vote, incarnation and partitions stay those of the slot's last member.
+    /// Shows a process that is heard although it and this node aren't in the same cluster. A member shows a new process
+    /// that no leader has let in; a process without a cluster shows a member. The vote, incarnation and partitions in
+    /// `status` stay those of the slot's last member.
     fn describe_outsider(&self, now: Instant, slot: Slot, status: &mut NodeStatus) {
         let (role, heard_at) = match &self.phase {
             Phase::Bootstrapping(bootstrap) => (Role::Follower, bootstrap.member_heard_at(now, slot)),
@@ -187,14 +189,14 @@ impl ControlCore {
         };
         let Some(heard_at) = heard_at else { return };
         (status.role, status.last_heard_ms) = (role, Some(now.since(heard_at).as_millis() as u64));
-        // These are reports of a process that has ended.
+        // These numbers came from the slot's previous process, which has ended.
         (status.term, status.last_index, status.commit_index) = (None, None, None);
         (status.keys, status.memory_bytes, status.round_trip_us, status.workers_stalled_ms) = (None, None, None, None);
         status.peers.clear();
     }
 
-    /// Shows a process that a leader let in just before it lost its majority like one that still waits outside. The
-    /// vote of its ended predecessor is missed all the same.
+    /// If a leader let a process in and then lost its majority, shows that learner as starting, like a process that
+    /// still waits outside. The slot is shown as a voter, because the cluster lacks the vote of its previous process.
     fn describe_stranded_learner(&self, slot: Slot, status: &mut NodeStatus) {
         let Some(raft) = self.raft().filter(|raft| raft.leader().is_none() && !status.voter) else { return };
         status.voter = raft.membership().voters.iter().any(|voter| voter.slot == slot);
@@ -203,7 +205,7 @@ impl ControlCore {
         }
     }
 
-    /// The next level, if a node knows one, and the nodes that don't.
+    /// The level that an upgrade would reach, and the nodes that don't know it; `None` if no node knows a newer level.
     fn upgrade_status(&self) -> Option<UpgradeStatus> {
         let state = self.state().filter(|state| state.settings().is_some())?;
         let upgrade = Upgrade::of(state, |node| self.levels_of(node).newest);
@@ -278,15 +280,15 @@ impl ControlCore {
         let is_leader = self.view().leader.is_some_and(|leader| leader.slot == slot);
         let member = if status.voter { Role::Follower } else { Role::Learner };
         match silence {
-            // It may run without belonging to the cluster.
+            // A process may run in a slot that doesn't belong to the cluster.
             _ if status.outside => status.role = Role::Starting,
             Some(silence) if silence > DEAD_AFTER && !self.leader_hears(now, slot) => status.role = Role::Dead,
             Some(_) if is_leader => status.role = Role::Leader,
-            // Its report may be outdated. There is only one leader, and this node knows it.
+            // The node's report that it leads is outdated: this node doesn't know it as the leader.
             Some(_) if status.role == Role::Leader => status.role = Role::Follower,
             Some(_) if told.is_none() => status.role = member,
             Some(_) => {}
-            // This process has just started, and other nodes hear that node.
+            // This process has just started and hasn't heard the node yet, but the control log says that it is up.
             None if self.view().up.contains(slot) => status.role = if is_leader { Role::Leader } else { member },
             None => status.role = if self.view().registered(slot).is_some() { Role::Dead } else { Role::Starting },
         }
@@ -310,7 +312,7 @@ impl ControlCore {
         told.is_some_and(|(entry, said_at)| now.since(said_at) <= TOLD_WITHIN && entry.peers.iter().any(is_heard))
     }
 
-    /// How well the node hears the others by its report `reports`, `age` later.
+    /// How well a node hears the others, according to its `reports`, which are `age` old.
     fn peers(&self, reports: &[PeerReport], age: Duration) -> Vec<PeerStatus> {
         let known = reports.iter().filter(|report| report.slot.index() < self.options().slots);
         let peer = |report: &PeerReport| PeerStatus {
@@ -336,7 +338,7 @@ impl ControlCore {
     }
 }
 
-/// The checks of all nodes with copies: the oldest time, and the sums.
+/// Sums up the nodes' checks for damage. The time is that of the oldest check among the nodes that have copies.
 fn of_all(nodes: &[NodeStatus]) -> VerificationStatus {
     let known = nodes.iter().filter_map(|node| node.verification);
     let holders = nodes.iter().filter(|node| node.in_sync > 0);

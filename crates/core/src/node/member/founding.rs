@@ -15,28 +15,28 @@ use crate::keep::Report;
 use crate::node::ControlOutput;
 use crate::node::message::ControlMessage;
 
-/// How often a founder repeats to the leader what it has kept.
+/// How often a founder repeats its report, and the first leader its reason for waiting.
 const REPORT_EVERY: Duration = Duration::from_millis(200);
 
-/// What this process kept before it knew the cluster, and what it knows about the founding.
+/// This process's report about its files, and what the first leader has answered.
 #[derive(Debug, Default)]
 pub(super) struct FounderState {
     report: Arc<Report>,
     journal: Option<Arc<JournalReport>>,
-    /// When it next tells the leader, or as the leader the other founders.
+    /// When this founder next sends its report or, if it leads, its reason for waiting.
     report_at: Instant,
-    /// The leader that has said that the founding waits, for which nodes, and why.
+    /// The sender and the content of the last [`ControlMessage::FoundingWaits`].
     waits: Option<(NodeId, SlotSet, String)>,
 }
 
 impl Member {
-    /// Sets what this process kept before it knew the cluster.
+    /// Sets the reports about the files that this process has loaded.
     pub(in crate::node) fn keep_report(&mut self, report: &Arc<Report>, journal: Option<&Arc<JournalReport>>) {
         (self.founder.report, self.founder.journal) = (Arc::clone(report), journal.cloned());
     }
 
-    /// Tells the first leader what this founder has kept. The leader decides how the cluster begins, and tells the
-    /// others what it waits for.
+    /// Until the cluster is founded, sends the report about this founder's files to the leader, in the newest message
+    /// that both know. The leader takes its own report directly, and tells the other founders what it waits for.
     pub(super) fn report_files(&mut self, now: Instant, options: &Options, out: &mut Vec<ControlOutput>) {
         if self.state.settings().is_some() || now < self.founder.report_at {
             return;
@@ -81,7 +81,7 @@ impl Member {
         Some((*slots, why.clone()))
     }
 
-    /// The other voters that this one hasn't heard for `time`.
+    /// The other voters that this node hasn't heard for `time`.
     pub(in crate::node) fn silent_voters(&self, now: Instant, time: Duration) -> SlotSet {
         let is_silent = |slot: &Slot| self.measurements.heard_at(*slot).is_none_or(|at| now.since(at) >= time);
         self.raft
@@ -100,7 +100,8 @@ impl Member {
             .any(|(_, command)| command.is_some_and(|command| command.is_founding()))
     }
 
-    /// An operator agrees to go on with the files that are there, except those of the nodes `without`.
+    /// Begins an operator's request to found the cluster with the files that the founders have, except those of the
+    /// nodes `without`.
     pub(super) fn begin_founding(
         &mut self,
         now: Instant,
@@ -123,7 +124,8 @@ impl Member {
         Ok((report, Some(Awaited::Founded)))
     }
 
-    /// The answer to an operator that waits for the founding; `None` while that is open. It completes `report`.
+    /// The answer to an operator who waits for the founding; `None` while there is neither a cluster nor a known
+    /// obstacle. On success it adds the result to `report`.
     pub(super) fn founding_outcome(&self, options: &Options, report: &mut AdminReport) -> Option<Result<(), Error>> {
         if self.state.settings().is_none() {
             return self.founding_waits(options).map(|(_, why)| Err(Error::Conflict(why)));

@@ -19,13 +19,14 @@ use crate::raft::ProposeError;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Handover {
     to: NodeId,
-    /// When all leases have ended that were granted before.
+    /// When the last of the leases ends that were granted before the transfer was requested.
     leases_end_at: Instant,
+    /// Whether the leases have ended, and Raft was told to transfer.
     has_begun: bool,
 }
 
 impl Member {
-    /// Whether leases must run out because of a transfer.
+    /// Whether this leader grants no leases, because a transfer waits for them to end.
     pub(super) fn withholds_leases(&self) -> bool {
         forbids(Rule::TransferAwaitsLeases, self.handover.is_some())
     }
@@ -35,21 +36,23 @@ impl Member {
         self.handover.filter(|handover| !handover.has_begun).map_or(Instant::FAR, |handover| handover.leases_end_at)
     }
 
-    /// The best successor: of the voters heard lately, the one with the longest log. Nodes that stay in the cluster
-    /// come first.
+    /// The best successor: the voter with the longest log, among those that were heard lately, aren't stopping and get
+    /// enough CPU time. Nodes that are drained or leaving come last.
     pub(super) fn successor(&self, now: Instant) -> Option<NodeId> {
         let stays = |node: NodeId| self.state.settings().is_none() || self.state.roster().stays(node.slot);
         let is_heard = |node: &NodeId| {
             self.raft.peer_acked_at(*node).is_some_and(|acked| now.since(acked) < self.raft.timing().election)
         };
-        let others = self.raft.membership().voters.iter().copied().filter(|&node| node != self.me && !self.goes(node));
+        let others =
+            self.raft.membership().voters.iter().copied().filter(|&node| node != self.me && !self.is_leaving(node));
         let others = others.filter(|&node| !self.measurements.starves(node));
         others.filter(is_heard).max_by_key(|&node| (stays(node), self.raft.match_index(node), std::cmp::Reverse(node)))
     }
 
-    /// Whether `node` was told to stop. It would have to hand over again at once, or has ended already. A transfer
-    /// without an answer costs the leader its leadership, because only a new term ends the forced election.
-    fn goes(&self, node: NodeId) -> bool {
+    /// Whether `node` was told to stop, which makes it unfit as a successor: it would have to hand over again at once,
+    /// or has ended already. A transfer to a node that doesn't answer costs the leader its leadership, because only a
+    /// new term cancels the order to campaign.
+    fn is_leaving(&self, node: NodeId) -> bool {
         let stops = self.state.stopping().union(self.state.let_go());
         stops.contains(node.slot) && self.state.node(node.slot).node == Some(node) || self.supervisor.is_stopping(node)
     }
@@ -65,7 +68,7 @@ impl Member {
         if !self.raft.is_ready_leader() {
             return Err("this node isn't the leader, or was only just elected".to_owned());
         }
-        if self.goes(to) {
+        if self.is_leaving(to) {
             return Err("the other node was told to stop".to_owned());
         }
         let leases_end_at = self.granter.all_end_at().max(self.leases.ends_at()).max(now);

@@ -1,4 +1,17 @@
-//! A process in a cluster: its Raft, the state that the log has produced, and its leases.
+//! A process that belongs to a cluster: its Raft machine, the control state that the log has produced, its lease and
+//! its gossip.
+//!
+//! After each input, [`Member::advance`] applies the committed entries, runs the supervisor if this node leads, and
+//! sends the resulting messages.
+//!
+//! | file | has |
+//! |---|---|
+//! | `validation` | the check of entries and snapshots from peers |
+//! | `operators` | operators' requests |
+//! | `founding` | the messages between the founders and the first leader |
+//! | `stopping`, `handover` | a planned stop of this process; the transfer of leadership |
+//! | `recorded` | the state that goes into kept files and journals |
+//! | `recovery`, `restarts` | going on without a majority: by an operator's order, or because the lost voters have restarted |
 
 mod founding;
 mod handover;
@@ -43,19 +56,20 @@ use crate::raft::{self, Entry, LogPosition, Membership, Payload, Raft, RaftOptio
 /// The log is compacted when it has more entries. Each compaction writes the whole state, about 100 KiB, so a smaller
 /// limit would cost more than it saves.
 const LOG_ENTRIES_MAX: usize = 1024;
-/// How long a founder or a learner that has promised nothing waits for a leader before it starts over with a new
-/// incarnation. A random part of the same length is added.
+/// How long a learner, or a founder that has seen no election, waits for a leader before it starts over with a new
+/// incarnation. A random time of up to the same length is added.
 const LEADER_AWAITED_FOR: Duration = Duration::from_secs(3);
-/// The size of the entries in one append.
+/// The most bytes of entries in one of Raft's appends.
 const APPEND_BYTES_MAX: usize = 256 << 10;
 /// The pause before an undecided request for a vote is repeated.
 const VOTE_RESEND: Duration = Duration::from_millis(50);
 
-/// When a node was last heard on the pulse plane, and its last log entry with the time when it named it.
+/// When a peer's last Raft datagram arrived.
 #[derive(Clone, Copy, Debug)]
 struct Heard {
     node: NodeId,
     at: Instant,
+    /// The end of its log, as its last request for a vote named it, and when that request arrived.
     last: Option<(LogPosition, Instant)>,
 }
 
@@ -72,35 +86,40 @@ pub(super) struct Member {
     supervisor: Supervisor,
     gossip: GossipView,
     measurements: Measurements,
-    /// The last leader other than this node. If it falls silent, its successor counts the silence from `heard`.
+    /// The last leader other than this node. If this node succeeds it, the old leader's silence counts from its last
+    /// datagram, not from the election.
     leader_before: Option<NodeId>,
     heard: Vec<Option<Heard>>,
     /// Nodes that were heard again after a silence.
     heard_again: SlotSet,
-    /// A leadership transfer under way. `abdicate_at` is the next time that a leaving leader looks for a successor.
+    /// A leadership transfer under way.
     handover: Option<Handover>,
+    /// When a leader that drains, leaves or stops next looks for a successor.
     abdicate_at: Instant,
+    /// Operators' requests that have begun and aren't answered yet.
     requests: Vec<PendingRequest>,
     /// The nodes that this leader keeps out of the in-sync sets, for the status.
-    held: Vec<HeldBackReport>,
-    /// When it next tells the leader that it stops; `None` if it wasn't told to stop.
+    held_back: Vec<HeldBackReport>,
+    /// When this node next tells the leader that it stops; `None` if it wasn't told to stop.
     stops_told_at: Option<Instant>,
     /// The leader has told this node that it was removed.
     is_removed: bool,
     recovering: Recovering,
     restarts: Restarts,
     founder: FounderState,
-    /// It was called into this generation from the one before, and still has its data.
+    /// Whether this node joined its generation as a survivor of the previous one, and brought its data along.
     holds_from_before: bool,
     supervise_at: Instant,
     gossip_at: Instant,
-    /// How full its memory is, as the others were last told.
+    /// How full this node's memory is, as it last told the others.
     fullness_told: FullnessReport,
-    /// When it next announces itself to all configured addresses, if it hears no leader.
+    /// When this node next announces itself to all configured addresses, if it hears no leader.
     call_at: Instant,
+    /// When this process starts over with a new incarnation, if it still has no leader then.
     reborn_at: Instant,
     /// Whether anything that a [`super::View`] shows has changed since the last view.
     pub(super) changed: bool,
+    /// The last term whose leader this node has logged.
     announced: Term,
     rng: Rng,
 }
@@ -159,7 +178,7 @@ impl Member {
             handover: None,
             abdicate_at: now,
             requests: Vec::new(),
-            held: Vec::new(),
+            held_back: Vec::new(),
             stops_told_at: None,
             is_removed: false,
             recovering: Recovering::default(),
@@ -181,7 +200,8 @@ impl Member {
         self.cluster
     }
 
-    /// Whether this incarnation is registered, or was registered in the generation that it was called from.
+    /// Whether this process may have data that no other node has: it is registered, or it brought its data from the
+    /// previous generation.
     pub(super) fn may_hold_the_last_copy(&self) -> bool {
         self.holds_from_before || self.state.node(self.me.slot).node == Some(self.me)
     }
@@ -222,11 +242,11 @@ impl Member {
         shortage
     }
 
-    /// The nodes that the leader keeps out of the in-sync sets, and when it said so.
+    /// The nodes that the leader keeps out of the in-sync sets, and when the leader reported that.
     pub(super) fn held(&self) -> Option<(&[HeldBackReport], Instant)> {
         let leader = self.raft.leader()?;
         if leader == self.me {
-            return Some((&self.held, Instant::FAR));
+            return Some((&self.held_back, Instant::FAR));
         }
         self.gossip.entry(leader.slot).map(|(entry, at)| (&entry.held[..], at))
     }
@@ -244,7 +264,8 @@ impl Member {
         self.leases.until(self.state.applied())
     }
 
-    /// The peer in each slot: members, the leader, and for a slot with two incarnations the newer one.
+    /// The process to talk to in each slot: a member of the Raft group, or the leader. While a slot has an old and a
+    /// new process, it is the new one.
     pub(super) fn peers(&self, slots: usize) -> Vec<Option<NodeId>> {
         let mut peers = vec![None; slots];
         let membership = self.raft.membership();
@@ -260,7 +281,7 @@ impl Member {
 
     // ---- inputs ------------------------------------------------------------------------------------------------
 
-    /// Handles a message from inside the cluster. Returns false if such a message can't come from there.
+    /// Handles a datagram's message from inside the cluster. Returns false if members don't handle such a message.
     pub(super) fn handle_pulse(&mut self, now: Instant, from: NodeId, message: PulseMessage) -> bool {
         if self.measurements.handle_heard(now, from) {
             self.heard_again = self.heard_again.with(from.slot);
@@ -277,7 +298,7 @@ impl Member {
             PulseMessage::LeaseGrant(_) => {}
             PulseMessage::Report(report) => self.measurements.handle_report(now, from, report),
             PulseMessage::Gossip(entries) => self.gossip.handle_entries(now, self.me, &entries),
-            // A leader counts this node as a member, so the message is outdated.
+            // If this node hears a leader, it is a member, and the message is outdated.
             PulseMessage::Removed => self.is_removed |= self.raft.leader().is_none(),
             PulseMessage::Announce(_) | PulseMessage::Speaks(_) | PulseMessage::Folder(_) | PulseMessage::Room(_) => {
                 return false;
@@ -296,7 +317,7 @@ impl Member {
         *heard = Some(Heard { node: from, at: now, last });
     }
 
-    /// The answer to processes without a cluster.
+    /// The announcement with which this member answers processes without a cluster.
     pub(super) const fn announcement(&self) -> Announcement {
         Announcement::Member { cluster: self.cluster, generation: self.generation }
     }
@@ -371,7 +392,7 @@ impl Member {
     // ---- effects -----------------------------------------------------------------------------------------------
 
     /// Carries out all effects of the last input. Returns whether this process should start over with a new
-    /// incarnation: it was removed, or it has promised nothing and waits for a leader in vain.
+    /// incarnation, because it was removed or has waited for a leader in vain.
     pub(super) fn advance(
         &mut self,
         now: Instant,
@@ -386,8 +407,9 @@ impl Member {
         self.note_contact(now);
         self.maybe_recover(now, options, out);
         self.maybe_go_on_without_restarted(now, options, out);
-        // Decisions need the entries that the input has committed. Their proposals then leave in the same call: the next
-        // call may come a heartbeat later, and a failover would wait for it.
+        // Drain Raft twice. First, so that the decisions see the entries that the input has committed. Then again, so
+        // that their proposals are sent in this call: the next call may come a heartbeat later, which would delay a
+        // failover.
         self.drain_raft(now, pulses, out);
         self.decide(now, options, out);
         self.drain_raft(now, pulses, out);
@@ -416,7 +438,7 @@ impl Member {
         if self.is_leader() && now >= self.supervise_at {
             self.supervise_at = now + self.raft.timing().heartbeat / 2;
             self.supervisor.supervise(now, &mut self.raft, &self.state, &self.granter, &self.measurements, options);
-            self.held = self.supervisor.held_back(now, &self.state, &self.measurements, options);
+            self.held_back = self.supervisor.held_back(now, &self.state, &self.measurements, options);
             out.extend(self.supervisor.take_events().into_iter().map(ControlOutput::Event));
         }
         self.advance_stopping(now, out);
@@ -504,7 +526,7 @@ impl Member {
             Command::Restore(restoration) if !restoration.origin.may_lack_writes => {
                 out.push(ControlOutput::Event(ControlEvent::Kept(KeptEvent::Resumed(restoration.found))))
             }
-            // The control core reports it, with the age of the data.
+            // If writes may be missing, the control core reports the founding, together with the age of the data.
             Command::Restore(_) => {}
             Command::RaiseLevel { to } => out.push(ControlOutput::Event(ControlEvent::LevelRaised { to })),
         }
@@ -517,7 +539,7 @@ impl Member {
         self.state = state;
     }
 
-    /// Reports the leader once a term, when it has committed an entry.
+    /// Logs the leader once a term, as soon as it has committed an entry of that term.
     fn maybe_announce_leader(&mut self, out: &mut Vec<ControlOutput>) {
         let Some(leader) = self.raft.leader() else { return };
         let committed = self.raft.commit_index();
@@ -538,7 +560,8 @@ impl Member {
     }
 
     fn maybe_gossip(&mut self, now: Instant, load: &LoadWatch, pulses: &mut PulseOutbox) {
-        // The others must know this at once: what they send depends on it.
+        // Tell all peers at once when this node's fullness changes, because it decides which copies and writes they
+        // send here.
         let is_news = load.fullness() != self.fullness_told;
         if now < self.gossip_at && !is_news {
             return;
@@ -580,15 +603,18 @@ impl Member {
             stalled_ms: u32::try_from(self.measurements.stalled(now).as_millis()).unwrap_or(u32::MAX),
             verified_s: load.load().verified_s(now),
             damage: load.load().damage(),
-            held: self.held.clone(),
+            held: self.held_back.clone(),
             peers: self.measurements.peer_reports(now),
             age: Duration::ZERO,
         }
     }
 
-    /// Whether this process should start over. Founding needs every process to be without a cluster, so one that waits
-    /// for ever would block it. Learners and founders that never voted have promised nothing. Before the founding, a
-    /// founder's promises are void once at least half of the founders have restarted.
+    /// Whether this process should start over, because it has waited too long for a leader. A founding needs every
+    /// process to be without a cluster, so a member that waited for ever would block it.
+    ///
+    /// A process may only do so if it can't break a promise or lose data by it. That holds for learners and for
+    /// founders that are still in term 0, unless they may have the last copy of a partition. It also holds for a
+    /// founder whose cluster can never be founded.
     fn waits_in_vain(&mut self, now: Instant) -> bool {
         let has_promised = self.raft.role() != RaftRole::Learner && self.raft.term() > Term::ZERO;
         if has_promised && !self.is_left_with_nothing() || self.may_hold_the_last_copy() {
@@ -634,11 +660,13 @@ fn raft_options(options: &Options, me: NodeId) -> RaftOptions {
 // Granting leases, and noting those of nodes that have given partitions back.
 
 impl Member {
-    /// The lease for `to`, if it is registered, up and not about to be replaced, and this leader may grant one.
+    /// The lease to send to `to`, if that node is up and healthy, no pending entry replaces it, and this leader may
+    /// grant leases.
     fn grant(&mut self, now: Instant, to: NodeId) -> Option<LeaseGrant> {
         let entry = self.state.node(to.slot);
         let is_up = entry.node == Some(to) && entry.up && !self.supervisor.is_being_replaced(to, &self.state);
-        // A starving node that can't be replaced serves slowly, which is better than not at all.
+        // A node that gets too little CPU time keeps its lease if the cluster can't do without it. Slow reads are
+        // better than none.
         let is_to_go = self.measurements.lags(now, to, &self.raft.timing())
             || self.measurements.starves(to) && self.state.spares(to.slot, self.state.up());
         let is_withheld = self.withholds_leases() || is_to_go;
@@ -664,10 +692,11 @@ impl Member {
 }
 
 // ---- adaptive timeouts ----------------------------------------------------------------------------------------------
-// Adapting the times: a node waits longer by itself, and the leader has longer times committed or steps down.
+// Adapting the timeouts to slow machines and links. Each node first waits longer by itself. The leader then commits
+// longer timeouts for all nodes, or steps down if it is the slow one.
 
 impl Member {
-    /// Measures, adapts this node's own waiting times, and on the leader those of all nodes.
+    /// Updates the measurements and this node's own timeouts. The leader also adapts the timeouts of the whole cluster.
     fn adapt_timeouts(&mut self, now: Instant, options: &Options, out: &mut Vec<ControlOutput>) {
         if !self.measurements.handle_input(now) {
             return;
@@ -680,7 +709,8 @@ impl Member {
         self.maybe_resign(now, out);
     }
 
-    /// Proposes other times. Only one change is under way at a time.
+    /// On the leader: proposes other timeouts for the cluster, if they are needed. Only one change is under way at a
+    /// time.
     fn maybe_change_timing(&mut self, now: Instant, options: &Options, out: &mut Vec<ControlOutput>) {
         let (agreed, is_committed) = self.raft.agreed_timing();
         if !self.raft.is_ready_leader() {
@@ -694,7 +724,7 @@ impl Member {
                 Some(need) => (need.timing, (need.cause != Cause::None).then_some((need.of, need.cause))),
                 None => return,
             },
-            // A leader with other settings has left these times.
+            // An earlier leader with other settings may have changed the timeouts. Go back to the configured ones.
             false => (options.timing, None),
         };
         if timing != agreed && self.raft.propose_timing(now, timing).is_ok() {
@@ -726,7 +756,8 @@ impl Member {
 }
 
 // ---- non-members ----------------------------------------------------------------------------------------------------
-// Senders that act like members and aren't any more, and processes that announce themselves.
+// Messages from processes that aren't members: new ones that announce themselves, and removed ones that don't know of
+// their removal.
 //
 // ```text
 // n1, removed while it was cut off; all nodes that it knew are gone   n2, added later
@@ -739,16 +770,17 @@ impl Member {
 /// How long a member hears no leader before it announces itself to all configured addresses. Elections take a fraction
 /// of this.
 const CALLS_AFTER: Duration = Duration::from_secs(3);
-/// How often it repeats this.
+/// How often the member repeats that announcement.
 const CALL_EVERY: Duration = Duration::from_secs(1);
 
 impl Member {
     /// Handles an announcement.
     ///
     /// - A process without a cluster gets this node's announcement, and the leader lets it in.
-    /// - A member that announces itself to a whole slot (`to_slot`) hears no leader. It gets this node's announcement.
-    /// - A member that answers this node gets gossip, if this node needs a leader or the generations differ. So the
-    ///   leader will hear of this node.
+    /// - A member that addresses whichever process is in this slot (`to_slot`) is searching for its cluster. It gets
+    ///   this node's announcement.
+    /// - A member that answers this node's search gets gossip, if this node has no leader or the generations differ.
+    ///   That way the leader hears of this node.
     pub(super) fn handle_announcement(
         &mut self,
         now: Instant,
@@ -760,7 +792,8 @@ impl Member {
     ) {
         match announcement {
             Announcement::Member { cluster, generation } if !to_slot => {
-                // If the generations differ, the node with the lower one gives way.
+                // If the generations differ, the gossip makes the node with the lower generation learn of the higher
+                // one, and give way.
                 let is_searching = self.raft.leader().is_none() || generation != self.generation;
                 if cluster == self.cluster && is_searching {
                     let entries = self.gossip.entries_to_tell(now, self.entry(now, load));
@@ -778,11 +811,12 @@ impl Member {
         }
     }
 
-    /// Whether this founder holds nothing and can never have a leader: it never heard that the cluster was founded, and
-    /// at least half of the founders have restarted.
+    /// Whether this founder can never have a leader, and loses nothing by starting over: it has applied no founding
+    /// command, and at least half of the founders have restarted.
     fn is_left_with_nothing(&self) -> bool {
         let members = self.raft.membership();
-        // A successor that was let in announces itself no more, and the change to its vote may be stuck halfway.
+        // A new process stops announcing itself once it is let in. So also look for it in the membership: among the
+        // learners, or in a joint change of voters that is stuck halfway.
         let is_replaced = |founder: NodeId| {
             let is_successor = |node: &NodeId| node.slot == founder.slot && *node != founder;
             members.learners.iter().any(is_successor)
@@ -792,9 +826,9 @@ impl Member {
         self.state.settings().is_none() && !members.is_quorum(is_left)
     }
 
-    /// Announces this node to all configured addresses if it hears no leader for long, because all nodes that it knew
-    /// may be gone. After a forced recovery it does so while any node is missing. Such a node may be alive and have
-    /// recovered by force, too.
+    /// Announces this node to all configured addresses if it has heard no leader for long, because all nodes that it
+    /// knew may be gone. After a forced recovery it does so while any node is missing, even with a leader: the missing
+    /// node may be alive, and may have begun a generation of its own.
     fn maybe_call(&mut self, now: Instant, slots: usize, out: &mut PulseOutbox) {
         let may_be_two = self.state.recovery().is_some() && self.state.up().len() < slots;
         if self.raft.leader().is_some() && !may_be_two {
@@ -815,7 +849,8 @@ impl Member {
 
     /// Answers a node that isn't a member. `message` is `None` if the sender's generation is over.
     ///
-    /// - The leader lets it in as a learner if it is still registered, and otherwise tells it that it was removed.
+    /// - The leader lets the sender in as a learner if it is still registered, and otherwise tells it that it was
+    ///   removed.
     /// - Other nodes answer a candidate with gossip, which names the leader.
     pub(super) fn handle_non_member(
         &mut self,

@@ -8,7 +8,7 @@
 //! | finish-upgrade | the leader | the cluster has the next level |
 //! | stop | the node itself | the leader has let it go |
 //! | unsafe-recover | any survivor; the one with the longest log acts | the new generation's state is here |
-//! | init | a process without a cluster | the founding is committed |
+//! | init | a process without a cluster, or the first leader | the founding is committed |
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ use crate::placement::KeyPlaces;
 const DONE_WITHIN: Duration = Duration::from_secs(10);
 /// Requests that may wait at the same time.
 pub(in crate::node) const ADMIN_REQUESTS_MAX: usize = 64;
-/// The last line of a report about a changed roster. An operator must not stop a node because the request is "done".
+/// The last line of a report about a changed roster. It keeps an operator from stopping a node too early: the request
+/// is answered when the copies begin to move, not when they have moved.
 const BEGUN: &str = "this is decided and has begun: copies move from now on; `jumpgate status` shows how far they are";
 
 /// A request that is being carried out.
@@ -49,7 +50,7 @@ pub(super) enum Awaited {
     Decided(LogIndex, Term),
     /// A later generation has begun.
     Recovery(Generation),
-    /// This node may end. It has waited since then.
+    /// This node may end. It was told to stop at this time.
     LetGo(Instant),
     /// The cluster is founded.
     Founded,
@@ -61,7 +62,7 @@ impl PendingRequest {
         Self { ticket, report, awaits: Awaited::Founded, until: now + DONE_WITHIN }
     }
 
-    /// When it is answered at the latest.
+    /// When the request is answered at the latest.
     pub(in crate::node) const fn until(&self) -> Instant {
         self.until
     }
@@ -70,12 +71,12 @@ impl PendingRequest {
         matches!(self.awaits, Awaited::Recovery(_))
     }
 
-    /// The answer: the report if it succeeded.
+    /// The answer to the operator: the report if `result` is `Ok`, or else the error.
     pub(super) fn answer(self, result: Result<(), Error>) -> ControlOutput {
         ControlOutput::Admin { ticket: self.ticket, result: result.map(|()| self.report) }
     }
 
-    /// The answer if it took too long.
+    /// The answer to a request that hasn't finished in time.
     pub(in crate::node) fn answer_late(self) -> ControlOutput {
         self.answer(Err(Error::OutcomeUnknown("the operation has begun but not ended: see the status".to_owned())))
     }
@@ -182,12 +183,12 @@ impl Member {
         self.requests.push(PendingRequest { ticket, report, awaits: Awaited::LetGo(now), until: now + DONE_WITHIN });
     }
 
-    /// Takes the waiting requests over into another generation.
+    /// Takes out the waiting requests, for the member that replaces this one in a later generation.
     pub(in crate::node) fn take_requests(&mut self) -> Vec<PendingRequest> {
         std::mem::take(&mut self.requests)
     }
 
-    /// Continues requests from before.
+    /// Takes over requests that began before this process became a member of this generation.
     pub(in crate::node) fn keep_requests(&mut self, requests: Vec<PendingRequest>) {
         self.requests = requests;
     }
@@ -196,7 +197,7 @@ impl Member {
     pub(in crate::node) fn give_up_requests(&mut self) -> impl Iterator<Item = ControlOutput> + use<> {
         std::mem::take(&mut self.requests).into_iter().map(|request| {
             let result = match request.awaits {
-                // It holds nothing and leads nothing, so it may end.
+                // A process outside of the cluster holds nothing and leads nothing, so it may end.
                 Awaited::LetGo(_) => Ok(()),
                 _ => Err(Error::OutcomeUnknown("this process left its cluster meanwhile: ask another node".to_owned())),
             };
@@ -245,10 +246,10 @@ impl Member {
         Ok((report(steps), (!dry_run).then_some(Awaited::Successor)))
     }
 
-    /// Names the databases in partitions that are `concerned`. Each is a small part of the partitions, but may be most of
-    /// the data.
+    /// The numbers of the databases whose partitions are `concerned`, as text; `None` if there are none. Reports name
+    /// them, because a database lies in a single partition but may be most of the data.
     pub(super) fn databases_in(&self, concerned: impl Fn(PartitionId) -> bool) -> Option<String> {
-        // The place of a database doesn't depend on the hash.
+        // A database's partition doesn't depend on how keys are hashed, so any hash will do here.
         let places = KeyPlaces::Xxh3(self.state.table().len() as u16);
         let found = Database::all().filter(|database| concerned(places.partition_of(&database.prefix())));
         let found: Vec<String> = found.map(|database| database.number().to_string()).collect();

@@ -1,4 +1,5 @@
-//! What a member records about its cluster in its kept file and its journal. The next founding judges the files by it.
+//! The state of the cluster that a member records in its kept file and its journal. The next founding judges the files
+//! by this state.
 
 use jumpgate_types::base::rule::{Rule, is_enforced, requires};
 use jumpgate_types::base::{Generation, Level, LogIndex, Options, PartitionRecord, SlotSet};
@@ -10,9 +11,10 @@ use crate::keep::{Holders, Offer};
 use crate::raft::Payload;
 
 impl Member {
-    /// The control state with the whole log applied, to be kept in a file, and its level. The last entries may not be
-    /// committed. No node could say so later, and the next leader would commit them. `None` before the cluster is
-    /// founded.
+    /// The control state to write into a file, and its level; `None` before the cluster is founded.
+    ///
+    /// The whole log is applied for it, including entries that this node doesn't know to be committed. Once all nodes
+    /// have ended, nobody can tell whether they were, and a next leader with this log would have committed them.
     pub(in crate::node) fn offer(&self, options: &Options) -> Option<(Offer, Level)> {
         self.state.settings()?;
         let mut state = self.state.clone();
@@ -44,22 +46,24 @@ impl Member {
         self.last_loss_after(index).is_some()
     }
 
-    /// The last such entry. A snapshot doesn't show what its entries were, so it counts as one.
+    /// The last entry after `index` in which an operator may have given up data. A snapshot doesn't show which entries
+    /// it has replaced, so it counts as such an entry.
     pub(in crate::node) fn last_loss_after(&self, index: LogIndex) -> Option<LogIndex> {
-        // Decoding the whole log would delay a failover.
+        // Compare the encoded bytes, because decoding the whole log would delay a failover.
         let mut accept_loss = Vec::new();
         codec::encode_into(&Command::AcceptLoss, &mut accept_loss).expect("a command encodes");
         let first = self.raft.snapshot_index();
         let indexes = first.max(index).0.saturating_add(1)..=self.raft.last_index().0;
         let entries = indexes.filter_map(|index| self.raft.entry(LogIndex(index)));
         let mut losses =
-            entries.filter(|it| matches!(&it.payload, Payload::Command(bytes) if bytes[..] == accept_loss));
+            entries.filter(|entry| matches!(&entry.payload, Payload::Command(bytes) if bytes[..] == accept_loss));
         losses.next_back().map(|entry| entry.index).or((first > index).then_some(first))
     }
 
-    /// The last `AcceptLoss` that the log still shows, or else a recovery that wasn't whole, as entry 0 of its generation.
+    /// When data was last given up for certain: at the last `AcceptLoss` that is still in the log, or else at index 0
+    /// of this generation if that began with a loss. Both numbers are zero if neither is known.
     pub(in crate::node) fn certain_loss(&self) -> (Generation, LogIndex) {
-        let was_lossy = self.state.recovery().is_some_and(|it| !(it.lossy.is_empty() && it.lost.is_empty()));
+        let was_lossy = self.state.recovery().is_some_and(|left| !(left.lossy.is_empty() && left.lost.is_empty()));
         let index = self.last_loss_after(self.raft.snapshot_index()).or(was_lossy.then_some(LogIndex::default()));
         index.map(|index| (self.generation, index)).unwrap_or_default()
     }
@@ -75,8 +79,11 @@ impl Member {
     }
 }
 
-/// The slots that hold the partition of `record`. A copy from the reserve is complete only after it has heard the
-/// others. It has everything up to the moment when it left the in-sync set, so it is better than any learner.
+/// Which slots hold the partition of `record`, ranked for the next founding.
+///
+/// A copy of the reserve doesn't rank as in sync, not even as primary, until it has fetched the newer writes of the
+/// other copies. But it has every write up to the moment when it left the in-sync set. So it goes into `counting`,
+/// which ranks above the learners.
 fn holders(record: &PartitionRecord) -> Holders {
     let PartitionRecord { in_sync, learners, counting, reserve, .. } = *record;
     let partial = learners.union(reserve.partial);

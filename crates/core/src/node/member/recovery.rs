@@ -9,8 +9,9 @@
 //!          ──▶ the other survivors are called as learners, and keep their data
 //! ```
 //!
-//! Survivors can't tell whether the others died, or went on without them and died later. So the report calls a partition
-//! clean only if the lost voters were no majority. Otherwise it says since when the survivors know nothing.
+//! Survivors can't tell whether the others died at once, or first went on without them. So the report calls a partition
+//! clean only if the lost voters were no majority. Otherwise it names the time until which the survivors' data was
+//! certainly current.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,14 +29,16 @@ use crate::node::supervisor::Supervisor;
 use crate::node::{ControlEvent, ControlOutput};
 use crate::raft::{LogPosition, Membership, Payload, Raft, Snapshot};
 
-/// A voter heard within this time is a survivor. With slow timing, two campaigns' time counts if that is longer.
+/// A voter that was heard within this time is a survivor. With long timeouts, the time for two campaigns applies
+/// instead.
 const SURVIVOR_HEARD_FOR: Duration = Duration::from_secs(1);
 
 /// How long a node listens before it acts on an operator's request. The network may just have healed, and then the other
 /// nodes are heard within a few heartbeats.
 const LISTENS_FOR: Duration = Duration::from_millis(300);
 
-/// The operator's node must confirm a recovery within this time. A later answer has waited in a socket.
+/// The operator's node must confirm a recovery within this time. A later confirmation may have waited in a socket while
+/// the lost nodes came back.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(2);
 
 /// A recovery that was asked for and hasn't begun, and the times that its report names.
@@ -43,11 +46,12 @@ const CONFIRMED_WITHIN: Duration = Duration::from_secs(2);
 pub(super) struct Recovering {
     /// When this node last heard a leader, or as the leader a majority.
     leader_heard_at: Option<Instant>,
-    /// When it last had a lease. Its log was current then, which heartbeats alone don't show.
+    /// When this node last had a lease. That shows that its control state was current then, which heartbeats alone
+    /// don't.
     leased_at: Option<Instant>,
     /// The node that was asked whether its operator still waits, with the number and time of the question.
     confirming: Option<(NodeId, u64, Instant)>,
-    /// When this node acts on its own operator's request.
+    /// When this node has listened long enough, and begins the recovery that an operator has requested from it.
     pub(super) begins_at: Instant,
 }
 
@@ -58,9 +62,11 @@ impl Default for Recovering {
 }
 
 impl Member {
-    /// Notes how recent this node's knowledge is. Call it for every input.
+    /// Notes when this node last heard a leader and last had a lease, for the report of a recovery. Call it for every
+    /// input.
     pub(super) fn note_contact(&mut self, now: Instant) {
-        // Only datagrams count: a connection may deliver minutes late. So may any socket after a pause.
+        // Only datagrams count as contact, because a connection may deliver minutes late. Just after a pause of this
+        // process even datagrams don't count, because they may have waited in the socket.
         let leader = self.raft.leader().and_then(|leader| *self.heard.get(leader.slot.index())?);
         let is_news = |at: &Instant| *at >= now && !self.measurements.has_just_woken(now);
         let heard_at = self.raft.quorum_contact().or(leader.map(|heard| heard.at).filter(is_news));
@@ -72,7 +78,8 @@ impl Member {
 
     /// The members that are alive, this node included, each with its last log entry.
     pub(super) fn survivors(&self, now: Instant) -> Vec<(NodeId, LogPosition)> {
-        // On slow links, campaigns are seconds apart. A forgotten survivor would lose data that no other node has.
+        // Survivors are heard by their campaigns, which are seconds apart on slow links. A survivor that is overlooked
+        // starts over empty, and may lose data that no other node has.
         let heard_for = SURVIVOR_HEARD_FOR.max(self.raft.timing().campaigns_within() * 2);
         let heard = self.heard.iter().flatten().filter(|heard| now.since(heard.at) < heard_for);
         let others = heard.filter(|heard| heard.node != self.me && self.can_survive(heard.node));
@@ -166,7 +173,8 @@ impl Member {
         [name(&found.lost, "LOST, with all their keys"), name(&found.lossy, "LOSSY")].into_iter().flatten()
     }
 
-    /// A recovery uses only memory. So it is the wrong cure where restarted nodes have loaded their journals.
+    /// A warning for the operator if lost voters have restarted and may have loaded journals. A recovery uses only the
+    /// survivors' memory, and would set those journals aside.
     fn warn_of_journals(&self, now: Instant, alive: &[NodeId], options: &Options) -> Option<String> {
         options.journal_queue_bytes.filter(|_| self.state.level() >= Level::FOURTH)?;
         let dead = self.raft.membership().all_voters().into_iter().filter(|node| !alive.contains(node));
@@ -180,7 +188,8 @@ impl Member {
         })
     }
 
-    /// Whether the longest log of `survivors` has every committed entry, because every majority includes one of them.
+    /// Whether the longest log among `survivors` has every committed entry. That is so if every majority includes a
+    /// survivor.
     pub(super) fn have_every_entry(&self, survivors: &[NodeId]) -> bool {
         requires(Rule::CompleteNeedsEveryQuorum, !self.raft.may_commit_without(survivors))
     }
@@ -285,7 +294,7 @@ impl Member {
         }
     }
 
-    /// Checks that this node agrees to continue with exactly these `survivors`.
+    /// Checks another survivor's plan: this node must agree to continue with exactly these `survivors`.
     fn check_told(&self, now: Instant, options: &Options, survivors: &[NodeId]) -> Result<(), Error> {
         if forbids(Rule::WokenNodesWait, self.measurements.has_just_woken(now)) {
             let why = "it was just paused and doesn't know yet which nodes are alive: try again in a second";
@@ -310,7 +319,7 @@ impl Member {
         }
     }
 
-    /// The survivor with the longest log has refused.
+    /// Answers the operators who wait for a recovery with the reason `why` it was refused.
     pub(super) fn handle_not_recovered(&mut self, why: String, out: &mut Vec<ControlOutput>) {
         let (refused, others) =
             std::mem::take(&mut self.requests).into_iter().partition(PendingRequest::awaits_recovery);
@@ -333,12 +342,12 @@ impl Member {
         Ok(())
     }
 
-    /// The partitions, as the last recovery found them.
+    /// Which partitions the last recovery found clean, lossy and lost.
     pub(super) fn recovered(&self) -> Option<Recovered> {
         self.state.recovery().map(Recovered::from)
     }
 
-    /// Does what an operator has asked for, and reports it.
+    /// Begins the new generation that an operator has asked for, and logs it.
     fn recover(&mut self, now: Instant, options: &Options, survivors: Vec<NodeId>, out: &mut Vec<ControlOutput>) {
         self.begin_generation(now, options, &survivors, out);
         let (generation, survivors) = (self.generation, survivors.len());
@@ -361,7 +370,8 @@ impl Member {
             index = index.next();
         }
         let last = self.raft.last_index();
-        // Epochs are log indices, so all epochs of the old generation are lower.
+        // Epochs are log indices, and the lost majority may have begun epochs that no survivor knows. The gap makes all
+        // new epochs higher than those.
         let begins_at = LogIndex(last.0 + Epoch::RECOVERY_GAP);
         self.state.recover(begins_at, survivors.to_vec());
         if !self.have_every_entry(survivors) {
@@ -385,7 +395,7 @@ impl Member {
     }
 }
 
-/// A past moment for operators, with the time of day that they find in the logs.
+/// A past moment as text for operators: how long ago it was, and the time of day by which they find it in the logs.
 fn ago(now: Instant, at: Instant, options: &Options) -> String {
     let seconds = (options.unix_micros_at_zero + at.0 / 1000) / 1_000_000;
     let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);

@@ -1,12 +1,13 @@
-//! Voters that have restarted while no leader could let their new processes in.
+//! Going on without an operator when half of the voters have restarted, so that no leader can be elected to let their
+//! new processes in.
 //!
-//! A new process has neither the votes nor the log of the one before, so it can't stand in for it. The survivors begin a
+//! A new process has neither the vote nor the log of the one before, so it can't stand in for it. The survivors begin a
 //! new generation by themselves only if that can neither split the cluster nor lose a write:
 //!
 //! | condition | otherwise |
 //! |---|---|
 //! | a new process runs in the slot of every voter that isn't a survivor | that voter may be cut off, and go on with others |
-//! | these voters were no majority | they may have declared the survivors down, and acknowledged writes without them |
+//! | the restarted voters were no majority | they may have declared the survivors down, and acknowledged writes without them |
 //! | a survivor is in sync for every partition | an operator decides about the loss |
 //!
 //! Like founding, this relies on each slot having one process at a time.
@@ -20,12 +21,14 @@ use jumpgate_types::base::{Instant, NodeId, Options, Slot, SlotSet};
 use super::Member;
 use crate::node::{ControlEvent, ControlOutput};
 
-/// A process without a cluster announces itself every 50 ms. After this time without that, it counts as gone.
+/// A process without a cluster announces itself every 50 ms. After this time without an announcement, it counts as
+/// gone.
 const ANNOUNCED_WITHIN: Duration = Duration::from_millis(500);
-/// How long a new process must be heard, and the voter before it silent. A late datagram of an earlier process proves
-/// nothing.
+/// How long a new process must be heard, and its slot's voter silent, until that voter counts as ended. A single
+/// announcement could be a late datagram of an even earlier process.
 const SUCCEEDED_AFTER: Duration = Duration::from_secs(1);
-/// How often the conditions are checked. The last one visits all partitions.
+/// How often the conditions are checked. It isn't done for every input, because the last condition visits all
+/// partitions.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// The processes without a cluster that a member hears.
@@ -38,7 +41,7 @@ pub(super) struct Restarts {
 #[derive(Clone, Copy, Debug)]
 struct Newcomer {
     node: NodeId,
-    /// Since when it is heard without a break.
+    /// Since when the process has announced itself without a break.
     since: Instant,
     heard_at: Instant,
 }
@@ -99,12 +102,14 @@ impl Member {
         is_silent && successor.is_some_and(|successor| now.since(successor.since) >= SUCCEEDED_AFTER)
     }
 
-    /// Whether `survivor` has named its last entry since the lost voters ended. Nothing was committed after that.
+    /// Whether `survivor` has named the end of its log, in a request for votes, since the lost voters ended. No entry
+    /// can have been committed after that, so the survivors' logs can be compared.
     fn knows_log_of(&self, now: Instant, survivor: NodeId) -> bool {
         let named = self.heard.get(survivor.slot.index()).and_then(|heard| heard.as_ref()?.last);
         survivor == self.me || named.is_some_and(|(_, at)| now.since(at) < SUCCEEDED_AFTER)
     }
 
+    /// Whether every partition would be clean after a recovery with these `survivors`.
     fn keep_every_partition(&self, survivors: &[NodeId]) -> bool {
         let after = self.state_after_recovery(survivors.to_vec());
         after.recovery().is_some_and(|found| found.lossy.is_empty() && found.lost.is_empty())

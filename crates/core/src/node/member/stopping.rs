@@ -1,8 +1,8 @@
-//! Stopping this process: it hands over leadership and partitions, the leader lets it go, and it says what it has kept.
+//! A planned stop, as the stopping process sees it. `supervisor/stopping.rs` has the leader's side.
 //!
 //! A leader first hands over leadership, so that another node can decide the rest. Then the process tells the leader
-//! that it stops, until that is in the log. Its shards give their partitions away, and the leader declares it down
-//! while it still acks. So no node waits for it afterwards.
+//! that it stops, until the log says so. Its shards give their partitions away, and the leader declares it down while
+//! it still acknowledges writes. So no node waits for it after it has ended.
 
 use std::time::Duration;
 
@@ -31,11 +31,12 @@ impl Member {
         }
     }
 
-    /// When it must tell the leader again.
+    /// When this node must next tell the leader that it stops.
     pub(super) fn stopping_deadline(&self) -> Instant {
         self.stops_told_at.filter(|_| self.has_to_tell()).unwrap_or(Instant::FAR)
     }
 
+    /// Whether there is a leader, and the log doesn't say yet that this node stops.
     fn has_to_tell(&self) -> bool {
         let entry = self.state.node(self.me.slot);
         let is_up = entry.node == Some(self.me) && entry.up && !entry.stopping;
@@ -52,8 +53,9 @@ impl Member {
             Some(leader) if leader != self.me => {
                 out.push(ControlOutput::Stream { to: leader, message: ControlMessage::Stopping });
             }
-            // During a transfer no partition could be given away. Without a successor, the leader stops together with
-            // the others.
+            // A leader that is handing over waits, because the log accepts no entries during a transfer, so it could
+            // give no partition away. A leader without a successor records its own stop, and ends together with the
+            // others.
             Some(_) if self.state.settings().is_none() || self.handover.is_none() && self.successor(now).is_none() => {
                 self.supervisor.handle_stopping(self.me);
                 self.supervise_at = now;
@@ -62,7 +64,8 @@ impl Member {
         }
     }
 
-    /// Whether this process may end, after waiting since `since`; `None` while that is open.
+    /// Whether this process, which was told to stop at `since`, may end: `Ok` if the leader has let it go, an error if
+    /// that can't happen at present, and `None` while it should wait.
     pub(in crate::node) fn let_go(&self, now: Instant, since: Instant) -> Option<Result<(), Error>> {
         let voters = self.raft.membership();
         let conflict = |why: &str| Some(Err(Error::Conflict(why.to_owned())));

@@ -4,8 +4,8 @@
 //! committed, every node has to apply it, and none can. So a message with any invalid entry is refused as a whole, as
 //! if it had been lost, and is counted.
 //!
-//! A follower that refuses messages visibly stays behind. A peer with damaged memory, a wrong version or bad intentions
-//! can't cause more than that.
+//! A follower that refuses messages falls behind, which the status shows. An invalid entry from a peer with damaged
+//! memory, a wrong version or bad intentions can do no more harm than that.
 
 use jumpgate_types::base::Level;
 use jumpgate_types::codec;
@@ -13,7 +13,7 @@ use jumpgate_types::codec;
 use crate::control::{Command, ControlState};
 use crate::raft::{Entry, Payload, Snapshot, StreamMessage};
 
-/// The reason for refusing what only a later program knows.
+/// The reason, as metrics name it, for refusing an entry or a snapshot of a level that this program doesn't know.
 #[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "it is exported for the simulator"))]
 pub const ABOVE_LEVEL: &str = "above_level";
 
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_command_are_refused_and_commands_are_not() {
+    fn invalid_commands_are_refused_and_valid_ones_accepted() {
         let up = |slot| Command::NodeUp { node: NodeId::new(Slot(slot), Incarnation(1)) };
         let found = |partitions, slots: &[u8]| Command::Found {
             settings: Settings { partitions, replicas: 2, min_copies: 2 },
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_above_the_known_level_are_refused_by_that_name() {
+    fn commands_and_snapshots_of_an_unknown_level_are_refused_as_above_level() {
         let raise = append(bytes(&Command::RaiseLevel { to: Level::SECOND }));
         assert_eq!((validate(&raise, Level::FIRST), validate(&raise, Level::SECOND)), (Err(ABOVE_LEVEL), Ok(())));
         let mut state = ControlState::default();
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_state_are_refused_and_states_are_not() {
+    fn invalid_snapshots_are_refused_and_valid_ones_accepted() {
         let mut state = ControlState::default();
         state.skip_to(LogIndex(1));
         assert_eq!(

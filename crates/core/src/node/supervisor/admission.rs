@@ -1,18 +1,19 @@
-//! Which processes are let in, and when: replaced and second processes stay out, and a failed node returns later after
-//! each repeated failure.
+//! When the leader declares a node up again, and which processes it keeps out. A node that keeps failing waits longer
+//! each time. A process that was replaced in its slot, or that claims the slot of a live node, stays out.
 //!
-//! A node that returns is filled and enters in-sync sets. Writes wait for it when it fails again. So a node that fails
-//! all the time would slow down all writes. The leader counts the failures of each process:
+//! A node that returns is filled and enters in-sync sets, so writes wait for it when it fails again. A node that failed
+//! all the time would slow down all writes. So the leader counts the failures of each process:
 //!
 //! | failure | it returns |
 //! |---|---|
-//! | the first one, or the first after a calm | at once |
+//! | the first one, or the first after earlier ones were forgotten | at once |
 //! | the next one | after a tenth of `replace_after` (1 s) |
 //! | each further one | after twice the previous time, at most six times `replace_after` (60 s) |
 //!
 //! A node's failures are forgotten when it was up for as long as its last wait, and for at least half of
-//! `replace_after`. A restarted process and a new leader begin at zero. A node that is needed returns at once: some
-//! partition has fewer than `min_copies` copies, or only this node has it. Votes are not affected.
+//! `replace_after`. The count begins at zero for a restarted process, and under a new leader. A node that is needed
+//! returns at once: some partition has fewer than `min_copies` copies, or only this node has it. The node keeps its
+//! vote meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -26,9 +27,9 @@ use crate::node::ControlEvent;
 use crate::node::health::measurements::Measurements;
 use crate::raft::{Membership, Raft};
 
-/// Further failures don't lengthen the wait.
-const FALLS_MAX: u8 = 30;
-/// Nodes for which the status says why they are kept out.
+/// Failures are counted up to this number, so that doubling the wait can't overflow.
+const FAILURES_MAX: u8 = 30;
+/// The most nodes for which the leader's gossip says why they are kept out.
 const HELD_BACK_MAX: usize = 8;
 
 /// How often each node has failed lately.
@@ -39,12 +40,12 @@ pub(super) struct FailureHistory(BTreeMap<Slot, Failures>);
 struct Failures {
     node: NodeId,
     count: u8,
-    fell_at: Instant,
+    failed_at: Instant,
     returned_at: Option<Instant>,
 }
 
 impl Failures {
-    /// How long it must stay out.
+    /// How long the node must stay down after its last failure.
     fn waits_for(&self, replace_after: Duration) -> Duration {
         let (first, longest) = (replace_after / 10, replace_after * 6);
         match self.count {
@@ -56,14 +57,14 @@ impl Failures {
 
 impl FailureHistory {
     /// Notes that `node` is declared down.
-    pub(super) fn note_fall(&mut self, now: Instant, node: NodeId, replace_after: Duration) {
+    pub(super) fn note_failure(&mut self, now: Instant, node: NodeId, replace_after: Duration) {
         let count = self.of(node).map_or(0, |fallen| {
             let calm = fallen.waits_for(replace_after).max(replace_after / 2);
             let was_calm = fallen.returned_at.is_some_and(|at| now.since(at) >= calm);
             if was_calm { 0 } else { fallen.count }
         });
-        let count = (count + 1).min(FALLS_MAX);
-        self.0.insert(node.slot, Failures { node, count, fell_at: now, returned_at: None });
+        let count = (count + 1).min(FAILURES_MAX);
+        self.0.insert(node.slot, Failures { node, count, failed_at: now, returned_at: None });
     }
 
     /// Notes that `node` is declared up.
@@ -74,22 +75,22 @@ impl FailureHistory {
         }
     }
 
-    /// When `node`, which is down, may return; `None` if it may now.
+    /// When `node`, which is down, may be declared up again; `None` if it needn't wait.
     fn held_until(&self, now: Instant, node: NodeId, replace_after: Duration) -> Option<Instant> {
         let fallen = self.of(node).filter(|_| is_enforced(Rule::FailingNodesReturnLater))?;
-        Some(fallen.fell_at + fallen.waits_for(replace_after)).filter(|until| *until > now)
+        Some(fallen.failed_at + fallen.waits_for(replace_after)).filter(|until| *until > now)
     }
 
-    /// Whether `node` has just returned. It isn't declared down at once for being slow, because it may have been
-    /// needed.
+    /// Whether `node` was declared up a moment ago. Such a node isn't declared down for getting too little CPU time: it
+    /// may have been brought back in spite of that, because a partition needed it.
     pub(super) fn has_just_returned(&self, now: Instant, node: NodeId, replace_after: Duration) -> bool {
         let returned_at = self.of(node).and_then(|fallen| fallen.returned_at);
         returned_at.is_some_and(|at| now.since(at) < replace_after / 2)
     }
 
-    /// Since when `node` has been down, as far as this leader knows.
-    pub(super) fn fell_at(&self, node: NodeId) -> Option<Instant> {
-        Some(self.of(node)?.fell_at)
+    /// When this leader last declared `node` down.
+    pub(super) fn failed_at(&self, node: NodeId) -> Option<Instant> {
+        Some(self.of(node)?.failed_at)
     }
 
     fn of(&self, node: NodeId) -> Option<&Failures> {
@@ -98,7 +99,7 @@ impl FailureHistory {
 }
 
 impl Supervisor {
-    /// Declares voters up that ack and have the log, unless they fail again and again.
+    /// Proposes `NodeUp` for voters that answer and have the log, unless they must wait because of repeated failures.
     pub(super) fn propose_returns(
         &mut self,
         now: Instant,
@@ -116,7 +117,8 @@ impl Supervisor {
         let voters: Vec<NodeId> = raft.membership().voters.iter().copied().collect();
         for node in voters {
             let entry = state.node(node.slot);
-            // A node that was let go stays away. One found silent before that may have the last copy.
+            // A node that was let go is never declared up again. But a stopping node that was declared down for its
+            // silence may have the last copy of a partition, so it may return.
             let was_let_go = state.is_going(node) && state.is_gone(node);
             let stays_away = was_let_go && is_enforced(Rule::StoppedNodesStayAway);
             if entry.node == Some(node) && entry.up || stays_away || !state.roster().slots.contains(node.slot) {
@@ -132,12 +134,12 @@ impl Supervisor {
             let may_replace = !entry.up || now > granter.ends_at(node.slot);
             if is_here
                 && may_replace
-                && (is_needed || leadership.falls.held_until(now, node, options.replace_after).is_none())
+                && (is_needed || leadership.failures.held_until(now, node, options.replace_after).is_none())
                 && !leadership.is_proposed(node, true, state)
                 && let Some(index) = propose(now, raft, &Command::NodeUp { node })
             {
                 leadership.node_states.insert(node, (index, true));
-                leadership.falls.note_return(now, node);
+                leadership.failures.note_return(now, node);
                 self.events.push(ControlEvent::NodeReturned { node });
             }
         }
@@ -154,10 +156,10 @@ impl Supervisor {
         let Some(leadership) = &self.leadership else { return Vec::new() };
         let down = state.nodes().iter().filter(|entry| !entry.up).filter_map(|entry| entry.node);
         let held = down.filter_map(|node| {
-            let until = leadership.falls.held_until(now, node, options.replace_after);
+            let until = leadership.failures.held_until(now, node, options.replace_after);
             let late_percent = measurements.late_percent(now, node).filter(|_| measurements.starves(node));
             let for_ms = until.map_or(0, |until| u32::try_from(until.since(now).as_millis()).unwrap_or(u32::MAX));
-            let falls = leadership.falls.of(node).map_or(0, |fallen| fallen.count);
+            let falls = leadership.failures.of(node).map_or(0, |fallen| fallen.count);
             let word = HeldBackReport { slot: node.slot, falls, for_ms, late_percent };
             (until.is_some() || late_percent.is_some()).then_some(word)
         });
@@ -168,7 +170,7 @@ impl Supervisor {
 // ---- replaced processes ---------------------------------------------------------------------------------------------
 // Processes that were replaced in their slot.
 
-/// How many are remembered.
+/// How many replaced processes are remembered.
 const REPLACED_MAX: usize = 64;
 
 /// Remembers processes whose vote has gone to another process in the same slot. An announcement of theirs that arrives late
@@ -180,7 +182,7 @@ pub(super) struct ReplacedProcesses {
 }
 
 impl ReplacedProcesses {
-    /// Compares the voters with those of the last call.
+    /// Notes the voters that another process of the same slot has replaced since the last call.
     pub(super) fn note(&mut self, membership: &Membership) {
         if membership.is_joint() || self.voters == membership.voters {
             return;
@@ -200,9 +202,9 @@ impl ReplacedProcesses {
 // ---- second process -------------------------------------------------------------------------------------------------
 // Detects two live processes for the same node.
 //
-// Their datagrams may never arrive together. If both have the same host name, the leader speaks to one of them until
-// the next lookup, and then to the other. So it remembers each process that has announced itself. If the other one
-// answers later, both are alive.
+// The leader may never hear both at the same time: if they have the same host name, it talks to one until the next DNS
+// lookup, and then to the other. So it remembers each process that has announced itself. If the slot's voter still
+// answers after that, both are alive.
 
 /// A process that has ended may still be heard for this long, because its last datagrams were under way.
 const LAST_WORDS: Duration = Duration::from_millis(250);
@@ -263,7 +265,7 @@ mod tests {
         let node = NodeId::new(Slot(1), Incarnation(1));
         let mut waits = Vec::new();
         for _ in 0..10 {
-            falls.note_fall(now, node, REPLACE_AFTER);
+            falls.note_failure(now, node, REPLACE_AFTER);
             let until = falls.held_until(now, node, REPLACE_AFTER);
             waits.push(until.map_or(0, |until| until.since(now).as_secs()));
             now = until.unwrap_or(now) + Duration::from_millis(100);
@@ -273,10 +275,10 @@ mod tests {
         }
         assert_eq!(waits, [0, 1, 2, 4, 8, 16, 32, 60, 60, 60]);
         now = now + Duration::from_secs(56);
-        falls.note_fall(now, node, REPLACE_AFTER);
+        falls.note_failure(now, node, REPLACE_AFTER);
         assert_eq!(falls.held_until(now, node, REPLACE_AFTER), None, "it was up for as long as its last wait");
         for _ in 0..200 {
-            falls.note_fall(now, node, REPLACE_AFTER);
+            falls.note_failure(now, node, REPLACE_AFTER);
         }
         assert!(falls.held_until(now + Duration::from_secs(59), node, REPLACE_AFTER).is_some());
     }
@@ -285,17 +287,17 @@ mod tests {
     fn a_restarted_process_begins_without_failures() {
         let mut falls = FailureHistory::default();
         let [before, after] = [1, 2].map(|life| NodeId::new(Slot(1), Incarnation(life)));
-        falls.note_fall(at(0), before, REPLACE_AFTER);
-        falls.note_fall(at(1), before, REPLACE_AFTER);
+        falls.note_failure(at(0), before, REPLACE_AFTER);
+        falls.note_failure(at(1), before, REPLACE_AFTER);
         assert!(falls.held_until(at(2), before, REPLACE_AFTER).is_some());
         assert_eq!(falls.held_until(at(2), after, REPLACE_AFTER), None);
         falls.note_return(at(3), after);
-        falls.note_fall(at(4), after, REPLACE_AFTER);
+        falls.note_failure(at(4), after, REPLACE_AFTER);
         assert_eq!(falls.held_until(at(4), after, REPLACE_AFTER), None);
     }
 
     #[test]
-    fn a_process_is_replaced_by_another_in_its_slot_and_not_by_a_smaller_cluster() {
+    fn only_a_voter_with_a_successor_in_its_slot_counts_as_replaced() {
         let node = |slot, life| NodeId::new(Slot(slot), Incarnation(life));
         let voters =
             |voters: &[NodeId]| Membership { voters: voters.iter().copied().collect(), ..Membership::default() };

@@ -11,20 +11,21 @@ use crate::control::{Command, ControlState, Roster};
 use crate::node::ControlEvent;
 use crate::raft::Raft;
 
-/// A learner that was silent this long is dropped. A process waits at least as long for a leader before it starts over.
+/// A learner that was silent this long is dropped. A live learner waits at least as long for a leader before it starts
+/// over.
 const LEARNER_LOST_AFTER: Duration = Duration::from_secs(3);
 
 impl Supervisor {
-    /// Takes the votes of nodes that were silent for `demote_after`, if most of the other voters are up. So a cluster
-    /// can lose more than half of its nodes, one after another. The nodes stay registered, because they may hold data,
-    /// and return as learners.
+    /// Takes away the votes of nodes that were silent for `demote_after`, if most of the remaining voters are up. So a
+    /// cluster can lose more than half of its nodes, one after another. The nodes stay registered, because they may
+    /// hold data, and return as learners.
     ///
-    /// An odd number of voters remains. Two voters need the same quorum as three, so a silent third does no harm, and
-    /// may return to stand in for one that restarts.
+    /// An odd number of voters remains, even if one of them is silent. For example, a majority of two voters is two, as
+    /// it is of three. So a silent third voter does no harm, and helps if it returns while another one restarts.
     pub(super) fn demote_silent(&mut self, now: Instant, raft: &mut Raft, state: &ControlState, options: &Options) {
         let Some(leadership) = &self.leadership else { return };
         let membership = raft.membership();
-        // A silent founder may have kept data, so it stays a founder.
+        // Before the founding no vote is taken away, because a silent founder may have files that the cluster needs.
         if membership.is_joint() || forbids(Rule::OnlyOperatorsGiveUpData, state.settings().is_none()) {
             return;
         }
@@ -33,7 +34,8 @@ impl Supervisor {
         let mut silent: Vec<_> = silent.filter(|(silent_for, _)| *silent_for > options.demote_after).collect();
         silent.sort_unstable();
         if forbids(Rule::LostVotesShrinkQuorum, (membership.voters.len() - silent.len()).is_multiple_of(2)) {
-            // The node heard last is the likeliest to return. One that was let go never does.
+            // Keep the vote of the silent node that was heard last, which is the likeliest to return. A node that was
+            // let go never returns.
             let may_return = silent.iter().position(|(_, node)| !(state.is_going(*node) && state.is_gone(*node)));
             may_return.into_iter().for_each(|place| _ = silent.remove(place));
         }
@@ -48,8 +50,9 @@ impl Supervisor {
         }
     }
 
-    /// Whether most of `voters` are up and stay. Only recent acks count: a node in a new leader's grace period may be
-    /// dead. A node that was told to stop may end at any moment.
+    /// Whether most of `voters` answer and aren't stopping, so that they could commit entries by themselves. Only
+    /// recent acks count: a node that is up according to the log may be dead while a new leader still waits for it. A
+    /// stopping node may end at any moment.
     fn can_decide(
         &self,
         now: Instant,
@@ -66,14 +69,14 @@ impl Supervisor {
         voters.iter().filter(|&&node| stays(node)).count() * 2 > voters.len()
     }
 
-    /// Marks nodes absent that were away for `replace_after`, so that other nodes get their copies. They get their
-    /// share back when they return. If fewer than `min_copies` copies are left, `NodeDown` has already named
-    /// replacements.
+    /// Marks nodes as absent that were down for `replace_after`, so that other nodes get their copies. They get their
+    /// share back when they return. This isn't urgent: where fewer than `min_copies` copies were left, `NodeDown` has
+    /// named stand-ins already.
     pub(super) fn replace_absent(&mut self, now: Instant, raft: &mut Raft, state: &ControlState, options: &Options) {
         let Some(leadership) = &mut self.leadership else { return };
         let roster = state.roster();
-        // A slot that was just added has the same time for its first process. Otherwise its copies would be made on
-        // other nodes first.
+        // A slot that was just added also gets `replace_after` for its first process to join. Otherwise its copies
+        // would be made on other nodes first, and then moved again.
         let unused: SlotSet = roster.slots.iter().filter(|slot| state.node(*slot).node.is_none()).collect();
         leadership.awaited.retain(|slot, _| unused.contains(*slot));
         for slot in unused.iter() {
@@ -84,9 +87,10 @@ impl Supervisor {
             let entry = state.node(*slot);
             let awaited_since = || leadership.awaited.get(slot).copied().unwrap_or(now);
             let heard_at = entry.node.map_or_else(awaited_since, |node| leadership.heard_at(node, raft));
-            // A node that is kept out of the in-sync sets answers, but counts as away.
-            let fell_at = entry.node.and_then(|node| leadership.falls.fell_at(node));
-            let away_since = fell_at.map_or(heard_at, |fell_at| fell_at.min(heard_at));
+            // A node that is held back for failing repeatedly answers heartbeats, but counts as away since its last
+            // failure.
+            let failed_at = entry.node.and_then(|node| leadership.failures.failed_at(node));
+            let away_since = failed_at.map_or(heard_at, |failed_at| failed_at.min(heard_at));
             !entry.up && *slot != options.me.slot && now.since(away_since) > options.replace_after
         };
         let away: SlotSet = roster.staying().iter().filter(is_away).collect();
@@ -119,7 +123,7 @@ impl Supervisor {
         }
         if let Some(&voter) = membership.voters.iter().find(outside) {
             let rest = membership.voters.iter().copied().filter(|&node| node != voter).collect();
-            // If other voters are dead, this vote may be needed.
+            // Keep the vote while other voters are dead, because the majority may depend on it.
             if self.can_decide(now, raft, state, &rest, options) && raft.propose_voters(now, rest).is_ok() {
                 self.events.push(ControlEvent::Left { node: voter });
             }
@@ -139,14 +143,14 @@ impl Supervisor {
             let since = *leadership.learners.entry(learner).or_insert(now);
             let heard_at = raft.peer_acked_at(learner).map_or(since, |acked| acked.max(since));
             if now.since(heard_at) > LEARNER_LOST_AFTER && raft.propose_drop_learner(now, learner).is_ok() {
-                // If it is let in again, it gets the same time to answer.
+                // If the process is let in again, it gets the whole time to answer again.
                 leadership.learners.remove(&learner);
                 return;
             }
         }
     }
 
-    /// Proposes a new roster. Returns the entry's index, or `None` if another one is under way or the log accepts
+    /// Proposes a new roster. Returns the entry's index, or `None` if another roster is pending or the log accepts
     /// nothing now.
     pub(in crate::node) fn propose_roster(
         &mut self,

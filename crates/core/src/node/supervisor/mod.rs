@@ -2,22 +2,26 @@
 //!
 //! | it sees | it proposes |
 //! |---|---|
-//! | a cluster without settings | `RaiseLevel`, if all founders know a newer level; `Found` |
+//! | a cluster that isn't founded yet | `RaiseLevel` and the first command, as [`crate::founding`] decides |
 //! | a node silent for `down`, or with workers that hung for three times as long; its lease has ended | `NodeDown`: one entry, however many partitions it led |
-//! | a node with a good pulse and a stalled stream | `NodeDown` |
+//! | a node that answers heartbeats but confirms no log entries | `NodeDown` |
 //! | a node that gets little CPU time while most get enough | `NodeDown`, if other nodes have all its data |
-//! | a voter that acks and isn't registered as up | `NodeUp`, once it has the log; later after each repeated failure |
-//! | a process that announces itself for a slot whose node is silent | a Raft learner |
+//! | a voter that answers and isn't up | `NodeUp`, once it has the log; after a growing delay if it keeps failing |
+//! | a process that announces itself for a slot whose node is silent | to make it a Raft learner |
 //! | a learner that has the log | a joint change that gives it the slot's vote |
 //! | a voter silent for `demote_after` | a joint change without it |
 //! | a node away for `replace_after` | `SetRoster` with its slot absent |
 //! | a node that was told to stop | `Stopping`; `NodeDown`, once it leads nothing and the others can do without it |
 //! | a stopping node whose vote the others need | a joint change to the nodes that answer and stay |
 //! | a leaving node that holds nothing | `SetRoster` without its slot; then a joint change without it |
-//! | proposals of primaries | `ChangeInSync`, many in one entry; it drops gifts to dead nodes and delays expulsions that are in doubt |
+//! | proposals of primaries | `ChangeInSync`, many in one entry. It drops handbacks to nodes that may be dead, and holds an expulsion until the primary has shown that its own connections work |
 //!
-//! Any of these may be proposed twice without harm, because commands are judged when they are applied. The supervisor
-//! remembers proposals under way to keep the log short, and to withhold leases from nodes that an entry will replace.
+//! A *joint change* is Raft's change of the set of voters. An *expulsion* takes a copy that doesn't answer out of an
+//! in-sync set. A *handback* gives a partition to another in-sync copy, usually its target primary.
+//!
+//! Any command may be proposed twice without harm, because commands are judged when they are applied. The supervisor
+//! remembers its pending proposals to keep the log short, and to withhold leases from nodes that a pending entry will
+//! replace.
 
 mod admission;
 mod departures;
@@ -48,15 +52,15 @@ use crate::journal::JournalReport;
 use crate::keep::Report;
 use crate::raft::Raft;
 
-/// Changes of in-sync sets in one entry. A returning node causes one for most partitions.
+/// The most changes of in-sync sets in one entry. A returning node causes a change for most partitions.
 const CHANGES_PER_ENTRY: usize = 512;
 /// How long changes that no client waits for are collected. A joining node causes thousands, and every node applies
 /// each entry.
 const GATHERED_FOR: Duration = Duration::from_millis(40);
-/// Proposals that are kept. Further ones are dropped, and their primaries propose again.
+/// The most proposals that wait here. Further ones are dropped, and their primaries propose them again.
 const PROPOSALS_MAX: usize = 1 << 14;
-/// How long an expulsion waits for proof that its primary's stream works both ways. Then the primary must propose it
-/// again.
+/// How long an expulsion waits for proof that the proposing primary can both send and receive on the stream plane.
+/// After that it is dropped, and the primary must propose it again.
 const EXPULSION_KEPT_FOR: Duration = Duration::from_secs(2);
 /// A process that wants to join is forgotten this long after its last announcement.
 const JOINER_HEARD_FOR: Duration = Duration::from_millis(500);
@@ -68,19 +72,20 @@ const SURVIVORS_CALLED_FOR: Duration = Duration::from_secs(10);
 /// The leader's duties. Every member has a supervisor, but it acts only on the leader.
 #[derive(Debug, Default)]
 pub(super) struct Supervisor {
+    /// The last process of each slot that wants to be let in.
     joiners: BTreeMap<Slot, Joiner>,
     second_processes: SecondProcesses,
     replaced: ReplacedProcesses,
     proposals: VecDeque<InSyncChange>,
     /// Proposed expulsions by partition, and when each was first examined.
     expulsions: BTreeMap<PartitionId, (InSyncChange, Option<Instant>)>,
-    /// A node that gave a partition back may hold an older lease until this time. The epoch is the one that the change
-    /// began.
+    /// Until when a former primary may still hold a lease from before its handback, by its slot and the epoch that the
+    /// handback began.
     former_read_until: BTreeMap<(Slot, Epoch), Instant>,
     /// Nodes that said that they were told to stop.
     stopping: BTreeSet<NodeId>,
     pub(super) first_leader: FirstLeader,
-    /// The programs of all nodes.
+    /// The release and levels of each node.
     pub(super) releases: Arc<Releases>,
     leadership: Option<Leadership>,
     events: Vec<ControlEvent>,
@@ -89,47 +94,51 @@ pub(super) struct Supervisor {
 #[derive(Clone, Copy, Debug)]
 struct Joiner {
     node: NodeId,
-    /// When it was first and last heard.
+    /// When the process was first heard.
     since: Instant,
     heard_at: Instant,
+    /// Whether the leader has logged that the process is too old.
     reported: bool,
     /// The node in its slot is alive, so this is a second process for the same slot.
     is_second: bool,
 }
 
-/// What a leader remembers during its term.
+/// The state that a leader keeps for one term.
 #[derive(Debug)]
 struct Leadership {
     term: Term,
     began_at: Instant,
-    /// The leader before, and when it was last heard. Its silence counts from then.
+    /// The previous leader, and when this node last heard it. Its silence counts from then.
     predecessor: Option<(NodeId, Instant)>,
-    /// The log index of the proposed founding. `changing` has that of in-sync changes, `roster` that of a new roster.
+    /// The index of the founding command that this leader has proposed.
     founding: Option<LogIndex>,
     /// The level that this leader has proposed.
     raised_to: Option<Level>,
-    /// The level for which it has reported that all nodes are ready.
+    /// The level for which this leader has logged that the upgrade can be finished.
     ready_for: Option<Level>,
+    /// The index of the last proposed `ChangeInSync`. The next one waits until it is applied.
     changing: Option<LogIndex>,
     /// When in-sync changes were last proposed.
     changed_at: Instant,
+    /// The index of the last proposed `SetRoster`. The next one waits until it is applied.
     roster: Option<LogIndex>,
     streams: Streams,
-    falls: FailureHistory,
-    /// Slots that were never used, and since when a process is awaited there.
+    failures: FailureHistory,
+    /// The slots of the roster that have no registered node, and since when this leader has waited for one.
     awaited: BTreeMap<Slot, Instant>,
-    /// Stopping nodes, and the entry that says so.
+    /// The proposed `Stopping` entries that aren't applied yet, by node.
     stopping: BTreeMap<NodeId, LogIndex>,
-    /// When the leader learned that they stop.
+    /// The nodes that are stopping according to the log, and when this leader first saw that.
     told_at: BTreeMap<NodeId, Instant>,
+    /// The proposed `NodeUp` (true) and `NodeDown` (false) entries that aren't applied yet, by node.
     node_states: BTreeMap<NodeId, (LogIndex, bool)>,
-    /// Learners, and since when they are members.
+    /// Raft's learners, and when this leader first saw each of them.
     learners: BTreeMap<NodeId, Instant>,
 }
 
 impl Supervisor {
-    /// The supervisor of the survivor that begins a new generation. It lets the other survivors in as if they had
-    /// announced themselves, long enough to reach them.
+    /// The supervisor of the survivor that begins a new generation. The other survivors don't announce themselves, so
+    /// it treats them as processes that want to join, for [`SURVIVORS_CALLED_FOR`].
     pub(super) fn calling(now: Instant, survivors: &[NodeId], me: NodeId) -> Self {
         let mut supervisor = Self::default();
         for &node in survivors.iter().filter(|node| **node != me) {
@@ -164,7 +173,8 @@ impl Supervisor {
         self.joiners.get(&node.slot).is_some_and(|joiner| joiner.node != node)
     }
 
-    /// Takes proposals of primaries, from this node or others. Only a leader keeps them. Primaries propose again.
+    /// Takes proposals of primaries, from this node or others. A node that doesn't lead drops them, and the primaries
+    /// propose them again.
     pub(super) fn handle_proposals(&mut self, changes: Vec<InSyncChange>) {
         if self.leadership.is_none() {
             return;
@@ -180,13 +190,14 @@ impl Supervisor {
         }
     }
 
-    /// Whether clients wait for one of the proposed changes. It must be proposed at once then.
+    /// Whether writes of clients wait for one of the collected changes. The leader must then propose it without delay.
     pub(super) fn is_awaited(&self) -> bool {
         !self.expulsions.is_empty() || self.proposals.iter().any(is_awaited)
     }
 
-    /// The expulsions that may be proposed: their primary's stream has just worked in both directions. A primary that
-    /// can only send would take healthy nodes for dead, and expel a majority.
+    /// Takes out the expulsions that may be proposed: their primary's stream has worked in both directions since the
+    /// expulsion arrived. A primary that can send but not receive would take healthy nodes for dead, and expel a
+    /// majority.
     fn proven_expulsions(&mut self, now: Instant, state: &ControlState) -> Vec<InSyncChange> {
         let Some(leadership) = &self.leadership else { return Vec::new() };
         let mut proven = Vec::new();
@@ -206,8 +217,9 @@ impl Supervisor {
         proven
     }
 
-    /// Whether an entry is under way that replaces `node` as a primary: its death, or another process in its slot. A
-    /// lease granted now would outlast that entry:
+    /// Whether `node` must get no lease, because it is about to be replaced as a primary: its stream is stalling, it is
+    /// ready to be let go, or a pending entry declares it down or registers another process in its slot. A lease
+    /// granted now would outlast that entry:
     ///
     /// 1. n2 is silent and its lease has ended, so its death is proposed.
     /// 2. n2 is heard again and asks for a lease. With one it would go on answering reads.
@@ -244,9 +256,9 @@ impl Supervisor {
             self.leadership = None;
             self.proposals.clear();
             self.expulsions.clear();
-            // The next leader was elected after all leases of this term had ended.
+            // No other leader can be elected before all leases of this term have ended.
             self.former_read_until.clear();
-            // The nodes tell the next leader again.
+            // Stopping nodes and founders repeat their messages to the next leader.
             self.stopping.clear();
             self.first_leader = FirstLeader::default();
         } else if self.leadership.as_ref().is_none_or(|leadership| leadership.term != raft.term()) {
@@ -261,7 +273,7 @@ impl Supervisor {
                 changed_at: Instant::ZERO,
                 roster: None,
                 streams: Streams::new(now, predecessor.map(|(node, _)| node)),
-                falls: FailureHistory::default(),
+                failures: FailureHistory::default(),
                 awaited: BTreeMap::new(),
                 stopping: BTreeMap::new(),
                 told_at: BTreeMap::new(),
@@ -362,9 +374,12 @@ impl Supervisor {
         }
     }
 
-    /// Declares nodes down. A node is dead if it is silent for `down`, if its workers hang, or if it starves and the
-    /// others can do without it. Its last lease must have ended, because another node takes over its partitions. For a
-    /// node that is down already, another `NodeDown` follows when live copies join its in-sync sets.
+    /// Proposes `NodeDown` for nodes that are silent, whose workers hang, whose stream stalls, or that get too little
+    /// CPU time while the others can do without them; and for a stopping node that may go. The node's last lease must
+    /// have ended, because other nodes take over its partitions.
+    ///
+    /// A node that is down stays in the in-sync sets that have no healthy member. Another `NodeDown` removes it once
+    /// they have one.
     fn propose_deaths(
         &mut self,
         now: Instant,
@@ -383,14 +398,15 @@ impl Supervisor {
         };
         let evidence = Evidence { now, raft, measurements, streams: &leadership.streams };
         let acked_lately = |node: NodeId| acked_lately(now, raft, node);
-        // A leader that hears no majority may itself be cut off, and must not take the partitions of the majority away.
-        // Just after the election, its votes count instead of acks.
+        // A leader that hears no majority may itself be cut off, and must not take the majority's partitions away. Just
+        // after the election it has no acks yet, but the votes that elected it show the same.
         let is_new = now.since(leadership.began_at) < timing.heartbeat;
         let hears_majority = raft.membership().is_quorum(|node| node == me || acked_lately(node));
         if forbids(Rule::DeathNeedsMajority, !is_new && !hears_majority) {
             return;
         }
-        // An unregistered process has none of its slot's copies. It may already lead.
+        // The leader is a witness only if it is registered. A new process may be elected before that, and has none of
+        // its slot's copies then.
         let own = Some(me).filter(|me| state.node(me.slot).node == Some(*me));
         let candidates = others().map(|(node, _)| node).chain(own);
         let witnesses: SlotSet =
@@ -402,10 +418,10 @@ impl Supervisor {
             let tolerated = Tolerated {
                 // If the workers of all nodes hang, no other node would serve better.
                 hanging: witnesses.is_empty(),
-                // The second condition visits all partitions, so it comes after the first.
+                // `spares` visits all partitions, so the cheap condition comes first.
                 starving: !measurements.starves(node)
                     || !state.spares(node.slot, witnesses)
-                    || leadership.falls.has_just_returned(now, node, options.replace_after),
+                    || leadership.failures.has_just_returned(now, node, options.replace_after),
             };
             let evidence = Evidence { now, raft, measurements, streams: &leadership.streams };
             let verdict = evidence.verdict(node, heard_at, tolerated);
@@ -423,15 +439,15 @@ impl Supervisor {
                 if is_up && leaves {
                     self.events.push(ControlEvent::LetGo { node });
                 } else if is_up {
-                    leadership.falls.note_fall(now, node, options.replace_after);
+                    leadership.failures.note_failure(now, node, options.replace_after);
                     self.events.extend(verdict.map(|verdict| verdict.event(node)));
                 }
             }
         }
     }
 
-    /// Proposes collected changes, one entry at a time. Changes that no client waits for are held back for a while, or
-    /// go with an urgent one.
+    /// Proposes the collected changes of in-sync sets, one entry at a time. Changes that no client waits for are
+    /// collected for [`GATHERED_FOR`], unless an urgent change takes them along earlier.
     fn propose_changes(&mut self, now: Instant, raft: &mut Raft, state: &ControlState) {
         let proven = self.proven_expulsions(now, state);
         self.proposals.extend(proven);
@@ -475,8 +491,8 @@ impl Supervisor {
                 holder == options.me || now.since(leadership.heard_at(holder, raft)) < 2 * raft.timing().down
             });
             joiner.is_second = holder_lives;
-            // A replaced process may come back if its successor has died. Unlike a late datagram of an ended process,
-            // it is heard for a long time.
+            // A process whose vote went to a successor may be let in again if that successor has died. But it must have
+            // announced itself for a while, which a late datagram of an ended process doesn't.
             let is_brief = now.since(joiner.since) < REPLACED_HEARD_FOR;
             if holder_lives || self.replaced.contains(joiner.node) && is_brief {
                 continue;
@@ -518,8 +534,8 @@ impl Supervisor {
 }
 
 impl Leadership {
-    /// When `node` was last heard, for measuring its silence. A new leader gives each node time from the start of its
-    /// term. Only the silence of its predecessor counts from before, because it caused the election.
+    /// The time from which the silence of `node` counts. A new leader hasn't heard any node yet, so it counts from the
+    /// start of its term. Only its predecessor's silence counts from earlier, because that silence caused the election.
     fn heard_at(&self, node: NodeId, raft: &Raft) -> Instant {
         let baseline = match self.predecessor {
             Some((predecessor, heard_at)) if predecessor == node => heard_at,
@@ -548,17 +564,17 @@ fn propose(now: Instant, raft: &mut Raft, command: &Command) -> Option<LogIndex>
 }
 
 // ---- outgoing primaries ---------------------------------------------------------------------------------------------
-// Primaries that give partitions back: which nodes may get them, and how long the former primary's leases last.
+// Handbacks: which nodes may get a partition, and how long the former primary's leases last.
 //
-// The new primary waits for the ack of the former one, which answers no reads from then on. But it might have the
-// former primary expelled:
+// The new primary serves only after an ack of the former one, which answers no reads from then on. Expelling the former
+// primary would get around that wait:
 //
 // 1. n1 gives a partition to n2. The leader applies this. n1 hasn't heard of it, and its lease continues.
 // 2. n1 is slow, so n2 has it expelled. A write is acknowledged that n1 doesn't have.
 // 3. n1 answers a read with the old value.
 //
-// So n1 can't be expelled until the leases that it had at step 1 have ended. Later leases count only once it has
-// applied step 1. A leader that is elected later needn't wait, because all leases have ended by then.
+// So the leader doesn't expel n1 until the leases that n1 had at step 1 have ended. n1 may use later leases only after
+// it has applied step 1. A later leader needn't wait, because all leases have ended before it is elected.
 
 impl Supervisor {
     /// Notes that `from` gave a partition back, which began `epoch`. Its earlier leases last until `reads_until`.

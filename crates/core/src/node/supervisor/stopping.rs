@@ -1,4 +1,4 @@
-//! Stopping a node without a failure.
+//! A planned stop, as the leader sees it. `member/stopping.rs` has the side of the stopping node.
 //!
 //! ```text
 //! told to stop ─▶ hands leadership over ─▶ Stopping ─▶ its primaries give their partitions away ─▶ NodeDown ─▶ process ends
@@ -7,8 +7,9 @@
 //!                                                         and they are a majority without it
 //! ```
 //!
-//! So no failure has to be detected: the node has left all in-sync sets before it ends. Until then it acks like any
-//! backup. If the others can't do without it, the leader decides nothing, and the process ends at its own time limit.
+//! So no failure has to be detected: the node has left all in-sync sets before it ends. Until then it acknowledges
+//! writes like any backup. If the others can't do without it, the leader doesn't let it go, and the process ends at its
+//! own time limit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,24 +21,24 @@ use super::{Supervisor, propose};
 use crate::control::{Command, ControlState, is_settled};
 use crate::raft::Raft;
 
-/// With kept data, a stopping node is let go only after this time. If all nodes are told to stop within it, all their
-/// copies are complete.
+/// If nodes keep their data in files, a stopping node is let go only after this time. So if all nodes are told to stop
+/// within it, none has left an in-sync set, and all their files are complete.
 const ENDS_TOGETHER_WITHIN: Duration = Duration::from_secs(2);
 
 impl Supervisor {
-    /// Notes that `node` was told to stop. Only a leader keeps this. The node repeats it.
+    /// Notes that `node` was told to stop. A node that doesn't lead ignores this, and `node` repeats its message.
     pub(in crate::node) fn handle_stopping(&mut self, node: NodeId) {
         if self.leadership.is_some() {
             self.stopping.insert(node);
         }
     }
 
-    /// Whether `node` was told to stop, by its own message.
+    /// Whether `node` has said that it stops, and the log doesn't say so yet.
     pub(in crate::node) fn is_stopping(&self, node: NodeId) -> bool {
         self.stopping.contains(&node)
     }
 
-    /// Proposes `Stopping` for the nodes that have said so.
+    /// Proposes `Stopping` for the nodes that have said that they stop.
     pub(super) fn propose_stops(&mut self, now: Instant, raft: &mut Raft, state: &ControlState) {
         let Some(leadership) = self.leadership.as_mut().filter(|_| state.settings().is_some()) else { return };
         leadership.stopping.retain(|_, index| state.applied() < *index);
@@ -57,16 +58,16 @@ impl Supervisor {
         }
     }
 
-    /// Whether the leader must decide nothing more: all nodes that are up were told to stop and keep their data. The
-    /// first to end must stay in its in-sync sets. A new leader that was told to stop doesn't know yet whether this is
-    /// the case.
+    /// Whether the leader must propose nothing more, because all nodes that are up are stopping and will write kept
+    /// files. The first node to end must not be declared down: it has to stay in its in-sync sets for its file to count
+    /// as complete. A stopping leader that was just elected also holds still, until it knows all committed entries.
     pub(super) fn all_end(&self, raft: &Raft, state: &ControlState, options: &Options) -> bool {
         let up = state.up();
         let is_new = state.is_going(options.me) && !raft.is_ready_leader();
         options.keeps && !up.is_empty() && (up == state.stopping() && is_settled(state.table()) || is_new)
     }
 
-    /// The other stopping nodes that needn't wait any longer for all nodes to be told.
+    /// The stopping nodes, except the leader, that may be let go as far as [`ENDS_TOGETHER_WITHIN`] is concerned.
     pub(super) fn waited_long_enough(&self, now: Instant, state: &ControlState, options: &Options) -> Vec<NodeId> {
         let waits = |node: &NodeId| {
             let told_at = self.leadership.as_ref().and_then(|leadership| leadership.told_at.get(node));
@@ -77,8 +78,8 @@ impl Supervisor {
     }
 }
 
-/// The node that is let go next. They go one after the other, because each counts on the nodes that stay. So none goes while a death
-/// is proposed and not yet decided.
+/// The stopping node to let go next. Nodes go one after the other, because each relies on the nodes that stay. So none
+/// goes while any `NodeDown` is `proposed` and not applied yet.
 pub(super) fn next_to_go(
     told: Vec<NodeId>,
     proposed: &BTreeMap<NodeId, (LogIndex, bool)>,

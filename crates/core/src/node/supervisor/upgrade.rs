@@ -1,7 +1,7 @@
 //! The level of the cluster, and the processes that are too old for it.
 //!
 //! ```text
-//! founding:  all founders have said which levels they know ─▶ RaiseLevel, then Found
+//! founding:  all founders have said which levels they know ─▶ RaiseLevel, then the first command
 //! upgrade:   the level stays ─▶ an operator finishes the upgrade ─▶ do all nodes know the next level? ─▶ RaiseLevel
 //! later:     a process that doesn't know the level isn't let in
 //! ```
@@ -16,15 +16,15 @@ use crate::control::{Command, ControlState};
 use crate::node::ControlEvent;
 use crate::raft::Raft;
 
-/// A process names its levels with its announcements. After this time without them it is taken for release 0.1.0.
+/// A process announces its levels together with itself. After this time without them, it is taken for release 0.1.0.
 const LEVELS_AWAITED_FOR: Duration = Duration::from_secs(1);
 
-/// What is missing for the next level.
+/// The level that an upgrade would reach, and the nodes that hold it up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::node) struct Upgrade {
     /// The newest level that any node knows, at least the one in force.
     pub(in crate::node) to: Level,
-    /// The slots whose nodes don't know it.
+    /// The slots whose nodes don't know that level, or that have no node.
     pub(in crate::node) behind: Vec<Slot>,
 }
 
@@ -54,14 +54,15 @@ impl Supervisor {
         Some(index)
     }
 
-    /// Whether all members of the Raft group know `level`, learners included. Each of them gets the entry that raises
-    /// it.
+    /// Whether all members of the Raft group know `level`. Learners count, too, because they also get the entry that
+    /// raises the level.
     pub(in crate::node) fn all_know_level(&self, raft: &Raft, options: &Options, level: Level) -> bool {
         let others = raft.membership().all_members().into_iter().filter(|node| *node != options.me);
         options.level_max >= level && self.releases.common(others).is_none_or(|common| common >= level)
     }
 
-    /// Whether `node`, which announces itself, doesn't know the cluster's level, or one that is being decided.
+    /// Whether `node`, which wants to join, doesn't know the cluster's level, or a higher level that this leader has
+    /// proposed.
     pub(super) fn is_too_old(&self, state: &ControlState, node: NodeId) -> bool {
         let raised_to = self.leadership.as_ref().and_then(|leadership| leadership.raised_to);
         let needed = raised_to.map_or(state.level(), |to| to.max(state.level()));
@@ -78,7 +79,7 @@ impl Supervisor {
         joiners.filter(move |node| self.is_too_old(state, *node))
     }
 
-    /// Reports each refused process once, and once that the upgrade can be finished.
+    /// Logs each process that is refused as too old, and that an upgrade can be finished. Each is logged once.
     pub(super) fn tell_of_upgrades(&mut self, now: Instant, state: &ControlState, options: &Options) {
         let refused: Vec<NodeId> = self.refused(now, state).collect();
         for node in refused {

@@ -1,6 +1,6 @@
-//! The vote of a stopping node that the others can't do without.
+//! Shrinks the set of voters when the cluster would have no majority without a stopping node.
 //!
-//! The node ends anyway, and its next process has no vote. The others would have no leader to give it one:
+//! The node ends anyway, and its next process has no vote. The others could never elect a leader to give it one:
 //!
 //! 1. n3 is dead, and n2 is told to stop. It waits in vain for n3, and ends.
 //! 2. n2 and n3 are started again. They are new nodes, and n1 has one vote of three.
@@ -19,11 +19,13 @@ use crate::control::ControlState;
 use crate::node::ControlEvent;
 use crate::raft::Raft;
 
-/// How long a stopping node waits for other voters to return, because writes go on meanwhile. It ends after 5 s.
+/// How long the leader waits for silent voters to return before it shrinks the voters. Waiting costs nothing, because
+/// writes go on. But the stopping node ends after 5 s.
 const VOTERS_AWAITED_FOR: Duration = Duration::from_secs(3);
 
 impl Supervisor {
-    /// Takes the votes of stopping and silent nodes, if only its vote keeps a stopping node from being let go.
+    /// Takes away the votes of stopping and silent nodes, if a stopping node could be let go except that the majority
+    /// needs its vote.
     pub(super) fn shrink_voters(&mut self, now: Instant, raft: &mut Raft, state: &ControlState, options: &Options) {
         let Some(leadership) = self.leadership.as_ref().filter(|_| is_enforced(Rule::StoppingNodesYieldVotes)) else {
             return;
@@ -39,7 +41,8 @@ impl Supervisor {
         let is_there = |node: &NodeId| answers(*node) && (!state.is_going(*node) || state.node(node.slot).up);
         let there: BTreeSet<NodeId> = membership.voters.iter().copied().filter(is_there).collect();
         let witnesses: SlotSet = there.iter().filter(|node| !state.is_going(**node)).map(|node| node.slot).collect();
-        // A node with a last copy keeps running, and needs its place among the members to pass the copy on.
+        // A stopping node with the last copy of a partition keeps its vote: it runs on, and must stay a member to pass
+        // the copy on.
         let (going, staying): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
             there.into_iter().partition(|node| has_waited(node) && state.may_go(node.slot, witnesses));
         let Some(&node) = going.first().filter(|_| !membership.is_quorum(|node| staying.contains(&node))) else {
@@ -52,7 +55,8 @@ impl Supervisor {
     }
 }
 
-/// Whether `node` may get a vote. A stopping node would take it along, unless it has to be declared up for its copies.
+/// Whether `node` may get a vote. A stopping node gets none, because the vote would be lost when it ends. The exception
+/// is one that is down and still in an in-sync set: only voters are declared up, and the cluster needs its copies.
 pub(super) fn may_vote(state: &ControlState, node: NodeId) -> bool {
     !state.is_going(node) || !state.node(node.slot).up && !state.is_gone(node)
 }

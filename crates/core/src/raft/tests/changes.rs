@@ -25,7 +25,7 @@ fn leader_with_learner() -> Lone {
 }
 
 #[test]
-fn learners_get_everything_and_count_for_nothing() {
+fn learners_get_the_log_and_count_in_no_quorum() {
     let mut lone = leader_with_learner();
     lone.raft.propose(lone.now, command("x")).expect("a leader takes it");
     let sent = lone.drain();
@@ -344,7 +344,7 @@ fn a_leaving_node_is_told_repeatedly_because_messages_get_lost() {
 }
 
 #[test]
-fn a_voter_by_the_committed_membership_campaigns_though_an_entry_that_is_not_committed_takes_it_out() {
+fn a_voter_campaigns_while_its_removal_is_uncommitted() {
     let mut lone = Lone::founder(&[1, 2, 3]);
     let joint = members(2, 1, &[2, 4, 5], &[1, 2, 3], &[]);
     lone.append(2, 1, (0, 0), vec![entry(1, 1), joint, members(3, 1, &[2, 4, 5], &[], &[])], 2);
@@ -456,7 +456,7 @@ fn heartbeats_sent(lone: &mut Lone) -> u64 {
 }
 
 #[test]
-fn a_leader_keeps_what_it_promised_under_longer_times_when_they_become_shorter() {
+fn a_leader_keeps_its_longer_promise_when_the_times_shrink() {
     let mut lone = leader_under(timing(300));
     let contact = lone.raft.quorum_contact().expect("in contact");
     assert_eq!(lone.raft.lease(), milliseconds(240));
@@ -486,7 +486,7 @@ fn a_node_does_not_campaign_before_its_own_promise_has_ended() {
 }
 
 #[test]
-fn a_leader_whose_followers_promise_less_than_it_keeps_itself_grants_by_what_they_promise() {
+fn shorter_promises_of_followers_shorten_the_leases() {
     let mut lone = Lone::ready_leader(&[1, 2, 3]);
     lone.raft.extend_timeouts(Some(timing(300)));
     let kept = lone.raft.timing();
@@ -499,7 +499,7 @@ fn a_leader_whose_followers_promise_less_than_it_keeps_itself_grants_by_what_the
 }
 
 #[test]
-fn a_patient_follower_waits_longer_and_says_so_in_its_promise() {
+fn a_follower_with_extended_timeouts_waits_and_promises_longer() {
     let mut lone = Lone::follower(&[1, 2, 3], &[1], 1);
     lone.raft.extend_timeouts(Some(timing(300)));
     lone.heartbeat(2, 1, 1);

@@ -11,7 +11,7 @@ use crate::raft::{
     AppendOutcome, LogPosition, ProposeError, PulseMessage, PulseSequence, RaftRole, StreamMessage, Verdict,
 };
 
-/// A message that tells a machine of term 9.
+/// Sends a machine a message with term 9.
 type Tell = fn(&mut Lone);
 
 /// Node 1 of three, a candidate in term 2 after a pre-vote of node 2.
@@ -134,7 +134,7 @@ fn a_candidate_leads_once_a_majority_of_all_has_voted_for_it() {
 }
 
 #[test]
-fn a_new_leader_tells_all_others_at_once_and_goes_on_telling_them() {
+fn a_new_leader_sends_heartbeats_at_once_and_repeats_them() {
     let mut lone = Lone::founder(&[1, 2, 3, 4, 5]);
     lone.campaign();
     lone.grant_from(&[2, 3], 1, true);

@@ -167,7 +167,7 @@ fn stream(dice: &mut Rng) -> StreamMessage {
 }
 
 #[test]
-fn no_message_makes_it_panic() {
+fn no_message_makes_raft_panic() {
     let mut roles = std::collections::BTreeSet::new();
     for seed in 0..3000 {
         let mut dice = Rng::new(seed);

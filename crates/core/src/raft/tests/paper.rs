@@ -203,7 +203,7 @@ fn leader_completeness_and_state_machine_safety_through_a_chain_of_leaders() {
 }
 
 #[test]
-fn what_only_a_deposed_leader_has_is_replaced() {
+fn uncommitted_entries_of_a_deposed_leader_are_replaced() {
     let mut network = Network::founded(3, 3);
     let old = network.elect();
     network.isolate(old);
@@ -353,7 +353,7 @@ fn only_committed_entries_are_compacted() {
 }
 
 #[test]
-fn a_snapshot_carries_the_membership_of_its_own_place() {
+fn a_snapshot_carries_the_membership_at_its_index() {
     let mut lone = Lone::ready_leader(&[1]);
     lone.raft.propose_learner(lone.now, node(2)).expect("a learner");
     lone.raft.propose_learner(lone.now, node(3)).expect("another");
@@ -372,7 +372,7 @@ fn a_snapshot_carries_the_membership_of_its_own_place() {
 }
 
 #[test]
-fn a_snapshot_that_is_not_answered_is_sent_again_with_more_patience() {
+fn an_unanswered_snapshot_is_sent_again_after_a_longer_timeout() {
     let mut lone = Lone::follower(&[1, 2, 3], &[1, 1], 2);
     lone.raft.compact(LogIndex(2), Blob::from_static(b"state"));
     lone.campaign();
@@ -416,7 +416,7 @@ fn a_node_that_lacks_compacted_entries_gets_a_snapshot_and_then_the_rest() {
 }
 
 #[test]
-fn the_first_entry_of_all_states_the_membership_and_the_first_of_later_terms_nothing() {
+fn a_log_begins_with_the_membership_and_later_terms_with_a_noop() {
     let lone = Lone::leader(&[1, 2, 3], &[], 0);
     let first = lone.raft.entry(LogIndex(1)).map(|entry| entry.payload.clone());
     assert_eq!(first, Some(Payload::Members(Membership::of_voters(nodes(&[1, 2, 3])))));

@@ -61,14 +61,14 @@ fn a_node_that_hears_a_leader_does_not_vote_and_adopts_no_term() {
 }
 
 #[test]
-fn a_leader_in_contact_refuses_and_keeps_the_promise_when_it_leads_no_more() {
+fn a_leader_refuses_votes_and_keeps_its_promise_after_stepping_down() {
     let mut lone = Lone::ready_leader(&[1, 2, 3]);
     lone.wait(milliseconds(60));
     lone.ack(2, 4, (1, 1));
     assert_eq!(lone.vote(3, 9, (5, 5), false), ["n3 <- vote-answer promised term=1 asked=9"]);
     assert_eq!(lone.raft.role(), RaftRole::Leader);
-    // It was deposed by a later term. For its last lease it had counted itself as acked, from the heartbeat sent after
-    // 60 ms.
+    // A later term deposes the leader. Its last lease counted on its own promise, which began with the heartbeat that
+    // it sent after 60 ms.
     let (term, sequence, last) = (Term(2), PulseSequence(4), position((1, 1)));
     lone.pulse(3, PulseMessage::HeartbeatAck { term, sequence, last, promise: milliseconds(100) });
     assert_eq!((lone.raft.role(), lone.raft.term()), (RaftRole::Follower, Term(2)));
@@ -103,7 +103,7 @@ fn a_vote_that_is_split_is_tried_again_after_the_random_part_alone() {
 }
 
 #[test]
-fn a_promise_is_no_refusal_for_good() {
+fn a_promised_verdict_does_not_count_as_a_refusal() {
     let mut lone = Lone::founder(&[1, 2, 3]);
     lone.campaign();
     for from in [2, 3] {
@@ -168,7 +168,7 @@ fn a_deposed_leaders_messages_are_answered_with_the_term_that_deposed_it() {
 }
 
 #[test]
-fn a_heartbeat_commits_what_it_names_as_shared_and_no_more() {
+fn a_heartbeat_commits_only_through_its_matched_entry() {
     let heartbeat = |matched, commit| {
         let (sequence, commit) = (PulseSequence(1), LogIndex(commit));
         PulseMessage::Heartbeat { term: Term(1), sequence, matched: position(matched), commit }
@@ -272,7 +272,7 @@ fn a_dead_stream_is_not_filled_with_the_same_entries_over_and_over() {
 }
 
 #[test]
-fn appends_are_sent_without_waiting_but_only_so_many() {
+fn appends_are_pipelined_up_to_a_limit() {
     let mut lone = Lone::ready_leader(&[1, 2, 3]);
     let mut sent = 0;
     for _ in 0..50 {
@@ -286,7 +286,7 @@ fn appends_are_sent_without_waiting_but_only_so_many() {
 }
 
 #[test]
-fn too_much_that_is_not_committed_makes_a_leader_busy() {
+fn too_many_uncommitted_entries_make_a_leader_busy() {
     let mut lone = Lone::ready_leader(&[1, 2, 3]);
     let large = vec![0; 1 << 20];
     let taken = (0..20).take_while(|_| lone.raft.propose(lone.now, large.clone().into()).is_ok()).count();
@@ -324,7 +324,7 @@ fn a_leader_whose_stream_is_dead_steps_down_though_its_pulse_is_well_and_another
 }
 
 #[test]
-fn with_dead_pulses_the_leader_steps_down_and_all_is_well_when_they_come_back() {
+fn without_datagrams_the_leader_steps_down_and_the_cluster_recovers_when_they_return() {
     let mut network = Network::founded(4, 3);
     let old = network.elect();
     network.isolate(old);
@@ -458,7 +458,7 @@ fn a_new_leader_is_ready_once_an_own_entry_is_committed() {
 }
 
 #[test]
-fn datagrams_stay_small_whatever_they_say() {
+fn pulse_messages_stay_small_with_the_largest_values() {
     let (term, index) = (Term(u64::MAX), LogIndex(u64::MAX));
     let (position, sequence) = (LogPosition::new(index, term), PulseSequence(u64::MAX));
     let (promise, verdict) = (std::time::Duration::MAX, Verdict::Promised);

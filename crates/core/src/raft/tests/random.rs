@@ -11,7 +11,7 @@ const SEEDS: u64 = 300;
 /// Random events in a run, with some milliseconds between them.
 const EVENTS: u64 = 120;
 
-/// What happened in a run, so that a test can see that it tested something.
+/// Counts the events of a run, so that a test can check that the run has exercised them.
 #[derive(Default, Debug)]
 struct Seen {
     terms: u64,
@@ -243,7 +243,7 @@ fn run(seed: u64) -> Seen {
 }
 
 #[test]
-fn whatever_fails_nothing_unsafe_happens_and_once_it_is_repaired_work_goes_on() {
+fn random_faults_break_no_invariant_and_commits_resume_after_repair() {
     let mut all = Seen::default();
     for seed in 0..SEEDS {
         let seen = run(seed);

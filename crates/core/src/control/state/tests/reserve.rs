@@ -36,7 +36,7 @@ fn a_late_copy_leads_when_the_only_in_sync_copy_dies() {
 }
 
 #[test]
-fn it_leads_only_while_fewer_copies_than_a_write_takes_are_missing() {
+fn a_reserve_copy_leads_only_while_fewer_than_min_copies_are_missing() {
     let (mut state, partition) = with_a_late_copy(Level::SECOND);
     state.apply(LogIndex(4), &Command::NodeUp { node: node(LATE.0, 1) });
     // Only these two have the newest writes.
@@ -57,7 +57,7 @@ fn it_leads_only_while_fewer_copies_than_a_write_takes_are_missing() {
 #[test]
 #[should_panic(expected = "both have restarted")]
 fn without_the_rule_it_leads_although_writes_are_missing() {
-    with_broken(Rule::ReserveHasAckedWrites, it_leads_only_while_fewer_copies_than_a_write_takes_are_missing);
+    with_broken(Rule::ReserveHasAckedWrites, a_reserve_copy_leads_only_while_fewer_than_min_copies_are_missing);
 }
 
 #[test]
@@ -90,7 +90,8 @@ fn at_level_1_a_late_copy_is_forgotten_as_release_0_1_0_does() {
     assert_eq!(state.table()[partition].primary, None);
 }
 
-/// It couldn't be served with fewer copies, and only a served partition takes new ones in.
+/// With fewer copies the partition couldn't be served, and only a primary that serves can add copies to the in-sync
+/// set.
 #[test]
 fn a_learner_that_answers_late_still_counts_if_there_is_no_other() {
     let (mut state, partition) = with_a_late_copy(Level::SECOND);
