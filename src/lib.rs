@@ -78,9 +78,11 @@
 //! | crate | contents |
 //! |---|---|
 //! | [`jumpgate_types`] | ids, wire formats; requests, answers and errors ([`api`]) |
-//! | `jumpgate_commands` | Redis' commands and replies; when a failed write is repeated; no I/O |
 //! | `jumpgate_collections` | hashes, lists, sets, sorted sets and streams; no I/O |
 //! | `jumpgate_lua` | the interpreter of Redis' Lua scripts |
+//! | `jumpgate_commands` | Redis' commands and replies; no I/O |
+//! | `jumpgate_requests` | how a gateway orders and retries its requests; no I/O |
+//! | `jumpgate_rdb`, `jumpgate_backup` | the formats of RDB files and of backups |
 //! | [`jumpgate_core`] | consensus, placement, the table, replication, a node's decisions; no I/O |
 //! | `jumpgate_sim` | the simulator |
 //! | [`jumpgate_gateway`] | HTTP, WebSocket, Redis and FTP |

@@ -17,25 +17,31 @@ mod rolling_restart;
 mod source;
 
 /// The sources of the product.
-const FOLDERS: [&str; 10] = [
+const FOLDERS: [&str; 13] = [
     "src",
     "clients/rust/src",
+    "crates/backup/src",
     "crates/collections/src",
     "crates/commands/src",
     "crates/core/src",
     "crates/gateway/src",
     "crates/lua/src",
+    "crates/rdb/src",
+    "crates/requests/src",
     "crates/sim/src",
     "crates/tools/src",
     "crates/types/src",
 ];
 
 /// The folders whose code decides the same for the same input.
-const PURE: [&str; 7] = [
+const PURE: [&str; 10] = [
+    "crates/backup/",
     "crates/collections/",
     "crates/commands/",
     "crates/core/",
     "crates/gateway/src/access/grant.rs",
+    "crates/rdb/",
+    "crates/requests/",
     "crates/sim/",
     "crates/types/",
     "src/config/",

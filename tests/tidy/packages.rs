@@ -35,10 +35,13 @@ fn cargo_finds_one_package_to_install() {
 
 #[test]
 fn crates_depend_only_on_the_layers_below_them() {
-    let layers: [(&str, &[&str]); 9] = [
+    let layers: [(&str, &[&str]); 12] = [
         ("crates/types", &["tokio"]),
         ("crates/collections", &["tokio", "jumpgate-commands", "jumpgate-core", "jumpgate-gateway"]),
-        ("crates/commands", &["tokio", "jumpgate-core", "jumpgate-gateway"]),
+        ("crates/rdb", &["tokio", "jumpgate-commands", "jumpgate-core", "jumpgate-gateway"]),
+        ("crates/backup", &["tokio", "jumpgate-commands", "jumpgate-core", "jumpgate-gateway"]),
+        ("crates/commands", &["tokio", "jumpgate-backup", "jumpgate-requests", "jumpgate-core", "jumpgate-gateway"]),
+        ("crates/requests", &["tokio", "jumpgate-core", "jumpgate-gateway"]),
         ("crates/core", &["tokio", "jumpgate-gateway"]),
         ("crates/lua", &["tokio", "jumpgate-core", "jumpgate-gateway"]),
         ("crates/sim", &["tokio", "jumpgate-gateway"]),

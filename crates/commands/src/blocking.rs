@@ -18,15 +18,11 @@
 //! |---|---|
 //! | `pops` | the rows and handlers of the blocking commands on lists and sorted sets |
 //! | `holds` | keeps popped jobs at the primary, and puts them back |
-//! | `waiter` | a gateway's requests for one blocking command |
-//! | `unconfirmed` | when a gateway confirms a job that its worker has got |
-//! | `settler` | a gateway's requests that end holds |
+//!
+//! The gateway's side is in `crates/requests/src/blocking`.
 
 mod holds;
 mod pops;
-mod settler;
-mod unconfirmed;
-mod waiter;
 
 use std::time::Duration;
 
@@ -36,9 +32,6 @@ use jumpgate_types::api::{CollectionKind, Key};
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{BlockedClient, Blocking, ErrorCode, Failure, Reply, Ticket, Tried, Words};
 pub(crate) use pops::COMMANDS;
-pub use settler::Settler;
-pub use unconfirmed::{Doubts, Faults, Unconfirmed, is_refusal};
-pub use waiter::{Action, Ending, Gateway, Waiter};
 
 use crate::args::Args;
 use crate::command::DataCommand;
@@ -53,7 +46,7 @@ pub struct Wants {
     /// What the client waits for. Clients with the same key and demand share a queue.
     pub demand: Demand,
     /// The end from which it pops, if its reply is all that is left of the jobs.
-    pub(crate) end: Option<End>,
+    pub end: Option<End>,
     /// Rewrites words that mean "from now on", after the first try.
     pub(crate) resolve: Option<Resolve>,
 }

@@ -1,6 +1,7 @@
-//! `DUMP` and `RESTORE`: a key's value in [Redis' format](crate::rdb), for tools that copy keys between servers.
+//! `DUMP` and `RESTORE`: a key's value in [Redis' format](jumpgate_rdb), for tools that copy keys between servers.
 
 use jumpgate_collections::Collection;
+use jumpgate_rdb::{Flaw, Found, Receiver, Value, payload};
 use jumpgate_types::api::CollectionKind;
 use jumpgate_types::api::members::Member;
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
@@ -10,7 +11,6 @@ use crate::draft::Draft;
 use crate::edit::{Edit, ExpireCondition, Expiry};
 use crate::events::EventClass;
 use crate::internal::{add_member, expire_member};
-use crate::rdb::{Flaw, Found, Receiver, Value, payload};
 use crate::table::{FILL, Handler, L4, ONE, Spec, row};
 
 const RESTORES: &str = "keyspace write slow dangerous";

@@ -6,11 +6,10 @@
 use std::collections::BTreeSet;
 
 use bincode::{Decode, Encode};
+use jumpgate_rdb::payload;
 use jumpgate_types::base::{Blob, limits};
 use jumpgate_types::codec;
 use jumpgate_types::redis::{Failure, Reply};
-
-use crate::rdb::payload;
 
 /// The size of all libraries together.
 pub const LIBRARIES_BYTES_MAX: usize = limits::VALUE_BYTES_MAX;

@@ -11,7 +11,6 @@ pub mod long_string;
 pub mod memory_use;
 pub mod merge;
 pub mod string_parts;
-mod uploads;
 
 use std::time::Duration;
 
@@ -23,7 +22,6 @@ use jumpgate_types::base::limits;
 use jumpgate_types::codec::{self, CodecError};
 use jumpgate_types::redis::{Call, ErrorCode, Failure, Reply, Step, Words};
 
-pub use self::uploads::{LastPart, upload_number};
 use crate::args::Args;
 use crate::draft::Draft;
 use crate::edit::{Edit, ExpireCondition, Expiry};
@@ -98,7 +96,7 @@ pub fn author_call(author: u64) -> Call {
 }
 
 /// The step that adds `part` to the collection under `staging`, which is `key` itself if there is only one part. It replies 0
-/// if the key exists and has to stay, and 1 otherwise. A last part can only be repeated as a [`LastPart`].
+/// if the key exists and has to stay, and 1 otherwise. A last part can only be repeated as a `LastPart` of `jumpgate-requests`.
 ///
 /// # Errors
 /// If the part doesn't fit into a message.

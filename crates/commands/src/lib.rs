@@ -1,9 +1,9 @@
-//! Redis' commands: their syntax, their effect on a draft, and the rules by which a gateway has them executed once.
+//! Redis' commands: their syntax, and their effect on a draft.
 //!
 //! The crate is pure: it uses no socket, clock, thread or source of randomness. Times are arguments.
 //!
 //! ```text
-//! at the gateway   Args ─▶ command::parse ─▶ Lane ─▶ Run
+//! at the gateway   Args ─▶ command::parse ─▶ a Lane of jumpgate-requests ─▶ Run
 //! at the primary   Run ─▶ run::execute ─▶ the handler in each command's row ─▶ Draft ─▶ changes and replies
 //! ```
 //!
@@ -17,7 +17,7 @@
 //! | `members`, `indices`, `multi_pop` | what several of these share |
 //! | `geo` | places in sorted sets |
 //! | `object` | `OBJECT` and `MEMORY` |
-//! | `dump`, [`rdb`] | `DUMP` and `RESTORE`; Redis' format for values and files |
+//! | `dump` | `DUMP` and `RESTORE` |
 //! | [`edit`], [`events`] | the effect of a command on one key, and its name in notifications |
 //! | [`run`], [`draft`], [`source`] | the steps of a run, their changes, and the data under these |
 //! | [`packed`] | the changes of a run with very many of them |
@@ -27,10 +27,7 @@
 //! | [`pubsub`], [`topics`] | the commands of publish and subscribe; which channels and patterns a message is for |
 //! | [`blocking`] | commands that wait, and the jobs that they hold |
 //! | [`internal`] | the commands that only gateways send: pages of collections, and restoring or merging one |
-//! | [`image`] | a partition at one moment, as a backup reads it |
-//! | [`lane`] | a gateway's requests for commands that must keep their order |
 //! | [`level`] | refuses commands that the cluster's level lacks |
-//! | [`retry`] | whether and when any other failed write is sent again |
 //! | [`number`], [`double`], [`glob`] | numbers in values, scores, and patterns of keys |
 //!
 //! To add a command, add its row and its handler to the file of its family. Its level is the first that no
@@ -52,12 +49,10 @@ mod geo;
 pub mod glob;
 pub mod hashes;
 pub mod hyperloglog;
-pub mod image;
 mod indices;
 pub mod internal;
 pub mod keys;
 pub mod keyspace;
-pub mod lane;
 pub mod lcs;
 pub mod level;
 pub mod lists;
@@ -68,8 +63,6 @@ pub mod number;
 mod object;
 pub mod packed;
 pub mod pubsub;
-pub mod rdb;
-pub mod retry;
 pub mod run;
 pub mod script;
 pub mod scripting;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_commands::image::{self, Answer, Changes, Contents, Cursor, Damaged, Entries, Entry, Part, Progress};
+use jumpgate_backup::image::{self, Answer, Changes, Contents, Cursor, Damaged, Entries, Entry, Part, Progress};
 use jumpgate_core::node::Submitted;
 use jumpgate_core::store::{Digest, Table};
 use jumpgate_types::api::members::Member;

@@ -275,7 +275,7 @@ impl Import {
 #[cfg(fuzzing)]
 pub(super) fn found_in_rdb(mut bytes: &[u8]) -> Result<usize, String> {
     let mut count = 0;
-    jumpgate_commands::rdb::read(&mut bytes, &mut |_| count += 1).map(|_| count)
+    jumpgate_rdb::read(&mut bytes, &mut |_| count += 1).map(|_| count)
 }
 
 /// Reads any bytes as a backup, and returns the number of its records, or what is wrong.

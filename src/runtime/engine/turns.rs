@@ -8,13 +8,13 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use jumpgate_commands::retry::{KEPT_BUSY, MEMORY_IN_USE};
 use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::script::{Host, Interpreter, ScriptCall, ScriptError};
 use jumpgate_commands::source::{Environment, Found, Halt, Query, Source};
 use jumpgate_core::node::Turn;
 use jumpgate_gateway::pool::{Charge, Pool, Purpose};
 use jumpgate_lua::{LuaInterpreter, TimeSource as _};
+use jumpgate_requests::retry::{KEPT_BUSY, MEMORY_IN_USE};
 use jumpgate_types::api::{Error, Key};
 use jumpgate_types::base::limits;
 use jumpgate_types::redis::{Failure, Reply, Step};

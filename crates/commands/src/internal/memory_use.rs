@@ -1,6 +1,6 @@
 //! Asks the primary of a partition how full its node is, and how many keys its shard has evicted. Since level 5.
 //!
-//! The shard answers without a draft, as it does for an [image](crate::image).
+//! The shard answers without a draft, as it does for a part of a backup.
 
 use bincode::{Decode, Encode};
 use jumpgate_types::api::Key;

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use jumpgate_commands::blocking::Faults;
+use jumpgate_requests::blocking::Faults;
 use jumpgate_types::base::{Instant, Timing};
 
 use super::View;

@@ -412,7 +412,7 @@ pub enum AnswerMessage {
     EvictionOffer(EvictionOffer),
     /// The answer to [`NodeMessage::AskCensus`].
     Census(CensusPart),
-    /// A forwarded run is long. Its answer may come [later](jumpgate_commands::lane::EXTENSION) than its deadline.
+    /// A forwarded run is long. Its answer may come [later](jumpgate_requests::lane::EXTENSION) than its deadline.
     Extended,
 }
 

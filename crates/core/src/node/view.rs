@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use jumpgate_commands::blocking::Faults;
+use jumpgate_requests::blocking::Faults;
 use jumpgate_types::api::{HashSlotMap, Key, Location, PartitionMap, PartitionState, Prospect};
 use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{

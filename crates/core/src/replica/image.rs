@@ -1,9 +1,9 @@
-//! The parts of an [image](jumpgate_commands::image) for a backup, from a primary's table and its ring.
+//! The parts of an [image](jumpgate_backup::image) for a backup, from a primary's table and its ring.
 //!
 //! An effect only says which record to look at. A part has that record as it is now, unless a later effect has changed it again
 //! and brings it anyway. So a hot key is sent once in a part, and its time to live is the present one.
 
-use jumpgate_commands::image::{self, Cursor, PART_BYTES, PART_BYTES_MAX, Part, Progress, Record};
+use jumpgate_backup::image::{self, Cursor, PART_BYTES, PART_BYTES_MAX, Part, Progress, Record};
 use jumpgate_types::api::{Database, Key};
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, Version};

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_commands::edit::{self, Ttl};
-use jumpgate_commands::retry::KEPT_BUSY;
 use jumpgate_commands::run::Outcome;
 use jumpgate_commands::source::{Found, Query};
+use jumpgate_requests::retry::KEPT_BUSY;
 use jumpgate_types::api::{Database, Error, Idempotency, Key, KeySpace, Response};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, RequestId, Version, limits};

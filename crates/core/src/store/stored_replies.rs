@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bincode::{Decode, Encode};
-use jumpgate_commands::lane::{PATIENCE_MAX, is_patient};
+use jumpgate_requests::lane::{PATIENCE_MAX, is_patient};
 use jumpgate_types::api::{Idempotency, Key};
 use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{Instant, Version, shrink_if_sparse};

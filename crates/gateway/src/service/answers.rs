@@ -130,7 +130,7 @@ impl Completion {
         })
     }
 
-    /// Notes that the core needs [more time](jumpgate_commands::lane::EXTENSION) for one of the requests.
+    /// Notes that the core needs [more time](jumpgate_requests::lane::EXTENSION) for one of the requests.
     pub fn extend(&self) {
         self.places.is_extended.store(true, Ordering::Relaxed);
     }

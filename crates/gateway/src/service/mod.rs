@@ -21,8 +21,8 @@ use std::time::Duration;
 pub use answers::{Answer, Completion, LaterAnswer, stopped};
 pub(crate) use deliveries::Delivered;
 pub use deliveries::Deliveries;
-pub use jumpgate_commands::blocking::Faults;
-pub use jumpgate_commands::lane::Place;
+pub use jumpgate_requests::blocking::Faults;
+pub use jumpgate_requests::lane::Place;
 use jumpgate_types::api::{
     AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Database, Error, FeedCursor, FeedPart,
     HashSlotMap, JournalStatus, KeptStatus, Key, LastCopies, Location, PartitionMap, Request, Value,

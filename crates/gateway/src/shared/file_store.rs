@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use jumpgate_commands::retry::Policy;
+use jumpgate_requests::retry::Policy;
 use jumpgate_types::api::{ContentType, Error, Idempotency, Operation, Response, UPLOADS};
 use tokio::time::Instant;
 

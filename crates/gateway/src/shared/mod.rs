@@ -41,7 +41,7 @@ pub(crate) mod waiting_clients;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use jumpgate_commands::lane::OpenRuns;
+use jumpgate_requests::lane::OpenRuns;
 use jumpgate_types::api::{CensusScope, ClusterCensus, KeyCounts};
 use jumpgate_types::base::SlotSet;
 use tokio::sync::Semaphore;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use jumpgate_commands::lane;
+use jumpgate_requests::lane;
 use jumpgate_types::api::MemoryLimits;
 use jumpgate_types::base::{EvictInDatabases, WhenFull, limits};
 

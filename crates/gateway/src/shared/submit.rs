@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use jumpgate_commands::lane::EXTENSION;
-use jumpgate_commands::retry::{Attempts, Decision, Policy};
+use jumpgate_requests::lane::EXTENSION;
+use jumpgate_requests::retry::{Attempts, Decision, Policy};
 use jumpgate_types::api::{self, Error, Idempotency, Operation};
 use jumpgate_types::base;
 use tokio::time::Instant;

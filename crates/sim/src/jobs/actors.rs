@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_commands::blocking::{self, Action, Doubts, Settler, Unconfirmed, Waiter, is_refusal};
 use jumpgate_commands::command::DataCommand;
-use jumpgate_commands::lane::{Client, Lane, OpenRuns, Queued};
 use jumpgate_core::node::{Submitted, View};
+use jumpgate_requests::blocking::{self, Action, Doubts, Settler, Unconfirmed, Waiter, is_refusal};
+use jumpgate_requests::lane::{Client, Lane, OpenRuns, Queued};
 use jumpgate_types::api::Request;
 use jumpgate_types::base::{Blob, Instant, Level, RequestId, ShardId, Slot};
 use jumpgate_types::redis::{Access, Protocol, Reply, Settlement, Step, TicketId};

@@ -1,6 +1,6 @@
 //! A job queue: a producer, workers with blocking pops, and an account of every job.
 //!
-//! Workers and gateways use the code of [`jumpgate_commands::blocking`]. A reply takes a while to reach its worker, and
+//! Workers and gateways use the code of [`jumpgate_requests::blocking`]. A reply takes a while to reach its worker, and
 //! meanwhile its node may die or its connection may break. The worker records its job with a write at any node, its
 //! *note*. If that write fails, the worker drops the job and closes its connection.
 //!

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use jumpgate_commands::lane::{Lane, Queued};
+use jumpgate_requests::lane::{Lane, Queued};
 use jumpgate_types::api::Key;
 use jumpgate_types::base::{Blob, Instant, Slot};
 use jumpgate_types::redis::{Reply, Step};

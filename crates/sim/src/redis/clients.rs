@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use jumpgate_commands::lane::{self, Lane, Numbering, OpenRuns, Patience, Place, Queued};
 use jumpgate_core::node::{Node, Path, Submitted};
 use jumpgate_core::replica::Replica;
+use jumpgate_requests::lane::{self, Lane, Numbering, OpenRuns, Patience, Place, Queued};
 use jumpgate_types::api::{Error, Key, KeySpace, Operation, Outcome, Request, Response};
 use jumpgate_types::base::{Blob, ClusterId, Generation, Instant, Level, RequestId, Rng, ShardId, Slot};
 use jumpgate_types::redis::{Access, Attempt, ErrorCode, Failure, Protocol, Reply, Seen, Step, Watch, Words};

@@ -11,7 +11,7 @@
 //! | file | has |
 //! |---|---|
 //! | `workload` | the keys, and the commands that clients draw |
-//! | `clients` | connections, which use the gateway's own [`Lane`](jumpgate_commands::lane::Lane) |
+//! | `clients` | connections, which use the gateway's own [`Lane`](jumpgate_requests::lane::Lane) |
 //! | `plain` | steps that are sent as the operations of HTTP |
 //! | `scripts` | programs in place of Lua |
 //! | `turns` | the thread that executes a turn, while time passes and faults happen |

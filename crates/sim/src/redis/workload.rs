@@ -1,7 +1,7 @@
 //! The keys and the random commands of the Redis clients. There are few keys, so that clients often conflict.
 
-use jumpgate_commands::lane::Queued;
 use jumpgate_commands::table;
+use jumpgate_requests::lane::Queued;
 use jumpgate_types::api::{CollectionKind, Database, Key, KeySpace};
 use jumpgate_types::base::{Blob, Rng};
 use jumpgate_types::redis::{Access, Call, Step, Watch, Words};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_commands::image::{self, Answer, Cursor, Progress};
+use jumpgate_backup::image::{self, Answer, Cursor, Progress};
 use jumpgate_sim::{Outcome, Scenario, World, WorldOptions, is_whole};
 use jumpgate_types::api::{Key, Operation, Request, Response};
 use jumpgate_types::base::Slot;

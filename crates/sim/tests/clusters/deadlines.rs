@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_commands::lane::EXTENSION;
 use jumpgate_core::control::Settings;
 use jumpgate_core::node::message::{AnswerMessage, NodeMessage, PartitionSet, PeerMessage, ShardMessage};
 use jumpgate_core::node::{ShardCore, ShardOutput, Submitted, View};
 use jumpgate_core::placement::KeyPlaces;
+use jumpgate_requests::lane::EXTENSION;
 use jumpgate_types::api::{
     Consistency, Database, Error, Key, KeySpace, Operation, Outcome, Precondition, PutMode, Request, Response, Value,
 };

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use jumpgate_commands::lane::{Client, Lane, OpenRuns, Queued};
 use jumpgate_core::node::{Path, Submitted};
+use jumpgate_requests::lane::{Client, Lane, OpenRuns, Queued};
 use jumpgate_sim::{Cut, World, WorldOptions, command, is_whole};
 use jumpgate_types::api::{Error, Key, Operation, Precondition, PutMode, Request};
 use jumpgate_types::base::{Blob, Slot};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use jumpgate_commands::lane::{Client, Lane, OpenRuns, Patience, Place, Queued};
 use jumpgate_core::node::Submitted;
+use jumpgate_requests::lane::{Client, Lane, OpenRuns, Patience, Place, Queued};
 use jumpgate_sim::{Outcome, Scenario, command};
 use jumpgate_types::api::Error;
 use jumpgate_types::base::rule::{Rule, with_broken};

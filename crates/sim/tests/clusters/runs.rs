@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_commands::lane::{Client, Lane, OpenRuns, Queued};
 use jumpgate_core::node::Submitted;
+use jumpgate_requests::lane::{Client, Lane, OpenRuns, Queued};
 use jumpgate_sim::{World, command, script};
 use jumpgate_types::api::{
     BatchPart, Database, Error, Idempotency, Key, KeySpace, Operation, Outcome, Precondition, Request, Response,

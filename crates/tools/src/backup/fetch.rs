@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
+use jumpgate_backup::image::{self, Answer, Cursor, PART_BYTES, Progress};
 use jumpgate_client::client::Client;
-use jumpgate_commands::image::{self, Answer, Cursor, PART_BYTES, Progress};
 use jumpgate_types::base::ClusterId;
 use jumpgate_types::codec;
 

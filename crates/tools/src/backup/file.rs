@@ -14,7 +14,7 @@
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use bincode::{Decode, Encode};
-use jumpgate_commands::image::{self, Changes, Damaged, Digest, Entries, Entry, Part, Record};
+use jumpgate_backup::image::{self, Changes, Damaged, Digest, Entries, Entry, Part, Record};
 use jumpgate_types::api::Key;
 use jumpgate_types::base::limits::FRAME_BYTES_MAX;
 use jumpgate_types::codec;

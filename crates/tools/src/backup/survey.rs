@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Seek};
 
+use jumpgate_backup::image::Record;
 use jumpgate_commands::functions::{Library, libraries_in};
-use jumpgate_commands::image::Record;
 use jumpgate_commands::loaded_scripts::Request;
 use jumpgate_types::api::members::STAGING;
 use jumpgate_types::api::{

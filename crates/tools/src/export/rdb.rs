@@ -5,8 +5,8 @@
 use std::time::Instant;
 
 use indicatif::BinaryBytes;
-use jumpgate_commands::image::{Contents, Entry};
-use jumpgate_commands::rdb::{FileWriter, Value};
+use jumpgate_backup::image::{Contents, Entry};
+use jumpgate_rdb::{FileWriter, Value};
 use jumpgate_types::api::{ContentType, Database, Key, KeySpace};
 
 use super::redis_commands::SharedNames;

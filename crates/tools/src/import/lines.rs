@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read, Seek as _};
 use std::path::{Path, PathBuf};
 
-use jumpgate_commands::rdb::begins as is_rdb;
+use jumpgate_rdb::begins as is_rdb;
 use jumpgate_types::api::{Database, KeySpace};
 use jumpgate_types::base::limits;
 use tokio::sync::mpsc;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek as _, Write as _};
 
-use jumpgate_commands::rdb::{Found, read};
+use jumpgate_rdb::{Found, read};
 
 use super::encoding::{self, READ_AHEAD_BYTES};
 use super::lines::{Content, Line, Outlet};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jumpgate_client::client::PutOptions;
-use jumpgate_commands::rdb::{Expiry, Found};
+use jumpgate_rdb::{Expiry, Found};
 use jumpgate_types::api::members::{Member, PAGE_BYTES_MAX};
 use jumpgate_types::api::{CollectionKind, Database, Key, KeySpace};
 use jumpgate_types::base::limits;

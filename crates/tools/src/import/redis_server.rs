@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use connection::{Connection, Stop, array, number, text};
 pub(super) use connection::{Server, TlsOptions, is_url};
-use jumpgate_commands::rdb::Found;
+use jumpgate_rdb::Found;
 use redis::{Value, cmd};
 use values::DatabaseReader;
 

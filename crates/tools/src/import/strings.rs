@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
+use jumpgate_backup::image::LongString;
 use jumpgate_client::client::{BatchOptions, Client, ClientError};
-use jumpgate_commands::image::LongString;
 use jumpgate_types::api::batch::BatchResultJson;
 use jumpgate_types::api::json::to_base64;
 use jumpgate_types::api::members::{PAGE_BYTES_MAX, PartResult};

@@ -1,9 +1,9 @@
-//! Answers the runs that read [images](jumpgate_commands::image) for backups, and remembers which effects their readers still need.
+//! Answers the runs that read [images](jumpgate_backup::image) for backups, and remembers which effects their readers still need.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_commands::image::{self, Answer, Cursor, Progress};
+use jumpgate_backup::image::{self, Answer, Cursor, Progress};
 use jumpgate_types::api::{Error, Response};
 use jumpgate_types::base::{Instant, PartitionId, Seq, limits};
 use jumpgate_types::redis::{Reply, RunReplies};

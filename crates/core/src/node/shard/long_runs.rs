@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use jumpgate_commands::lane::EXTENSION;
+use jumpgate_requests::lane::EXTENSION;
 use jumpgate_types::base::{Instant, NodeId, RequestId};
 
 use super::in_flight::{InFlight, Origin, Work};

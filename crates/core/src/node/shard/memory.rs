@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use jumpgate_commands::image;
+use jumpgate_backup::image;
 use jumpgate_commands::internal::memory_use::ShardMemory;
 use jumpgate_commands::source::MemoryQuota;
 use jumpgate_types::api::{Change, Consistency, Key, Operation, Response, UPLOADS};

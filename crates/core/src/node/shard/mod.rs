@@ -130,7 +130,7 @@ pub enum ShardOutput {
         /// The answer.
         result: Result<Response, Error>,
     },
-    /// A client's run is long. Its answer may come [later](jumpgate_commands::lane::EXTENSION) than its deadline.
+    /// A client's run is long. Its answer may come [later](jumpgate_requests::lane::EXTENSION) than its deadline.
     Extended(RequestId),
     /// A committed change, for this node's viewers.
     Event {

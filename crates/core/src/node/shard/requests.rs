@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_commands::lane;
+use jumpgate_requests::lane;
 use jumpgate_types::api::{Consistency, Error, Operation, Request, Response, Value};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{

@@ -15,12 +15,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_commands::image;
+use jumpgate_backup::image;
 use jumpgate_commands::internal::memory_use;
 use jumpgate_commands::packed::Packing;
-use jumpgate_commands::retry::{KEPT_BUSY, TURN_IS_OVER};
 use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::source::{Environment, Found, Halt, MemoryQuota, Query, Source};
+use jumpgate_requests::retry::{KEPT_BUSY, TURN_IS_OVER};
 use jumpgate_types::api::{Error, Key, KeySpace, Operation, Response};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Epoch, Instant, Level, Options, PartitionId, RequestId, limits};

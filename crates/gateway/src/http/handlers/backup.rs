@@ -1,5 +1,5 @@
 //! `/v1/backup/part` and `/v1/backup/done`, for `jumpgate backup`. The first returns a part of a partition's
-//! [snapshot](jumpgate_commands::image), and the second records that a backup is complete.
+//! [snapshot](jumpgate_backup::image), and the second records that a backup is complete.
 //!
 //! Both routes take a form, and need a token that may read all keys. So the machine that takes backups needs no token
 //! that can write.
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Buf;
 use futures_util::Stream;
-use jumpgate_commands::image::{self, Cursor, PART_BYTES};
+use jumpgate_backup::image::{self, Cursor, PART_BYTES};
 use jumpgate_types::api::{self, Error, LastBackup, Operation};
 use jumpgate_types::codec;
 use jumpgate_types::redis::Attempt;

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::task::Context;
 use std::time::Duration;
 
-use jumpgate_commands::blocking::Unconfirmed;
+use jumpgate_requests::blocking::Unconfirmed;
 use jumpgate_types::base::Instant;
 use jumpgate_types::redis::Settlement;
 use socket2::{SockRef, TcpKeepalive};

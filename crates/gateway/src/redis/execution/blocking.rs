@@ -1,15 +1,15 @@
-//! What a node's blocked clients share, and their requests. The decisions are those of [`jumpgate_commands::blocking`].
+//! What a node's blocked clients share, and their requests. The decisions are those of [`jumpgate_requests::blocking`].
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use jumpgate_commands::blocking::{Action, Gateway, Waiter};
 use jumpgate_commands::command::{DataCommand, check_slots};
 use jumpgate_commands::flags::CommandFlags;
-use jumpgate_commands::lane::Client;
 use jumpgate_commands::number;
+use jumpgate_requests::blocking::{Action, Gateway, Waiter};
+use jumpgate_requests::lane::Client;
 use jumpgate_types::api::{Error, Key, Request, Response};
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Settlement, TicketId};

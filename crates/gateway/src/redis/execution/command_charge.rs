@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use jumpgate_commands::edit::{Context, Edit, State};
-use jumpgate_commands::retry::MEMORY_IN_USE;
+use jumpgate_requests::retry::MEMORY_IN_USE;
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jumpgate_commands::command::DataCommand;
-use jumpgate_commands::lane::{Numbering, OpenRuns};
+use jumpgate_requests::lane::{Numbering, OpenRuns};
 use jumpgate_types::api::{Error, Idempotency};
 use jumpgate_types::base::{self, PartitionId, Rng};
 use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol};

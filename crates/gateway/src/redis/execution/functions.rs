@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use jumpgate_commands::functions::{self, Change, LIBRARIES_BYTES_MAX, Library};
 use jumpgate_commands::glob::Pattern;
-use jumpgate_commands::lane::TIMEOUT;
 use jumpgate_commands::level::needs_upgrade;
 use jumpgate_commands::loaded_scripts::Request;
 use jumpgate_lua::{LuaInterpreter, digest};
+use jumpgate_requests::lane::TIMEOUT;
 use jumpgate_types::base::{Blob, Level};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Script};
 use tokio::task::spawn_blocking;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jumpgate_commands::glob::{self, Pattern};
 use jumpgate_commands::keyspace::{self, KeyspaceCommand, SCANNED, Scan};
-use jumpgate_commands::retry;
+use jumpgate_requests::retry;
 use jumpgate_types::api::members::STAGING;
 use jumpgate_types::api::{
     CensusScope, ClusterCensus, ClusterStatus, CollectionKind, Error, Item, Key, KeySpace, Match, Operation, Page,

@@ -7,7 +7,7 @@ use jumpgate_commands::command::{Command, DataCommand, check_slots};
 use jumpgate_commands::connection::LocalCommand;
 use jumpgate_commands::internal;
 use jumpgate_commands::keys::crosses_databases;
-use jumpgate_commands::lane::Queued;
+use jumpgate_requests::lane::Queued;
 use jumpgate_types::api::{Key, KeySpace};
 use jumpgate_types::base::{Level, limits};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Seen, Step, Watch};

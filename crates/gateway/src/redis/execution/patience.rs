@@ -6,8 +6,8 @@ use std::os::fd::{AsRawFd as _, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_commands::lane::{Patience, TIMEOUT};
-use jumpgate_commands::retry::PAUSE;
+use jumpgate_requests::lane::{Patience, TIMEOUT};
+use jumpgate_requests::retry::PAUSE;
 use jumpgate_types::api::Key;
 use jumpgate_types::base::{Instant, Level};
 

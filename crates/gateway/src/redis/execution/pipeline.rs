@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use jumpgate_commands::command::{ANSWER_BYTES_MAX, DataCommand, Fold};
 use jumpgate_commands::flags::CommandFlags;
-use jumpgate_commands::lane::{Client, Lane, Queued};
 use jumpgate_commands::tracking::{committed_in, committed_step};
+use jumpgate_requests::lane::{Client, Lane, Queued};
 use jumpgate_types::api::{Database, Error, Key, KeySpace, Response};
 use jumpgate_types::base::{Level, PartitionId, Seq, hash_slot, limits};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Step};

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use jumpgate_commands::command::DataCommand;
 use jumpgate_commands::flags::CommandFlags;
-use jumpgate_commands::lane::{Queued, TIMEOUT};
 use jumpgate_commands::loaded_scripts::{Request, SCRIPT_BYTES_MAX};
 use jumpgate_commands::script::ScriptOutcome;
 use jumpgate_lua::{LuaInterpreter, digest};
+use jumpgate_requests::lane::{Queued, TIMEOUT};
 use jumpgate_types::base::{Blob, Level};
 use jumpgate_types::redis::{Digest, ErrorCode, Failure, Reply, Script};
 use tokio::sync::Semaphore;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use jumpgate_commands::blocking::{Doubts, Settler, Unconfirmed, is_refusal};
+use jumpgate_requests::blocking::{Doubts, Settler, Unconfirmed, is_refusal};
 use jumpgate_types::api::{Key, Request};
 use jumpgate_types::base;
 use jumpgate_types::redis::{ErrorCode, Settlement};

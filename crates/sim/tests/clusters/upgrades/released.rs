@@ -25,7 +25,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bincode::{Decode, Encode};
-use jumpgate_commands::image;
+use jumpgate_backup::image;
 use jumpgate_core::control::{Command, ControlState};
 use jumpgate_core::node::message::{PeerMessage, PulseMessage};
 use jumpgate_types::api::Key;

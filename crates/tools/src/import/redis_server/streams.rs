@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use jumpgate_commands::rdb::{Found, PRODUCERS, RELEASED};
+use jumpgate_rdb::{Found, PRODUCERS, RELEASED};
 use jumpgate_types::api::members::Member;
 use jumpgate_types::api::stream_members::{
     ConsumerMember, GroupMember, Name, PendingMember, StreamMember, StreamState,

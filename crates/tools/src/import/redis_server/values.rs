@@ -7,7 +7,7 @@
 
 use std::collections::HashSet;
 
-use jumpgate_commands::rdb::{Expiry, Found};
+use jumpgate_rdb::{Expiry, Found};
 use jumpgate_types::api::CollectionKind::{self, Hash, List, Set, SortedSet, Stream};
 use jumpgate_types::api::members::Member;
 use jumpgate_types::base::limits;

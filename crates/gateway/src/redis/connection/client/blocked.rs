@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::StreamExt as _;
-use jumpgate_commands::blocking::{Action, Waiter};
 use jumpgate_commands::command::DataCommand;
-use jumpgate_commands::lane::TIMEOUT;
+use jumpgate_requests::blocking::{Action, Waiter};
+use jumpgate_requests::lane::TIMEOUT;
 use jumpgate_types::base;
 use jumpgate_types::redis::Reply;
 use tokio::io::AsyncReadExt as _;

@@ -21,8 +21,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use jumpgate_commands::edit::{Condition, Context, Edit, ExpireCondition, Expiry, Record, State, Ttl};
-use jumpgate_commands::retry::{self, Attempts, Decision, PAUSE, Policy};
 use jumpgate_commands::strings::{SetReply, StringEdit, reply_to_get};
+use jumpgate_requests::retry::{self, Attempts, Decision, PAUSE, Policy};
 use jumpgate_types::api::{
     Change, Consistency, Done, Error, Idempotency, Key, Match, Operation, Precondition, PutMode, Response, Retry,
     Returns, Value,

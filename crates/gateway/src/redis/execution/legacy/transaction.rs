@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use jumpgate_commands::command::{DataCommand, check_slots};
 use jumpgate_commands::edit::{Record, State};
-use jumpgate_commands::lane::TIMEOUT;
+use jumpgate_requests::lane::TIMEOUT;
 use jumpgate_types::api::{BatchPart, Consistency, Error, Key, Match, Operation, Precondition, Request, Response};
 use jumpgate_types::base::{Level, Version, limits};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Step, Watch};

@@ -13,6 +13,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use jumpgate_commands::blocking::Wants;
+use jumpgate_commands::command::DataCommand;
 use jumpgate_types::api::{Error, Key, Operation, Outcome, Request, Response};
 use jumpgate_types::base::{Instant, NodeId};
 use jumpgate_types::redis::{
@@ -20,8 +22,6 @@ use jumpgate_types::redis::{
     TicketId, Tried,
 };
 
-use super::Wants;
-use crate::command::DataCommand;
 use crate::lane::{Client, Lane, Numbering, Queued, TIMEOUT};
 use crate::retry::{self, PAUSE};
 

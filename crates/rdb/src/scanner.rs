@@ -5,9 +5,9 @@ use std::io::{self, BufRead};
 use crc::{CRC_64_REDIS, Crc, Digest, Table};
 use jumpgate_types::redis::Failure;
 
-use super::Found;
+use crate::Found;
 
-pub(super) static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+pub(crate) static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 /// The two upper bits of a length that say that a string has a special form.
 const SPECIAL: u8 = 0b1100_0000;
 
@@ -16,11 +16,12 @@ const UNPACKED_BYTES_FREE: u64 = 16 << 10;
 /// Three bytes of LZF stand for 264 at most.
 const PACKING_MAX: u64 = 88;
 
-/// Takes what a reader finds.
-pub(crate) trait Receiver {
+/// Receives the keys, values and members as they are read.
+pub trait Receiver {
+    /// Receives the next item. An error ends the reading.
     fn take(&mut self, found: Found) -> Result<(), Flaw>;
 
-    /// The reader is about to need so much memory, which is more than it has read for that.
+    /// Announces that unpacking is about to allocate this many bytes, more than the input had. An error ends the reading.
     fn make_room(&mut self, _bytes: usize) -> Result<(), Flaw> {
         Ok(())
     }
@@ -35,14 +36,16 @@ impl<F: FnMut(Found)> Receiver for F {
 
 /// Why a file or a payload isn't read to its end.
 #[derive(Debug)]
-pub(crate) enum Flaw {
+pub enum Flaw {
+    /// The input ends too early.
     Cut,
-    /// What was found.
+    /// The input is invalid. The text says what was found.
     Damaged(&'static str),
-    /// It may be sound, but has what this release can't read.
+    /// The input may be valid, but has a feature that this release can't read.
     Unknown(String),
-    /// It has this encoding, which servers no longer write.
+    /// The input has this encoding, which servers no longer write.
     TooOld(&'static str),
+    /// Reading has failed.
     Unreadable(io::Error),
     /// The receiver takes no more.
     Refused(Failure),
@@ -60,37 +63,37 @@ impl From<Failure> for Flaw {
     }
 }
 
-pub(super) struct Scanner<'a> {
+pub(crate) struct Scanner<'a> {
     source: &'a mut dyn BufRead,
-    pub(super) receiver: &'a mut dyn Receiver,
+    pub(crate) receiver: &'a mut dyn Receiver,
     offset: u64,
     digest: Digest<'static, u64, Table<16>>,
 }
 
 impl<'a> Scanner<'a> {
-    pub(super) fn new(source: &'a mut dyn BufRead, receiver: &'a mut dyn Receiver) -> Self {
+    pub(crate) fn new(source: &'a mut dyn BufRead, receiver: &'a mut dyn Receiver) -> Self {
         Self { source, receiver, offset: 0, digest: CRC.digest() }
     }
 
     /// The number of bytes so far.
-    pub(super) const fn offset(&self) -> u64 {
+    pub(crate) const fn offset(&self) -> u64 {
         self.offset
     }
 
     /// The checksum of the bytes so far.
-    pub(super) fn checksum(&self) -> u64 {
+    pub(crate) fn checksum(&self) -> u64 {
         self.digest.clone().finalize()
     }
 
-    pub(super) fn is_at_end(&mut self) -> Result<bool, Flaw> {
+    pub(crate) fn is_at_end(&mut self) -> Result<bool, Flaw> {
         Ok(self.source.fill_buf()?.is_empty())
     }
 
-    pub(super) fn byte(&mut self) -> Result<u8, Flaw> {
+    pub(crate) fn byte(&mut self) -> Result<u8, Flaw> {
         self.array().map(|[byte]| byte)
     }
 
-    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], Flaw> {
+    pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], Flaw> {
         let (mut array, mut filled) = ([0; N], 0);
         self.pieces(N as u64, |piece| {
             array[filled..][..piece.len()].copy_from_slice(piece);
@@ -99,28 +102,28 @@ impl<'a> Scanner<'a> {
         Ok(array)
     }
 
-    pub(super) fn bytes(&mut self, count: u64) -> Result<Vec<u8>, Flaw> {
+    pub(crate) fn bytes(&mut self, count: u64) -> Result<Vec<u8>, Flaw> {
         let mut bytes = Vec::new();
         self.pieces(count, |piece| bytes.extend_from_slice(piece)).map(|()| bytes)
     }
 
     /// Milliseconds since 1970.
-    pub(super) fn time_ms(&mut self) -> Result<i64, Flaw> {
+    pub(crate) fn time_ms(&mut self) -> Result<i64, Flaw> {
         self.array().map(i64::from_le_bytes)
     }
 
     /// A number in 1, 2, 5 or 9 bytes.
-    pub(super) fn length(&mut self) -> Result<u64, Flaw> {
+    pub(crate) fn length(&mut self) -> Result<u64, Flaw> {
         let first = self.byte()?;
         self.length_after(first)
     }
 
-    pub(super) fn skip_lengths(&mut self, count: usize) -> Result<(), Flaw> {
+    pub(crate) fn skip_lengths(&mut self, count: usize) -> Result<(), Flaw> {
         (0..count).try_for_each(|_| self.length().map(|_| ()))
     }
 
     /// A string, which may be stored as an integer or compressed.
-    pub(super) fn string(&mut self) -> Result<Vec<u8>, Flaw> {
+    pub(crate) fn string(&mut self) -> Result<Vec<u8>, Flaw> {
         let first = self.byte()?;
         let integer = match first.checked_sub(SPECIAL) {
             None => return self.length_after(first).and_then(|count| self.bytes(count)),

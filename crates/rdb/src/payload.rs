@@ -2,20 +2,20 @@
 
 use jumpgate_types::redis::Failure;
 
-use super::Found;
-use super::file::{FUNCTION, REDIS_VERSION_MAX, RdbFile, VALKEY_VERSION_MAX};
-use super::scanner::{CRC, Flaw, Receiver, Scanner};
-use super::writer::{self, Value};
+use crate::Found;
+use crate::file::{FUNCTION, REDIS_VERSION_MAX, RdbFile, VALKEY_VERSION_MAX};
+use crate::scanner::{CRC, Flaw, Receiver, Scanner};
+use crate::writer::{self, Value};
 
 /// The payload of `value`.
-pub(crate) fn write(value: Value<'_>) -> Vec<u8> {
+pub fn write(value: Value<'_>) -> Vec<u8> {
     let mut payload = vec![value.encoding()];
     value.write(&mut payload);
     sealed(payload, value.version())
 }
 
 /// The payload of the libraries with these codes.
-pub(crate) fn write_libraries<'a>(codes: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+pub fn write_libraries<'a>(codes: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut payload = Vec::new();
     codes.for_each(|code| writer::library(code, &mut payload));
     sealed(payload, writer::VERSION)
@@ -42,8 +42,11 @@ fn unsealed(payload: &[u8]) -> Result<(&[u8], u32), Failure> {
     Ok((body, version))
 }
 
-/// Tells `receiver` the string or the members in `payload`. The errors are Redis' own where it has one.
-pub(crate) fn read(payload: &[u8], receiver: &mut dyn Receiver) -> Result<(), Failure> {
+/// Tells `receiver` the string or the members in `payload`.
+///
+/// # Errors
+/// If the payload is damaged, or `receiver` refuses it. The texts are those of Redis where Redis has the same error.
+pub fn read(payload: &[u8], receiver: &mut dyn Receiver) -> Result<(), Failure> {
     let (mut body, version) = unsealed(payload)?;
     let (scanner, is_valkey) = (Scanner::new(&mut body, receiver), version == VALKEY_VERSION_MAX);
     let mut file = RdbFile { scanner, version, is_valkey, is_cluster: false, saved_at_ms: None };
@@ -56,7 +59,10 @@ pub(crate) fn read(payload: &[u8], receiver: &mut dyn Receiver) -> Result<(), Fa
 }
 
 /// The codes of the libraries in `payload`. No more than `bytes_max` are unpacked.
-pub(crate) fn read_libraries(payload: &[u8], bytes_max: usize) -> Result<Vec<Vec<u8>>, Failure> {
+///
+/// # Errors
+/// If the payload is damaged, too large, or contains anything but libraries.
+pub fn read_libraries(payload: &[u8], bytes_max: usize) -> Result<Vec<Vec<u8>>, Failure> {
     let ((mut body, _), mut room, mut codes) = (unsealed(payload)?, Room(bytes_max), Vec::new());
     let mut scanner = Scanner::new(&mut body, &mut room);
     while !scanner.is_at_end().map_err(|_| bad_format())? {
@@ -83,6 +89,6 @@ impl Receiver for Room {
 }
 
 /// The error for a payload that has the right checksum, and is no value.
-pub(crate) fn bad_format() -> Failure {
+pub fn bad_format() -> Failure {
     Failure::generic("Bad data format")
 }

@@ -25,6 +25,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jumpgate_commands::args::Args;
+use jumpgate_commands::edit::{Edit, Expiry};
+use jumpgate_commands::strings::{self, Set, SetReply, StringEdit};
+use jumpgate_commands::table::{self, Handler};
 use jumpgate_types::api::{
     Consistency, Error, Idempotency, Key, KeySpace, Operation, Outcome, Precondition, PutMode, Request, Response, Value,
 };
@@ -34,11 +38,7 @@ use jumpgate_types::redis::{Access, Attempt, Call, ErrorCode, Failure, Protocol,
 
 pub(crate) use self::numbering::patient_gateway;
 pub use self::numbering::{Numbering, OpenRuns, is_patient};
-use crate::args::Args;
-use crate::edit::{Edit, Expiry};
 use crate::retry::{self, PAUSE};
-use crate::strings::{self, Set, SetReply, StringEdit};
-use crate::table::{self, Handler};
 
 /// The time for all attempts of a request. Its answer comes within two seconds, before libraries give up and resend the
 /// command.

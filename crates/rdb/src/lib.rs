@@ -10,7 +10,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `file` | [`read`]: a whole file |
-//! | `payload` | one value with its checksum, in both directions |
+//! | [`payload`] | one value with its checksum, in both directions |
 //! | `scanner` | reads numbers and strings, and keeps the checksum |
 //! | `packed` | listpacks, ziplists and sets of integers |
 //! | `values` | the types of values |
@@ -19,7 +19,7 @@
 
 mod file;
 mod packed;
-pub(crate) mod payload;
+pub mod payload;
 mod scanner;
 mod streams;
 mod values;
@@ -31,7 +31,7 @@ mod tests;
 pub use file::{begins, read};
 use jumpgate_types::api::CollectionKind;
 use jumpgate_types::api::members::Member;
-pub(crate) use scanner::{Flaw, Receiver};
+pub use scanner::{Flaw, Receiver};
 pub use writer::{FileWriter, Value};
 
 /// The remark on a pending entry without an owner.

@@ -4,8 +4,8 @@ use crc::{CRC_64_REDIS, Crc};
 use jumpgate_types::api::CollectionKind::{self, Hash, List};
 use jumpgate_types::api::members::Member;
 
-use super::file::END;
 use super::*;
+use crate::file::END;
 
 fn file(header: &str, body: &[u8]) -> Vec<u8> {
     let checked = [header.as_bytes(), body, &[END]].concat();

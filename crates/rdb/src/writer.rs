@@ -9,13 +9,13 @@ use jumpgate_types::api::stream_members::{ConsumerMember, GroupMember, PendingMe
 use jumpgate_types::api::{CollectionKind, StreamId};
 use jumpgate_types::base::Blob;
 
-use super::file::{DATABASE, END, EXPIRY_MS, FIELD, FUNCTION};
-use super::scanner::CRC;
-use super::streams::HAS_FIELDS_OF_BLOCK;
-use super::{packed, values};
+use crate::file::{DATABASE, END, EXPIRY_MS, FIELD, FUNCTION};
+use crate::scanner::CRC;
+use crate::streams::HAS_FIELDS_OF_BLOCK;
+use crate::{packed, values};
 
 /// The format of Redis 7.0, the first whose streams have their counters. A server refuses formats after its own.
-pub(super) const VERSION: u16 = 10;
+pub(crate) const VERSION: u16 = 10;
 /// That of Redis 5 and 6, which has all other types.
 const VERSION_WITHOUT_STREAMS: u16 = 9;
 /// That of Redis 7.4, the first whose fields expire.
@@ -88,7 +88,7 @@ impl FileWriter {
 }
 
 impl Value<'_> {
-    pub(super) fn encoding(self) -> u8 {
+    pub(crate) fn encoding(self) -> u8 {
         let Self::Collection(collection) = self else { return values::STRING };
         match collection.kind() {
             CollectionKind::Hash if self.has_expiring_fields() => values::EXPIRING_HASH,
@@ -114,7 +114,7 @@ impl Value<'_> {
     }
 
     /// The earliest format whose servers read it. Earlier ones refuse its payload.
-    pub(super) fn version(self) -> u16 {
+    pub(crate) fn version(self) -> u16 {
         match self.encoding() {
             values::STREAM_2 => VERSION + u16::from(self.is_misread_by_redis_7()),
             values::EXPIRING_HASH => VERSION_WITH_EXPIRING_FIELDS,
@@ -122,7 +122,7 @@ impl Value<'_> {
         }
     }
 
-    pub(super) fn write(self, out: &mut Vec<u8>) {
+    pub(crate) fn write(self, out: &mut Vec<u8>) {
         match self {
             Self::String(value) => string(value, out),
             Self::Collection(stream) if stream.kind() == CollectionKind::Stream => {
@@ -153,7 +153,7 @@ impl Value<'_> {
     }
 }
 
-pub(super) fn library(code: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn library(code: &[u8], out: &mut Vec<u8>) {
     out.push(FUNCTION);
     string(code, out);
 }

@@ -2,31 +2,31 @@
 
 use std::str::FromStr;
 
-use super::scanner::Flaw;
+use crate::scanner::Flaw;
 
 /// The last byte of a listpack and of a ziplist.
-pub(super) const END: u8 = 0xff;
+pub(crate) const END: u8 = 0xff;
 
 /// They are unpacked one by one, because all together would take twenty times the memory.
-pub(super) type Items = Box<dyn Iterator<Item = Vec<u8>>>;
+pub(crate) type Items = Box<dyn Iterator<Item = Vec<u8>>>;
 
 /// The number that an item has as text.
-pub(super) fn number<T: FromStr>(item: &[u8]) -> Result<T, Flaw> {
+pub(crate) fn number<T: FromStr>(item: &[u8]) -> Result<T, Flaw> {
     std::str::from_utf8(item).ok().and_then(|text| text.parse().ok()).ok_or(Flaw::Damaged("a bad number"))
 }
 
 /// Its size in 4 bytes and its count in 2, then items that are each followed by their size.
-pub(super) fn listpack(bytes: Vec<u8>) -> Result<Items, Flaw> {
+pub(crate) fn listpack(bytes: Vec<u8>) -> Result<Items, Flaw> {
     items(bytes, 6, listpack_item).ok_or(Flaw::Damaged("a bad listpack"))
 }
 
 /// What Redis 6 has instead. The header also has the place of the last item, and each item follows the size of the one before.
-pub(super) fn ziplist(bytes: Vec<u8>) -> Result<Items, Flaw> {
+pub(crate) fn ziplist(bytes: Vec<u8>) -> Result<Items, Flaw> {
     items(bytes, 10, ziplist_item).ok_or(Flaw::Damaged("a bad ziplist"))
 }
 
 /// The size of an integer and their count in 4 bytes each, then the integers.
-pub(super) fn intset(bytes: Vec<u8>) -> Result<Items, Flaw> {
+pub(crate) fn intset(bytes: Vec<u8>) -> Result<Items, Flaw> {
     let mut rest = &bytes[..];
     match unsigned(&mut rest, 4).zip(unsigned(&mut rest, 4)) {
         Some((width @ (2 | 4 | 8), count)) if count.checked_mul(width) == Some(rest.len()) => {

@@ -16,15 +16,15 @@ use jumpgate_types::api::stream_members::{
 use jumpgate_types::api::{CollectionKind, StreamId};
 use jumpgate_types::base::Blob;
 
-use super::file::RdbFile;
-use super::packed::{self, number};
-use super::scanner::Flaw;
-use super::values::next;
-use super::{Found, PRODUCERS, RELEASED};
+use crate::file::RdbFile;
+use crate::packed::{self, number};
+use crate::scanner::Flaw;
+use crate::values::next;
+use crate::{Found, PRODUCERS, RELEASED};
 
 /// The flags of an entry.
 const DELETED: u8 = 1;
-pub(super) const HAS_FIELDS_OF_BLOCK: u8 = 2;
+pub(crate) const HAS_FIELDS_OF_BLOCK: u8 = 2;
 /// An entry may have so many fields without a word to the receiver.
 const FIELDS_FREE: u32 = 256;
 
@@ -32,7 +32,7 @@ const FIELDS_FREE: u32 = 256;
 type Deliveries = BTreeMap<StreamId, (i64, i64)>;
 
 impl RdbFile<'_> {
-    pub(super) fn read_stream(&mut self, version: u8) -> Result<(), Flaw> {
+    pub(crate) fn read_stream(&mut self, version: u8) -> Result<(), Flaw> {
         self.each(Self::read_block)?;
         let (length, last_id) = (self.count()?, self.id()?);
         let mut state = StreamState { last_id, max_deleted_id: StreamId::MIN, entries_added: length };

@@ -3,17 +3,17 @@
 use jumpgate_types::api::CollectionKind::{self, Hash, List, Set, SortedSet};
 use jumpgate_types::api::members::Member;
 
-use super::file::RdbFile;
-use super::packed::{self, Items};
-use super::scanner::Flaw;
-use super::{Expiry, Found};
+use crate::file::RdbFile;
+use crate::packed::{self, Items};
+use crate::scanner::Flaw;
+use crate::{Expiry, Found};
 
-pub(super) const STRING: u8 = 0;
-pub(super) const LIST: u8 = 1;
-pub(super) const SET: u8 = 2;
+pub(crate) const STRING: u8 = 0;
+pub(crate) const LIST: u8 = 1;
+pub(crate) const SET: u8 = 2;
 const SORTED_SET_OF_TEXTS: u8 = 3;
-pub(super) const HASH: u8 = 4;
-pub(super) const SORTED_SET: u8 = 5;
+pub(crate) const HASH: u8 = 4;
+pub(crate) const SORTED_SET: u8 = 5;
 const MODULE: u8 = 7;
 const HASH_ZIPMAP: u8 = 9;
 const LIST_ZIPLIST: u8 = 10;
@@ -25,12 +25,12 @@ const STREAM_1: u8 = 15;
 const HASH_LISTPACK: u8 = 16;
 const SORTED_SET_LISTPACK: u8 = 17;
 const LIST_OF_LISTPACKS: u8 = 18;
-pub(super) const STREAM_2: u8 = 19;
+pub(crate) const STREAM_2: u8 = 19;
 const SET_LISTPACK: u8 = 20;
 const STREAM_3: u8 = 21;
 /// Only Valkey has this one, and only Redis those after it.
 const VALKEY_EXPIRING_HASH: u8 = 22;
-pub(super) const EXPIRING_HASH: u8 = 24;
+pub(crate) const EXPIRING_HASH: u8 = 24;
 const EXPIRING_HASH_LISTPACK: u8 = 25;
 const STREAM_4: u8 = 26;
 const STREAM_5: u8 = 27;
@@ -44,7 +44,7 @@ const NAME_LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrst
 
 impl RdbFile<'_> {
     /// Tells the string or the members. If jumpgate lacks the type, it returns that as the reason to leave the key out.
-    pub(super) fn read_value(&mut self, encoding: u8) -> Result<Option<String>, Flaw> {
+    pub(crate) fn read_value(&mut self, encoding: u8) -> Result<Option<String>, Flaw> {
         let offset = self.scanner.offset();
         let unknown = || Flaw::Unknown(format!("it is damaged near byte {offset}, or has a new type ({encoding})"));
         match encoding {
@@ -93,11 +93,11 @@ impl RdbFile<'_> {
     }
 
     /// Reads a count, and then as many parts. Each takes a byte at least, so a false count ends with the file.
-    pub(super) fn each(&mut self, mut read: impl FnMut(&mut Self) -> Result<(), Flaw>) -> Result<(), Flaw> {
+    pub(crate) fn each(&mut self, mut read: impl FnMut(&mut Self) -> Result<(), Flaw>) -> Result<(), Flaw> {
         (0..self.scanner.length()?).try_for_each(|_| read(self))
     }
 
-    pub(super) fn tell_member(&mut self, kind: CollectionKind, member: Member) -> Result<(), Flaw> {
+    pub(crate) fn tell_member(&mut self, kind: CollectionKind, member: Member) -> Result<(), Flaw> {
         if !member.fits(kind) {
             return Err(Flaw::Damaged("an impossible member"));
         }
@@ -105,14 +105,14 @@ impl RdbFile<'_> {
     }
 
     /// Skips what a module has saved, and returns the name of its type.
-    pub(super) fn skip_module(&mut self) -> Result<String, Flaw> {
+    pub(crate) fn skip_module(&mut self) -> Result<String, Flaw> {
         let id = self.scanner.length()?;
         self.skip_tagged_values()?;
         Ok((1..=9).map(|nth| char::from(NAME_LETTERS[(id >> (64 - 6 * nth)) as usize % 64])).collect())
     }
 
     /// Skips what modules have attached to the next key.
-    pub(super) fn skip_metadata(&mut self) -> Result<(), Flaw> {
+    pub(crate) fn skip_metadata(&mut self) -> Result<(), Flaw> {
         self.each(|file| file.scanner.array::<4>().and_then(|_class| file.skip_tagged_values()))
     }
 
@@ -187,7 +187,7 @@ impl RdbFile<'_> {
 }
 
 /// An item that has to follow.
-pub(super) fn next(items: &mut impl Iterator<Item = Vec<u8>>) -> Result<Vec<u8>, Flaw> {
+pub(crate) fn next(items: &mut impl Iterator<Item = Vec<u8>>) -> Result<Vec<u8>, Flaw> {
     items.next().ok_or(Flaw::Damaged("too few items"))
 }
 

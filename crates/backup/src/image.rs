@@ -36,7 +36,7 @@ use jumpgate_types::codec;
 use jumpgate_types::redis::{Access, Protocol, Reply, Run, RunReplies, Step, Words};
 pub use replay::{Changes, Damaged, Replay};
 
-/// The name of the command that asks for a part. It isn't in the [table](crate::table), so no Redis client or script can call it.
+/// The name of the command that asks for a part. It isn't in the table of Redis' commands, so no Redis client or script can call it.
 const COMMAND: &[u8] = b"jumpgate.image";
 /// The size of a part while little changes.
 pub const PART_BYTES: usize = 512 << 10;

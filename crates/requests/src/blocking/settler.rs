@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use jumpgate_commands::blocking::SETTLED_AT_ONCE;
 use jumpgate_types::api::{Error, Key, Request, Response};
 use jumpgate_types::base::Instant;
 use jumpgate_types::redis::{Access, Blocking, ErrorCode, Protocol, Reply, Settlement, Step};
 
-use super::SETTLED_AT_ONCE;
 use crate::lane::{Client, Lane, Numbering, Queued};
 use crate::retry::PAUSE;
 

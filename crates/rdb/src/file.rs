@@ -2,30 +2,30 @@
 
 use std::io::BufRead;
 
-use super::scanner::{Flaw, Scanner};
-use super::{Expiry, Found, packed};
+use crate::scanner::{Flaw, Scanner};
+use crate::{Expiry, Found, packed};
 
 /// The name and the version together.
 const HEADER_BYTES: usize = 9;
 /// The newest formats: those of Redis 8.8 and Valkey 9.
-pub(super) const REDIS_VERSION_MAX: u32 = 14;
-pub(super) const VALKEY_VERSION_MAX: u32 = 80;
+pub(crate) const REDIS_VERSION_MAX: u32 = 14;
+pub(crate) const VALKEY_VERSION_MAX: u32 = 80;
 /// Files of this format and later ones end with a checksum.
 const CHECKSUM_SINCE: u32 = 5;
 
 /// Redis' metadata of a key, which modules attach; in Valkey, slots that the node is just taking over.
 const KEY_METADATA: u8 = 243;
 const SLOT_INFO: u8 = 244;
-pub(super) const FUNCTION: u8 = 245;
+pub(crate) const FUNCTION: u8 = 245;
 const MODULE_DATA: u8 = 247;
 const IDLE_TIME: u8 = 248;
 const FREQUENCY: u8 = 249;
-pub(super) const FIELD: u8 = 250;
+pub(crate) const FIELD: u8 = 250;
 const TABLE_SIZES: u8 = 251;
-pub(super) const EXPIRY_MS: u8 = 252;
+pub(crate) const EXPIRY_MS: u8 = 252;
 const EXPIRY_SECONDS: u8 = 253;
-pub(super) const DATABASE: u8 = 254;
-pub(super) const END: u8 = 255;
+pub(crate) const DATABASE: u8 = 254;
+pub(crate) const END: u8 = 255;
 
 /// Whether these are the first bytes of an RDB file. No text is, because the byte after the header can't be in UTF-8.
 #[must_use]
@@ -72,17 +72,17 @@ pub fn read(source: &mut dyn BufRead, mut tell: &mut dyn FnMut(Found)) -> Result
 }
 
 /// A file or a payload that is being read.
-pub(super) struct RdbFile<'a> {
-    pub(super) scanner: Scanner<'a>,
-    pub(super) version: u32,
+pub(crate) struct RdbFile<'a> {
+    pub(crate) scanner: Scanner<'a>,
+    pub(crate) version: u32,
     /// Since they parted, Redis and Valkey give the same numbers to different things.
-    pub(super) is_valkey: bool,
-    pub(super) is_cluster: bool,
-    pub(super) saved_at_ms: Option<u64>,
+    pub(crate) is_valkey: bool,
+    pub(crate) is_cluster: bool,
+    pub(crate) saved_at_ms: Option<u64>,
 }
 
 impl RdbFile<'_> {
-    pub(super) fn tell(&mut self, found: Found) -> Result<(), Flaw> {
+    pub(crate) fn tell(&mut self, found: Found) -> Result<(), Flaw> {
         self.scanner.receiver.take(found)
     }
 

@@ -1,0 +1,16 @@
+//! A gateway's requests to primaries: their order, their retries, and the idempotency keys by which a write is executed once.
+//!
+//! The crate is pure: it uses no socket, clock, thread or source of randomness. The caller sends each request, and passes in the
+//! answer and the time. So the simulator runs the same code as a gateway.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`lane`] | the requests for Redis commands that must keep their order |
+//! | [`retry`] | whether and when any other failed write is sent again |
+//! | [`blocking`] | the requests for a command that waits, and for confirming the job that it has popped |
+//! | [`uploads`] | the idempotency key of an upload's last part |
+
+pub mod blocking;
+pub mod lane;
+pub mod retry;
+pub mod uploads;
