@@ -5,7 +5,7 @@
 
 use crc::{CRC_64_REDIS, Crc};
 use jumpgate_commands::run::{self, Outcome};
-use jumpgate_commands::source::{Environment, Found, Halt, MemoryQuota, Query, Source};
+use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
 use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::Level;
 use jumpgate_types::redis::{Access, Failure, Protocol, Reply, Run, Step, Words};
@@ -14,7 +14,7 @@ use libfuzzer_sys::fuzz_target;
 /// An empty database, and the memory that is left for a run.
 struct Empty(usize);
 
-impl Source for Empty {
+impl DraftSource for Empty {
     fn check(&mut self, _: &Key) -> Result<(), Failure> {
         Ok(())
     }

@@ -40,6 +40,7 @@ impl<'a> Args<'a> {
 
     /// The arguments in `words`.
     #[must_use]
+    #[inline]
     pub fn of(words: &'a Words, space: KeySpace) -> Self {
         Self { space, ..Self::shared(&words.bytes().0, words.ranges()) }
     }
@@ -60,6 +61,7 @@ impl<'a> Args<'a> {
 
     /// Whether an argument is `word`, in any case.
     #[must_use]
+    #[inline]
     pub fn is(self, nth: usize, word: &str) -> bool {
         self.get(nth).eq_ignore_ascii_case(word.as_bytes())
     }

@@ -14,11 +14,10 @@ use jumpgate_types::redis::{Failure, Reply};
 
 use crate::args::Args;
 use crate::draft::Draft;
-use crate::edit::{Condition, Edit, Record};
+use crate::edit::{Condition, Edit, Record, StringEdit};
 use crate::events::EventClass;
 use crate::number;
-use crate::strings::StringEdit;
-use crate::table::{FILL, Handler, L3, ONE, READ, Spec, row};
+use crate::spec::{FILL, Handler, L3, ONE, READ, Spec, row};
 
 /// Redis' strings have at most 512 MiB. A read beyond our own limit finds zeros, as it does there.
 const OFFSET_MAX: u64 = (1 << 32) - 1;

@@ -4,18 +4,14 @@ use std::collections::BTreeSet;
 
 use jumpgate_types::api::{Key, KeySpace};
 use jumpgate_types::base::hash_slot;
-use jumpgate_types::redis::{Call, ErrorCode, Failure, Reply, Words};
+use jumpgate_types::redis::{Call, ErrorCode, Failure, Words};
 use smallvec::SmallVec;
 
 use crate::args::Args;
-use crate::connection::{ConnectionCommand, LocalCommand, SessionCommand};
 use crate::flags::CommandFlags;
-use crate::keyspace::KeyspaceCommand;
-use crate::pubsub;
-use crate::table::{self, Handler, Spec};
-
-/// The most bytes of values in the answer to a command on several keys.
-pub const ANSWER_BYTES_MAX: usize = 64 << 20;
+pub use crate::spec::{ANSWER_BYTES_MAX, Fold};
+use crate::spec::{ConnectionCommand, Handler, KeyspaceCommand, LocalCommand, SessionCommand, Spec, TWO, Wants};
+use crate::{pubsub, table};
 
 /// A known command with the right number of arguments.
 #[derive(Debug)]
@@ -120,6 +116,20 @@ impl DataCommand {
         if let Handler::Keyspace(parse) = self.spec.handler { Some(parse(self.args())) } else { None }
     }
 
+    /// What it waits for. `None` if it never waits, or has a wrong argument.
+    #[must_use]
+    #[inline]
+    pub fn wants(&self) -> Option<Wants> {
+        self.spec.wants.and_then(|wants| wants(self.args()))
+    }
+
+    /// The keys that it waits for, if it [wants](Self::wants) something.
+    #[must_use]
+    pub fn awaited_keys(&self) -> &[Key] {
+        // The second key of a move is its destination.
+        if self.spec.keys == TWO { &self.keys[..1] } else { &self.keys }
+    }
+
     /// Checks the arguments, as far as that needs no data.
     ///
     /// # Errors
@@ -168,57 +178,6 @@ pub fn check_slots<'a>(has_slots: bool, keys: impl IntoIterator<Item = &'a Key>)
         ErrorCode::CrossSlot,
         format!("{why}. At the port of `redis_standalone`, any keys change together"),
     ))
-}
-
-/// How to combine the answers for several keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fold {
-    /// All of them, as for `MGET`.
-    List,
-    /// Their sum, as for `DEL`.
-    Sum,
-    /// `OK`, as for `MSET`.
-    Ok,
-}
-
-impl Fold {
-    /// Combines the answers of the parts. If a part failed, the whole command fails. Its other parts are not undone.
-    #[must_use]
-    pub fn combine(self, mut replies: Vec<Reply>, is_write: bool) -> Reply {
-        // To `MGET`, a collection is a missing value.
-        let is_collection = |reply: &&mut Reply| matches!(reply, Reply::Error(it) if it.code == ErrorCode::WrongType);
-        replies.iter_mut().filter(is_collection).for_each(|reply| *reply = Reply::Null);
-        let count = replies.len();
-        let failures: Vec<&Failure> = replies
-            .iter()
-            .filter_map(|reply| if let Reply::Error(failure) = reply { Some(failure) } else { None })
-            .collect();
-        if let Some(first) = failures.first() {
-            let unknown = failures.iter().find(|failure| failure.code == ErrorCode::Unknown);
-            let is_in_part = is_write && count > 1 && (failures.len() < count || unknown.is_some());
-            if !is_in_part {
-                return Reply::Error((*first).clone());
-            }
-            let (failed, detail) = (failures.len(), &unknown.unwrap_or(first).detail);
-            return Failure::new(
-                ErrorCode::Unknown,
-                format!("only {} of {count} keys are done: {detail}", count - failed),
-            )
-            .into();
-        }
-        let bytes = |reply: &Reply| if let Reply::Text(text) = reply { text.len() } else { 0 };
-        match self {
-            Self::Ok => Reply::OK,
-            Self::Sum => Reply::Number(
-                replies.iter().map(|reply| if let Reply::Number(number) = reply { *number } else { 0 }).sum(),
-            ),
-            Self::List if replies.iter().map(bytes).sum::<usize>() > ANSWER_BYTES_MAX => {
-                Failure::generic(format!("the values have more than {ANSWER_BYTES_MAX} bytes; ask for fewer at once"))
-                    .into()
-            }
-            Self::List => Reply::List(replies),
-        }
-    }
 }
 
 #[cfg(test)]

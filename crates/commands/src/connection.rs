@@ -1,14 +1,13 @@
 //! Commands that the client's own node answers: those on the connection, and those that describe the server.
 
-use jumpgate_types::api::{Key, KeySpace};
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{ErrorCode, Failure, Protocol};
 
 use crate::args::Args;
 use crate::flags::CommandFlags;
 use crate::keys::select;
-use crate::pubsub::{PubSubQuery, SubscriptionChange};
-use crate::table::{EVERY, Handler, L1, L4, NO_KEYS, Spec, row};
+pub use crate::spec::{ConnectionCommand, LocalCommand, PersistenceCommand, SessionCommand};
+use crate::spec::{EVERY, Handler, L1, L4, NO_KEYS, Spec, local, row};
 
 const ANYTIME: &str = "noscript loading stale fast";
 const ADMIN: &str = "admin noscript loading stale";
@@ -87,126 +86,12 @@ pub(crate) static COMMANDS: &[Spec] = &[
         Handler::Connection(parse_watch)).flagged(CommandFlags::NEVER_QUEUED),
 ];
 
-/// A command that the client's own node answers.
-#[derive(Debug, PartialEq)]
-pub enum ConnectionCommand {
-    /// It changes nothing of the connection.
-    Local(LocalCommand),
-    /// It changes the state of the connection.
-    Session(SessionCommand),
-}
-
-/// A command that the node answers itself. Those with subcommands have the arguments after their name.
-#[derive(Debug, PartialEq)]
-pub enum LocalCommand {
-    /// `PING`
-    Ping(Option<Blob>),
-    /// `ECHO`
-    Echo(Blob),
-    /// `TIME`
-    Time,
-    /// `ROLE`
-    Role,
-    /// `WAIT`, which returns the number of backups that have the client's last write.
-    Wait,
-    /// A command about the journal.
-    Persistence(PersistenceCommand),
-    /// `INFO`, with the names of sections.
-    Info(Vec<String>),
-    /// `CONFIG`
-    Config(Vec<String>),
-    /// `SLOWLOG`
-    Slowlog(Vec<String>),
-    /// `LATENCY`
-    Latency(Vec<String>),
-    /// `COMMAND`
-    Describe(Vec<Vec<u8>>),
-    /// `CLUSTER`
-    Cluster(Vec<Vec<u8>>),
-    /// `SCRIPT`
-    Script(Vec<Blob>),
-    /// `FUNCTION`
-    Function(Vec<Blob>),
-    /// `MEMORY STATS`
-    MemoryStats,
-    /// `PUBSUB`
-    PubSub(PubSubQuery),
-    /// A command of a transaction with a wrong argument. It fails when its turn comes.
-    Invalid(Failure),
-}
-
-/// A command about the journal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PersistenceCommand {
-    /// `LASTSAVE`
-    LastSave,
-    /// `BGSAVE`
-    BgSave,
-    /// `BGREWRITEAOF`
-    BgRewriteAof,
-    /// `WAITAOF`
-    WaitAof {
-        /// 1 to wait for a first disk.
-        local: u64,
-        /// How many more disks to wait for.
-        replicas: u64,
-        /// 0 for no limit.
-        timeout_ms: u64,
-    },
-}
-
-/// A command that changes the state of its connection.
-#[derive(Debug, PartialEq)]
-pub enum SessionCommand {
-    /// `AUTH`, with the token.
-    Auth(Blob),
-    /// `HELLO`
-    Hello {
-        /// `None` keeps the version.
-        protocol: Option<Protocol>,
-        /// The password of the option `AUTH`.
-        token: Option<Blob>,
-        /// The option `SETNAME`.
-        name: Option<String>,
-    },
-    /// `SELECT`
-    Select(KeySpace),
-    /// `ASKING`, `READONLY` and `READWRITE`. Only clients of Redis Cluster send these, and they understand redirections.
-    Redirect,
-    /// `CLIENT`, with the arguments after its name.
-    Client(Vec<Blob>),
-    /// `ACL`, with the arguments after its name.
-    Acl(Vec<String>),
-    /// `MONITOR`
-    Monitor,
-    /// `MULTI`
-    Multi,
-    /// `EXEC`
-    Exec,
-    /// `DISCARD`
-    Discard,
-    /// `WATCH`
-    Watch(Vec<Key>),
-    /// `UNWATCH`
-    Unwatch,
-    /// `SUBSCRIBE`, `UNSUBSCRIBE` and their variants.
-    Subscriptions(SubscriptionChange),
-    /// `RESET`
-    Reset,
-    /// `QUIT`
-    Quit,
-}
-
-pub(crate) const fn local(command: LocalCommand) -> Result<ConnectionCommand, Failure> {
-    Ok(ConnectionCommand::Local(command))
-}
-
 const fn session(command: SessionCommand) -> Result<ConnectionCommand, Failure> {
     Ok(ConnectionCommand::Session(command))
 }
 
 /// The arguments after the name.
-pub(crate) fn texts(args: Args<'_>) -> Vec<String> {
+fn texts(args: Args<'_>) -> Vec<String> {
     (1..args.count()).map(|nth| args.text(nth)).collect()
 }
 

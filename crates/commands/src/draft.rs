@@ -1,6 +1,6 @@
 //! A draft: the changes of commands, beside the data that they are based on.
 //!
-//! Commands read their own changes first, and then the [`Source`]. Nothing changes there until the caller writes the finished
+//! Commands read their own changes first, and then the [`DraftSource`]. Nothing changes there until the caller writes the finished
 //! draft. So a command that fails, runs out of time or panics has changed nothing.
 
 mod changes;
@@ -20,12 +20,9 @@ use jumpgate_types::base::rule::{Rule, is_enforced, requires};
 use jumpgate_types::base::{Blob, Level, limits};
 use jumpgate_types::redis::{ErrorCode, EventClass, Failure, Publication, Reply, Run, Seen, Watch};
 
-use crate::args::Args;
-use crate::blocking::Manner;
-use crate::edit::{Context, Edit, Record, State};
-use crate::source::{Environment, Found, Halt, MemoryQuota, Query, Source};
-use crate::strings::StringEdit;
-use crate::table::{Handler, Spec};
+use crate::edit::{Context, Edit, Record, State, StringEdit};
+use crate::level;
+use crate::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
 
 /// About what a record takes in a table, besides key, value and content type.
 pub(crate) const RECORD_BYTES: usize = 64;
@@ -40,7 +37,7 @@ const ENTRY_BYTES: usize = size_of::<(Key, Entry)>() * 3 / 2 + size_of::<Undo>()
 pub struct Draft<'a> {
     run: &'a Run,
     environment: Environment,
-    source: &'a mut dyn Source,
+    source: &'a mut dyn DraftSource,
     entries: BTreeMap<Key, Entry>,
     pub(crate) totals: Totals,
     pub(crate) published: Vec<Publication>,
@@ -56,12 +53,21 @@ pub struct Draft<'a> {
     pub(crate) halt: Option<Halt>,
     /// Whether a script calls the current command.
     pub(crate) is_in_script: bool,
-    pub(crate) manner: Manner,
+    pub(crate) blocking: BlockingMode,
     /// The client that causes the key events of this step, if it doesn't want to hear of them.
     pub(crate) author: Option<u64>,
     /// Whether it removes expired fields just now, which needs no permission.
     is_expiring: bool,
     pub(crate) expired_fields_max: usize,
+}
+
+/// How the current blocking command is executed. The default is for a command inside `MULTI` or a script.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BlockingMode {
+    /// The client has already waited. A key that has got another type meanwhile then counts as missing.
+    pub has_waited: bool,
+    /// The popped jobs go into a hold, so the command may pop only as many as fit there.
+    pub is_held: bool,
 }
 
 #[derive(Clone)]
@@ -169,34 +175,6 @@ impl<'a> Draft<'a> {
         self.environment.random >> 32
     }
 
-    /// Executes a command on keys, whose number of arguments is checked.
-    pub(crate) fn call(&mut self, spec: &Spec, args: Args<'_>) -> Result<Reply, Failure> {
-        self.step.denies_oom |= spec.is_denyoom();
-        let positions = spec.key_positions(args)?;
-        if positions.size_hint().0 > 1 {
-            // So that a command doesn't fail after its first keys.
-            spec.key_positions(args)?.try_for_each(|nth| self.check(&args.key(nth)?))?;
-        }
-        match spec.handler {
-            Handler::Edit(parse) => match (args.key(1)?, parse(args)?) {
-                (key, edit) if edit.is_read() && self.step.is_one_command && !self.entries.contains_key(&key) => {
-                    self.read_once(&key, &edit)
-                }
-                (key, edit) => self.edit_and_notify(&key, &edit),
-            },
-            Handler::Each(fold, parse) => {
-                if spec.is_denyoom() {
-                    spec.key_positions(args)?.try_for_each(|nth| self.check_string(args.get(nth + 1).len()))?;
-                }
-                let replies = positions.map(|nth| self.edit_and_notify(&args.key(nth)?, &parse(args, nth)));
-                Ok(fold.combine(replies.collect::<Result<_, Failure>>()?, spec.is_write()))
-            }
-            Handler::Draft(handle) => handle(args, self),
-            Handler::Keyspace(parse) => parse(args)?.apply(self),
-            Handler::Script | Handler::Connection(_) => Err(Failure::generic("this command has no effect on keys")),
-        }
-    }
-
     /// The record of `key`.
     pub(crate) fn read(&mut self, key: &Key) -> Result<Option<&Record>, Failure> {
         Ok(self.load(key)?.state.record.as_ref())
@@ -246,6 +224,15 @@ impl<'a> Draft<'a> {
         };
         self.spend(0, built_bytes + value_bytes)?;
         Ok(self.change(key, None, undo_length, |entry| edit.apply(&mut entry.state, context)))
+    }
+
+    /// Applies the `edit` that is all of a command, and notes its key events.
+    pub(crate) fn edit_as_command(&mut self, key: &Key, edit: &Edit) -> Result<Reply, Failure> {
+        if edit.is_read() && self.step.is_one_command && !self.entries.contains_key(key) {
+            self.read_once(key, edit)
+        } else {
+            self.edit_and_notify(key, edit)
+        }
     }
 
     /// Gives `to` the record of `from`, with its content type and expiry. All members of a collection are written again.
@@ -309,10 +296,11 @@ impl<'a> Draft<'a> {
         self.step.is_one_command = false;
     }
 
-    /// Checks that a script may call this command on keys: at this [source](Source::check_command), and at the cluster's level.
-    pub(crate) fn check_command(&mut self, spec: &Spec) -> Result<(), Failure> {
-        self.source.check_command(spec)?;
-        spec.check_level(self.environment.level)
+    /// Checks that a script may call the command `name`, which exists from the level `needed` on. Both the
+    /// [source](DraftSource::check_command) and the cluster's level must allow it.
+    pub(crate) fn check_command(&mut self, name: &str, needed: Level) -> Result<(), Failure> {
+        self.source.check_command(name, needed)?;
+        level::check_command(name, needed, self.environment.level)
     }
 
     /// Notes that a command of a script has ended. As in Redis, a script that begins by taking something goes on in a full
@@ -321,7 +309,7 @@ impl<'a> Draft<'a> {
         self.step.drains |= !self.step.denies_oom && self.has_step_changes();
     }
 
-    /// See [`Source::spend`].
+    /// See [`DraftSource::spend`].
     pub(crate) fn spend(&mut self, work: usize, bytes: usize) -> Result<(), Failure> {
         self.source.spend(work, bytes).map_err(|halt| self.halt(halt))
     }
@@ -359,7 +347,8 @@ impl<'a> Draft<'a> {
         self.space() == KeySpace::Database(Database::SCRIPTS)
     }
 
-    fn check(&mut self, key: &Key) -> Result<(), Failure> {
+    /// Checks that the command may use `key`: its length, the token's prefixes, and its partition.
+    pub(crate) fn check(&mut self, key: &Key) -> Result<(), Failure> {
         self.spend(1 + key.as_bytes().len() / 1024, 0)?;
         if key.is_hold() {
             return Ok(());
@@ -596,7 +585,7 @@ impl Draft<'_> {
 // ---- steps ----------------------------------------------------------------------------------------------------------
 
 impl<'a> Draft<'a> {
-    pub(crate) fn new(run: &'a Run, environment: Environment, source: &'a mut dyn Source) -> Self {
+    pub(crate) fn new(run: &'a Run, environment: Environment, source: &'a mut dyn DraftSource) -> Self {
         let (entries, totals, published, step, undo) = Default::default();
         Self {
             run,
@@ -613,7 +602,7 @@ impl<'a> Draft<'a> {
             misses: 0,
             halt: None,
             is_in_script: false,
-            manner: Manner::default(),
+            blocking: BlockingMode::default(),
             author: None,
             is_expiring: false,
             expired_fields_max: field_expiry::EXPIRED_FIELDS_MAX,

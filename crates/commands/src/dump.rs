@@ -11,7 +11,7 @@ use crate::draft::Draft;
 use crate::edit::{Edit, ExpireCondition, Expiry};
 use crate::events::EventClass;
 use crate::internal::{add_member, expire_member};
-use crate::table::{FILL, Handler, L4, ONE, Spec, row};
+use crate::spec::{FILL, Handler, L4, ONE, Spec, row};
 
 const RESTORES: &str = "keyspace write slow dangerous";
 /// So many bytes of a payload are read or written in the time of a search for a key.

@@ -2,14 +2,17 @@
 //!
 //! An [`Edit`] changes a [`State`] and returns the answer. The caller reads and writes the record.
 
+pub(crate) mod string;
+
 use jumpgate_collections::Head;
 use jumpgate_types::api::{CollectionKind, ContentType, Key, Value, collection_length};
 use jumpgate_types::base::Blob;
 use jumpgate_types::base::limits::TTL_MS_MAX;
 use jumpgate_types::redis::{Failure, Reply};
 
+use self::string::SetReply;
+pub(crate) use self::string::StringEdit;
 use crate::number;
-use crate::strings::{SetReply, StringEdit};
 
 /// The content of a key, and whether it has changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,8 +2,7 @@
 
 pub use jumpgate_types::redis::EventClass;
 
-use crate::edit::{Edit, Expiry, Record};
-use crate::strings::StringEdit;
+use crate::edit::{Edit, Expiry, Record, StringEdit};
 
 /// An event's class, and Redis' name for it.
 type Event = (EventClass, &'static str);

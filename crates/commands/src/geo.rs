@@ -12,7 +12,7 @@ use crate::args::Args;
 use crate::double;
 use crate::draft::Draft;
 use crate::members::{self, find_each, spend_on_search};
-use crate::table::{FILL, Handler, L4, MoreKeys, ONE, Spec, TWO, row};
+use crate::spec::{FILL, Handler, L4, MoreKeys, ONE, Spec, TWO, row};
 
 const READS: &str = "read geo slow";
 const WRITES: &str = "write geo slow";

@@ -9,7 +9,7 @@ use crate::args::Args;
 use crate::draft::Draft;
 use crate::members::{self, Members as _, find_each, find_one, random, scan};
 use crate::number;
-use crate::table::{GROW, Handler, L3, ONE, READ, Spec, WRITE, row};
+use crate::spec::{GROW, Handler, L3, ONE, READ, Spec, WRITE, row};
 
 const FAST_READ: &str = "read hash fast";
 const SLOW_READ: &str = "read hash slow";

@@ -13,7 +13,7 @@ pub use self::sketch::{Invalid, Sketch};
 use crate::args::Args;
 use crate::draft::Draft;
 use crate::events::EventClass;
-use crate::table::{EVERY, FILL, GROW, Handler, L3, ONE, Spec, row};
+use crate::spec::{EVERY, FILL, GROW, Handler, L3, ONE, Spec, row};
 
 /// The lowest bits of an element's hash choose its register.
 const INDEX_BITS: u32 = 14;

@@ -23,10 +23,11 @@ use jumpgate_types::codec::{self, CodecError};
 use jumpgate_types::redis::{Call, ErrorCode, Failure, Reply, Step, Words};
 
 use crate::args::Args;
+use crate::dispatch;
 use crate::draft::Draft;
 use crate::edit::{Edit, ExpireCondition, Expiry};
 use crate::events::EventClass;
-use crate::table::{FILL, Handler, L3, L4, L5, NO_KEYS, ONE, READ, Spec, TWO, WRITE, row};
+use crate::spec::{FILL, Handler, L3, L4, L5, NO_KEYS, ONE, READ, Spec, TWO, WRITE, row};
 
 /// A staging key expires so long after its last part.
 pub const STAGING_TTL: Duration = Duration::from_secs(600);
@@ -180,7 +181,7 @@ fn overdraw(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     let args = args.without_name();
     let spec = RESTORING.into_iter().find(|spec| spec.name.as_bytes() == args.get(0) && spec.takes(args.count()));
     draft.allow_overdraft();
-    draft.call(spec.ok_or_else(Failure::syntax)?, args)
+    dispatch::call(spec.ok_or_else(Failure::syntax)?, args, draft)
 }
 
 fn set_author(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {

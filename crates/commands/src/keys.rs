@@ -4,12 +4,11 @@ use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::redis::{Failure, Reply};
 
 use crate::args::Args;
-use crate::command::Fold;
 use crate::draft::Draft;
 use crate::edit::{Edit, ExpireCondition, Expiry, TtlQuery};
 use crate::events::EventClass;
 use crate::flags::CommandFlags;
-use crate::table::{EVERY, FILL, Handler, L1, ONE, READ, Spec, TWO, WRITE, row};
+use crate::spec::{EVERY, FILL, Fold, Handler, L1, ONE, READ, Spec, TWO, WRITE, row};
 
 pub(crate) const KEY_READ: &str = "keyspace read fast";
 const KEY_WRITE: &str = "keyspace write fast";

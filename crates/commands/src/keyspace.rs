@@ -8,9 +8,10 @@ use jumpgate_types::redis::{Failure, Reply};
 use crate::args::Args;
 use crate::draft::Draft;
 use crate::flags::CommandFlags;
-use crate::glob::{self, Pattern};
+use crate::glob::Pattern;
 use crate::keys::{KEY_READ, crosses_databases};
-use crate::table::{Handler, L1, NO_KEYS, READ, Spec, row};
+use crate::spec::{Handler, L1, NO_KEYS, READ, Spec, row};
+pub use crate::spec::{KeyspaceCommand, Scan};
 
 /// The default `COUNT` of `SCAN`. With Redis' 10, a listing would take a hundred times as many round trips.
 pub const SCANNED: u32 = 1000;
@@ -34,36 +35,6 @@ pub(crate) static COMMANDS: &[Spec] = &[
     row("scan", L1, -2, "readonly", NO_KEYS, "keyspace read slow", "generic", "2.8.0", "Lists keys in parts",
         Handler::Keyspace(parse_scan)).flagged(CommandFlags::ENDS_REDIRECTS),
 ];
-
-/// A command on all keys.
-#[derive(Debug, PartialEq, Eq)]
-pub enum KeyspaceCommand {
-    /// `SCAN`
-    Scan(Scan),
-    /// `KEYS`, with its pattern.
-    Keys(Vec<u8>),
-    /// `DBSIZE`
-    Count,
-    /// `RANDOMKEY`
-    Random,
-    /// `FLUSHDB`
-    Flush,
-    /// `FLUSHALL`
-    FlushAll,
-}
-
-/// The arguments of `SCAN`.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Scan {
-    /// 0 begins a listing.
-    pub cursor: u64,
-    /// The option `MATCH`.
-    pub pattern: Option<Vec<u8>>,
-    /// The option `COUNT`: how many keys to look at.
-    pub count: Option<u32>,
-    /// The option `TYPE`, in lower case.
-    pub type_name: Option<String>,
-}
 
 fn check_flush(args: Args<'_>) -> Result<(), Failure> {
     match (args.count(), args.upper(1).as_slice()) {
@@ -96,37 +67,26 @@ fn parse_scan(args: Args<'_>) -> Result<KeyspaceCommand, Failure> {
     Ok(KeyspaceCommand::Scan(Scan { cursor, pattern, count, type_name }))
 }
 
-impl KeyspaceCommand {
-    /// The beginning of all names that it concerns.
-    #[must_use]
-    pub fn prefix(&self) -> Vec<u8> {
-        match self {
-            Self::Scan(Scan { pattern: Some(pattern), .. }) | Self::Keys(pattern) => glob::literal_prefix(pattern),
-            _ => Vec::new(),
+/// Executes `command` in a database.
+pub(crate) fn execute(command: &KeyspaceCommand, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
+    let prefix = command.prefix();
+    match command {
+        KeyspaceCommand::Count => draft.count().map(Reply::number),
+        KeyspaceCommand::Flush => draft.flush().map(|()| Reply::OK),
+        KeyspaceCommand::FlushAll => Err(crosses_databases("FLUSHALL inside a transaction or script")),
+        KeyspaceCommand::Keys(pattern) => Ok(Reply::List(list(draft, &prefix, pattern, None, Until::End)?.0)),
+        KeyspaceCommand::Random => {
+            let (mut names, _) = list(draft, &prefix, b"*", None, Until::AnyKey)?;
+            let nth = draft.random().checked_rem(names.len() as u64);
+            Ok(nth.map_or(Reply::Null, |nth| names.swap_remove(nth as usize)))
         }
-    }
-
-    /// Executes it in a database.
-    pub(crate) fn apply(&self, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
-        let prefix = self.prefix();
-        match self {
-            Self::Count => draft.count().map(Reply::number),
-            Self::Flush => draft.flush().map(|()| Reply::OK),
-            Self::FlushAll => Err(crosses_databases("FLUSHALL inside a transaction or script")),
-            Self::Keys(pattern) => Ok(Reply::List(list(draft, &prefix, pattern, None, Until::End)?.0)),
-            Self::Random => {
-                let (mut names, _) = list(draft, &prefix, b"*", None, Until::AnyKey)?;
-                let nth = draft.random().checked_rem(names.len() as u64);
-                Ok(nth.map_or(Reply::Null, |nth| names.swap_remove(nth as usize)))
-            }
-            Self::Scan(Scan { cursor, pattern, count, type_name }) => {
-                // If a cursor is forgotten, the listing begins again, and misses nothing.
-                let after = if *cursor == 0 { None } else { draft.find_cursor(*cursor)? };
-                let (pattern, count) = (pattern.as_deref().unwrap_or(b"*"), count.unwrap_or(SCANNED).min(SCANNED_MAX));
-                let (names, reached) = list(draft, &prefix, pattern, after, Until::Count(count))?;
-                let names = if let Some(type_name) = type_name { of_type(draft, names, type_name)? } else { names };
-                Ok(page(reached.map_or(Ok(0), |reached| draft.open_cursor(reached, *cursor))?, names))
-            }
+        KeyspaceCommand::Scan(Scan { cursor, pattern, count, type_name }) => {
+            // If a cursor is forgotten, the listing begins again, and misses nothing.
+            let after = if *cursor == 0 { None } else { draft.find_cursor(*cursor)? };
+            let (pattern, count) = (pattern.as_deref().unwrap_or(b"*"), count.unwrap_or(SCANNED).min(SCANNED_MAX));
+            let (names, reached) = list(draft, &prefix, pattern, after, Until::Count(count))?;
+            let names = if let Some(type_name) = type_name { of_type(draft, names, type_name)? } else { names };
+            Ok(page(reached.map_or(Ok(0), |reached| draft.open_cursor(reached, *cursor))?, names))
         }
     }
 }

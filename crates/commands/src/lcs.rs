@@ -9,7 +9,7 @@ use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 
 use crate::args::Args;
 use crate::draft::Draft;
-use crate::table::{Handler, L3, Spec, TWO, row};
+use crate::spec::{Handler, L3, Spec, TWO, row};
 
 /// As many as Redis takes. Here they need 16 MiB.
 const CELLS_MAX: usize = 1 << 27;

@@ -7,8 +7,6 @@
 use jumpgate_types::base::Level;
 use jumpgate_types::redis::Failure;
 
-use crate::table::Spec;
-
 /// The text of the `BadRequest` with which a node refuses a request above the level that it knows. Released nodes have no code
 /// for that, so the text never changes.
 pub const REQUEST_ABOVE_LEVEL: &str =
@@ -20,25 +18,18 @@ pub fn needs_upgrade(what: &str) -> Failure {
     Failure::generic(format!("{what} only after the cluster's upgrade is finished (jumpgate upgrade --finish)"))
 }
 
-impl Spec {
-    /// Whether it exists at every level, so that a gateway can execute it without a primary's help.
-    pub const fn is_legacy(&self) -> bool {
-        self.level.0 == Level::FIRST.0
-    }
+/// Refuses the command `name`, which exists from the level `needed` on, if the cluster's `level` is lower.
+///
+/// # Errors
+/// With the reply for the client.
+#[inline]
+pub fn check_command(name: &str, needed: Level, level: Level) -> Result<(), Failure> {
+    if needed <= level { Ok(()) } else { Err(refusal(name)) }
+}
 
-    /// Refuses the command if it doesn't exist at `level`.
-    ///
-    /// # Errors
-    /// With the reply for the client.
-    #[inline]
-    pub fn check_level(&self, level: Level) -> Result<(), Failure> {
-        if self.level <= level { Ok(()) } else { Err(self.refusal()) }
-    }
-
-    #[cold]
-    fn refusal(&self) -> Failure {
-        needs_upgrade(&format!("'{}' works", self.name))
-    }
+#[cold]
+fn refusal(name: &str) -> Failure {
+    needs_upgrade(&format!("'{name}' works"))
 }
 
 #[cfg(test)]
@@ -51,7 +42,8 @@ mod tests {
     use super::*;
     use crate::script::{Host, Interpreter, ScriptCall, ScriptError};
     use crate::source::Environment;
-    use crate::table::{self, Handler, L4, ONE, READ, row};
+    use crate::spec::{Handler, L4, ONE, READ, row};
+    use crate::table;
     use crate::testing::{Store, show};
 
     const UPGRADE: &str = "works only after the cluster's upgrade is finished (jumpgate upgrade --finish)";

@@ -7,28 +7,28 @@
 //! at the primary   Run ─▶ run::execute ─▶ the handler in each command's row ─▶ Draft ─▶ changes and replies
 //! ```
 //!
-//! | module | contents |
-//! |---|---|
-//! | [`args`], [`command`] | the arguments of a command, and the command as a gateway sees it |
-//! | [`table`], [`flags`] | what a row says, all rows by name, and alternatives to missing commands |
-//! | [`strings`], [`streams`], [`keys`], [`keyspace`], [`scripting`], [`connection`] | the families, each with its rows and their handlers |
-//! | [`bitmaps`], [`hyperloglog`], [`lcs`] | further families on strings |
-//! | [`hashes`], [`lists`], [`sets`], [`sorted_sets`], [`sort`] | the families on collections |
-//! | `members`, `indices`, `multi_pop` | what several of these share |
-//! | `geo` | places in sorted sets |
-//! | `object` | `OBJECT` and `MEMORY` |
-//! | `dump` | `DUMP` and `RESTORE` |
-//! | [`edit`], [`events`] | the effect of a command on one key, and its name in notifications |
-//! | [`run`], [`draft`], [`source`] | the steps of a run, their changes, and the data under these |
-//! | [`packed`] | the changes of a run with very many of them |
-//! | [`script`], [`loaded_scripts`] | what an interpreter has to do, and what `SCRIPT LOAD` has loaded |
-//! | [`functions`] | the libraries of `FUNCTION LOAD` |
-//! | [`tracking`] | which clients have cached which keys |
-//! | [`pubsub`], [`topics`] | the commands of publish and subscribe; which channels and patterns a message is for |
-//! | [`blocking`] | commands that wait, and the jobs that they hold |
-//! | [`internal`] | the commands that only gateways send: pages of collections, and restoring or merging one |
-//! | [`level`] | refuses commands that the cluster's level lacks |
-//! | [`number`], [`double`], [`glob`] | numbers in values, scores, and patterns of keys |
+//! The modules form layers, and no two import each other. From the top:
+//!
+//! | layer | module | contents |
+//! |---|---|---|
+//! | entry points | [`command`] | a command as a gateway sees it |
+//! | | [`run`], `eval` | execute the steps of a run, and a script |
+//! | the list | [`table`] | all rows by name, and alternatives to missing commands |
+//! | families: rows and handlers | [`strings`], [`bitmaps`], [`hyperloglog`], [`lcs`] | commands on strings |
+//! | | [`hashes`], [`lists`], [`sets`], [`sorted_sets`], [`streams`], [`sort`], `geo` | commands on collections |
+//! | | [`keys`], [`keyspace`], `object`, `dump` | commands on keys of any type |
+//! | | [`connection`], [`pubsub`], [`scripting`] | commands on the connection; publish and subscribe; scripts |
+//! | | [`blocking`] | commands that wait, and the jobs that they hold |
+//! | | [`internal`], [`tracking`] | commands that only nodes send: pages, restores and merges; which clients cache which keys |
+//! | | [`loaded_scripts`], [`functions`] | what `SCRIPT LOAD` and `FUNCTION LOAD` have stored |
+//! | shared by families | `dispatch` | executes one command by its row's handler |
+//! | | `members`, `indices`, `multi_pop` | code for several types of collections |
+//! | a row | `spec`, [`flags`], [`level`] | the types of a row; refusing commands that the cluster's level lacks |
+//! | changes | [`draft`], [`source`] | the changes of a run, and the data under them |
+//! | | [`edit`], [`events`] | the effect of a command on one key, and its name in notifications |
+//! | | [`packed`] | the encoding of a run with very many changes |
+//! | basics | [`args`], [`script`] | a command's arguments; the interface of a script's interpreter |
+//! | | [`number`], [`double`], [`glob`], [`topics`] | numbers in values, scores, patterns of keys, and of channels |
 //!
 //! To add a command, add its row and its handler to the file of its family. Its level is the first that no
 //! release has yet.
@@ -38,10 +38,12 @@ pub mod bitmaps;
 pub mod blocking;
 pub mod command;
 pub mod connection;
+mod dispatch;
 pub mod double;
 pub mod draft;
 mod dump;
 pub mod edit;
+mod eval;
 pub mod events;
 pub mod flags;
 pub mod functions;
@@ -70,6 +72,7 @@ pub mod sets;
 pub mod sort;
 pub mod sorted_sets;
 pub mod source;
+mod spec;
 pub mod streams;
 pub mod strings;
 pub mod table;

@@ -13,7 +13,7 @@ use crate::events::EventClass;
 use crate::indices::Indices;
 use crate::members::is_rest_smaller;
 use crate::multi_pop::MultiPop;
-use crate::table::{FILL, GROW, Handler, L3, MoreKeys, NO_KEYS, ONE, READ, Spec, TWO, WRITE, row};
+use crate::spec::{FILL, GROW, Handler, L3, MoreKeys, NO_KEYS, ONE, READ, Spec, TWO, WRITE, row};
 
 const FAST_WRITE: &str = "write list fast";
 const SLOW_WRITE: &str = "write list slow";

@@ -204,6 +204,19 @@ pub(crate) fn spend_on_copy(draft: &mut Draft<'_>, bytes: usize) -> Result<(), F
     draft.spend(CHANGE_WORK + bytes / HASHED_PER_WORK, bytes)
 }
 
+/// A new sorted set of these members.
+pub(crate) fn collect_sorted_set<'a>(
+    draft: &mut Draft<'_>,
+    members: impl Iterator<Item = (&'a [u8], f64)>,
+) -> Result<SortedSet, Failure> {
+    let mut set = SortedSet::default();
+    for (member, score) in members {
+        spend_on_copy(draft, member.len())?;
+        set.insert(member, score);
+    }
+    Ok(set)
+}
+
 /// Whether a new collection of the `kept` members is less to replicate than the removal of the others.
 pub(crate) fn is_rest_smaller<'a>(
     draft: &mut Draft<'_>,

@@ -10,7 +10,7 @@ use crate::args::Args;
 use crate::draft::{Draft, RECORD_BYTES};
 use crate::flags::CommandFlags;
 use crate::number;
-use crate::table::{Handler, L3, L4, MoreKeys, NO_KEYS, Spec, row};
+use crate::spec::{Handler, L3, L4, MoreKeys, NO_KEYS, Spec, row};
 
 /// Redis keeps a string up to this size in one allocation with its header.
 const EMBEDDED_BYTES_MAX: usize = 44;

@@ -5,10 +5,12 @@ use jumpgate_types::base::{Blob, limits};
 use jumpgate_types::redis::{Failure, Message, Reply, TopicKind};
 
 use crate::args::Args;
-use crate::connection::{ConnectionCommand, LocalCommand, SessionCommand, local};
 use crate::draft::Draft;
 use crate::flags::CommandFlags;
-use crate::table::{EVERY, Handler, L1, L3, NO_KEYS, ONE, Spec, row};
+use crate::spec::{
+    ConnectionCommand, EVERY, Handler, L1, L3, LocalCommand, NO_KEYS, ONE, SessionCommand, Spec, local, row,
+};
+pub use crate::spec::{PubSubQuery, SubscriptionChange};
 
 /// The longest name of a channel. That of a key's notifications fits.
 pub const CHANNEL_BYTES_MAX: usize = limits::DATABASE_KEY_BYTES_MAX + 1024;
@@ -46,30 +48,6 @@ pub(crate) static COMMANDS: &[Spec] = &[
         Handler::Connection(|args| parse_unsubscribe(args, TopicKind::Channel)))
         .flagged(CommandFlags::ALLOW_SUBSCRIBED.union(CommandFlags::SENTINEL)),
 ];
-
-/// A change of a client's subscriptions.
-#[derive(Debug, PartialEq, Eq)]
-pub struct SubscriptionChange {
-    /// Otherwise it unsubscribes.
-    pub subscribes: bool,
-    /// What the names are.
-    pub kind: TopicKind,
-    /// If there are none, it unsubscribes from all of that kind.
-    pub names: Vec<Blob>,
-}
-
-/// A subcommand of `PUBSUB`.
-#[derive(Debug, PartialEq, Eq)]
-pub enum PubSubQuery {
-    /// `CHANNELS` and `SHARDCHANNELS`, with their pattern.
-    Names(TopicKind, Option<Blob>),
-    /// `NUMSUB` and `SHARDNUMSUB`, with their channels.
-    Subscribers(TopicKind, Vec<Blob>),
-    /// `NUMPAT`
-    Patterns,
-    /// `HELP`
-    Help,
-}
 
 /// The key whose partition orders the messages to `channel`, unless they belong to a transaction or script with keys.
 #[must_use]

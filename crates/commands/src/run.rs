@@ -15,12 +15,13 @@ use jumpgate_types::redis::{Call, ErrorCode, Failure, Publication, Reply, Run, S
 use crate::args::Args;
 use crate::draft::Draft;
 use crate::edit::State;
+use crate::eval::eval;
 use crate::flags::CommandFlags;
 use crate::packed::Piece;
 use crate::script::Interpreter;
-use crate::source::{Environment, Halt, Source};
-use crate::table::{self, Handler, Spec};
-use crate::{internal, loaded_scripts, scripting, tracking};
+use crate::source::{DraftSource, Environment, Halt};
+use crate::spec::{Handler, Spec};
+use crate::{blocking, dispatch, internal, loaded_scripts, table, tracking};
 
 /// The time for all scripts of a run that a gateway executes. Each has a shorter one of its own.
 pub const TIME_MAX: Duration = Duration::from_millis(600);
@@ -102,7 +103,7 @@ pub fn no_script(spec: &Spec) -> Failure {
 pub fn execute(
     run: &Run,
     environment: Environment,
-    source: &mut dyn Source,
+    source: &mut dyn DraftSource,
     mut interpreter: Option<&mut (dyn Interpreter + '_)>,
 ) -> Result<Outcome, Halt> {
     let mut attempt = |steps| {
@@ -233,7 +234,7 @@ fn execute_step(
 ) -> Result<Reply, Failure> {
     match step {
         Step::Call(call) => execute_call(call, draft, interpreter),
-        Step::Blocking(step) => crate::blocking::execute(step, draft),
+        Step::Blocking(step) => blocking::execute(step, table::find, draft),
         Step::Watch(keys) => {
             keys.iter().map(|key| Ok(draft.watch(key)?.to_reply())).collect::<Result<_, _>>().map(Reply::List)
         }
@@ -277,10 +278,10 @@ fn execute_call(
         return Err(Failure::wrong_arity(spec.name));
     }
     match (spec.handler, &call.script, interpreter) {
-        (Handler::Script, Some(script), Some(interpreter)) => scripting::eval(spec, args, script, draft, interpreter),
+        (Handler::Script, Some(script), Some(interpreter)) => eval(spec, args, script, draft, interpreter),
         (Handler::Script, Some(_), None) => Err(draft.halt(Halt::TooLong)),
         (Handler::Script, None, _) => spec.key_positions(args).and(Err(no_script(spec))),
-        _ => draft.call(spec, args),
+        _ => dispatch::call(spec, args, draft),
     }
 }
 

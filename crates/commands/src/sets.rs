@@ -8,7 +8,7 @@ use crate::draft::Draft;
 use crate::members::algebra::Operation::{Difference, Intersection, Union};
 use crate::members::algebra::{Output, of_sets};
 use crate::members::{self, Members as _, find_each, find_one, random, scan};
-use crate::table::{EVERY, FILL, GROW, Handler, L3, MoreKeys, NO_KEYS, ONE, READ, Spec, TWO, WRITE, row};
+use crate::spec::{EVERY, FILL, GROW, Handler, L3, MoreKeys, NO_KEYS, ONE, READ, Spec, TWO, WRITE, row};
 
 const FAST_READ: &str = "read set fast";
 const SLOW_READ: &str = "read set slow";

@@ -15,7 +15,7 @@ use crate::edit::Record;
 use crate::events::EventClass;
 use crate::indices::{limited, mirrored, ordered};
 use crate::members::{self, Members as _, READ_PER_WORK, SORTED_INTEGERS_MAX};
-use crate::table::{Handler, L3, MoreKeys, ONE, Spec, row};
+use crate::spec::{Handler, L3, MoreKeys, ONE, Spec, row};
 
 /// The commands of this family.
 #[rustfmt::skip]

@@ -14,7 +14,7 @@ use crate::members::algebra::Operation::{Difference, Intersection, Union};
 use crate::members::algebra::{Output, of_sorted_sets};
 use crate::members::{self, Member, find_each, find_one, random, scan};
 use crate::multi_pop::MultiPop;
-use crate::table::{FILL, GROW, Handler, L3, MoreKeys, NO_KEYS, ONE, READ, Spec, TWO, WRITE, row};
+use crate::spec::{FILL, GROW, Handler, L3, MoreKeys, NO_KEYS, ONE, READ, Spec, TWO, WRITE, row};
 use crate::{double, number};
 
 const GROUP: &str = "sorted-set";
@@ -178,19 +178,6 @@ fn add(args: Args<'_>, draft: &mut Draft<'_>, mut options: AddOptions) -> Result
         members::save(draft, if options.increments { "zincr" } else { "zadd" }, &key, set)?;
     }
     Ok(if options.increments { last_score.map_or(Reply::Null, double::reply) } else { Reply::number(counted) })
-}
-
-/// A new sorted set of these members.
-pub(crate) fn collect<'a>(
-    draft: &mut Draft<'_>,
-    members: impl Iterator<Item = (&'a [u8], f64)>,
-) -> Result<SortedSet, Failure> {
-    let mut set = SortedSet::default();
-    for (member, score) in members {
-        members::spend_on_copy(draft, member.len())?;
-        set.insert(member, score);
-    }
-    Ok(set)
 }
 
 fn score(_: &mut Draft<'_>, set: &SortedSet, member: &[u8]) -> Result<Reply, Failure> {

@@ -9,21 +9,20 @@ use jumpgate_types::redis::{Failure, Seen, Watch};
 
 use crate::edit::Record;
 use crate::packed::Packing;
-use crate::table::Spec;
 
 /// The data under a draft, and the limits of its work. The data doesn't change while the draft is made.
-pub trait Source {
+pub trait DraftSource {
     /// Checks that `key` can change together with the others.
     ///
     /// # Errors
     /// With the reply to the command that uses it.
     fn check(&mut self, key: &Key) -> Result<(), Failure>;
 
-    /// Checks that a script may call this command on keys.
+    /// Checks that a script may call the command on keys with this name, which exists from the level `_needed` on.
     ///
     /// # Errors
     /// With the reply to that call.
-    fn check_command(&mut self, _: &Spec) -> Result<(), Failure> {
+    fn check_command(&mut self, _name: &str, _needed: Level) -> Result<(), Failure> {
         Ok(())
     }
 
@@ -53,7 +52,7 @@ pub trait Source {
     }
 }
 
-/// A question to a [`Source`].
+/// A question to a [`DraftSource`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Query {
     /// Answered by [`Found::Record`].

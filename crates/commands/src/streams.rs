@@ -29,7 +29,7 @@ use crate::args::Args;
 use crate::draft::Draft;
 use crate::events::EventClass;
 use crate::flags::CommandFlags;
-use crate::table::{GROW, Handler, L3, MoreKeys, NO_KEYS, ONE, READ, Spec, WRITE, row};
+use crate::spec::{GROW, Handler, L3, MoreKeys, NO_KEYS, ONE, READ, Spec, WRITE, row};
 
 const FAST_WRITE: &str = "write stream fast";
 const SLOW_WRITE: &str = "write stream slow";

@@ -9,7 +9,7 @@ use jumpgate_types::redis::{Access, EventClass, Failure, Protocol, Publication, 
 
 use crate::edit::Record;
 use crate::run::{self, Outcome};
-use crate::source::{Environment, Found, Halt, MemoryQuota, Query, Source};
+use crate::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
 
 const SPACE: KeySpace = KeySpace::Database(Database::FIRST);
 
@@ -36,7 +36,7 @@ impl Outcome {
     }
 }
 
-impl Source for Store {
+impl DraftSource for Store {
     fn check(&mut self, _: &Key) -> Result<(), Failure> {
         Ok(())
     }

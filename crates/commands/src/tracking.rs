@@ -19,7 +19,7 @@ use jumpgate_types::base::{Blob, Level, Seq};
 use jumpgate_types::redis::{Failure, Reply, Step, Words};
 
 use crate::number;
-use crate::table::{Handler, NO_KEYS, READ, Spec, row};
+use crate::spec::{Handler, NO_KEYS, READ, Spec, row};
 
 /// It isn't in the [table](crate::table), so neither clients nor scripts can call it.
 #[rustfmt::skip]

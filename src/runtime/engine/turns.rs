@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::script::{Host, Interpreter, ScriptCall, ScriptError};
-use jumpgate_commands::source::{Environment, Found, Halt, Query, Source};
+use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, Query};
 use jumpgate_core::node::Turn;
 use jumpgate_gateway::pool::{Charge, Pool, Purpose};
 use jumpgate_lua::{LuaInterpreter, TimeSource as _};
@@ -301,7 +301,7 @@ struct InTurn<'a> {
     size: &'a DraftSize<'a>,
 }
 
-impl Source for InTurn<'_> {
+impl DraftSource for InTurn<'_> {
     fn check(&mut self, key: &Key) -> Result<(), Failure> {
         self.turn.check(key)
     }

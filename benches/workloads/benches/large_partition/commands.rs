@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jumpgate_commands::run;
 use jumpgate_commands::script::{Host, Interpreter, ScriptCall, ScriptError};
-use jumpgate_commands::source::{Found, Halt, Query, Source};
+use jumpgate_commands::source::{DraftSource, Found, Halt, Query};
 use jumpgate_core::node::Turn;
 use jumpgate_types::api::{BatchPart, Change, Idempotency, Key, Operation, Precondition, Request, Response};
 use jumpgate_types::base::{Blob, limits};
@@ -311,7 +311,7 @@ struct InTurn<'a> {
     reads: usize,
 }
 
-impl Source for InTurn<'_> {
+impl DraftSource for InTurn<'_> {
     fn check(&mut self, key: &Key) -> Result<(), Failure> {
         self.turn.check(key)
     }

@@ -14,8 +14,8 @@ use crate::args::Args;
 use crate::draft::Draft;
 use crate::edit::{Edit, ExpireCondition, Expiry};
 use crate::flags::CommandFlags;
-use crate::lists;
-use crate::table::Spec;
+use crate::spec::Spec;
+use crate::{dispatch, lists};
 
 /// The most settlements in one step.
 pub const SETTLED_AT_ONCE: usize = 256;
@@ -66,7 +66,7 @@ pub(super) fn pop(
             break;
         }
     }
-    let reply = draft.call(spec, args)?;
+    let reply = dispatch::call(spec, args, draft)?;
     let jobs = jobs_in(&reply);
     let fits = jobs.iter().map(|job| job.len()).sum::<usize>() <= BYTES_MAX;
     let Some((expires_at, list)) = first.filter(|_| fits && is_enforced(Rule::UndeliveredJobsGoBack)) else {

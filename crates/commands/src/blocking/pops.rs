@@ -7,12 +7,12 @@ use jumpgate_collections::{End, List};
 use jumpgate_types::api::CollectionKind;
 use jumpgate_types::redis::{Failure, Reply};
 
-use super::{Demand, Wants, holds};
+use super::holds;
 use crate::args::Args;
 use crate::draft::Draft;
 use crate::flags::CommandFlags;
 use crate::multi_pop::MultiPop;
-use crate::table::{Handler, L3, MoreKeys, NO_KEYS, Spec, TWO, row};
+use crate::spec::{Demand, Handler, L3, MoreKeys, NO_KEYS, Spec, TWO, Wants, row};
 use crate::{lists, number, sorted_sets};
 
 const BLOCKING: &str = "write blocking";
@@ -88,7 +88,7 @@ fn first_ready(
     for nth in positions {
         match draft.read(&args.key(nth)?)?.map(|record| record.kind() == Some(kind)) {
             Some(true) => return Ok(Some(nth)),
-            Some(false) if !draft.manner.has_waited => return Err(Failure::wrong_type()),
+            Some(false) if !draft.blocking.has_waited => return Err(Failure::wrong_type()),
             _ => {}
         }
     }
@@ -109,7 +109,7 @@ fn blmpop(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     timeout(args, 1)?;
     let Some(nth) = first_ready(args, draft, keys, CollectionKind::List)? else { return Ok(Reply::NullList) };
     let key = args.key(nth)?;
-    if draft.manner.is_held {
+    if draft.blocking.is_held {
         let list: List = draft.open(&key)?;
         count = holds::fitting(draft, &list, end, count)?;
     }

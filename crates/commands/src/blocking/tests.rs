@@ -1,8 +1,8 @@
 //! Tries and settlements on a draft. The simulator has them between nodes that fail.
 
-use jumpgate_types::api::{Database, KeySpace};
+use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::NodeId;
-use jumpgate_types::redis::{Settlement, Step, TicketId};
+use jumpgate_types::redis::{Settlement, Step, TicketId, Words};
 
 use super::*;
 use crate::testing::{Store, show};

@@ -12,8 +12,7 @@ use jumpgate_types::base::{Blob, Level};
 use jumpgate_types::redis::{Failure, Reply};
 
 use super::{Draft, Entry};
-use crate::edit::{Edit, Record, State};
-use crate::strings::{self, StringEdit};
+use crate::edit::{Edit, Record, State, StringEdit, string};
 
 impl Draft<'_> {
     /// The length of the string of `key`. It counts as a hit or a miss.
@@ -119,7 +118,7 @@ impl Draft<'_> {
                 if !(is_long || may_become_long && length > whole_bytes_max) {
                     return Ok(None);
                 }
-                match strings::check_length(length, self.string_bytes_max()) {
+                match string::check_length(length, self.string_bytes_max()) {
                     Ok(()) => self.write_long(key, at, new).map(|()| Reply::number(length))?,
                     Err(failure) => failure.into(),
                 }
@@ -127,7 +126,7 @@ impl Draft<'_> {
             _ if !is_long || !edit.needs_string() => return Ok(None),
             (Edit::String(StringEdit::StrLen), _) => Reply::number(length),
             (Edit::String(StringEdit::GetRange(first, last)), _) => {
-                Reply::Text(self.string_part(key, strings::part(*first, *last, length))?)
+                Reply::Text(self.string_part(key, string::part(*first, *last, length))?)
             }
             _ => self.edit_as_whole(key, edit, length)?,
         }))

@@ -8,7 +8,7 @@ use super::{FAST_READ, FAST_WRITE, update, value};
 use crate::args::Args;
 use crate::draft::Draft;
 use crate::members::{spend_on_change, spend_on_items, spend_on_search};
-use crate::table::{GROW, Handler, L4, ONE, READ, Spec, WRITE, row};
+use crate::spec::{GROW, Handler, L4, ONE, READ, Spec, WRITE, row};
 
 /// Redis' latest deadline, in the year 4199.
 pub(crate) const DEADLINE_MAX: u64 = (1 << 46) - 1;

@@ -8,7 +8,7 @@ use jumpgate_types::redis::{Failure, Reply, Step};
 
 use crate::args::Args;
 use crate::draft::Draft;
-use crate::table::{Handler, L4, ONE, READ, Spec, row};
+use crate::spec::{Handler, L4, ONE, READ, Spec, row};
 
 /// So many pieces are shared in the time of a search for a key.
 const PIECES_PER_WORK: usize = 16;

@@ -22,7 +22,7 @@ use crate::args::Args;
 use crate::draft::Draft;
 use crate::edit::{Edit, Record};
 use crate::events::EventClass;
-use crate::table::{FILL, Handler, L4, L5, Spec, row};
+use crate::spec::{FILL, Handler, L4, L5, Spec, row};
 
 /// A ledger remembers a merge for so long: enough to finish a restore that has failed in the night.
 pub const REMEMBERED_FOR: Duration = Duration::from_secs(24 * 60 * 60);

@@ -11,7 +11,7 @@ use super::{encoded, end_part, missing_part, step, unreadable};
 use crate::args::Args;
 use crate::draft::Draft;
 use crate::edit::{Edit, Record};
-use crate::table::{FILL, Handler, L5, Spec, TWO, row};
+use crate::spec::{FILL, Handler, L5, Spec, TWO, row};
 
 pub(super) static RESTORE_STRING: Spec =
     row("jumpgate.restore-string", L5, 4, FILL, TWO, "", "", "", "", Handler::Draft(restore));

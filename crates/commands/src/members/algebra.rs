@@ -8,7 +8,7 @@ use jumpgate_collections::{Item, Set, SortedSet, Typed as _};
 use jumpgate_types::api::Key;
 use jumpgate_types::redis::{Failure, Reply};
 
-use super::{Member, listing, sorted_if_integers, spend_on_copy, spend_on_search, store, texts};
+use super::{Member, collect_sorted_set, listing, sorted_if_integers, spend_on_copy, spend_on_search, store, texts};
 use crate::args::Args;
 use crate::double;
 use crate::draft::Draft;
@@ -131,7 +131,7 @@ pub(crate) fn of_sorted_sets(
             listing(draft, result.len(), members, has_scores)
         }
         Output::Store(event) => {
-            let set = crate::sorted_sets::collect(draft, result.into_iter())?;
+            let set = collect_sorted_set(draft, result.into_iter())?;
             store(draft, event, &args.key(1)?, set)
         }
     }

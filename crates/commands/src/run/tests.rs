@@ -17,7 +17,7 @@ struct Map {
     spent_bytes: usize,
 }
 
-impl Source for Map {
+impl DraftSource for Map {
     fn check(&mut self, _: &Key) -> Result<(), Failure> {
         Ok(())
     }

@@ -70,7 +70,7 @@ pub(super) fn store(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Fail
     let query = Query::parse(args, 3, None, false)?;
     let set = draft.view(&args.key(2)?)?;
     let ranks = query.ranks(draft, &set)?;
-    let result = super::collect(draft, set.range(ranks).map(|(member, score)| (member.bytes(), score)))?;
+    let result = members::collect_sorted_set(draft, set.range(ranks).map(|(member, score)| (member.bytes(), score)))?;
     members::store(draft, "zrangestore", &args.key(1)?, result)
 }
 
@@ -95,7 +95,7 @@ pub(super) fn remove_ranks(
     }
     let kept = set.range(0..ranks.start).chain(set.range(ranks.end..set.len()));
     if members::is_rest_smaller(draft, ranks.len(), set.len() - ranks.len(), kept.clone().map(|(member, _)| member))? {
-        let rest = super::collect(draft, kept.map(|(member, score)| (member.bytes(), score)))?;
+        let rest = members::collect_sorted_set(draft, kept.map(|(member, score)| (member.bytes(), score)))?;
         return members::save(draft, event, key, rest);
     }
     let mut rest = set.clone();

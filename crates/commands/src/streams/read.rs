@@ -13,8 +13,8 @@ use super::groups::{self, Visit};
 use super::lag::Counters;
 use super::{count_at, entry_reply, id_reply, ids, now_ms};
 use crate::args::Args;
-use crate::blocking::{Demand, Wants};
 use crate::draft::Draft;
+use crate::spec::{Demand, Wants};
 
 /// About what it takes to replicate a pending entry.
 const PENDING_BYTES: usize = 128;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_commands::run::{self, Outcome};
-use jumpgate_commands::source::{Found, Halt, Query, Source};
+use jumpgate_commands::source::{DraftSource, Found, Halt, Query};
 use jumpgate_core::node::{Node, Turn};
 use jumpgate_types::api::Key;
 use jumpgate_types::base::{Instant, Rng, Slot};
@@ -71,7 +71,7 @@ struct Replay<'a> {
     is_out_of_time: &'a Cell<bool>,
 }
 
-impl Source for Replay<'_> {
+impl DraftSource for Replay<'_> {
     fn check(&mut self, key: &Key) -> Result<(), Failure> {
         self.turn.check(key)
     }

@@ -19,7 +19,7 @@ use jumpgate_backup::image;
 use jumpgate_commands::internal::memory_use;
 use jumpgate_commands::packed::Packing;
 use jumpgate_commands::run::{self, Outcome};
-use jumpgate_commands::source::{Environment, Found, Halt, MemoryQuota, Query, Source};
+use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
 use jumpgate_requests::retry::{KEPT_BUSY, TURN_IS_OVER};
 use jumpgate_types::api::{Error, Key, KeySpace, Operation, Response};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
@@ -80,7 +80,7 @@ pub struct Turn {
 }
 
 impl Turn {
-    /// For [`Source::check`].
+    /// For [`DraftSource::check`].
     ///
     /// # Errors
     /// If `key` is in another partition.
@@ -669,7 +669,7 @@ struct UnderLock<'a> {
     hold_work: &'a mut usize,
 }
 
-impl Source for UnderLock<'_> {
+impl DraftSource for UnderLock<'_> {
     fn check(&mut self, key: &Key) -> Result<(), Failure> {
         check_place(self.places, self.replica.partition(), key)
     }

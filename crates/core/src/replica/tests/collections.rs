@@ -1,7 +1,7 @@
 //! Large collections: drops, scans that overtake rows, commits in slices, and the reserve. The trees are tiny.
 
 use jumpgate_collections::{Collection, List, Typed, with_tiny_trees};
-use jumpgate_commands::source::{Environment, Found, Halt, MemoryQuota, Query, Source};
+use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
 use jumpgate_types::api::{BatchPart, Change, CollectionKind};
 use jumpgate_types::base::limits;
 use jumpgate_types::base::rule::with_broken;
@@ -20,7 +20,7 @@ const SLICE_EVERY: Duration = Duration::from_micros(100);
 /// A primary under a draft.
 struct Drafted<'a>(&'a mut Replica, Reads);
 
-impl Source for Drafted<'_> {
+impl DraftSource for Drafted<'_> {
     fn check(&mut self, _: &Key) -> Result<(), Failure> {
         Ok(())
     }

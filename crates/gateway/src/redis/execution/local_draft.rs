@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jumpgate_commands::edit::{Record, State};
+use jumpgate_commands::level::check_command;
 use jumpgate_commands::pubsub;
 use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::script::Interpreter;
-use jumpgate_commands::source::{Environment, Found, Halt, MemoryQuota, Query, Source};
-use jumpgate_commands::table::Spec;
+use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
 use jumpgate_types::api::{Key, KeySpace};
 use jumpgate_types::base::Level;
 use jumpgate_types::redis::{Failure, Publication, Reply, Run, Step};
@@ -137,13 +137,13 @@ impl Copies {
     }
 }
 
-impl Source for Copies {
+impl DraftSource for Copies {
     fn check(&mut self, _: &Key) -> Result<(), Failure> {
         Ok(())
     }
 
-    fn check_command(&mut self, spec: &Spec) -> Result<(), Failure> {
-        let checked = if self.is_legacy { spec.check_level(legacy::LEVEL) } else { Ok(()) };
+    fn check_command(&mut self, name: &str, needed: Level) -> Result<(), Failure> {
+        let checked = if self.is_legacy { check_command(name, needed, legacy::LEVEL) } else { Ok(()) };
         checked.inspect_err(|failure| self.refused = Some(failure.clone()))
     }
 

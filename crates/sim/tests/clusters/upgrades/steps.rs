@@ -22,7 +22,7 @@ use jumpgate_commands::internal::{self, long_string, merge};
 use jumpgate_commands::loaded_scripts::Request;
 use jumpgate_commands::packed::{Packing, Piece};
 use jumpgate_commands::run::{self, Outcome};
-use jumpgate_commands::source::{Environment, Found, Halt, MemoryQuota, Query, Source};
+use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
 use jumpgate_types::api::members::{ExpiringPart, Member, Order, PageQuery, Part};
 use jumpgate_types::api::{CollectionId, CollectionKind, Database, Key, KeySpace};
 use jumpgate_types::base::{Level, limits};
@@ -43,7 +43,7 @@ struct Primary {
     transcript: Vec<String>,
 }
 
-impl Source for Primary {
+impl DraftSource for Primary {
     fn check(&mut self, _: &Key) -> Result<(), Failure> {
         Ok(())
     }
