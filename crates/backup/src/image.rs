@@ -7,8 +7,8 @@
 //! part 1: a b c │ part 2: b changed, d e f │ part 3: a deleted, g h, digest      is      b' c d e f g h
 //! ```
 //!
-//! The cursor is with the reader, and the changes come from the effects that every copy keeps for the feed. So a primary has no
-//! memory for an image that grows with its table. If those effects are gone, or it isn't the same primary, the reader begins again.
+//! The cursor is with the reader, and the changes come from the effects that every copy keeps for the feed. So a primary's
+//! memory for an image doesn't grow with its table. If those effects are gone, or the primary has changed, the reader begins again.
 //!
 //! Backups store parts as they are, so this format is released with them:
 //!
@@ -49,16 +49,16 @@ const HAS_CONTENT_TYPE: u8 = 2;
 const EXPIRES: u8 = 4;
 const HASH_BYTES: usize = 7;
 
-/// Where an image goes on.
+/// The position at which the reading of an image continues.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Cursor {
-    /// The primary that has begun it.
+    /// The primary that has begun the image.
     pub primary: NodeId,
-    /// Its epoch.
+    /// That primary's epoch.
     pub epoch: Epoch,
-    /// Its number for the reader.
+    /// The number by which the primary knows the reader.
     pub reader: u64,
-    /// The last effect that the parts so far allow for.
+    /// The last effect that is included in the parts so far.
     pub seq: Seq,
     /// The last key of the scan so far.
     pub reached: Option<Key>,
@@ -67,24 +67,24 @@ pub struct Cursor {
 /// A primary's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Answer {
-    /// Its cluster.
+    /// The primary's cluster.
     pub cluster: ClusterId,
     /// The number of that cluster's partitions.
     pub partitions: u16,
-    /// What it has for the cursor.
+    /// The next part, or why there is none.
     pub progress: Progress,
 }
 
-/// What a primary has for a cursor.
+/// A primary's result for a cursor.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Progress {
     /// A part, and the cursor for the next one.
     More(Part, Cursor),
-    /// The last part, and what the image must add up to.
+    /// The last part, and the digest that the whole image must have.
     Whole(Part, Digest),
     /// The cursor is that of another primary.
     OtherPrimary,
-    /// Effects after the cursor are gone.
+    /// The primary no longer has the effects after the cursor.
     Overrun,
 }
 

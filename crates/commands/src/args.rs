@@ -11,7 +11,7 @@ use crate::number;
 
 /// Values of at least this size may share the buffer.
 const SHARED_BYTES_MIN: usize = 32 << 10;
-/// They do if they leave at most this fraction of it unused.
+/// Such a value shares the buffer if at most this fraction of the buffer isn't the value.
 const UNUSED_PART_MAX: usize = 8;
 
 /// The arguments of a command. The first is its name.

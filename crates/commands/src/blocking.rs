@@ -1,4 +1,7 @@
-//! Blocking commands: a client is woken, and then pops.
+//! Blocking commands, such as `BRPOP`, on the primary. A waiting client is only woken; its gateway then sends the pop again.
+//!
+//! A job that is popped from a list stays in a *hold*, a hidden record, until the gateway *settles* it: the gateway confirms that
+//! the job has arrived, or has it put back.
 //!
 //! ```text
 //! gateway                         primary
@@ -11,8 +14,8 @@
 //!    └─ Settle ───────────────────▶ deletes the hold, or puts the job back
 //! ```
 //!
-//! A command's handler never waits. It answers nil, as it must inside `MULTI` and scripts. To let it block, give its row a
-//! function that says what it [`Wants`]; nil then means "nothing yet".
+//! A command's handler never waits, but answers nil, as it must inside `MULTI` and scripts. To let a command block, give its row a
+//! function that returns what the command [`Wants`]; nil then means "nothing yet".
 //!
 //! | file | job |
 //! |---|---|
@@ -37,7 +40,7 @@ pub use crate::spec::{Demand, Wants};
 /// Finds a command's row by its name. The caller passes it in, because the table of commands lies above this family.
 type FindSpec = fn(&[u8]) -> Option<&'static Spec>;
 
-/// Executes a step. A wait is a try whose changes the caller drops.
+/// Executes a blocking step. A `Wait` is executed like a `Try`, but the caller drops its changes.
 pub(crate) fn execute(step: &Blocking, find: FindSpec, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     match step {
         Blocking::Try { client, number, holds } => attempt(client, holds.then_some(*number), find, draft),
@@ -47,7 +50,7 @@ pub(crate) fn execute(step: &Blocking, find: FindSpec, draft: &mut Draft<'_>) ->
     }
 }
 
-/// Executes the command once. With the number of a try, what it pops from a list is held.
+/// Executes the client's command once. If `held` has the number of a try, jobs that are popped from a list go into a hold.
 fn attempt(client: &BlockedClient, held: Option<u32>, find: FindSpec, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     let args = Args::of(&client.call.words, draft.space());
     draft.spend(1 + args.count() / 4 + client.call.words.bytes().len() / 1024, 0)?;

@@ -69,7 +69,7 @@ pub fn parse(spec: &'static Spec, args: Args<'_>) -> Result<Command, Failure> {
 }
 
 impl DataCommand {
-    /// A command with the row `spec` and as many arguments as that takes.
+    /// A command with the row `spec`. The caller has checked the number of arguments.
     ///
     /// # Errors
     /// If a key is invalid.
@@ -91,20 +91,20 @@ impl DataCommand {
         Args::of(&self.call.words, self.space)
     }
 
-    /// Whether it can't change a key.
+    /// Whether the command can't change a key.
     #[must_use]
     pub fn is_read(&self) -> bool {
         !self.spec.is_write()
             || self.spec.has(CommandFlags::READS_WITHOUT_OPTIONS) && self.call.words.ranges().len() == 2
     }
 
-    /// The key of the partition that orders its message, if it is a `PUBLISH`. A transaction with keys uses theirs instead.
+    /// For a `PUBLISH`, a key of the partition that orders the message. In a transaction with keys, the partition of those keys does.
     #[must_use]
     pub fn channel_key(&self) -> Option<Key> {
         if self.keys.is_empty() && self.spec.publishes() { pubsub::route(self.space, self.args().get(1)) } else { None }
     }
 
-    /// Whether it calls a script.
+    /// Whether the command calls a script.
     #[must_use]
     pub const fn is_script(&self) -> bool {
         matches!(self.spec.handler, Handler::Script)
@@ -116,14 +116,14 @@ impl DataCommand {
         if let Handler::Keyspace(parse) = self.spec.handler { Some(parse(self.args())) } else { None }
     }
 
-    /// What it waits for. `None` if it never waits, or has a wrong argument.
+    /// What the command waits for. `None` if it never waits, or has a wrong argument.
     #[must_use]
     #[inline]
     pub fn wants(&self) -> Option<Wants> {
         self.spec.wants.and_then(|wants| wants(self.args()))
     }
 
-    /// The keys that it waits for, if it [wants](Self::wants) something.
+    /// The keys that the command waits for, if it [wants](Self::wants) something.
     #[must_use]
     pub fn awaited_keys(&self) -> &[Key] {
         // The second key of a move is its destination.
@@ -147,7 +147,7 @@ impl DataCommand {
     pub fn split(&self) -> Option<(Fold, impl Iterator<Item = Self>)> {
         let Handler::Each(fold, _) = self.spec.handler else { return None };
         let (args, width) = (self.args(), usize::from(self.spec.keys[2].unsigned_abs()));
-        // A lone `GET` or `SET` has a shorter way through a node.
+        // A lone `GET` or `SET` takes a faster path through a node.
         let spec = match fold {
             Fold::List => table::find(b"get")?,
             Fold::Ok => table::find(b"set")?,
@@ -161,7 +161,7 @@ impl DataCommand {
     }
 }
 
-/// Whether these keys can change together: they are in one database, or have one hash slot. In a cluster without such slots,
+/// Whether these keys can change together: they are in one database, or have one hash slot. In a cluster without hash slots,
 /// each key of the main key space stands alone.
 ///
 /// # Errors

@@ -1,7 +1,18 @@
-//! A draft: the changes of commands, beside the data that they are based on.
+//! A draft: the write buffer of one run. It collects the changes of the run's commands, without touching the store.
 //!
-//! Commands read their own changes first, and then the [`DraftSource`]. Nothing changes there until the caller writes the finished
-//! draft. So a command that fails, runs out of time or panics has changed nothing.
+//! A command reads the draft's changes first, and then the [`DraftSource`]. The store changes only when the caller writes the finished
+//! draft. So a command that fails, runs out of time or panics has changed nothing. An undo log takes back a single step.
+//!
+//! Commands also charge their work and memory to the draft ([`DraftSource::spend`]). If the source grants no more, the step *halts*:
+//! it is undone, and [`crate::run`] decides whether it is tried again.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `strings` | reads and changes strings, whether they are whole or in pieces |
+//! | `collections` | opens and saves collections |
+//! | `field_expiry` | removes the expired fields of a hash |
+//! | `publications` | messages and key events |
+//! | `changes` | turns a finished draft into the changes that the primary orders |
 
 mod changes;
 mod collections;
@@ -24,13 +35,13 @@ use crate::edit::{Context, Edit, Record, State, StringEdit};
 use crate::level;
 use crate::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
 
-/// About what a record takes in a table, besides key, value and content type.
+/// The approximate overhead of a record in a table, besides its key, value and content type.
 pub(crate) const RECORD_BYTES: usize = 64;
-/// A script that takes a job may add this much however full the node is: a lock, a result, a place in another collection.
+/// A script that pops a job may add this many bytes even on a full node, for a lock, a result or a member of another collection.
 const DRAINING_BYTES_FREE: i64 = 2048;
 /// A table copies values up to this size for a read, and shares larger ones.
 const COPIED_BYTES_MAX: usize = 1024;
-/// The memory for a key that is used, besides its name and value: its place in a map that isn't full, its undoing, its event.
+/// The draft's memory for each key, besides name and value: a slot in a partly filled map, an undo record and a key event.
 const ENTRY_BYTES: usize = size_of::<(Key, Entry)>() * 3 / 2 + size_of::<Undo>() + size_of::<Publication>();
 
 /// The changes of one run.
@@ -42,11 +53,11 @@ pub struct Draft<'a> {
     pub(crate) totals: Totals,
     pub(crate) published: Vec<Publication>,
     step: StepState,
-    /// How to return to the start of the step, the oldest first.
+    /// The undo log of the current step, the oldest record first.
     undo: Vec<Undo>,
-    /// The entry for each [`Undo::Kept`]. In `undo` itself, each would make all others as large.
+    /// The saved entry for each [`Undo::Kept`]. Inside the variant, an entry would make every undo record that large.
     kept: Vec<Entry>,
-    /// An entry that was last changed before this count is kept before its next change.
+    /// [`Totals::changes`] at the last savepoint. An entry that hasn't changed since then is saved before its next change.
     kept_until: u32,
     pub(crate) hits: u32,
     pub(crate) misses: u32,
@@ -54,9 +65,9 @@ pub struct Draft<'a> {
     /// Whether a script calls the current command.
     pub(crate) is_in_script: bool,
     pub(crate) blocking: BlockingMode,
-    /// The client that causes the key events of this step, if it doesn't want to hear of them.
+    /// The client that has sent this step, if that client doesn't want to be told of the step's key events.
     pub(crate) author: Option<u64>,
-    /// Whether it removes expired fields just now, which needs no permission.
+    /// Whether the draft is removing expired fields, which needs no permission to write.
     is_expiring: bool,
     pub(crate) expired_fields_max: usize,
 }
@@ -73,12 +84,13 @@ pub(crate) struct BlockingMode {
 #[derive(Clone)]
 struct Entry {
     state: State,
-    /// [`Totals::changes`] after its last change.
+    /// [`Totals::changes`] after this entry's last change.
     changed_at: u32,
     /// The members of a collection or the pieces of a string, once a command has opened them. The record has the head.
     collection: Option<Box<Collection>>,
-    /// Whether the source has the key, and which rows it names there.
+    /// Whether the key exists in the source.
     is_stored: bool,
+    /// The rows that the key's record names in the source.
     stored_rows: Option<CollectionId>,
 }
 
@@ -87,18 +99,18 @@ impl Entry {
         Self { is_stored: record.is_some(), stored_rows, state: State::of(record), changed_at: 0, collection: None }
     }
 
-    /// The size of its value and content type, without rows. `None` for a missing key.
+    /// The size of the value and the content type, without rows. `None` for a missing key.
     fn record_bytes(&self) -> Option<usize> {
         let of_type = |record: &Record| record.content_type.as_ref().map_or(0, |it| it.stored_bytes().len());
         self.state.record.as_ref().map(|record| record.value.len() + of_type(record))
     }
 
-    /// What it takes in the store, besides its key.
+    /// The bytes that the entry needs in the store, without its key.
     fn stored_bytes(&self) -> Option<usize> {
         Some(self.record_bytes()? + self.state.record.as_ref()?.row_bytes())
     }
 
-    /// What it takes to replicate it, besides its key.
+    /// The bytes that are replicated for the entry, without its key.
     fn sent_bytes(&self) -> usize {
         self.record_bytes().unwrap_or(0) + self.collection.as_ref().map_or(0, |it| it.written().bytes)
     }
@@ -107,7 +119,7 @@ impl Entry {
 enum Undo {
     /// The key had no entry.
     Unread(Key),
-    /// Its entry was the next one in [`Draft::kept`].
+    /// The key's earlier entry is the last one in [`Draft::kept`] when this record is undone.
     Kept(Key),
     /// All entries before a flush.
     Flush(BTreeMap<Key, Entry>),
@@ -117,7 +129,7 @@ enum Undo {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Totals {
     pub changes: u32,
-    /// Those of them that only remove expired fields.
+    /// How many of the changes only remove expired fields.
     pub expiries: u32,
     /// The database is emptied before the other changes.
     pub is_flushed: bool,
@@ -138,19 +150,19 @@ impl Totals {
     }
 }
 
-/// What is known of the current step.
+/// The facts about the current step that decide on undo records and on memory.
 #[derive(Default)]
 struct StepState {
-    /// The totals when it began.
+    /// The totals when the step began.
     before: Totals,
-    /// It is one command, and no script.
+    /// The step is a single command, and no script.
     is_one_command: bool,
-    /// It has a command that a full node refuses.
+    /// The step has called a command that a full node refuses.
     denies_oom: bool,
     may_overdraw: bool,
-    /// It is a script whose first change a full node allows, such as a pop.
+    /// The step is a script whose first change is one that a full node allows, such as a pop.
     drains: bool,
-    /// It pushes onto a list.
+    /// The step pushes onto a list.
     pushes: bool,
 }
 
@@ -187,7 +199,7 @@ impl<'a> Draft<'a> {
         Ok(if let Some(Found::Number(micros)) = found { micros } else { 0 })
     }
 
-    /// Writes the record of a hold, for which the limit on values doesn't count.
+    /// Writes the record of a hold. The limit on the size of values doesn't apply to holds.
     pub(crate) fn put_hold(&mut self, key: &Key, value: Blob) -> Result<(), Failure> {
         self.replace(key, value.len(), |entry| entry.state.put(Some(Record { value, content_type: None, ttl: None })))
     }
@@ -226,7 +238,7 @@ impl<'a> Draft<'a> {
         Ok(self.change(key, None, undo_length, |entry| edit.apply(&mut entry.state, context)))
     }
 
-    /// Applies the `edit` that is all of a command, and notes its key events.
+    /// Applies `edit`, which is the command's only effect, and notes its key events.
     pub(crate) fn edit_as_command(&mut self, key: &Key, edit: &Edit) -> Result<Reply, Failure> {
         if edit.is_read() && self.step.is_one_command && !self.entries.contains_key(key) {
             self.read_once(key, edit)
@@ -265,12 +277,12 @@ impl<'a> Draft<'a> {
         *if is_hit { &mut self.hits } else { &mut self.misses } += 1;
     }
 
-    /// Refuses a string of this size in a member or a message. It travels in one frame.
+    /// Refuses a member's string or a message that is too large. Each must fit into one frame.
     pub(crate) fn check_size(&self, bytes: usize) -> Result<(), Failure> {
         refuse_above(self.string_bytes_max().min(limits::MEMBER_STRING_BYTES_MAX), bytes)
     }
 
-    /// Refuses a member whose strings have these sizes. Each is a value, and they share a row.
+    /// Refuses a member if one of its strings is too large, or if together they don't fit into a row.
     pub(crate) fn check_member(&self, sizes: impl IntoIterator<Item = usize>) -> Result<(), Failure> {
         let sum = sizes.into_iter().map(|bytes| self.check_size(bytes).map(|()| bytes)).sum::<Result<_, _>>()?;
         refuse_above(limits::MEMBER_BYTES_MAX, sum)
@@ -281,7 +293,8 @@ impl<'a> Draft<'a> {
         self.step.denies_oom = true;
     }
 
-    /// Denies the step the [room that held jobs lend](MemoryQuota::lent_bytes), or a full queue would never shrink.
+    /// Notes a push. The step then can't use the [memory of popped jobs](MemoryQuota::lent_bytes): otherwise a full queue
+    /// would never shrink.
     pub(crate) const fn note_push(&mut self) {
         self.step.pushes = true;
     }
@@ -291,7 +304,7 @@ impl<'a> Draft<'a> {
         self.step.may_overdraw = true;
     }
 
-    /// Says that the command does more after its next edit, so that this edit may have to be undone.
+    /// Notes that the command goes on after its next edit, so that the edit may have to be undone.
     pub(crate) const fn expect_more_edits(&mut self) {
         self.step.is_one_command = false;
     }
@@ -303,8 +316,8 @@ impl<'a> Draft<'a> {
         level::check_command(name, needed, self.environment.level)
     }
 
-    /// Notes that a command of a script has ended. As in Redis, a script that begins by taking something goes on in a full
-    /// node, or a queue that moves its jobs by scripts could never drain.
+    /// Notes that a command of a script has ended. As in Redis, a script whose first change a full node allows, such as a pop,
+    /// may go on writing. Otherwise a queue that moves its jobs by scripts could never drain.
     pub(crate) const fn note_script_command(&mut self) {
         self.step.drains |= !self.step.denies_oom && self.has_step_changes();
     }
@@ -314,12 +327,12 @@ impl<'a> Draft<'a> {
         self.source.spend(work, bytes).map_err(|halt| self.halt(halt))
     }
 
-    /// Halts now if so much `work` would halt it later, when all that it has done is in vain.
+    /// Halts the step at once if the source wouldn't grant `work`. Halting later would waste the work done until then.
     pub(crate) fn foresee(&mut self, work: usize) -> Result<(), Failure> {
         if work > self.source.work_left() { Err(self.halt(Halt::TooLong)) } else { Ok(()) }
     }
 
-    /// Ends the step. The error only unwinds its command, and no client gets it.
+    /// Halts the step. The returned error only unwinds the command; no client gets it.
     pub(crate) fn halt(&mut self, halt: Halt) -> Failure {
         self.halt.get_or_insert(halt);
         Failure::generic("halted")
@@ -342,7 +355,7 @@ impl<'a> Draft<'a> {
         self.source.ask(query).map(Some).map_err(|halt| self.halt(halt))
     }
 
-    /// Whether this is the database of scripts, where the client's limits don't hold.
+    /// Whether the run is in the hidden database of scripts, where the client's limits don't apply.
     fn is_hidden(&self) -> bool {
         self.space() == KeySpace::Database(Database::SCRIPTS)
     }
@@ -397,8 +410,8 @@ impl<'a> Draft<'a> {
         Ok(record)
     }
 
-    /// Answers a read that is a step of its own, of a key without an entry. The reads of a pipeline rarely meet again, and
-    /// an entry would cost more than the read.
+    /// Answers a read that is a step of its own, without making an entry for its key. A pipeline rarely reads a key twice, and
+    /// the entry would cost more than the read.
     fn read_once(&mut self, key: &Key, edit: &Edit) -> Result<Reply, Failure> {
         self.check(key)?;
         let mut state = State { record: self.fetch(key)?, ..State::default() };
@@ -437,7 +450,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Changes a loaded entry and the totals. `stored_bytes` is the size of a value that wasn't read. If nothing changes,
-    /// the list for undoing returns to `undo_length`.
+    /// the undo log is cut back to `undo_length`.
     fn change<T>(
         &mut self,
         key: &Key,
@@ -472,7 +485,7 @@ impl<'a> Draft<'a> {
         result
     }
 
-    /// Keeps the entry of `key` as it is, unless an earlier state is kept already.
+    /// Saves the entry of `key` in the undo log, unless it was already saved since the last savepoint.
     fn keep_for_undo(&mut self, key: &Key) {
         let entry = &self.entries[key];
         if entry.changed_at <= self.kept_until {
@@ -537,13 +550,13 @@ impl Draft<'_> {
             ..Totals::default()
         };
         if self.environment.level >= Level::FOURTH {
-            // For clients with caches. Subscribers don't get it.
+            // The event invalidates clients' caches. Subscribers don't get it.
             self.notify(EventClass::Generic, "flushdb", &Key::all_of(database));
         }
         Ok(())
     }
 
-    /// The next keys after `after` whose names begin with `prefix`, and the last one looked at if there may be more.
+    /// Lists the next keys after `after` whose names begin with `prefix`. If there may be more, also returns the last key examined.
     pub(crate) fn keys(
         &mut self,
         prefix: &[u8],
@@ -571,7 +584,7 @@ impl Draft<'_> {
         Ok((keys, reached))
     }
 
-    /// A cursor that continues `after` a key. It follows the `previous` one of its listing, or 0.
+    /// Opens a cursor that continues `after` a key. `previous` is the listing's last cursor, or 0 on its first page.
     pub(crate) fn open_cursor(&mut self, after: Key, previous: u64) -> Result<u64, Failure> {
         Ok(if let Some(Found::Number(cursor)) = self.ask(Query::OpenCursor { after, previous })? { cursor } else { 0 })
     }
@@ -617,7 +630,7 @@ impl<'a> Draft<'a> {
         self.source.time_left()
     }
 
-    /// Begins a step. What came before can't be undone any more.
+    /// Begins a step. Earlier steps can't be undone any more.
     pub(crate) fn begin_step(&mut self, is_one_command: bool) {
         self.undo.clear();
         self.kept.clear();
@@ -657,8 +670,8 @@ impl<'a> Draft<'a> {
         self.totals = totals;
     }
 
-    /// Refuses a step that adds more than there is room for. `reply_bytes` of its reply will be stored with it. Returns what
-    /// the run adds so far, if the step needs room.
+    /// Refuses the step if the store lacks the memory for it. `reply_bytes` of the step's reply will be stored, too. Returns the
+    /// bytes that the run has added so far, or `None` if the step is allowed however full the node is.
     pub(crate) fn check_room(&self, reply_bytes: usize) -> Result<Option<u64>, Failure> {
         let MemoryQuota { bytes, lent_bytes, overdraft_bytes, memory_bytes_max } = self.environment.room;
         let StepState { before, denies_oom, may_overdraw, drains, pushes, .. } = self.step;

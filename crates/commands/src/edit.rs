@@ -23,7 +23,7 @@ pub struct State {
     pub is_changed: bool,
     /// Whether the value has changed, not just its time to live.
     pub has_new_value: bool,
-    /// What the key held when it was read, if that expires.
+    /// The record as it was read, if it had a time to live.
     pub before: Option<Box<Record>>,
     /// The key that a [`Ttl::Read`] was read from, if the record was renamed or copied.
     pub expiry_of: Option<Key>,
@@ -34,7 +34,7 @@ pub struct State {
 pub struct Record {
     /// The string, or the head of a collection.
     pub value: Blob,
-    /// That of a collection's head, or one that HTTP or FTP has set.
+    /// The content type that marks a collection's head, or one that HTTP or FTP has set.
     pub content_type: Option<ContentType>,
     /// `None` if it never expires.
     pub ttl: Option<Ttl>,
@@ -87,7 +87,7 @@ pub struct ExpireCondition {
 /// `TTL`, `PTTL`, `EXPIRETIME` or `PEXPIRETIME`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TtlQuery {
-    /// Otherwise in milliseconds.
+    /// `false` for milliseconds.
     pub in_seconds: bool,
     /// Whether to return the time of day, not the remaining time.
     pub as_date: bool,
@@ -188,7 +188,7 @@ impl Record {
 }
 
 impl Ttl {
-    /// The milliseconds, as of whichever moment.
+    /// The milliseconds, whether they count from the read or from the write.
     pub const fn ms(self) -> u64 {
         match self {
             Self::Read(ms) | Self::New(ms) => ms,
@@ -257,7 +257,7 @@ impl Edit {
     /// `DEL` of one key.
     pub const DELETE: Self = Self::Delete { condition: Condition::Always };
 
-    /// Whether it can't change the key.
+    /// Whether the edit can't change the key.
     #[inline]
     pub const fn is_read(&self) -> bool {
         match self {
@@ -285,7 +285,7 @@ impl Edit {
         }
     }
 
-    /// The new value, if it brings a whole one.
+    /// The new value, if the edit replaces the whole value.
     pub(crate) fn value(&self) -> Option<&Blob> {
         match self {
             Self::String(StringEdit::Set(set)) => Some(&set.value),
@@ -294,12 +294,12 @@ impl Edit {
         }
     }
 
-    /// Whether it counts as a hit or a miss.
+    /// Whether the edit counts as a hit or a miss.
     pub const fn is_lookup(&self) -> bool {
         if let Self::String(edit) = self { edit.is_lookup() } else { self.is_read() }
     }
 
-    /// Whether it is refused for a collection.
+    /// Whether the edit is refused for a collection.
     pub(crate) const fn needs_string(&self) -> bool {
         match self {
             Self::String(StringEdit::Set(set)) => matches!(set.reply, SetReply::OldValue) || set.condition.compares(),
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_is_set_where_its_condition_holds() {
+    fn expire_sets_a_ttl_only_if_its_condition_holds() {
         let (done, not) = (Reply::Number(1), Reply::Number(0));
         for (options, if_persistent, if_earlier, if_later) in [
             (&[][..], &done, &done, &done),
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_deleted_only_if() {
+    fn a_conditional_delete_compares_the_value() {
         let delete = |condition| {
             let mut state = state(None);
             (Edit::Delete { condition }.apply(&mut state, CONTEXT), state.record.is_some())

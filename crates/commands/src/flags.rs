@@ -20,54 +20,54 @@ const NAMES: [&str; 11] = [
 ];
 
 impl CommandFlags {
-    /// It may change a key.
+    /// The command may change a key.
     pub const WRITE: Self = Self::parse("write");
-    /// It may need more memory, so a full node refuses it.
+    /// The command may need more memory, so a full node refuses it.
     pub const DENYOOM: Self = Self::parse("denyoom");
-    /// It is for operators.
+    /// The command is for operators.
     pub const ADMIN: Self = Self::parse("admin");
-    /// Scripts may not call it.
+    /// Scripts may not call the command.
     pub const NOSCRIPT: Self = Self::parse("noscript");
 
-    /// It sends a message to the channel in its second argument.
+    /// The command sends a message to the channel in its second argument.
     pub const PUBLISHES: Self = Self::hidden(0);
-    /// A subscriber may send it in RESP2.
+    /// A subscriber may send the command in RESP2.
     pub const ALLOW_SUBSCRIBED: Self = Self::hidden(1);
-    /// `MONITOR` leaves it out, although it isn't [`Self::ADMIN`].
+    /// `MONITOR` leaves the command out, although it isn't [`Self::ADMIN`].
     pub const SKIP_MONITOR: Self = Self::hidden(2);
-    /// A transaction never queues it, not even as an error.
+    /// A transaction never queues the command, not even as an error.
     pub const NEVER_QUEUED: Self = Self::hidden(3);
-    /// Its argument names the database for later commands.
+    /// The command's argument names the database for later commands.
     pub const SELECTS_DATABASE: Self = Self::hidden(4);
-    /// It empties the selected database, and no other.
+    /// The command empties the selected database, and no other.
     pub const FLUSHES_DATABASE: Self = Self::hidden(5);
-    /// Its client gets no redirections afterwards.
+    /// A client that has sent the command gets no more redirections.
     pub const ENDS_REDIRECTS: Self = Self::hidden(6);
-    /// With nothing but its key, it only reads.
+    /// Without options, the command only reads.
     pub const READS_WITHOUT_OPTIONS: Self = Self::hidden(7);
-    /// With nothing but its key and value, its reply has no value.
+    /// Without options, the command's reply is a status, and has no value.
     pub const STATUS_WITHOUT_OPTIONS: Self = Self::hidden(8);
-    /// With one key, it is `SETNX`.
+    /// With one key, the command is `SETNX`.
     pub const SETNX_FOR_ONE_KEY: Self = Self::hidden(9);
-    /// It copies its first key to its second, which may have another hash slot.
+    /// The command copies its first key to its second, which may have another hash slot.
     pub const COPIES: Self = Self::hidden(10);
-    /// It names its script by the digest.
+    /// The command names its script by the digest.
     pub const BY_DIGEST: Self = Self::hidden(11);
-    /// Its reply has what it pops in a list of its own.
+    /// The reply has the popped members in a nested list.
     pub const POPS_MANY: Self = Self::hidden(12);
-    /// It blocks only with the option `BLOCK`, which scripts may not give.
+    /// The command blocks only with the option `BLOCK`, which scripts may not give.
     pub const BLOCK_OPTION: Self = Self::hidden(13);
-    /// The deletion of a key ends its wait.
+    /// The command stops waiting when its key is deleted.
     pub const UNBLOCKS_ON_DELETE: Self = Self::hidden(14);
-    /// A Sentinel has it, too.
+    /// A Sentinel has the command, too.
     pub const SENTINEL: Self = Self::hidden(15);
     /// Each of its arguments may be a password.
     pub const SECRET_ARGUMENTS: Self = Self::hidden(16);
     /// Its option `AUTH` has a password.
     pub const SECRET_OPTION: Self = Self::hidden(17);
-    /// It takes names and values of settings, some of which are passwords.
+    /// The command takes names and values of settings, some of which are passwords.
     pub const SECRET_SETTINGS: Self = Self::hidden(18);
-    /// It names a function in place of a script.
+    /// The command names a function in place of a script.
     pub const CALLS_FUNCTION: Self = Self::hidden(19);
     /// Its subcommand `STATS` describes the client's own node.
     pub const STATS_OF_NODE: Self = Self::hidden(20);

@@ -21,7 +21,7 @@ enum Element {
 struct ByteSet([u128; 2]);
 
 impl Pattern {
-    /// Parses a pattern for the keys of the main key space, or for shorter texts. Every text is one.
+    /// Parses a pattern for the keys of the main key space, or for shorter texts. Every text is a valid pattern.
     pub fn new(text: &[u8]) -> Self {
         Self::for_keys_of(limits::KEY_BYTES_MAX, text)
     }
@@ -169,7 +169,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_finds_what_trying_everything_finds(pattern in "[ab*?\\[\\]^\\\\-]{0,8}", text in "[ab]{0,8}") {
+        fn matching_agrees_with_a_naive_matcher(pattern in "[ab*?\\[\\]^\\\\-]{0,8}", text in "[ab]{0,8}") {
             prop_assert_eq!(fits(pattern.as_bytes(), text.as_bytes()), tried(&Pattern::new(pattern.as_bytes()).elements, text.as_bytes()));
         }
 
@@ -181,7 +181,7 @@ mod tests {
         }
 
         #[test]
-        fn whatever_fits_begins_with_the_beginning(pattern in "[ab*?\\\\]{0,6}", text in "[ab]{0,8}") {
+        fn every_match_begins_with_the_literal_prefix(pattern in "[ab*?\\\\]{0,6}", text in "[ab]{0,8}") {
             let begins = text.as_bytes().starts_with(&literal_prefix(pattern.as_bytes()));
             prop_assert!(begins || !fits(pattern.as_bytes(), text.as_bytes()));
         }

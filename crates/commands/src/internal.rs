@@ -1,5 +1,6 @@
-//! The commands that gateways send for HTTP: they read a page of a collection, restore one in parts, or [`merge`] it. One
-//! reads a [`long_string`], one restores a string from [`string_parts`], one names the author of a step, and by one a primary removes expired fields.
+//! Commands that only nodes send. Gateways use them to read a page of a collection or a [`long_string`], to restore a collection or a
+//! string ([`string_parts`]) in parts, to [`merge`] a collection, and to name the author of a step. A primary uses one to
+//! remove expired fields.
 //!
 //! They aren't in the [table](crate::table), so neither Redis clients nor scripts can call them.
 //!
@@ -29,7 +30,7 @@ use crate::edit::{Edit, ExpireCondition, Expiry};
 use crate::events::EventClass;
 use crate::spec::{FILL, Handler, L3, L4, L5, NO_KEYS, ONE, READ, Spec, TWO, WRITE, row};
 
-/// A staging key expires so long after its last part.
+/// A staging key expires this long after its latest part.
 pub const STAGING_TTL: Duration = Duration::from_secs(600);
 
 static PAGE: Spec = row("jumpgate.page", L3, 3, READ, ONE, "", "", "", "", Handler::Draft(page));
@@ -39,7 +40,7 @@ static AUTHOR: Spec = row("jumpgate.author", L4, 2, READ, NO_KEYS, "", "", "", "
 static OVERDRAW: Spec = row("jumpgate.overdraw", L5, -2, FILL, NO_KEYS, "", "", "", "", Handler::Draft(overdraw));
 /// The commands that store parts.
 static RESTORING: [&Spec; 4] = [&RESTORE, &merge::MERGE, &merge::MERGE_UNREMEMBERED, &string_parts::RESTORE_STRING];
-/// The primary's own step removes so many fields of a hash. Other writers wait for that.
+/// The most fields that one expiry step of the primary removes from a hash. Other writers wait meanwhile.
 const EXPIRED_AT_ONCE: usize = 4096;
 
 /// The row of one of these commands.
@@ -114,7 +115,7 @@ pub fn overdrawing(part: &Step) -> Step {
     Step::Call(std::iter::once(OVERDRAW.name.as_bytes()).chain(words).collect::<Words>().into())
 }
 
-/// The deadlines are a last word, which only level 4 has.
+/// The deadlines of fields travel in an additional last word, which needs level 4.
 fn step_with_deadlines(words: &[&[u8]], part: &ExpiringPart) -> Result<Step, Failure> {
     if part.fields_expire_at_ms.is_empty() {
         return Ok(step(words));

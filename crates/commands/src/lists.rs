@@ -21,7 +21,7 @@ const SLOW_READ: &str = "read list slow";
 /// A search looks at so many members for a unit of work.
 const SEARCHED_PER_UNIT: usize = 16;
 
-/// The commands of this family. Unlike Redis, a full node lets members move, or a queue could never drain.
+/// The commands of this family. Unlike Redis, a full node lets members move between lists. Otherwise a queue could never drain.
 #[rustfmt::skip]
 pub(crate) static COMMANDS: &[Spec] = &[
     row("lindex", L3, 3, "readonly", ONE, SLOW_READ, "list", "1.0.0", "Returns the member at an index",
@@ -209,7 +209,7 @@ fn lset(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     draft.save(&key, list).map(|()| Reply::OK)
 }
 
-/// Keeps only the members at these indices. It replicates them or the removal of the others, whichever is less.
+/// Keeps only the members at these indices. Either the kept members or the removals are replicated, whichever is smaller.
 fn keep(draft: &mut Draft<'_>, list: &mut List, kept: Range<usize>) -> Result<(), Failure> {
     let removed = list.len() - kept.len();
     if is_rest_smaller(draft, removed, kept.len(), list.range(kept.clone()))? {

@@ -1,12 +1,12 @@
-//! What `SCRIPT LOAD` has loaded. It lies in a hidden database, so every node finds it, also after a failover.
+//! The scripts of `SCRIPT LOAD`. They are stored in a hidden database, so every node finds them, also after a failover.
 //!
-//! Scripts stand on two shelves: those of clients that may write, and those of clients that may only read. A new script
-//! pushes out the oldest ones of its own shelf.
+//! There are two bounded queues of scripts, called *shelves*: one for clients that may write, and one for clients that may only read.
+//! A new script evicts the oldest scripts of its own shelf.
 //!
 //! | key | value |
 //! |---|---|
 //! | shelf `t` digest | the text |
-//! | shelf `o` number | the digest of the script that was loaded as this one |
+//! | shelf `o` number | the digest of the script with this sequence number |
 //! | shelf `f`, `n`, `b` | the number of the oldest script, that of the next one, and the bytes of all |
 //! | `g` | the generation, which rises with each `SCRIPT FLUSH`. It tells gateways to drop their copies |
 //! | `l` | the [libraries of functions](crate::functions). `SCRIPT FLUSH` leaves them |

@@ -37,7 +37,7 @@ pub(crate) const SORTED_INTEGERS_MAX: usize = 512;
 pub(crate) trait Members: Typed {
     /// The family of its events.
     const CLASS: EventClass;
-    /// The option that adds what belongs to each member. `None` if nothing does.
+    /// The option that adds each member's value or score to a reply. `None` for a set.
     const WITH: Option<&'static str>;
 
     /// The number of members.
@@ -58,14 +58,14 @@ pub(crate) trait Members: Typed {
     fn delete(&mut self, name: &[u8]) -> bool;
 }
 
-/// A field or a member, with what belongs to it.
+/// A field with its value, or a member with its score if it has one.
 #[derive(Clone, Copy)]
 pub(crate) struct Member<'a> {
     pub name: Item<'a>,
     pub value: Value<'a>,
 }
 
-/// What belongs to a member.
+/// The value of a field, or the score of a member.
 #[derive(Clone, Copy)]
 pub(crate) enum Value<'a> {
     None,
@@ -184,7 +184,7 @@ fn sorted_if_integers<'a>(
 
 // ---- costs ----------------------------------------------------------------------------------------------------------
 
-/// Spends what it takes to find a member.
+/// Spends the cost to find a member.
 pub(crate) fn spend_on_search(draft: &mut Draft<'_>, name: &[u8]) -> Result<(), Failure> {
     draft.spend(1 + name.len() / HASHED_PER_WORK, 0)
 }
@@ -199,7 +199,7 @@ pub(crate) fn foresee_changes(draft: &mut Draft<'_>, count: usize) -> Result<(),
     draft.foresee(count * (1 + CHANGE_WORK + 1))
 }
 
-/// Spends what it takes to copy a member of `bytes` into a new collection.
+/// Spends the cost to copy a member of `bytes` into a new collection.
 pub(crate) fn spend_on_copy(draft: &mut Draft<'_>, bytes: usize) -> Result<(), Failure> {
     draft.spend(CHANGE_WORK + bytes / HASHED_PER_WORK, bytes)
 }
@@ -217,7 +217,7 @@ pub(crate) fn collect_sorted_set<'a>(
     Ok(set)
 }
 
-/// Whether a new collection of the `kept` members is less to replicate than the removal of the others.
+/// Whether replicating a new collection of the `kept` members is cheaper than replicating the removal of the others.
 pub(crate) fn is_rest_smaller<'a>(
     draft: &mut Draft<'_>,
     removed: usize,
@@ -257,7 +257,7 @@ pub(crate) fn texts<'a>(
     Ok(replies)
 }
 
-/// At most `count` members as replies, each with what belongs to it.
+/// At most `count` members as replies, each with its value or score.
 pub(crate) fn pairs<'a>(
     draft: &mut Draft<'_>,
     count: usize,
@@ -276,7 +276,7 @@ pub(crate) fn pairs<'a>(
     Ok(replies)
 }
 
-/// A list of at most `count` members, alone or with what belongs to them.
+/// A list of at most `count` members, alone or with their values or scores.
 pub(crate) fn listing<'a>(
     draft: &mut Draft<'_>,
     count: usize,

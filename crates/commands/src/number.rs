@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_whole_number_is_written_in_one_way() {
+    fn only_the_shortest_form_of_an_integer_is_accepted() {
         let numbers = ["0", "-1", "9223372036854775807", "-9223372036854775808"];
         assert_eq!(
             numbers.map(|text| integer(text.as_bytes()).map(|number| number.to_string())),
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn decimal_numbers_are_added_as_people_add_them() {
+    fn decimal_numbers_are_added_without_binary_rounding() {
         for (left, right, sum) in [
             ("0.1", "0.2", "0.3"),
             ("10.50", "0.1", "10.6"),

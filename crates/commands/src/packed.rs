@@ -1,7 +1,8 @@
-//! The changes of a *packed* run: one with too many of them for an effect each. Since level 4.
+//! The changes of a *packed* run: a run with too many changes to replicate each as an effect of its own. Since level 4.
 //!
-//! The thread of its turn encodes them in packs, outside of the shard's lock. The primary then orders a pack as one effect, and
-//! copies apply a few packs at a time. So a million keys cost no step more than some thousand do.
+//! The thread that executes the run encodes the changes in packs, outside of the shard's lock. The primary then orders a pack
+//! as one effect, and
+//! copies apply a few packs at a time. So a run of a million keys holds the lock no longer at a time than one of a few thousand.
 
 use bincode::{Decode, Encode};
 use jumpgate_collections::RowChanges;
@@ -56,7 +57,7 @@ pub struct Pack {
     bytes: Blob,
 }
 
-/// What becomes one effect.
+/// The part of a packed run that becomes one effect.
 #[derive(Clone, Debug)]
 pub enum Piece {
     /// Small changes, or publications.
@@ -69,7 +70,7 @@ pub enum Piece {
 pub(crate) struct Packer {
     changes_max: usize,
     pieces: Vec<Piece>,
-    /// Records, and rows. Apart, they keep the bounds of their packs narrow.
+    /// One open pack for records, and one for rows. Separating them keeps each pack's range of keys narrow.
     open: [Open; 2],
 }
 
@@ -81,7 +82,7 @@ struct Open {
 }
 
 impl Packing {
-    /// The sizes of a server.
+    /// The sizes that a real node uses.
     pub const USUAL: Self = Self { unpacked_keys_max: jumpgate_types::base::limits::RUN_KEYS_MAX, changes_max: 512 };
 }
 

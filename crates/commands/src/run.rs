@@ -1,7 +1,8 @@
 //! Executes the steps of a run on one draft.
 //!
-//! Each step is done wholly or not at all, so one that fails doesn't harm its neighbours. A run may end after any step. The
-//! gateway sends the remaining ones again.
+//! A *run* is the batch of commands that one request brings to a primary. A *step* is one command, script or transaction of it. Each
+//! step is done wholly or not at all, so a failed step doesn't affect the others. A run may end after any step, for example when
+//! its replies grow large. The gateway then sends the remaining steps again.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -23,21 +24,21 @@ use crate::source::{DraftSource, Environment, Halt};
 use crate::spec::{Handler, Spec};
 use crate::{blocking, dispatch, internal, loaded_scripts, table, tracking};
 
-/// The time for all scripts of a run that a gateway executes. Each has a shorter one of its own.
+/// The time for all scripts of a run that a gateway executes. Each script also has a shorter limit of its own.
 pub const TIME_MAX: Duration = Duration::from_millis(600);
-/// After so many bytes of replies a run ends, so that a long pipeline needs no memory for all of them.
+/// A run ends after this many bytes of replies, so that the replies of a long pipeline are never all in memory.
 const REPLY_BYTES_ENOUGH: usize = 1 << 20;
-/// The replies of a run that writes are stored. Beyond this size, its reads get a run of their own.
+/// The replies of a run that writes are stored. If the replies of its reads would exceed this size, the run ends early.
 const STORED_READ_BYTES_MAX: usize = 64 << 10;
-/// So much of a stored reply doesn't count against the room, so that a full node can still change its counters.
+/// This many bytes of a stored reply don't count against the memory limit, so that a full node can still change counters.
 const REPLY_BYTES_FREE: usize = 1 << 10;
 /// A run counts its effects in 16 bits. The primary adds a few for a flush.
 const PIECES_MAX: usize = 65_000;
 
-/// What the first steps of a run have done.
+/// The result of the steps that were executed. These are the run's first steps, and may be all of them.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    /// One for each of these steps.
+    /// One reply for each executed step.
     pub replies: Vec<Reply>,
     /// Whether the database is emptied before the changes.
     pub is_flushed: bool,
@@ -49,15 +50,15 @@ pub struct Outcome {
     pub published: Vec<Publication>,
     /// In a packed run, these stand for `changes`, `rows` and `published`.
     pub pieces: Vec<Piece>,
-    /// Whether all its changes only remove expired fields. A run that should only read may have those.
+    /// Whether all changes only remove expired fields. Even a run that should only read may have such changes.
     pub only_expires: bool,
     /// The size of the changes, the publications and the replies.
     pub bytes: usize,
-    /// How many more bytes the store needs, if a full node would refuse a step.
+    /// The bytes that the run adds to the store, up to its last step that a full node would refuse.
     pub added_bytes: u64,
     /// Reads that have found their key.
     pub hits: u32,
-    /// Reads that haven't.
+    /// Reads that haven't found their key.
     pub misses: u32,
 }
 
@@ -68,14 +69,14 @@ impl Outcome {
         Self { replies: vec![failure.into()], ..Self::default() }
     }
 
-    /// Whether it changes or publishes anything.
+    /// Whether the run changes or publishes anything.
     #[must_use]
     pub const fn has_effects(&self) -> bool {
         self.is_flushed || !self.changes.is_empty() || !self.published.is_empty() || !self.pieces.is_empty()
     }
 }
 
-/// The reply to a step that has halted although it had all the time or memory that a step gets.
+/// The reply to a step that has halted even with the largest budget of time or memory.
 #[must_use]
 pub fn beyond_limits(halt: Halt) -> Failure {
     match halt {
@@ -96,7 +97,8 @@ pub fn no_script(spec: &Spec) -> Failure {
 
 /// Executes at least the first step of `run`.
 ///
-/// A step that panics changes nothing and gets an error. That is a definite answer, so no other copy is asked to do the same.
+/// A step that panics changes nothing and gets an error. The error is a definite answer, so the gateway doesn't repeat the
+/// step at another copy.
 ///
 /// # Errors
 /// If the first step has halted. Without an interpreter, a script halts.
@@ -112,7 +114,7 @@ pub fn execute(
     };
     let panicked =
         || Ok(Outcome::failed(Failure::generic("internal error, and nothing was done; see the nodes' logs")));
-    // The draft of a panic can't be trusted, and the first step may be innocent.
+    // After a panic the draft is dropped. A later step may have caused it, so the first step is tried again alone.
     let alone = run.steps.get(..1).filter(|_| run.steps.len() > 1);
     attempt(&run.steps).or_else(|| attempt(alone?)).unwrap_or_else(panicked)
 }
@@ -141,7 +143,7 @@ fn execute_steps(
             (draft.hits, draft.misses) = lookups;
             break;
         };
-        // The gateway has another way for it, which must come before the next step.
+        // The gateway may execute a declined step in another way, and must do so before the next step runs.
         let is_declined = matches!(&reply, Reply::Error(failure) if failure.code == ErrorCode::TooLarge);
         replies.push(reply);
         if is_declined || sizes.is_packed {
@@ -177,16 +179,17 @@ fn execute_steps(
 #[derive(Default)]
 struct Sizes {
     replies: usize,
-    /// Those of steps that have changed nothing.
+    /// The bytes of the replies to steps that have changed nothing.
     of_reads: usize,
-    /// What the run has added up to its last step that needs room.
+    /// The bytes that the run has added to the store, up to its last step that a full node would refuse.
     added_bytes: u64,
-    /// Whether its first step has changed so much that the run is packed. No other step follows then.
+    /// Whether the first step has changed so much that the run is packed. No other step follows then.
     is_packed: bool,
 }
 
 impl Sizes {
-    /// Judges a finished step, and returns its reply. `None` if it belongs into the next run.
+    /// Checks a finished step against the limits of memory and size, and returns its reply. `None` if the step has to wait
+    /// for the next run.
     fn add(&mut self, reply: Result<Reply, Failure>, draft: &mut Draft<'_>, is_first: bool) -> Option<Reply> {
         let stored_bytes = reply.as_ref().map_or(0, Reply::bytes).saturating_sub(REPLY_BYTES_FREE);
         let judged = reply.and_then(|reply| Ok((reply, draft.check_room(stored_bytes)?)));
@@ -202,7 +205,7 @@ impl Sizes {
             || told_bytes > reply_bytes_max
             || totals.changed_bytes + told_bytes > limits::RUN_CHANGES_BYTES_MAX;
         let is_packed = packing.is_some() && totals.changes > 0 && is_large;
-        // Only the replies of a packed run are in one frame, and they are shorter there than in memory.
+        // Of a packed run, only the replies must fit into one frame. Encoded, they are shorter than in memory.
         let fits_a_frame = || bytes <= reply_bytes_max || encoded_bytes(&reply).is_ok_and(|it| it <= reply_bytes_max);
         let detail = if is_packed && !is_first {
             return None;
@@ -226,7 +229,7 @@ impl Sizes {
     }
 }
 
-/// An error means that the step is undone. An error that a command or script has *returned* is a reply like others.
+/// After an `Err` the caller undoes the step. An error that a command or script has *returned* as its reply undoes nothing.
 fn execute_step(
     step: &Step,
     draft: &mut Draft<'_>,
@@ -267,7 +270,7 @@ fn execute_call(
     interpreter: Option<&mut (dyn Interpreter + '_)>,
 ) -> Result<Reply, Failure> {
     let args = Args::of(&call.words, draft.space());
-    // Parsing reads all of its bytes.
+    // Parsing reads all bytes of the command.
     draft.spend(1 + args.count() / 4 + call.words.bytes().len() / 1024, 0)?;
     if args.space == KeySpace::Database(Database::SCRIPTS) {
         return loaded_scripts::execute(args, draft);

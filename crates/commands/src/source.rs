@@ -1,4 +1,4 @@
-//! What a [draft](crate::draft) stands on: the data of a partition, the limits of its work, and its surroundings.
+//! The inputs of a [draft](crate::draft): a partition's data and a budget ([`DraftSource`]), and the time and limits ([`Environment`]).
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use jumpgate_types::redis::{Failure, Seen, Watch};
 use crate::edit::Record;
 use crate::packed::Packing;
 
-/// The data under a draft, and the limits of its work. The data doesn't change while the draft is made.
+/// Gives a draft read access to a partition, and a budget of work and memory. The data doesn't change while the draft is made.
 pub trait DraftSource {
-    /// Checks that `key` can change together with the others.
+    /// Checks that `key` can change together with the run's other keys.
     ///
     /// # Errors
-    /// With the reply to the command that uses it.
+    /// With the reply to the command that uses the key.
     fn check(&mut self, key: &Key) -> Result<(), Failure>;
 
     /// Checks that a script may call the command on keys with this name, which exists from the level `_needed` on.
@@ -32,18 +32,18 @@ pub trait DraftSource {
     /// If the run can't go on.
     fn ask(&mut self, query: Query) -> Result<Found, Halt>;
 
-    /// Grants `work` units, each about a search for a key, and `bytes` of memory.
+    /// Charges `work` units and `bytes` of memory to the budget. A unit takes about as long as looking up a key.
     ///
     /// # Errors
-    /// If that is too much.
+    /// If the budget is used up.
     fn spend(&mut self, work: usize, bytes: usize) -> Result<(), Halt>;
 
-    /// The most work that it still grants. The default is for sources that go by time.
+    /// The work that is left in the budget. The default is for sources that limit time instead.
     fn work_left(&self) -> usize {
         usize::MAX
     }
 
-    /// Whether others have waited long enough, so that the run should begin no further step.
+    /// Whether other requests have waited long enough, so that the run should begin no further step.
     fn should_yield(&mut self) -> bool;
 
     /// The time that is left for scripts. The default is for sources that have no clock.
@@ -55,27 +55,27 @@ pub trait DraftSource {
 /// A question to a [`DraftSource`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Query {
-    /// Answered by [`Found::Record`].
+    /// A key's record. Answered by [`Found::Record`].
     Read(Key),
-    /// Those of a collection whose head was read. Answered by [`Found::Rows`].
+    /// The rows of a collection whose head was read. Answered by [`Found::Rows`].
     Rows(CollectionId),
-    /// The size of a value with its rows. It may be damaged. Answered by [`Found::Size`].
+    /// The size of a value with its rows, even if the value is damaged. Answered by [`Found::Size`].
     Size(Key),
     /// The time since the last known use of a key that was read. Answered by [`Found::Number`].
     IdleMicros(Key),
-    /// That of the record that [`Self::Read`] finds, or 0. Answered by [`Found::Number`].
+    /// The version of the record that [`Self::Read`] finds, or 0. Answered by [`Found::Number`].
     Version(Key),
-    /// Answered by [`Found::Seen`].
+    /// A key's state, for `WATCH`. Answered by [`Found::Seen`].
     Watch(Key),
-    /// Answered by [`Found::Unchanged`].
+    /// Whether a watched key is as it was. Answered by [`Found::Unchanged`].
     IsUnchanged(Watch),
-    /// Answered by [`Found::Keys`].
+    /// A page of a listing. Answered by [`Found::Keys`].
     Keys {
-        /// The keys begin with the bytes of this one.
+        /// The listed keys begin with the bytes of this key.
         prefix: Key,
-        /// The key before them.
+        /// The page begins after this key.
         after: Option<Key>,
-        /// How many to look at.
+        /// How many keys to examine.
         count: u32,
     },
     /// The number of keys. Answered by [`Found::Number`].
@@ -84,18 +84,18 @@ pub enum Query {
     Committed,
     /// A new cursor. Answered by [`Found::Number`].
     OpenCursor {
-        /// The key after which it continues.
+        /// The key after which the cursor continues.
         after: Key,
-        /// The cursor before it in its listing, or 0.
+        /// The listing's previous cursor, or 0.
         previous: u64,
     },
-    /// Answered by [`Found::Cursor`].
+    /// Where a cursor continues. Answered by [`Found::Cursor`].
     FindCursor(u64),
-    /// For how many subscriptions a message is. Answered by [`Found::Receivers`].
+    /// The subscriptions that may match a message. Answered by [`Found::Receivers`].
     Receivers {
-        /// Whether it is for a shard channel.
+        /// Whether the message is for a shard channel.
         is_sharded: bool,
-        /// Its channel.
+        /// The message's channel.
         channel: Blob,
         /// The pattern that an earlier answer has reached.
         after: Option<Blob>,
@@ -123,7 +123,7 @@ pub enum Found {
     Cursor(Option<Key>),
     /// A part of the subscriptions that a message may be for.
     Receivers {
-        /// Those of its channel. Only the first part has them.
+        /// The number of the channel's own subscribers. Only the first answer counts them.
         count: u64,
         /// Patterns that have yet to be matched, with the numbers of their subscribers.
         patterns: Vec<(Blob, u32)>,
@@ -143,12 +143,12 @@ impl Found {
     }
 }
 
-/// Why a step can't go on. Nothing of it is done.
+/// Why a step can't go on. A halted step changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Halt {
-    /// It needs more time than it has here, or an interpreter.
+    /// The step needs more work or time than this source grants, or an interpreter.
     TooLong,
-    /// It needs more memory than it has here.
+    /// The step needs more memory than this source grants.
     TooLarge,
     /// The data can't be read.
     Refused(api::Error),
@@ -165,7 +165,7 @@ pub struct Environment {
     pub random: u64,
     /// The largest value of one record.
     pub value_bytes_max: usize,
-    /// The longest string. If that is more than a record has, it lies in pieces.
+    /// The longest string. A string above `value_bytes_max` is stored in pieces.
     pub string_bytes_max: usize,
     /// `None` if no run is packed.
     pub packing: Option<Packing>,
@@ -180,7 +180,7 @@ pub struct Environment {
     /// The number for the id of the first collection that gets rows; further ones follow it. `None` below level 3, where there
     /// are no collections.
     pub collection_number: Option<u64>,
-    /// The memory of the store.
+    /// How much the run may add to the store.
     pub room: MemoryQuota,
 }
 
@@ -189,9 +189,10 @@ pub struct Environment {
 pub struct MemoryQuota {
     /// For ordinary commands.
     pub bytes: u64,
-    /// More than that, for steps that push nothing onto a list. Held jobs lend it, for the notes of their workers.
+    /// In addition to `bytes`, for steps that push nothing onto a list: memory of popped jobs that are still held, so that
+    /// their workers can record them in a full node.
     pub lent_bytes: u64,
-    /// For scripts with the flag `allow-oom`.
+    /// Instead of `bytes`, for scripts with the flag `allow-oom` or that begin with a pop, and for restores that ask for it.
     pub overdraft_bytes: u64,
     /// The node's limit, for the error.
     pub memory_bytes_max: u64,

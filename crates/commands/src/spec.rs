@@ -33,9 +33,9 @@ use crate::level;
 /// A row of the table.
 #[derive(Debug)]
 pub struct Spec {
-    /// In lower case. It finds the row and appears in replies, but decides nothing.
+    /// In lower case. The name finds the row and appears in replies; behaviour depends on flags instead.
     pub name: &'static str,
-    /// The level of the cluster from which it exists.
+    /// The level of the cluster from which the command exists.
     pub level: Level,
     /// The number of arguments, with the name. A negative number is a minimum.
     pub arity: i8,
@@ -43,7 +43,7 @@ pub struct Spec {
     pub flags: CommandFlags,
     /// The position of the first key, that of the last one (from the end if negative), and the step. Zeros without keys.
     pub keys: [i8; 3],
-    /// Keys after those, whose positions depend on the arguments.
+    /// Further keys, whose positions depend on the arguments.
     pub more_keys: MoreKeys,
     /// Redis' ACL categories, separated by spaces.
     pub categories: &'static str,
@@ -59,31 +59,32 @@ pub struct Spec {
     pub wants: Option<fn(Args<'_>) -> Option<Wants>>,
 }
 
-/// Where a command with the flag `movablekeys` has keys. If its arguments are wrong, it has none, and its handler says why.
+/// Where a command with the flag `movablekeys` has keys. With wrong arguments the command has no further keys, and its
+/// handler reports the error.
 #[derive(Clone, Copy, Debug)]
 pub enum MoreKeys {
-    /// Nowhere.
+    /// The command has no further keys.
     None,
-    /// After their number, which is at this position.
+    /// The argument at this position is the number of keys, and the keys follow it.
     Counted(u8),
-    /// At the positions that this finds.
+    /// This function finds the positions of the keys.
     Found(fn(Args<'_>) -> Range<usize>),
 }
 
-/// What a command does. The number of its arguments is checked before.
+/// What a command does. The number of arguments is checked before a handler is called.
 #[derive(Clone, Copy, Debug)]
 pub enum Handler {
-    /// It reads or changes its one key.
+    /// The command reads or changes its one key.
     Edit(fn(Args<'_>) -> Result<Edit, Failure>),
-    /// It treats each of its keys alone. The function gets the key's position.
+    /// The command treats each of its keys alone. The function gets the key's position.
     Each(Fold, fn(Args<'_>, usize) -> Edit),
-    /// It reads and changes any keys of one partition.
+    /// The command reads and changes any keys of one partition.
     Draft(fn(Args<'_>, &mut Draft<'_>) -> Result<Reply, Failure>),
-    /// It concerns all keys of its key space.
+    /// The command concerns all keys of its key space.
     Keyspace(fn(Args<'_>) -> Result<KeyspaceCommand, Failure>),
-    /// It calls a script.
+    /// The command calls a script.
     Script,
-    /// The client's own node answers it.
+    /// The client's own node answers the command.
     Connection(fn(Args<'_>) -> Result<ConnectionCommand, Failure>),
 }
 
@@ -94,17 +95,17 @@ impl Spec {
         if self.arity < 0 { args >= arity } else { args == arity }
     }
 
-    /// Whether it has one of these flags.
+    /// Whether the command has one of these flags.
     pub const fn has(&self, flags: CommandFlags) -> bool {
         self.flags.intersects(flags)
     }
 
-    /// Whether it may change a key, or publishes.
+    /// Whether the command may change a key, or publishes.
     pub const fn is_write(&self) -> bool {
         self.has(CommandFlags::WRITE.union(CommandFlags::PUBLISHES))
     }
 
-    /// Whether it sends a message to the channel in its second argument.
+    /// Whether the command sends a message to the channel in its second argument.
     pub const fn publishes(&self) -> bool {
         self.has(CommandFlags::PUBLISHES)
     }
@@ -133,7 +134,7 @@ impl Spec {
         }
     }
 
-    /// Whether it may need more memory, so that a full node refuses it.
+    /// Whether the command may need more memory, so that a full node refuses it.
     pub const fn is_denyoom(&self) -> bool {
         self.has(CommandFlags::DENYOOM)
     }
@@ -155,7 +156,7 @@ impl Spec {
     /// The positions of the keys.
     ///
     /// # Errors
-    /// If the arguments don't have the keys that they should.
+    /// If the number of keys is invalid, or doesn't fit the number of arguments.
     pub fn key_positions(&self, args: Args<'_>) -> Result<impl Iterator<Item = usize> + use<>, Failure> {
         if let Handler::Script = self.handler {
             let is_function = self.has(CommandFlags::CALLS_FUNCTION);

@@ -63,7 +63,7 @@ pub fn position(name: &[u8]) -> Option<usize> {
     let is_whole =
         |position: &usize| ALL.get(*position).is_some_and(|it| it.name.as_bytes().eq_ignore_ascii_case(name));
     let found = NAMES.binary_search(&sort_key(name)).ok()?;
-    // Two long names may begin alike.
+    // Two long names may have the same first 16 bytes.
     [found, found + 1, found.wrapping_sub(1)].into_iter().find(is_whole)
 }
 
@@ -103,7 +103,7 @@ mod tests {
     use crate::args::Args;
 
     #[test]
-    fn commands_are_found_in_whatever_case_and_have_keys_where_they_say() {
+    fn commands_are_found_in_any_case_and_their_rows_locate_their_keys() {
         for spec in all() {
             assert_eq!(find(spec.name.to_uppercase().as_bytes()).map(|found| found.name), Some(spec.name));
             assert!(alternative(spec.name.as_bytes()).is_none(), "{} is there", spec.name);

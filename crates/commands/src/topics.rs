@@ -16,7 +16,7 @@ const COMPARISONS_PER_WORK: usize = 512;
 /// Parsing a byte of a pattern takes as long as so many comparisons.
 const COMPARISONS_TO_PARSE: usize = 8;
 
-/// Those of some consecutive patterns that may match a channel. Ask [`matches()`] for each, without holding a lock.
+/// One page of the patterns that may match a channel. Ask [`matches()`] for each, without holding a lock.
 #[derive(Clone, Debug)]
 pub struct Candidates<T> {
     /// Each with its value.

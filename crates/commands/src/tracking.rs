@@ -21,7 +21,7 @@ use jumpgate_types::redis::{Failure, Reply, Step, Words};
 use crate::number;
 use crate::spec::{Handler, NO_KEYS, READ, Spec, row};
 
-/// It isn't in the [table](crate::table), so neither clients nor scripts can call it.
+/// This command isn't in the [table](crate::table), so neither clients nor scripts can call it.
 #[rustfmt::skip]
 static COMMITTED: Spec = row("jumpgate.committed", Level::FIFTH, 1, READ, NO_KEYS, "", "", "", "",
     Handler::Draft(|_, draft| draft.committed().map(Reply::number)));
@@ -48,7 +48,7 @@ impl Options {
     /// Parses the arguments after `CLIENT TRACKING`, for a client that may track with the `present` options. `None` for `OFF`.
     ///
     /// # Errors
-    /// If they are invalid, or don't fit those.
+    /// If the arguments are invalid, or conflict with the `present` options.
     pub fn parse(args: &[Blob], present: Option<&Self>) -> Result<Option<Self>, Failure> {
         let (switch, mut rest) = args.split_first().ok_or_else(|| Failure::wrong_arity("client|tracking"))?;
         let (mut new, mut prefixes) = (Self::default(), Vec::new());

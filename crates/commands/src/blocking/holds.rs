@@ -1,6 +1,6 @@
-//! Holds: what a blocking command has popped from a list stays in a hidden record until its client has the reply.
+//! Holds: the jobs that a blocking command has popped from a list stay in a hidden record until the client has the reply.
 //!
-//! The pop and its hold are one change, and so are the end of a hold and the return of its jobs. So a job is always in its
+//! One atomic change pops the jobs and writes the hold. Another deletes the hold and may put the jobs back. So a job is always in its
 //! list, in a hold, or with a client.
 
 use jumpgate_collections::{End, List};
@@ -19,9 +19,10 @@ use crate::{dispatch, lists};
 
 /// The most settlements in one step.
 pub const SETTLED_AT_ONCE: usize = 256;
-/// The jobs of one hold, and those that one step puts back. A run has room for them twice: in the hold, and in the reply.
+/// The most bytes of jobs in one hold, and about the most that one step puts back. A run has room for twice as much, because
+/// a job is in the hold and in the reply.
 const BYTES_MAX: usize = 14 << 20;
-/// What a job takes in a run besides its bytes: in the hold, in the reply, and as a removed row.
+/// The overhead of a job in a run, besides its own bytes: in the hold, in the reply, and as a removed row.
 const JOB_BYTES: usize = 64;
 
 /// How many of `count` members at one end fit into a hold; at least one.
@@ -37,7 +38,8 @@ pub(super) fn fitting(draft: &mut Draft<'_>, list: &List, end: End, count: usize
     Ok(fitting.count().max(1))
 }
 
-/// Executes a command that pops from `end` of a list, and holds the jobs. Returns its reply, and the try that holds them.
+/// Executes a command that pops from `end` of a list, and holds the jobs. Returns the reply, and the number of the try that
+/// made the hold.
 pub(super) fn pop(
     draft: &mut Draft<'_>,
     client: &BlockedClient,
@@ -46,7 +48,7 @@ pub(super) fn pop(
     end: End,
 ) -> Result<(Reply, Option<u32>), Failure> {
     let (args, key) = (Args::of(&client.call.words, draft.space()), Key::of_hold(&draft.run().key, client.ticket.id));
-    // The gateway never learnt the outcome of an earlier try.
+    // A hold exists if an earlier try has popped and its reply was lost. The client gets those jobs.
     if let Some(Hold { list, jobs, try_number, .. }) = read(draft, &key)? {
         let jobs = if spec.has(CommandFlags::POPS_MANY) {
             vec![lists::texts(jobs)]
@@ -96,7 +98,8 @@ fn read(draft: &mut Draft<'_>, key: &Key) -> Result<Option<Hold>, Failure> {
     Ok(codec::decode(&value).ok())
 }
 
-/// Ends holds, and returns the number of those that stay for now. Ending one twice does no harm.
+/// Deletes holds, and puts their undelivered jobs back. Returns how many holds have to stay for now. Settling a hold twice
+/// does no harm.
 pub(super) fn settle(settlements: &[Settlement], draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     let (mut undelivered, mut bytes, mut staying) = (Vec::new(), 0, 0);
     for Settlement { hold: key, delivered } in settlements {
@@ -111,13 +114,13 @@ pub(super) fn settle(settlements: &[Settlement], draft: &mut Draft<'_>) -> Resul
             staying += 1;
         }
     }
-    // The job that was popped first is the next one again.
+    // The job that was popped first goes back last, so that it is popped first again.
     undelivered.sort_by_key(|hold| hold.popped_at);
     undelivered.iter().rev().try_for_each(|hold| put_back(draft, hold))?;
     Ok(Reply::Number(staying))
 }
 
-/// A key that has got another type keeps its value, and the jobs stay held until it is free.
+/// If the list's key has got another type meanwhile, it keeps that value. The jobs stay held until the key is a list or missing.
 fn can_go_back(draft: &mut Draft<'_>, hold: &Hold) -> bool {
     draft.open::<List>(&hold.list).is_ok()
 }

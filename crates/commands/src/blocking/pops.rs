@@ -22,7 +22,7 @@ const ON_SORTED_SETS: &str = "write sortedset fast blocking";
 const ALL_BUT_LAST: [i8; 3] = [1, -2, 1];
 const LISTS: Demand = Demand::Members(CollectionKind::List);
 const SORTED_SETS: Demand = Demand::Members(CollectionKind::SortedSet);
-/// Redis refuses a timeout that overflows when it is added to the time of day, for which this stands.
+/// Redis refuses a timeout that overflows when it is added to the time of day. Parsing has no clock, and uses this time instead.
 const NOW_MS_MAX: f64 = (1_u64 << 42) as f64;
 
 /// The commands of this family.

@@ -100,7 +100,7 @@ fn a_key_of_another_type_keeps_clients_waiting_and_jobs_held() {
 }
 
 #[test]
-fn a_dollar_is_resolved_by_the_first_try() {
+fn the_first_try_of_xread_replaces_a_dollar_by_an_id() {
     let mut store = Store::new();
     store.check("xadd s 2 a b -> 2-0");
     let Tried::NotYet { words, .. } = tried(&mut store, 1, 0, "xread block 50 streams s t u $ $ 7") else { panic!() };

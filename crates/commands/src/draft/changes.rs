@@ -1,4 +1,4 @@
-//! What a finished draft hands in: a state for each key, or [packs](crate::packed).
+//! Turns a finished draft into its result: a state for each changed key, or [packs](crate::packed).
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,7 @@ impl Draft<'_> {
         (changes.collect(), rows)
     }
 
-    /// All that it has changed and published, with the drops of the rows whose heads it has replaced.
+    /// Packs all changes and publications. Where a collection's head was replaced, a delete of its rows is added.
     pub(crate) fn into_pieces(self, packing: Packing) -> Vec<Piece> {
         let (mut finish, mut packer) = (self.finisher(), Packer::new(packing));
         let (mut dropped, mut kept) = (BTreeSet::new(), BTreeSet::new());
@@ -49,7 +49,7 @@ impl Draft<'_> {
         packer.finish()
     }
 
-    /// Gives an entry its final record, and returns its changed rows.
+    /// Returns a function that gives an entry its final record, and returns the entry's changed rows.
     fn finisher(&self) -> impl FnMut(&Key, &mut Entry) -> Option<RowsOf> + use<> {
         let (first, record_bytes_max) = (self.environment.collection_number, self.context().value_bytes_max);
         let cuts = first.is_some() && self.string_bytes_max() > record_bytes_max;

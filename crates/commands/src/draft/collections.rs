@@ -1,4 +1,5 @@
-//! Collections in a draft. A command opens a clone, changes that, and saves it. If it fails before, nothing has changed.
+//! Collections in a draft. A command opens a clone, changes the clone, and saves it. If the command fails before it saves,
+//! nothing has changed.
 
 use jumpgate_collections::{Collection, Head, LongString, Typed, Written};
 use jumpgate_types::api::Key;
@@ -28,8 +29,8 @@ impl Draft<'_> {
         self.open(key)
     }
 
-    /// Keeps the changes of a collection that was opened from `key` by the same command. Its expiry stays. An empty one
-    /// deletes the key, with the event `del`: note the command's own event before.
+    /// Keeps the changes of a collection that was opened from `key` by the same command. The key's expiry stays. An empty
+    /// collection deletes the key with the event `del`, so note the command's own event first.
     pub(crate) fn save<T: Typed>(&mut self, key: &Key, collection: T) -> Result<(), Failure> {
         let ttl = self.read(key)?.and_then(|record| record.ttl);
         let mut collection = collection.into_collection();
@@ -40,8 +41,8 @@ impl Draft<'_> {
         }
     }
 
-    /// Gives `key` a collection that was opened from any key, without writing its rows again. The expiry of `key` stays. If it
-    /// came from another key, delete that one in the same step.
+    /// Gives `key` a collection that was opened from any key, without writing its rows again. The expiry of `key` stays. If the
+    /// collection came from another key, delete that key in the same step.
     pub(crate) fn adopt<T: Typed>(&mut self, key: &Key, collection: T) -> Result<(), Failure> {
         self.adopt_any(key, collection.into_collection())
     }
@@ -57,7 +58,7 @@ impl Draft<'_> {
         self.store_any(key, collection.into_collection())
     }
 
-    /// The same for a collection whose type isn't known.
+    /// Like [`Self::store`], for a collection of any type.
     pub(crate) fn store_any(&mut self, key: &Key, collection: Collection) -> Result<(), Failure> {
         let mut collection = collection.copied();
         collection.take_changed();
@@ -95,7 +96,7 @@ impl Draft<'_> {
         Ok(Version(if let Some(Found::Number(version)) = self.ask(Query::Version(key.clone()))? { version } else { 0 }))
     }
 
-    /// Spends what it takes to find and pack the rows that are `written` now, and weren't `before`.
+    /// Spends the work and memory for finding and packing the rows that are `written` now, and weren't `before`.
     pub(super) fn spend_on_rows(&mut self, written: Written, before: Written) -> Result<(), Failure> {
         let bytes_max = self.environment.run_bytes_max;
         if written.bytes > bytes_max {

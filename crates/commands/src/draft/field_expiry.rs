@@ -1,5 +1,5 @@
-//! A draft that meets a hash with expired fields removes them first, as a change of its own. So no client misses a field before its
-//! delete is committed, and a later primary with a slower clock can't bring it back.
+//! Removes the expired fields of a hash when a draft loads it, as a replicated change. So no client sees a field as missing before
+//! its delete is committed, and a later primary with a slower clock can't bring the field back.
 
 use jumpgate_collections::{Hash, Head};
 use jumpgate_types::api::members::STAGING;
@@ -9,7 +9,7 @@ use jumpgate_types::redis::{EventClass, Failure};
 use super::{Draft, Undo};
 use crate::edit::Record;
 
-/// A command removes at most so many fields of a hash that has others, too. The primary's own runs remove the rest.
+/// The most expired fields that a command removes, unless the whole hash has expired. The primary's own runs remove the rest.
 pub(super) const EXPIRED_FIELDS_MAX: usize = 1 << 17;
 
 impl Draft<'_> {
@@ -18,7 +18,8 @@ impl Draft<'_> {
         self.environment.unix_micros / 1000
     }
 
-    /// The parts of a restore count their members, so those stay until the last one.
+    /// Whether `record` is a hash with expired fields. A staging key keeps them, because each part of a restore checks the
+    /// count of members.
     #[inline]
     pub(super) fn has_expired_fields(&self, key: &Key, record: &Record) -> bool {
         Head(&record.value).earliest_deadline().is_some_and(|deadline| deadline <= self.now_ms())
@@ -29,7 +30,7 @@ impl Draft<'_> {
     /// Removes the expired fields of a hash that has just been loaded.
     #[cold]
     pub(super) fn expire_fields(&mut self, key: &Key) -> Result<(), Failure> {
-        // A later step has to load it again, and then finds them again.
+        // If the step is undone, a later step must load the hash again, and so finds the expired fields again.
         self.undo.push(Undo::Unread(key.clone()));
         let (changes, author) = (self.totals.changes, self.author.take());
         self.is_expiring = true;

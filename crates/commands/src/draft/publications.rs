@@ -1,4 +1,4 @@
-//! What a draft publishes: messages and key events, in the order of its commands. They are undone with their step.
+//! The messages and key events of a draft, in the order of its commands. Undoing a step takes back its publications, too.
 
 use jumpgate_types::api::Key;
 use jumpgate_types::base::Blob;
@@ -30,7 +30,7 @@ impl Draft<'_> {
         Ok(reply)
     }
 
-    /// Publishes `message` if the step is committed. Returns for how many subscriptions it is, as far as the primary knows.
+    /// Publishes `message` if the step is committed. Returns the number of matching subscriptions that the primary knows of.
     pub(crate) fn publish(&mut self, message: Message) -> Result<u64, Failure> {
         self.check_may_write()?;
         self.check_reaches(&message.channel)?;
@@ -44,7 +44,8 @@ impl Draft<'_> {
         Ok(count)
     }
 
-    /// The draft matches the patterns itself. So if that is much work, it takes a turn and holds no lock meanwhile.
+    /// Counts the subscriptions that match `channel`. The draft matches the patterns and spends the work, so that a run with
+    /// many patterns moves to a turn, where it holds no lock.
     fn count_receivers(&mut self, is_sharded: bool, channel: &Blob) -> Result<u64, Failure> {
         let (mut all, mut after) = (0, None);
         loop {

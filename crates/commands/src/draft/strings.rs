@@ -1,7 +1,7 @@
 //! Strings in a draft, whether they are whole records or [long](LongString).
 //!
-//! A string becomes a long one when it is changed in part, or is too large for a record. It stays one until it is replaced.
-//! One with a content type stays whole, because a head has no room for that.
+//! A large string is cut into pieces when a part of it is changed, or when it is too large for a record. It stays in pieces until it
+//! is replaced. A string with a content type stays whole, because a head has no room for the content type.
 
 use std::ops::Range;
 
@@ -22,7 +22,7 @@ impl Draft<'_> {
         if let Some((Some(_), _)) = found { Err(Failure::wrong_type()) } else { Ok(found.map(|(_, length)| length)) }
     }
 
-    /// The whole string of `key`. It counts as a hit or a miss. While the caller holds it, a write has to copy it.
+    /// The whole string of `key`. It counts as a hit or a miss. While the caller holds the result, a write has to copy the string.
     pub(crate) fn string(&mut self, key: &Key) -> Result<Option<Blob>, Failure> {
         self.string_length(key)?.map(|length| self.string_part(key, 0..length)).transpose()
     }
@@ -88,7 +88,7 @@ impl Draft<'_> {
         self.adopt_any(key, long.into_collection())
     }
 
-    /// Refuses a string of this size.
+    /// Refuses a string of `bytes` if that is too large.
     pub(crate) fn check_string(&self, bytes: usize) -> Result<(), Failure> {
         super::refuse_above(self.string_bytes_max(), bytes)
     }

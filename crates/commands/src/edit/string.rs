@@ -70,7 +70,7 @@ impl Set {
 }
 
 impl StringEdit {
-    /// Whether it can't change the key.
+    /// Whether the edit can't change the key.
     #[inline]
     pub const fn is_read(&self) -> bool {
         matches!(self, Self::Get | Self::StrLen | Self::GetRange(..) | Self::GetEx(Expiry::Keep))
@@ -86,7 +86,7 @@ impl StringEdit {
         )
     }
 
-    /// Whether it counts as a hit or a miss.
+    /// Whether the edit counts as a hit or a miss.
     pub(crate) const fn is_lookup(&self) -> bool {
         self.is_read()
             || matches!(self, Self::GetDel | Self::GetEx(_) | Self::Set(Set { reply: SetReply::OldValue, .. }))
@@ -110,7 +110,7 @@ impl StringEdit {
         }
     }
 
-    /// How many bytes it builds at most beyond its own, as far as that shows without the value.
+    /// How many bytes the edit may allocate beyond its arguments, as far as the arguments alone show that.
     pub fn announced_bytes(&self) -> usize {
         let bytes = match self {
             Self::SetRange(at, _) => *at,
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_value_keeps_only_what_it_is_told_to() {
+    fn set_keeps_the_ttl_only_with_keepttl_and_incr_keeps_ttl_and_type() {
         let with = |expiry| {
             let mut state = state("old", Some(70));
             let set = Set { value: text("new"), condition: Condition::Always, expiry, reply: SetReply::Ok };
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_counted_from_both_ends() {
+    fn getrange_counts_indices_from_both_ends() {
         for (first, last, expected) in [
             (0, -1, "hello"),
             (1, 3, "ell"),
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_may_be_taken_or_given_another_end() {
+    fn getdel_deletes_the_key_and_getex_changes_its_ttl() {
         assert_eq!(done(state("a", None), &StringEdit::GetDel), (Reply::Text(text("a")), Some(None)));
         assert_eq!(done(State::default(), &StringEdit::GetDel), (Reply::Null, None));
         let expire = |expiry| done(state("a", Some(9)), &StringEdit::GetEx(expiry));

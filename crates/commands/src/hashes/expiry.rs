@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_go_at_their_deadlines_and_the_hash_with_the_last() {
+    fn fields_expire_at_their_deadlines_and_the_hash_with_its_last_field() {
         let mut store = Store::new();
         store.check(
             "hset h a 1 b 2 c 3 -> :3

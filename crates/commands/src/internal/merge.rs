@@ -1,4 +1,4 @@
-//! Joins a restored collection with what its key holds, once.
+//! Merges a restored collection into the one that its key already holds, at most once.
 //!
 //! The parts of a large collection are staged as those of a restore. Its last part joins all of it in one step, so a merge that
 //! is cut off or refused has changed nothing, and workers see all old jobs in their order or none. That step writes the smaller
@@ -38,7 +38,7 @@ pub(super) static MERGE: Spec = row("jumpgate.merge", L4, -6, FILL, [1, 3, 1], "
 pub(super) static MERGE_UNREMEMBERED: Spec =
     row("jumpgate.merge-unremembered", L5, -6, FILL, [1, 3, 1], "", "", "", "", Handler::Draft(merge));
 
-/// What has become of a part. The first two numbers are those of [`restore_step`], too.
+/// The result of merging a part. The first two numbers are those of [`restore_step`], too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Merged {
@@ -63,13 +63,13 @@ impl Merged {
 /// The keys of a merge, which are in one partition.
 #[derive(Clone, Copy, Debug)]
 pub struct Keys<'a> {
-    /// That of the collection.
+    /// The collection's key.
     pub key: &'a Key,
     /// As in [`restore_step`].
     pub staging: &'a Key,
     /// The same for all keys of this key space and partition.
     pub ledger: &'a Key,
-    /// Whether the ledger gets this merge's fingerprint. Without that it is only read, which needs level 5.
+    /// Whether the ledger gets this merge's fingerprint. If not, the ledger is only read, which needs level 5.
     pub is_remembered: bool,
 }
 
@@ -186,7 +186,7 @@ fn remember(draft: &mut Draft<'_>, ledger: &Key, id: &[u8]) -> Result<(), Failur
 
 // ---- the types ------------------------------------------------------------------------------------------------------
 
-/// Spends the time for a member that is looked up, and the memory if it `is_written`. Returns that.
+/// Spends the time for a member that is looked up, and the memory if it `is_written`. Returns `is_written`.
 fn visit(draft: &mut Draft<'_>, bytes: usize, is_written: bool) -> Result<bool, Failure> {
     draft.spend(1 + bytes / 1024, if is_written { bytes } else { 0 }).map(|()| is_written)
 }
@@ -232,7 +232,7 @@ fn join_sorted_sets(
     Ok((large.len() > length).then_some(large))
 }
 
-/// The present members stay in their order, and those that they lack lie beyond them at `end`, in theirs.
+/// The present members keep their order. The restored members that are missing among them are added at `end`, in their own order.
 fn join_lists(draft: &mut Draft<'_>, present: List, restored: List, end: End) -> Result<Option<List>, Failure> {
     let is_present = find_present(draft, &present, &restored, end)?;
     let lacking = is_present.iter().filter(|it| !**it).count();
@@ -284,7 +284,7 @@ fn find_present(draft: &mut Draft<'_>, present: &List, restored: &List, end: End
     towards(restored, end).map(take).collect()
 }
 
-/// The members of `list`; that at `end` comes last.
+/// The members of `list`, ordered so that the member at `end` comes last.
 fn towards(list: &List, end: End) -> impl Iterator<Item = &[u8]> {
     let mut members = list.range(0..list.len()).map(Item::bytes);
     std::iter::from_fn(move || if end == End::Right { members.next() } else { members.next_back() })

@@ -239,7 +239,7 @@ impl Combination {
     }
 }
 
-/// Each of the `others` costs what it or the `first` has, whichever is less.
+/// The work for each of the `others` is its own size or that of the `first`, whichever is smaller.
 fn difference<'a>(draft: &mut Draft<'_>, first: &'a Operand, others: &[Operand]) -> Result<Vec<Scored<'a>>, Failure> {
     let (smaller, larger): (Vec<_>, Vec<_>) = others.iter().partition(|other| other.len() < first.len() / 2);
     let (mut excluded, mut result) = (BTreeSet::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! `HSCAN`, `SSCAN` and `ZSCAN`. Their cursors need no memory, and hold on any copy.
+//! `HSCAN`, `SSCAN` and `ZSCAN`. Their cursors need no memory on the server, and are valid on any copy.
 
 use jumpgate_types::api::CollectionKind;
 use jumpgate_types::base::Level;

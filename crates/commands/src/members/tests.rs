@@ -268,7 +268,7 @@ fn work_is_spent_by_the_answer_and_not_by_the_collection() {
     store.check("zremrangebyrank z 0 1000 -> ERR the command took too long \n zremrangebyrank z 1 -1 -> :2999");
 }
 
-/// Then a million members fit into the memory of a turn.
+/// At this cost, a million members fit into the memory of a turn.
 #[test]
 fn a_read_of_all_members_takes_at_most_128_bytes_for_each() {
     let mut store = filled(2000);

@@ -110,7 +110,7 @@ fn a_step_that_panics_changes_nothing_and_spares_the_one_before_it() {
 }
 
 #[test]
-fn wherever_the_work_ends_each_step_is_whole_or_left_for_the_next_run() {
+fn with_any_budget_a_step_is_done_wholly_or_left_for_the_next_run() {
     let mut seen = Vec::new();
     for work_left in 0..100 {
         let mut map = Map { work_left, ..Map::new() };
@@ -141,7 +141,7 @@ fn a_full_store_refuses_a_transaction_as_a_whole_and_only_if_it_grows() {
 }
 
 #[test]
-fn only_growth_that_was_judged_needs_room() {
+fn incr_and_lmove_need_no_memory_on_a_full_node() {
     let mut store = crate::testing::Store::new();
     store.check("set n 1 -> OK \n rpush jobs a b -> :2");
     store.environment.room = MemoryQuota { bytes: 0, lent_bytes: 0, overdraft_bytes: 0, memory_bytes_max: 1 };
@@ -160,7 +160,7 @@ fn a_step_with_too_many_keys_is_declined_before_later_steps_run() {
 }
 
 #[test]
-fn the_scripts_of_readers_push_out_only_their_own_oldest() {
+fn script_load_by_a_reader_evicts_only_the_oldest_script_of_readers() {
     let mut map = Map::new();
     let digest = |nth: u8| -> Digest { std::array::from_fn(|_| nth) };
     let reader = Access { may_write: false, ..Access::ALL };

@@ -11,13 +11,13 @@ use crate::glob;
 /// A command that the client's own node answers.
 #[derive(Debug, PartialEq)]
 pub enum ConnectionCommand {
-    /// It changes nothing of the connection.
+    /// The command leaves the connection's state as it is.
     Local(LocalCommand),
-    /// It changes the state of the connection.
+    /// The command changes the connection's state.
     Session(SessionCommand),
 }
 
-/// A command that the node answers itself. Those with subcommands have the arguments after their name.
+/// A command that the node answers itself. A variant with a list has the arguments after the command's name.
 #[derive(Debug, PartialEq)]
 pub enum LocalCommand {
     /// `PING`
@@ -121,11 +121,11 @@ pub enum SessionCommand {
 /// A change of a client's subscriptions.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SubscriptionChange {
-    /// Otherwise it unsubscribes.
+    /// `false` if the client unsubscribes.
     pub subscribes: bool,
-    /// What the names are.
+    /// Whether the names are channels, patterns or shard channels.
     pub kind: TopicKind,
-    /// If there are none, it unsubscribes from all of that kind.
+    /// Without names, the client unsubscribes from all topics of that kind.
     pub names: Vec<Blob>,
 }
 
@@ -173,7 +173,7 @@ pub struct Scan {
 }
 
 impl KeyspaceCommand {
-    /// The beginning of all names that it concerns.
+    /// The common prefix of all names that the command concerns.
     #[must_use]
     pub fn prefix(&self) -> Vec<u8> {
         match self {

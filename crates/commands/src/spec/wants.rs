@@ -13,32 +13,32 @@ use crate::draft::Draft;
 /// What a command waits for, and how long.
 #[derive(Clone, Debug)]
 pub struct Wants {
-    /// Zero is for ever.
+    /// Zero means no limit.
     pub timeout: Duration,
     /// What the client waits for. Clients with the same key and demand share a queue.
     pub demand: Demand,
-    /// The end from which it pops, if its reply is all that is left of the jobs.
+    /// The end of the list from which the command pops, if the jobs then exist only in its reply and so need a hold.
     pub end: Option<End>,
-    /// Rewrites words that mean "from now on", after the first try.
+    /// After the first try, replaces arguments that mean "from now on", such as the `$` of `XREAD`.
     pub(crate) resolve: Option<Resolve>,
 }
 
-/// Gives the words for further tries, if they are others.
+/// Returns the command's words for further tries, or `None` if they stay the same.
 type Resolve = fn(Args<'_>, &mut Draft<'_>) -> Result<Option<Words>, Failure>;
 
-/// What clients want of a key. Those with the same demand stand in one queue.
+/// What a client waits for at a key. Clients with the same demand wait in one queue.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Demand {
-    /// Entries of a stream. They take nothing from each other.
+    /// New entries of a stream. Every waiting client gets them.
     Entries,
-    /// The entries of a stream that are new to this consumer group. The first takes them.
+    /// The entries of a stream that are new to this consumer group. The first waiting client takes them.
     Group(Blob),
-    /// Members of such a collection. Each takes at least one.
+    /// Members of a collection of this kind. Each served client takes at least one.
     Members(CollectionKind),
 }
 
 impl Wants {
-    /// A command that waits for this long, and needs neither a hold nor other words.
+    /// For a command that needs no hold, and whose words stay the same in each try.
     pub(crate) const fn new(timeout: Duration, demand: Demand) -> Self {
         Self { timeout, demand, end: None, resolve: None }
     }

@@ -1,4 +1,5 @@
-//! `entries-read` and `lag` of a group. They follow Redis 8, which counts them along and knows neither behind a deleted entry.
+//! `entries-read` and `lag` of a group. As in Redis 8, they are counted as the group reads, and are unknown while a deleted
+//! entry lies ahead of the group.
 
 use jumpgate_collections::{Group, Stream, StreamId, StreamState};
 

@@ -127,7 +127,8 @@ impl<'a> Read<'a> {
         mut group: Group,
         room: &mut Room,
     ) -> Result<Vec<Reply>, Failure> {
-        // A full node lets consumers read, so that they can drain it. One that acknowledges nothing would only fill it further.
+        // A full node lets consumers read, so that they can drain it. A consumer that acknowledges nothing would only fill
+        // the node further.
         if !self.no_ack && stream.count_pending(group.hash, Some(visit.consumer.hash)) >= PENDING_WHEN_FULL_MAX {
             draft.deny_oom();
         }

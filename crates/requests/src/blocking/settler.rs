@@ -1,4 +1,4 @@
-//! The requests of a gateway that end its holds in one partition. Those that gather during one request share the next.
+//! A gateway's requests that settle its holds in one partition. Settlements that arrive during a request are batched into the next.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,19 +11,19 @@ use jumpgate_types::redis::{Access, Blocking, ErrorCode, Protocol, Reply, Settle
 use crate::lane::{Client, Lane, Numbering, Queued};
 use crate::retry::PAUSE;
 
-/// If more wait, the oldest is dropped. The primary puts its jobs back then.
+/// If more settlements wait, the oldest is dropped. The primary then puts the jobs of that hold back.
 const WAITING_MAX: usize = 1 << 18;
 
-/// A confirmation that takes longer becomes a put-back. The cluster has failed for so long that the client's own next command
-/// may have too, and some workers forget their job then.
+/// A confirmation that takes longer becomes a put-back. After so long a failure, the client's own next command
+/// may have failed too, and some workers then forget their job.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(1);
 
-/// Settlements with one [route](Key::route_of_hold). It sends each until a primary has answered.
+/// Sends the settlements with one [route](Key::route_of_hold), and repeats each until a primary has answered.
 #[derive(Debug)]
 pub struct Settler {
     lane: Lane,
     waiting: VecDeque<Settlement>,
-    /// Those in the lane.
+    /// The settlements of the request under way.
     sent: Vec<Settlement>,
     /// When the lane gives up.
     deadline: Instant,
@@ -57,7 +57,7 @@ impl Settler {
                 Some(Reply::Error(it)) if matches!(it.code, ErrorCode::Unavailable | ErrorCode::Unknown) => {
                     self.sent.iter_mut().chain(&mut self.waiting).for_each(|settlement| settlement.delivered = None);
                 }
-                // The primary looks after the holds that have stayed.
+                // If some holds couldn't be settled, the primary puts their jobs back later.
                 Some(_) => self.sent.clear(),
                 None => {}
             }

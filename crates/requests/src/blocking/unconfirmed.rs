@@ -1,4 +1,4 @@
-//! When a job that has reached its worker is confirmed, and when it goes back.
+//! Decides whether a job that has reached its worker is confirmed, or put back into its list.
 //!
 //! Some workers note a job in the store before they begin it, on another connection, and drop the job if that write fails. A
 //! gateway can't tell which write is such a note. It can tell whether the worker goes on, and whether anything has failed:
@@ -35,7 +35,7 @@ pub struct Faults {
 impl Faults {
     /// The shortest grace period.
     pub const GRACE_MIN: Duration = Duration::from_secs(1);
-    /// The longest one, which leaves time for a confirmation before the primary puts the job back.
+    /// The longest grace period, which leaves time for a confirmation before the primary puts the job back.
     const GRACE_MAX: Duration = Duration::from_secs(5);
 
     /// For a cluster in which a failover takes up to `failover`.
@@ -45,10 +45,10 @@ impl Faults {
     }
 }
 
-/// All that speaks against confirming a job.
+/// The reasons that a node may have not to confirm a job.
 #[derive(Clone, Copy, Debug)]
 pub struct Doubts {
-    /// Those of the node.
+    /// The node's recent faults.
     pub faults: Faults,
     /// When the node last gave the worker's address a [refusal](is_refusal).
     pub refused_at: Option<Instant>,
@@ -56,7 +56,7 @@ pub struct Doubts {
     pub has_slow_write: bool,
 }
 
-/// Whether this error is one that the same command may not get later, and so a reason to deliver a job again.
+/// Whether this error is temporary. The worker's note may have failed with it, which is a reason to deliver the job again.
 #[must_use]
 pub const fn is_refusal(code: ErrorCode) -> bool {
     use ErrorCode::{ClusterDown, Loading, OutOfMemory, Unavailable, Unknown};
@@ -75,7 +75,7 @@ struct Job {
     settlement: Settlement,
     popped_at: Instant,
     acknowledged_at: Instant,
-    /// When to look at it next; never after a fault, while its connection is open.
+    /// When the job is judged next. After a fault, that is only when its connection closes.
     due_at: Instant,
     has_seen_fault: bool,
     has_seen_slow_write: bool,
@@ -129,7 +129,7 @@ impl Unconfirmed {
 }
 
 impl Job {
-    /// Whether it is confirmed or goes back. `None` if it is too early to say.
+    /// Whether the job is confirmed (`true`) or put back. `None` if it is too early to say.
     fn judge(&mut self, now: Instant, doubts: Doubts, is_closed: bool) -> Option<bool> {
         let Doubts { faults: Faults { last_ago, grace }, refused_at, has_slow_write } = doubts;
         let is_recent = |ago: Duration| ago <= now.since(self.popped_at) + grace;

@@ -7,8 +7,8 @@
 //!            └─ served, or an error of the command ─▶ its reply
 //! ```
 //!
-//! A failure of the cluster only delays it. There are two exceptions: a first try without a quorum is refused like other
-//! commands, once its client's patience is over, and a try with an unknown outcome is reported unless a hold tells that outcome later.
+//! A failure of the cluster only delays the command, with two exceptions. Without a quorum, a first try is refused like any other
+//! command once the client's patience is over. And a try with an unknown outcome is an error, unless a hold can show the outcome later.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,43 +27,43 @@ use crate::retry::{self, PAUSE};
 
 /// A wait is renewed this often, so that a lost request or wake delays nobody for long.
 const RENEWED_EVERY: Duration = Duration::from_secs(1);
-/// With many waiters it is renewed less often: all of them together, once in this time.
+/// With many waiters, waits are renewed less often: a node sends about one renewal in this time.
 const RENEWAL_SHARE: Duration = Duration::from_millis(3);
-/// Renewals fall on multiples of this time. Waking a node costs more than a renewal, so many share that.
+/// Renewals fall on multiples of this time. Waking a node costs more than a renewal, so many renewals share one wake-up.
 const RENEWAL_TICK: Duration = Duration::from_millis(100);
-/// After an error, it is sent again so many times as often.
+/// After an error, a wait is sent again after this fraction of the time between renewals.
 const RETRIES_PER_RENEWAL: u32 = 50;
 /// The time for a wait's way to the primary and back.
 const TRAVEL: Duration = Duration::from_millis(400);
-/// A longer timeout is no limit. The sum with a clock can't overflow then.
+/// A longer timeout counts as no limit, so that adding a timeout to the clock can't overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(50 * 365 * 24 * 60 * 60);
 
-/// The surroundings of a waiter.
+/// What a waiter needs to know of its client and its node.
 #[derive(Clone, Copy, Debug)]
 pub struct Gateway<'a> {
     /// The client.
     pub client: Client<'a>,
     /// The node.
     pub node: NodeId,
-    /// The number of its clients that wait.
+    /// The number of the node's blocked clients.
     pub waiters: usize,
 }
 
 /// What the caller does next.
 #[derive(Debug)]
 pub enum Action {
-    /// Send this, and pass in its answer, whatever the client does meanwhile.
+    /// Send this request, and pass in its answer, whatever the client does meanwhile.
     Try(Request),
-    /// Send this. Pass in its answer, unless the client leaves or its [time](Waiter::deadline) is over before.
+    /// Send this request. Pass in its answer, unless the client leaves or its [time](Waiter::deadline) is over before.
     Wait(Request),
-    /// Give the client this, and [end](Waiter::end).
+    /// Give the client this reply, and [end](Waiter::end).
     Reply(Reply),
 }
 
 /// What is left to do for a command that has ended.
 #[derive(Debug)]
 pub struct Ending {
-    /// Gives up its place. It needs no answer.
+    /// The request that takes the client out of the primary's queue. It needs no answer.
     pub leave: Option<Request>,
     /// For a [`Settler`](super::Settler). If the client's side doesn't acknowledge the reply, clear [`Settlement::delivered`].
     pub settlement: Option<Settlement>,
@@ -85,15 +85,15 @@ pub struct Waiter {
     /// The try whose hold has the jobs of the reply.
     held: Option<u32>,
     renewal: Duration,
-    /// The number of nodes that have its write.
+    /// The number of nodes that have the command's write.
     pub copies: Option<u8>,
 }
 
 #[derive(Debug)]
 enum State {
-    /// It tries next.
+    /// The next request is a try.
     Due,
-    /// It tries again, if the client has time left.
+    /// A try has failed. Another follows if the client has time left.
     Failed,
     Trying(Box<Lane>),
     Waiting,
@@ -127,31 +127,31 @@ impl Waiter {
         self.deadline
     }
 
-    /// A key of its partition.
+    /// A key of the command's partition.
     #[must_use]
     pub const fn key(&self) -> &Key {
         &self.route
     }
 
-    /// Whether its next request is another attempt of a try.
+    /// Whether the next request is another attempt of a try.
     #[must_use]
     pub fn is_repeating(&self) -> bool {
         matches!(&self.state, State::Trying(lane) if lane.is_repeating())
     }
 
-    /// Whether what it pops is held.
+    /// Whether popped jobs go into a hold.
     #[must_use]
     pub const fn holds(&self) -> bool {
         self.holds
     }
 
-    /// Whether a primary has had nothing for it.
+    /// Whether a try has found nothing, so that the client has a place in the primary's queue.
     #[must_use]
     pub const fn has_waited(&self) -> bool {
         self.ticket.since != Ticket::NEW
     }
 
-    /// Whether it can end now with nothing taken, or with all put back that was.
+    /// Whether the command can end now without losing a job: no try has popped, or a hold lets the jobs be put back.
     #[must_use]
     pub const fn can_stop(&self) -> bool {
         !matches!(self.state, State::Done(_)) && (self.holds || !self.is_in_doubt)
@@ -168,7 +168,8 @@ impl Waiter {
             match &mut self.state {
                 State::Due | State::Failed => self.begin_try(gateway.node),
                 State::Trying(lane) => {
-                    // A hold tells the outcome of a try. A stored reply could name a job that has long gone back.
+                    // With holds, a new try finds out the outcome. Repeating this try could return a stored reply whose job
+                    // was put back long ago.
                     let patience = gateway.client.patience.filter(|_| !(self.holds && self.is_in_doubt));
                     match lane.poll_request(now, Client { patience, ..gateway.client }, numbering) {
                         Some(request) => return Action::Try(request),
@@ -199,7 +200,7 @@ impl Waiter {
         if self.take_reply(may_pass) { pause } else { pause.max(PAUSE) }
     }
 
-    /// Ends it, with or without a reply.
+    /// Ends the command, with or without a reply.
     pub fn end(mut self, now: Instant, numbering: &mut impl Numbering) -> Ending {
         if let State::Trying(lane) = &mut self.state {
             lane.give_up(Error::Busy("its client has left".to_owned()), numbering);

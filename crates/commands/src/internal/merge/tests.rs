@@ -96,7 +96,7 @@ proptest! {
 }
 
 #[test]
-fn what_is_present_wins_whichever_side_is_larger() {
+fn present_members_win_over_restored_ones_whichever_side_is_larger() {
     for (part_members, more) in [(2, 0), (9, 0), (2, 5), (9, 5)] {
         let others = |word: fn(usize) -> String| (0..more).map(word).collect::<String>();
         in_both_forms(|mut store| {
@@ -147,7 +147,7 @@ fn an_unremembered_merge_reads_the_ledger_and_adds_nothing_to_it() {
 }
 
 #[test]
-fn another_type_stays_and_can_be_merged_when_it_is_gone() {
+fn a_key_of_another_type_blocks_a_merge_until_it_is_deleted() {
     for command in ["set k v", "sadd k a"] {
         in_both_forms(|mut store| {
             store.reply(command);
