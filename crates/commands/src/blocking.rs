@@ -57,7 +57,8 @@ fn attempt(client: &BlockedClient, held: Option<u32>, find: FindSpec, draft: &mu
     let spec = find(args.get(0)).filter(|spec| spec.takes(args.count()));
     let known = spec.and_then(|spec| Some((spec, spec.wants?(args)?)));
     let (spec, wants) = known.ok_or_else(|| Failure::generic("the key's primary doesn't know this command"))?;
-    let (has_waited, held) = (client.ticket.since != Ticket::NEW, held.zip(wants.end));
+    let has_waited = client.ticket.since != Ticket::NEW;
+    let held = held.zip(wants.end);
     draft.blocking = BlockingMode { has_waited, is_held: held.is_some() };
     let served = match held {
         Some((number, end)) => holds::pop(draft, client, spec, number, end),

@@ -146,7 +146,8 @@ impl DataCommand {
     #[must_use]
     pub fn split(&self) -> Option<(Fold, impl Iterator<Item = Self>)> {
         let Handler::Each(fold, _) = self.spec.handler else { return None };
-        let (args, width) = (self.args(), usize::from(self.spec.keys[2].unsigned_abs()));
+        let args = self.args();
+        let width = usize::from(self.spec.keys[2].unsigned_abs());
         // A lone `GET` or `SET` takes a faster path through a node.
         let spec = match fold {
             Fold::List => table::find(b"get")?,
@@ -197,7 +198,7 @@ mod tests {
 
     #[test]
     fn a_command_on_independent_keys_is_split_into_one_for_each() {
-        let parts = |line| command(line).split().map(|(_, parts)| parts.map(|it| it.call).collect::<Vec<_>>());
+        let parts = |line| command(line).split().map(|(_, parts)| parts.map(|part| part.call).collect::<Vec<_>>());
         let calls = |lines: [&str; 2]| Some(lines.map(|line| command(line).call).into());
         assert_eq!(parts("MSET a 1 b 2"), calls(["set a 1", "set b 2"]));
         assert_eq!(parts("unlink a b"), calls(["unlink a", "unlink b"]));

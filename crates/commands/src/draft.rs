@@ -101,7 +101,7 @@ impl Entry {
 
     /// The size of the value and the content type, without rows. `None` for a missing key.
     fn record_bytes(&self) -> Option<usize> {
-        let of_type = |record: &Record| record.content_type.as_ref().map_or(0, |it| it.stored_bytes().len());
+        let of_type = |record: &Record| record.content_type.as_ref().map_or(0, |kind| kind.stored_bytes().len());
         self.state.record.as_ref().map(|record| record.value.len() + of_type(record))
     }
 
@@ -112,7 +112,7 @@ impl Entry {
 
     /// The bytes that are replicated for the entry, without its key.
     fn sent_bytes(&self) -> usize {
-        self.record_bytes().unwrap_or(0) + self.collection.as_ref().map_or(0, |it| it.written().bytes)
+        self.record_bytes().unwrap_or(0) + self.collection.as_ref().map_or(0, |members| members.written().bytes)
     }
 }
 
@@ -211,7 +211,8 @@ impl<'a> Draft<'a> {
 
     /// Applies `edit` to `key`.
     pub(crate) fn edit(&mut self, key: &Key, edit: &Edit) -> Result<Reply, Failure> {
-        let (value_bytes, context) = (edit.value().map_or(0, |value| value.len()), self.context());
+        let value_bytes = edit.value().map_or(0, |value| value.len());
+        let context = self.context();
         self.check_string(value_bytes)?;
         if edit.is_blind() || *edit == Edit::DELETE {
             return self.replace(key, value_bytes, |entry| edit.apply(&mut entry.state, context));
@@ -366,7 +367,8 @@ impl<'a> Draft<'a> {
         if key.is_hold() {
             return Ok(());
         }
-        let (bytes, most) = (key.name().len(), self.environment.key_bytes_max);
+        let bytes = key.name().len();
+        let most = self.environment.key_bytes_max;
         if bytes > most && self.space() == KeySpace::Main {
             return Err(Failure::generic(format!("the key has {bytes} bytes; at most {most} are allowed")));
         }
@@ -398,7 +400,8 @@ impl<'a> Draft<'a> {
     }
 
     fn keep_read(&mut self, key: &Key, record: Option<Record>) {
-        let rows = record.as_ref().and_then(|it| Head::rows_of(key.space(), it.content_type.as_ref(), &it.value));
+        let rows =
+            record.as_ref().and_then(|record| Head::rows_of(key.space(), record.content_type.as_ref(), &record.value));
         self.entries.insert(key.clone(), Entry::of(record, rows.map(|(id, _)| id)));
     }
 
@@ -415,7 +418,7 @@ impl<'a> Draft<'a> {
     fn read_once(&mut self, key: &Key, edit: &Edit) -> Result<Reply, Failure> {
         self.check(key)?;
         let mut state = State { record: self.fetch(key)?, ..State::default() };
-        if state.record.as_ref().is_some_and(|it| it.is_long_string() || self.has_expired_fields(key, it)) {
+        if state.record.as_ref().is_some_and(|record| record.is_long_string() || self.has_expired_fields(key, record)) {
             return self.edit(key, edit);
         }
         if edit.is_lookup() {
@@ -459,12 +462,14 @@ impl<'a> Draft<'a> {
         change: impl FnOnce(&mut Entry) -> T,
     ) -> T {
         let entry = self.entries.get_mut(key).expect("the key is loaded");
-        let (before, sent_before) = (stored_bytes.or(entry.stored_bytes()), entry.sent_bytes());
+        let before = stored_bytes.or(entry.stored_bytes());
+        let sent_before = entry.sent_bytes();
         let was_changed = std::mem::take(&mut entry.state.is_changed);
         let result = change(entry);
         if entry.state.is_changed {
             entry.collection.take_if(|_| !entry.state.record.as_ref().is_some_and(Record::is_head));
-            let (after, around) = (entry.stored_bytes(), key.as_bytes().len() + RECORD_BYTES);
+            let after = entry.stored_bytes();
+            let around = key.as_bytes().len() + RECORD_BYTES;
             let totals = &mut self.totals;
             let stored = |size: Option<usize>| size.map_or(0, |size| (size + around) as i64);
             totals.added_bytes += stored(after) - stored(before);
@@ -577,7 +582,7 @@ impl Draft<'_> {
         keys.retain(|key| !self.entries.contains_key(key));
         let mut visited = 0;
         keys.extend(
-            own.inspect(|_| visited += 1).filter(|(_, it)| it.state.record.is_some()).map(|(key, _)| key.clone()),
+            own.inspect(|_| visited += 1).filter(|(_, entry)| entry.state.record.is_some()).map(|(key, _)| key.clone()),
         );
         keys.sort_unstable();
         self.spend(visited, 0)?;
@@ -650,7 +655,8 @@ impl<'a> Draft<'a> {
 
     /// Runs `act`, and undoes only its changes if it fails.
     pub(crate) fn attempt<T>(&mut self, act: impl FnOnce(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
-        let (undo_length, totals) = (self.undo.len(), self.totals);
+        let undo_length = self.undo.len();
+        let totals = self.totals;
         self.kept_until = totals.changes;
         act(self).inspect_err(|_| self.undo_to(undo_length, totals))
     }

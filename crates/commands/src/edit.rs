@@ -344,7 +344,8 @@ impl Edit {
             Self::Expire { expiry, condition } => {
                 let Some(record) = record else { return Reply::Number(0) };
                 let ttl = expiry.ttl(record.ttl, context.now_ms);
-                let (new, old) = (ttl.as_ref().map_or(Some(0), ms), ms(&record.ttl));
+                let new = ttl.as_ref().map_or(Some(0), ms);
+                let old = ms(&record.ttl);
                 // A time beyond the longest is later than any that a key has.
                 let new = new.map(|ms| ms + u64::from(ms == TTL_MS_MAX));
                 if !condition.holds(old, new) {
@@ -434,7 +435,8 @@ mod tests {
 
     #[test]
     fn expire_sets_a_ttl_only_if_its_condition_holds() {
-        let (done, not) = (Reply::Number(1), Reply::Number(0));
+        let done = Reply::Number(1);
+        let not = Reply::Number(0);
         for (options, if_persistent, if_earlier, if_later) in [
             (&[][..], &done, &done, &done),
             (&[&b"nx"[..]], &done, &not, &not),

@@ -30,7 +30,8 @@ pub(crate) fn eval(
     if !spec.is_write() && !flags.no_writes && script.text.starts_with(b"#!") {
         return Err(Failure::generic("Can not execute a script with write flag using *_ro command."));
     }
-    let (count, words) = (spec.key_positions(args)?.count(), args.iter_from(3).collect::<Vec<_>>());
+    let count = spec.key_positions(args)?.count();
+    let words = args.iter_from(3).collect::<Vec<_>>();
     let function = spec.has(CommandFlags::CALLS_FUNCTION).then(|| args.get(1));
     let call = ScriptCall {
         function,
@@ -79,7 +80,8 @@ impl Host for Caller<'_, '_> {
     }
 
     fn permits(&mut self, words: &Words) -> Option<bool> {
-        let (args, access) = (Args::of(words, self.draft.space()), &self.draft.run().access);
+        let args = Args::of(words, self.draft.space());
+        let access = &self.draft.run().access;
         let spec = table::find(args.get(0))?;
         let reaches = spec.key_positions(args).is_ok_and(|mut keys| keys.all(|nth| access.reaches(args.get(nth))))
             && (!spec.publishes() || access.reaches(args.get(1)));

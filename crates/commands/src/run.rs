@@ -124,7 +124,8 @@ fn execute_steps(
     mut draft: Draft<'_>,
     mut interpreter: Option<&mut (dyn Interpreter + '_)>,
 ) -> Result<Outcome, Halt> {
-    let (mut replies, mut sizes) = (Vec::with_capacity(steps.len()), Sizes::default());
+    let mut replies = Vec::with_capacity(steps.len());
+    let mut sizes = Sizes::default();
     for step in steps {
         let is_first = replies.is_empty();
         if !is_first && (sizes.replies >= REPLY_BYTES_ENOUGH || draft.should_yield()) {
@@ -150,7 +151,9 @@ fn execute_steps(
             break;
         }
     }
-    let (totals, hits, misses) = (draft.totals, draft.hits, draft.misses);
+    let totals = draft.totals;
+    let hits = draft.hits;
+    let misses = draft.misses;
     let added_bytes = sizes.added_bytes.min(totals.added_bytes.max(0).unsigned_abs());
     let bytes = totals.changed_bytes + totals.published_bytes + sizes.replies;
     let only_expires = totals.own_changes() == 0;
@@ -196,7 +199,8 @@ impl Sizes {
         let added_bytes = judged.as_ref().ok().and_then(|(_, bytes)| *bytes);
         let reply = judged.map(|(reply, _)| reply);
         let reply = Reply::from(reply.inspect_err(|_| draft.undo_step()));
-        let (bytes, totals) = (reply.bytes(), draft.totals);
+        let bytes = reply.bytes();
+        let totals = draft.totals;
         let Environment { run_bytes_max: bytes_max, reply_bytes_max, packing, .. } = *draft.environment();
         let of_reads = self.of_reads + if draft.has_step_changes() { 0 } else { bytes };
         let keys_max = packing.map_or(limits::RUN_KEYS_MAX, |packing| packing.unpacked_keys_max);
@@ -206,7 +210,8 @@ impl Sizes {
             || totals.changed_bytes + told_bytes > limits::RUN_CHANGES_BYTES_MAX;
         let is_packed = packing.is_some() && totals.changes > 0 && is_large;
         // Of a packed run, only the replies must fit into one frame. Encoded, they are shorter than in memory.
-        let fits_a_frame = || bytes <= reply_bytes_max || encoded_bytes(&reply).is_ok_and(|it| it <= reply_bytes_max);
+        let fits_a_frame =
+            || bytes <= reply_bytes_max || encoded_bytes(&reply).is_ok_and(|size| size <= reply_bytes_max);
         let detail = if is_packed && !is_first {
             return None;
         } else if totals.changed_keys > keys_max && !is_packed {

@@ -160,9 +160,9 @@ impl Spec {
     pub fn key_positions(&self, args: Args<'_>) -> Result<impl Iterator<Item = usize> + use<>, Failure> {
         if let Handler::Script = self.handler {
             let is_function = self.has(CommandFlags::CALLS_FUNCTION);
-            let count = args
-                .integer(2)
-                .map_err(|it| if is_function { Failure::generic("Bad number of keys provided") } else { it })?;
+            let count = args.integer(2).map_err(|failure| {
+                if is_function { Failure::generic("Bad number of keys provided") } else { failure }
+            })?;
             let count = usize::try_from(count).map_err(|_| Failure::generic("Number of keys can't be negative"))?;
             if count > args.count().saturating_sub(3) {
                 return Err(Failure::generic("Number of keys can't be greater than number of args"));
@@ -170,7 +170,8 @@ impl Spec {
             return Ok((0..0).step_by(1).chain(3..3 + count));
         }
         let [first, last, step] = self.keys.map(isize::from);
-        let (end, step) = (if last < 0 { args.count() as isize + last } else { last } + 1, step.max(1));
+        let end = if last < 0 { args.count() as isize + last } else { last } + 1;
+        let step = step.max(1);
         if last < 0 && (end - first) % step != 0 {
             return Err(Failure::wrong_arity(self.name));
         }

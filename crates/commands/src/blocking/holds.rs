@@ -29,7 +29,8 @@ const JOB_BYTES: usize = 64;
 pub(super) fn fitting(draft: &mut Draft<'_>, list: &List, end: End, count: usize) -> Result<usize, Failure> {
     let count = count.min(list.len()).min(BYTES_MAX / JOB_BYTES);
     draft.spend(count / 16, 0)?;
-    let (mut members, mut bytes) = (list.range(0..list.len()), 0);
+    let mut members = list.range(0..list.len());
+    let mut bytes = 0;
     let next = || if end == End::Left { members.next() } else { members.next_back() };
     let fitting = std::iter::from_fn(next).take(count).take_while(|member| {
         bytes += member.len() + JOB_BYTES;
@@ -47,7 +48,8 @@ pub(super) fn pop(
     try_number: u32,
     end: End,
 ) -> Result<(Reply, Option<u32>), Failure> {
-    let (args, key) = (Args::of(&client.call.words, draft.space()), Key::of_hold(&draft.run().key, client.ticket.id));
+    let args = Args::of(&client.call.words, draft.space());
+    let key = Key::of_hold(&draft.run().key, client.ticket.id);
     // A hold exists if an earlier try has popped and its reply was lost. The client gets those jobs.
     if let Some(Hold { list, jobs, try_number, .. }) = read(draft, &key)? {
         let jobs = if spec.has(CommandFlags::POPS_MANY) {
@@ -60,7 +62,8 @@ pub(super) fn pop(
             Some(try_number),
         ));
     }
-    let (popped_at, mut first) = (draft.environment().unix_micros, None);
+    let popped_at = draft.environment().unix_micros;
+    let mut first = None;
     for nth in spec.key_positions(args)? {
         let list = args.key(nth)?;
         if let Some(record) = draft.read(&list)?.filter(|record| record.kind() == Some(CollectionKind::List)) {
@@ -101,7 +104,9 @@ fn read(draft: &mut Draft<'_>, key: &Key) -> Result<Option<Hold>, Failure> {
 /// Deletes holds, and puts their undelivered jobs back. Returns how many holds have to stay for now. Settling a hold twice
 /// does no harm.
 pub(super) fn settle(settlements: &[Settlement], draft: &mut Draft<'_>) -> Result<Reply, Failure> {
-    let (mut undelivered, mut bytes, mut staying) = (Vec::new(), 0, 0);
+    let mut undelivered = Vec::new();
+    let mut bytes = 0;
+    let mut staying = 0;
     for Settlement { hold: key, delivered } in settlements {
         let Some(hold) = read(draft, key)? else { continue };
         if *delivered == Some(hold.try_number) {
@@ -126,7 +131,8 @@ fn can_go_back(draft: &mut Draft<'_>, hold: &Hold) -> bool {
 }
 
 fn put_back(draft: &mut Draft<'_>, hold: &Hold) -> Result<(), Failure> {
-    let (end, is_new) = (if hold.is_left { End::Left } else { End::Right }, !draft.has(&hold.list)?);
+    let end = if hold.is_left { End::Left } else { End::Right };
+    let is_new = !draft.has(&hold.list)?;
     lists::push(draft, &hold.list, end, hold.jobs.iter().rev().map(|job| &job[..]))?;
     if let Some(at) = hold.expires_at.filter(|_| is_new) {
         draft.edit(&hold.list, &Edit::Expire { expiry: Expiry::Until(at), condition: ExpireCondition::default() })?;

@@ -57,7 +57,7 @@ pub(crate) static COMMANDS: &[Spec] = &[
 
 /// Parses a timeout in seconds.
 fn timeout(args: Args<'_>, nth: usize) -> Result<Duration, Failure> {
-    let text = std::str::from_utf8(args.get(nth)).ok().filter(|it| it.len() <= number::TEXT_BYTES_MAX);
+    let text = std::str::from_utf8(args.get(nth)).ok().filter(|text| text.len() <= number::TEXT_BYTES_MAX);
     let whole_hex = |text: &str| Some(u128::from_str_radix(text.strip_prefix("0x")?, 16).ok()? as f64);
     let seconds = text.and_then(|text| if number::is_float(text) { text.parse().ok() } else { whole_hex(text) });
     let ms = (1000.0 * seconds.ok_or_else(|| Failure::generic("timeout is not a float or out of range"))?).ceil();

@@ -16,7 +16,8 @@ type RowsOf = (CollectionId, ChangedRows);
 impl Draft<'_> {
     /// The changed keys, in the order of their last changes, and the changed rows of their collections.
     pub(crate) fn into_changes(self) -> (Vec<(Key, State)>, Vec<RowsOf>) {
-        let (mut finish, mut rows) = (self.finisher(), Vec::new());
+        let mut finish = self.finisher();
+        let mut rows = Vec::new();
         let mut changes: Vec<_> = self.entries.into_iter().filter(|(_, entry)| entry.state.is_changed).collect();
         changes.sort_unstable_by_key(|(_, entry)| entry.changed_at);
         let changes = changes.into_iter().map(|(key, mut entry)| {
@@ -28,8 +29,10 @@ impl Draft<'_> {
 
     /// Packs all changes and publications. Where a collection's head was replaced, a delete of its rows is added.
     pub(crate) fn into_pieces(self, packing: Packing) -> Vec<Piece> {
-        let (mut finish, mut packer) = (self.finisher(), Packer::new(packing));
-        let (mut dropped, mut kept) = (BTreeSet::new(), BTreeSet::new());
+        let mut finish = self.finisher();
+        let mut packer = Packer::new(packing);
+        let mut dropped = BTreeSet::new();
+        let mut kept = BTreeSet::new();
         packer.publish(self.published);
         for (key, mut entry) in self.entries.into_iter().filter(|(_, entry)| entry.state.is_changed) {
             if let Some((id, changed)) = finish(&key, &mut entry) {
@@ -51,7 +54,8 @@ impl Draft<'_> {
 
     /// Returns a function that gives an entry its final record, and returns the entry's changed rows.
     fn finisher(&self) -> impl FnMut(&Key, &mut Entry) -> Option<RowsOf> + use<> {
-        let (first, record_bytes_max) = (self.environment.collection_number, self.context().value_bytes_max);
+        let first = self.environment.collection_number;
+        let record_bytes_max = self.context().value_bytes_max;
         let cuts = first.is_some() && self.string_bytes_max() > record_bytes_max;
         let mut numbers = first.unwrap_or(0)..;
         move |key, entry| {

@@ -73,7 +73,8 @@ impl Draft<'_> {
     /// The collection or the pieces that the head of a loaded key names; `None` if it has no head.
     pub(super) fn members(&mut self, key: &Key) -> Result<Option<Collection>, Failure> {
         let entry = if let Some(entry) = self.entries.get(key) { entry } else { self.load(key)? };
-        let Some(head) = entry.state.record.as_ref().filter(|it| it.is_head() && entry.collection.is_none()).cloned()
+        let Some(head) =
+            entry.state.record.as_ref().filter(|record| record.is_head() && entry.collection.is_none()).cloned()
         else {
             return Ok(entry.collection.as_deref().cloned());
         };

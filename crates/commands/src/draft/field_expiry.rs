@@ -32,7 +32,8 @@ impl Draft<'_> {
     pub(super) fn expire_fields(&mut self, key: &Key) -> Result<(), Failure> {
         // If the step is undone, a later step must load the hash again, and so finds the expired fields again.
         self.undo.push(Undo::Unread(key.clone()));
-        let (changes, author) = (self.totals.changes, self.author.take());
+        let changes = self.totals.changes;
+        let author = self.author.take();
         self.is_expiring = true;
         let removed = self.remove_expired(key);
         (self.is_expiring, self.author) = (false, author);

@@ -21,7 +21,8 @@ impl Draft<'_> {
 
     /// Like [`Self::edit`], with the events of the command that this edit stands for.
     pub(crate) fn edit_and_notify(&mut self, key: &Key, edit: &Edit) -> Result<Reply, Failure> {
-        let (changes, reply) = (self.totals.own_changes(), self.edit(key, edit)?);
+        let changes = self.totals.own_changes();
+        let reply = self.edit(key, edit)?;
         if self.totals.own_changes() > changes {
             for (class, name) in events::of_edit(edit, self.entries[key].state.record.as_ref()) {
                 self.notify(*class, name, key);
@@ -35,7 +36,8 @@ impl Draft<'_> {
         self.check_may_write()?;
         self.check_reaches(&message.channel)?;
         self.check_size(message.payload.len())?;
-        let (is_sharded, channel) = (message.is_sharded, message.channel.clone());
+        let is_sharded = message.is_sharded;
+        let channel = message.channel.clone();
         let publication = Publication::Message(message);
         self.spend(1, publication.bytes())?;
         let count = self.count_receivers(is_sharded, &channel)?;
@@ -47,7 +49,8 @@ impl Draft<'_> {
     /// Counts the subscriptions that match `channel`. The draft matches the patterns and spends the work, so that a run with
     /// many patterns moves to a turn, where it holds no lock.
     fn count_receivers(&mut self, is_sharded: bool, channel: &Blob) -> Result<u64, Failure> {
-        let (mut all, mut after) = (0, None);
+        let mut all = 0;
+        let mut after = None;
         loop {
             let query = Query::Receivers { is_sharded, channel: channel.clone(), after };
             let found = self.source.ask(query).map_err(|halt| self.halt(halt))?;

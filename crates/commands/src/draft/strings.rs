@@ -51,7 +51,7 @@ impl Draft<'_> {
         self.check_string(value.len())?;
         let (content_type, ttl) = match self.read(key)? {
             Some(record) if record.kind().is_some() => return Err(Failure::wrong_type()),
-            Some(record) => (record.content_type.clone().filter(|it| !it.is_long_string()), record.ttl),
+            Some(record) => (record.content_type.clone().filter(|kind| !kind.is_long_string()), record.ttl),
             None => (None, None),
         };
         self.replace(key, value.len(), |entry| entry.state.put(Some(Record { value, content_type, ttl })))
@@ -100,7 +100,8 @@ impl Draft<'_> {
     /// Applies `edit` if the string of `key` is long, or becomes so. Otherwise it does nothing.
     pub(super) fn maybe_edit_long(&mut self, key: &Key, edit: &Edit) -> Result<Option<Reply>, Failure> {
         let record = self.entries[key].state.record.as_ref();
-        let (length, is_long) = (record.map_or(0, Record::string_bytes), record.is_some_and(Record::is_long_string));
+        let length = record.map_or(0, Record::string_bytes);
+        let is_long = record.is_some_and(Record::is_long_string);
         let may_become_long = record.is_none_or(|record| record.content_type.is_none())
             && self.environment.level >= Level::FOURTH
             && self.environment.collection_number.is_some()
@@ -149,7 +150,8 @@ impl Draft<'_> {
 
     /// Applies `edit` to a copy of the whole string. Only a new value replaces the pieces.
     fn edit_as_whole(&mut self, key: &Key, edit: &Edit, length: usize) -> Result<Reply, Failure> {
-        let (value, ttl) = (self.string_part(key, 0..length)?, self.read(key)?.and_then(|record| record.ttl));
+        let value = self.string_part(key, 0..length)?;
+        let ttl = self.read(key)?.and_then(|record| record.ttl);
         let mut whole = State::of(Some(Record { value, content_type: None, ttl }));
         let reply = edit.apply(&mut whole, self.context());
         if whole.is_changed {

@@ -126,7 +126,8 @@ impl StringEdit {
             Self::Get => Ok(whole(record)),
             Self::StrLen => Ok(Reply::number(record.map_or(0, |record| record.value.len()))),
             Self::GetRange(first, last) => Ok(Reply::Text(record.map_or_else(Blob::default, |record| {
-                let (value, part) = (&record.value.0, part(*first, *last, record.value.len()));
+                let value = &record.value.0;
+                let part = part(*first, *last, record.value.len());
                 if is_copied(part.len(), value.len()) { Blob::from(&value[part]) } else { Blob(value.slice(part)) }
             }))),
             Self::GetDel => {

@@ -21,7 +21,8 @@ impl Fold {
     #[must_use]
     pub fn combine(self, mut replies: Vec<Reply>, is_write: bool) -> Reply {
         // To `MGET`, a collection is a missing value.
-        let is_collection = |reply: &&mut Reply| matches!(reply, Reply::Error(it) if it.code == ErrorCode::WrongType);
+        let is_collection =
+            |reply: &&mut Reply| matches!(reply, Reply::Error(failure) if failure.code == ErrorCode::WrongType);
         replies.iter_mut().filter(is_collection).for_each(|reply| *reply = Reply::Null);
         let count = replies.len();
         let failures: Vec<&Failure> = replies
@@ -34,7 +35,8 @@ impl Fold {
             if !is_in_part {
                 return Reply::Error((*first).clone());
             }
-            let (failed, detail) = (failures.len(), &unknown.unwrap_or(first).detail);
+            let failed = failures.len();
+            let detail = &unknown.unwrap_or(first).detail;
             return Failure::new(
                 ErrorCode::Unknown,
                 format!("only {} of {count} keys are done: {detail}", count - failed),

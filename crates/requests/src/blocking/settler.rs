@@ -54,7 +54,7 @@ impl Settler {
                 self.lane.give_up(Error::DeadlineBefore("it is too late to confirm".to_owned()), numbering);
             }
             match self.lane.poll_reply() {
-                Some(Reply::Error(it)) if matches!(it.code, ErrorCode::Unavailable | ErrorCode::Unknown) => {
+                Some(Reply::Error(failure)) if matches!(failure.code, ErrorCode::Unavailable | ErrorCode::Unknown) => {
                     self.sent.iter_mut().chain(&mut self.waiting).for_each(|settlement| settlement.delivered = None);
                 }
                 // If some holds couldn't be settled, the primary puts their jobs back later.
@@ -101,7 +101,8 @@ mod tests {
     #[test]
     fn a_confirmation_outlasts_a_failover_and_becomes_a_put_back_in_a_longer_failure() {
         let route: Key = "jobs".parse().expect("a key");
-        let (mut settler, numbering) = (Settler::new(route.clone()), &mut OpenRuns::new(1));
+        let mut settler = Settler::new(route.clone());
+        let numbering = &mut OpenRuns::new(1);
         settler.push(Settlement { hold: Key::of_hold(&route, TicketId { gateway: 1, number: 1 }), delivered: Some(0) });
         let mut attempt_at = |ms| {
             let now = Instant::ZERO + Duration::from_millis(ms);

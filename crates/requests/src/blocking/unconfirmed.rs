@@ -170,7 +170,10 @@ mod tests {
     fn fate(failover_ms: u64, events: &[Event]) -> Option<(u64, bool)> {
         let at = |ms| Instant::ZERO + Duration::from_millis(ms);
         let hold = Key::of_hold(&"jobs".parse().expect("a key"), TicketId { gateway: 1, number: 1 });
-        let (mut jobs, mut fault, mut refusal, mut slow_until) = (Unconfirmed::default(), None, None, 0);
+        let mut jobs = Unconfirmed::default();
+        let mut fault = None;
+        let mut refusal = None;
+        let mut slow_until = 0;
         for ms in 0..20_000 {
             let mut settled = None;
             if ms == 5000 {

@@ -270,7 +270,8 @@ impl Waiter {
 
     /// A request for a step that changes nothing.
     fn request(&self, step: Blocking, client: Client<'_>, time: Duration) -> Request {
-        let (key, steps) = (self.route.clone(), vec![Step::Blocking(Box::new(step))]);
+        let key = self.route.clone();
+        let steps = vec![Step::Blocking(Box::new(step))];
         let run = Run { key, steps, access: client.access.clone(), protocol: client.protocol, settled: 0 };
         Request::new(Operation::Run(Attempt::Read, Arc::new(run)), time.as_millis() as u32)
     }
@@ -290,7 +291,8 @@ mod tests {
         let wants = command.wants().expect("it blocks");
         let client = Client { access: &Access::ALL, protocol: Protocol::default(), patience: None, is_there: true };
         let renewed_at = |ms: u32| {
-            let (now, id) = (Instant::ZERO + Duration::from_millis(ms.into()), TicketId { gateway: 1, number: 1 });
+            let now = Instant::ZERO + Duration::from_millis(ms.into());
+            let id = TicketId { gateway: 1, number: 1 };
             let mut waiter = Waiter::new(now, &command, &wants, id, true).expect("it has a key");
             let request = waiter.wait(now, Gateway { client, node: NodeId::default(), waiters: 1 });
             ms + request.timeout_ms - TRAVEL.as_millis() as u32
