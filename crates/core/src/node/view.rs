@@ -18,7 +18,6 @@ use jumpgate_types::base::{
 use jumpgate_types::codec::Envelope;
 
 use super::faults::FaultWatch;
-use super::health::adaptive_timeouts::STOPPED_AFTER;
 use super::{Rooms, Shortage};
 use crate::control::{Roster, Settings, is_settled};
 use crate::placement::{KeyPlaces, PlacementMap};
@@ -203,6 +202,8 @@ impl View {
 // when it was forwarded, by the receiver's clock. The receiver refuses it if it is too old: its client has given up,
 // and may have repeated the request elsewhere.
 
+/// A delay of this length means that the process was paused, not slow.
+pub(super) const STOPPED_AFTER: Duration = Duration::from_secs(1);
 /// After a pause, a node needs this time to hear all live nodes and to read what has waited in its sockets.
 const SETTLES_WITHIN: Duration = Duration::from_secs(1);
 /// The clock is unknown.

@@ -46,7 +46,7 @@ pub(super) use listener::Listener;
 pub(super) use publisher::{Addressed, Publisher};
 pub(super) use source::{Source, events_after, part_since};
 
-use super::message::PartitionSet;
+use crate::placement::PartitionSet;
 use crate::replica::Replica;
 
 /// How often a follower renews its subscription, and sources close versions.

@@ -22,6 +22,8 @@ use std::time::Duration;
 use bincode::{Decode, Encode};
 use jumpgate_types::base::{Instant, Slot, Timing};
 
+use crate::node::view::STOPPED_AFTER;
+
 /// The factors for all times except the heartbeat: more heartbeats within a promise make up for loss. The last factor
 /// turns the default 100 ms into 1.2 s. Longer times would make failovers slow.
 const FACTORS: [f64; 7] = [1.0, 1.5, 2.0, 3.0, 5.0, 8.0, 12.0];
@@ -39,8 +41,6 @@ const LOSS_SAMPLES_MIN: u32 = 40;
 const LOSS_GAPS_MIN: u32 = 3;
 /// A longer gap is an outage. With a loss of a third, such a gap happens by chance once in ten minutes.
 const OUTAGE: u64 = 8;
-/// A longer delay means that the process was stopped, not slow.
-pub(crate) const STOPPED_AFTER: Duration = Duration::from_secs(1);
 /// The logarithm of the allowed probability that all heartbeats and acks within `down` get lost. Three nodes send
 /// 360,000 heartbeats an hour. At one in a million, fewer than one of them begins such a silence.
 const SILENCE_LN: f64 = -13.8;

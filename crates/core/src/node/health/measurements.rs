@@ -25,9 +25,9 @@ use bincode::{Decode, Encode};
 use jumpgate_types::base::rule::{Rule, requires};
 use jumpgate_types::base::{Instant, NodeId, Slot, SlotSet, Timing};
 
-use super::adaptive_timeouts::{Advisor, Cause, Link, Losses, Need, Peaks, STOPPED_AFTER, silence};
+use super::adaptive_timeouts::{Advisor, Cause, Link, Losses, Need, Peaks, silence};
 use crate::control::PeerReport;
-use crate::node::view::Clocks;
+use crate::node::view::{Clocks, STOPPED_AFTER};
 
 /// How often a node measures how late it wakes up, and evaluates all measurements.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(50);

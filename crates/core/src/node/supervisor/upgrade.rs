@@ -16,7 +16,8 @@ use crate::control::{Command, ControlState};
 use crate::node::ControlEvent;
 use crate::raft::Raft;
 
-/// A process announces its levels together with itself. After this time without them, it is taken for release 0.1.0.
+/// A process that wants to join also announces its levels. If they don't arrive within this time, it counts as release
+/// 0.1.0.
 const LEVELS_AWAITED_FOR: Duration = Duration::from_secs(1);
 
 /// The level that an upgrade would reach, and the nodes that hold it up.
