@@ -181,7 +181,7 @@ impl Backup {
             (Fetcher::new(client, &self.folder), Survey::default(), Selection::default());
         let mut partition = 0;
         while fetcher.has(partition) {
-            let found = fetcher.fetch(partition, &mut file, |file, image| Survey::of(file, image, &all)).await?;
+            let found = fetcher.fetch(partition, &mut file, |file, snapshot| Survey::of(file, snapshot, &all)).await?;
             survey.add(found.unwrap_or_default());
             partition += 1;
         }

@@ -11,7 +11,7 @@ use jumpgate_client::client::Client;
 use jumpgate_types::base::ClusterId;
 use jumpgate_types::codec;
 
-use super::file::{BackupFile, Flaw, Image};
+use super::file::{BackupFile, Flaw, SnapshotOffset};
 use crate::Failure;
 use crate::export::{is_unknown_scope, unix_ms};
 use crate::sink::cannot_write;
@@ -55,12 +55,12 @@ impl<'a> Fetcher<'a> {
         &mut self,
         partition: u16,
         file: &mut BackupFile<&File>,
-        mut check: impl FnMut(&mut BackupFile<&File>, Image) -> Result<T, Flaw>,
+        mut check: impl FnMut(&mut BackupFile<&File>, SnapshotOffset) -> Result<T, Flaw>,
     ) -> Result<Option<T>, Failure> {
-        let (image, mut why) = (file.next_image(), "");
+        let (snapshot, mut why) = (file.next_snapshot(), "");
         for attempt in 0..ATTEMPTS_MAX {
             if attempt > 0 {
-                file.discard(image);
+                file.discard(snapshot);
                 tokio::time::sleep(PAUSE).await;
             }
             let (mut cursor, mut stalled_bytes) = (None::<Cursor>, 0);
@@ -74,13 +74,14 @@ impl<'a> Fetcher<'a> {
                         cursor = Some(next);
                     }
                     Progress::Whole(_, digest) if digest.records == 0 => {
-                        file.discard(image);
+                        file.discard(snapshot);
                         return Ok(None);
                     }
                     Progress::Whole(part, digest) => {
-                        let written = file.add_part(part, unix_ms()).and_then(|()| file.end_image(partition, digest));
+                        let written =
+                            file.add_part(part, unix_ms()).and_then(|()| file.end_snapshot(partition, digest));
                         written.map_err(|error| self.cannot_write(&error))?;
-                        match check(file, image) {
+                        match check(file, snapshot) {
                             Ok(checked) => return Ok(Some(checked)),
                             // Try again: a repair changes a table without an effect, so the digest may differ.
                             Err(Flaw::Wrong(_)) => break "its image differed from its digest",

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! 89 jgbak \r\n │ format, 4 bytes │ salt, 8 bytes │ Head │ Part … Part Whole │ Part … Whole │ … │ End
-//!                                                         └──── an image ───┘
+//!                                                         └─── a snapshot ──┘
 //! a block   length, 4 bytes │ CRC-32, 4 bytes │ a `Block` in bincode
 //! ```
 //!
@@ -57,7 +57,7 @@ pub(crate) struct Totals {
 
 /// The offset of a partition's snapshot in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Image(u64);
+pub(crate) struct SnapshotOffset(u64);
 
 /// Why a file can't be read or written.
 #[derive(Debug)]
@@ -100,20 +100,20 @@ impl<F: Read + Write + Seek> BackupFile<F> {
     }
 
     /// The position of the snapshot that is written next.
-    pub(crate) const fn next_image(&self) -> Image {
-        Image(self.end)
+    pub(crate) const fn next_snapshot(&self) -> SnapshotOffset {
+        SnapshotOffset(self.end)
     }
 
-    /// Discards `image` and all later snapshots. The next blocks overwrite them.
-    pub(crate) const fn discard(&mut self, image: Image) {
-        self.end = image.0;
+    /// Discards `snapshot` and all later snapshots. The next blocks overwrite them.
+    pub(crate) const fn discard(&mut self, snapshot: SnapshotOffset) {
+        self.end = snapshot.0;
     }
 
     pub(crate) fn add_part(&mut self, part: Part, unix_ms: u64) -> io::Result<()> {
         self.write(&Block::Part(part, unix_ms))
     }
 
-    pub(crate) fn end_image(&mut self, partition: u16, digest: Digest) -> io::Result<()> {
+    pub(crate) fn end_snapshot(&mut self, partition: u16, digest: Digest) -> io::Result<()> {
         self.write(&Block::Whole(partition, digest))
     }
 
@@ -164,66 +164,66 @@ impl<F: Read + Seek> BackupFile<F> {
     }
 
     /// Reads every block, and tells `progress` the size of each. Returns the head and the positions of the snapshots.
-    pub(crate) fn check(&mut self, progress: &mut dyn FnMut(u64)) -> Result<(Head, Vec<Image>), Flaw> {
+    pub(crate) fn check(&mut self, progress: &mut dyn FnMut(u64)) -> Result<(Head, Vec<SnapshotOffset>), Flaw> {
         let mut at = HEADER_BYTES;
         let Block::Head(head) = self.read(&mut at)? else { return Err(Flaw::Damaged(HEADER_BYTES)) };
-        let (mut images, mut begun) = (Vec::new(), Image(at));
+        let (mut snapshots, mut begun) = (Vec::new(), SnapshotOffset(at));
         loop {
             let before = at;
             match self.read(&mut at)? {
                 Block::Part(..) => {}
-                Block::Whole(..) => images.push(std::mem::replace(&mut begun, Image(at))),
-                Block::End(..) if begun == Image(before) && at == self.end => return Ok((head, images)),
+                Block::Whole(..) => snapshots.push(std::mem::replace(&mut begun, SnapshotOffset(at))),
+                Block::End(..) if begun == SnapshotOffset(before) && at == self.end => return Ok((head, snapshots)),
                 _ => return Err(Flaw::Damaged(before)),
             }
             progress(at - before);
         }
     }
 
-    /// Passes on the records of `image` in order, and checks that they match the partition's digest.
-    pub(crate) fn records(&mut self, image: Image, visit: &mut dyn FnMut(Record<'_>)) -> Result<(), Flaw> {
-        let (changes, _) = self.changes(image)?;
-        self.replay(image, &changes, &mut |record, _| {
+    /// Passes on the records of `snapshot` in order, and checks that they match the partition's digest.
+    pub(crate) fn records(&mut self, snapshot: SnapshotOffset, visit: &mut dyn FnMut(Record<'_>)) -> Result<(), Flaw> {
+        let (changes, _) = self.changes(snapshot)?;
+        self.replay(snapshot, &changes, &mut |record, _| {
             visit(record);
             Ok(())
         })
     }
 
-    /// Passes on the wanted keys of `image`.
+    /// Passes on the wanted keys of `snapshot`.
     pub(crate) fn entries(
         &mut self,
-        image: Image,
+        snapshot: SnapshotOffset,
         is_wanted: &dyn Fn(&Key) -> bool,
         take: &mut dyn FnMut(Entry),
     ) -> Result<(), Flaw> {
-        let (changes, ended_at_ms) = self.changes(image)?;
+        let (changes, ended_at_ms) = self.changes(snapshot)?;
         let mut entries = Entries::new(&changes, is_wanted);
-        self.replay(image, &changes, &mut |record, unix_ms| entries.add(record, unix_ms, take))?;
+        self.replay(snapshot, &changes, &mut |record, unix_ms| entries.add(record, unix_ms, take))?;
         entries.finish(ended_at_ms, take);
         Ok(())
     }
 
-    /// The changes in `image`, and the time of its last part.
-    fn changes(&mut self, image: Image) -> Result<(Changes, u64), Flaw> {
+    /// The changes in `snapshot`, and the time of its last part.
+    fn changes(&mut self, snapshot: SnapshotOffset) -> Result<(Changes, u64), Flaw> {
         let (mut changes, mut ended_at_ms) = (Changes::default(), 0);
-        self.parts(image, &mut |part, unix_ms| changes.add(part, unix_ms).map(|()| ended_at_ms = unix_ms))?;
+        self.parts(snapshot, &mut |part, unix_ms| changes.add(part, unix_ms).map(|()| ended_at_ms = unix_ms))?;
         Ok((changes, ended_at_ms))
     }
 
     fn replay(
         &mut self,
-        image: Image,
+        snapshot: SnapshotOffset,
         changes: &Changes,
         visit: &mut dyn FnMut(Record<'_>, u64) -> Result<(), Damaged>,
     ) -> Result<(), Flaw> {
         let mut replay = changes.replay();
-        let digest = self.parts(image, &mut |part, unix_ms| replay.add(part, unix_ms, visit))?;
+        let digest = self.parts(snapshot, &mut |part, unix_ms| replay.add(part, unix_ms, visit))?;
         replay.finish(digest, visit).map_err(Flaw::Wrong)
     }
 
     fn parts(
         &mut self,
-        Image(mut at): Image,
+        SnapshotOffset(mut at): SnapshotOffset,
         take: &mut dyn FnMut(&Part, u64) -> Result<(), Damaged>,
     ) -> Result<Digest, Flaw> {
         loop {
@@ -304,17 +304,17 @@ mod tests {
 
     const TOTALS: Totals = Totals { keys: 2, bytes: 4 };
 
-    /// Two images of one key each. A longer one was given up between them.
+    /// Two snapshots of one key each. A longer one was given up between them.
     fn sample() -> Vec<u8> {
         let head = Head { cluster: "store".to_owned(), began_at_ms: 7 };
         let mut backup = BackupFile::create(Cursor::new(Vec::new()), head).expect("memory takes it");
         for (partition, key) in [(0, &b"a"[..]), (1, &[b'x'; 200]), (1, b"b")] {
-            let (image, mut scanned) = (backup.next_image(), Vec::new());
+            let (snapshot, mut scanned) = (backup.next_snapshot(), Vec::new());
             Record { key, value: b"1", content_type: None, ttl_ms: None, hash: 5 }.write(&mut scanned);
             backup.add_part(Part { scanned: scanned.into(), ..Part::default() }, 8).expect("memory takes it");
-            backup.end_image(partition, Digest { sum: 5, records: 1 }).expect("memory takes it");
+            backup.end_snapshot(partition, Digest { sum: 5, records: 1 }).expect("memory takes it");
             if key.len() > 1 {
-                backup.discard(image);
+                backup.discard(snapshot);
             }
         }
         backup.finish(TOTALS).expect("memory takes it");
@@ -323,14 +323,14 @@ mod tests {
 
     fn keys(bytes: &[u8]) -> Result<Vec<u8>, Flaw> {
         let (mut backup, mut keys) = (BackupFile::open(Cursor::new(bytes))?, Vec::new());
-        for image in backup.check(&mut |_| {})?.1 {
-            backup.records(image, &mut |record| keys.extend_from_slice(record.key))?;
+        for snapshot in backup.check(&mut |_| {})?.1 {
+            backup.records(snapshot, &mut |record| keys.extend_from_slice(record.key))?;
         }
         Ok(keys)
     }
 
     #[test]
-    fn a_file_has_the_images_that_were_not_given_up() {
+    fn a_file_has_the_snapshots_that_were_not_given_up() {
         assert_eq!(keys(&sample()).ok(), Some(b"ab".to_vec()));
         assert_eq!(BackupFile::open(Cursor::new(sample())).and_then(|mut it| it.totals()).ok(), Some(TOTALS));
     }

@@ -16,7 +16,7 @@ use jumpgate_types::api::json::from_base64;
 use jumpgate_types::api::{Consistency, ContentType, FILES, Key, Scope, Value};
 
 use super::fetch::unreadable;
-use super::file::{BackupFile, Image};
+use super::file::{BackupFile, SnapshotOffset};
 use super::survey::{Selection, Survey, may_be_manifest};
 use crate::export::unix_ms;
 use crate::sink::cannot_write;
@@ -105,10 +105,10 @@ impl Supplements<'_, '_> {
             if incomplete.replace(manifest.version) == Some(manifest.version) {
                 return Ok(Outcome::Broken);
             }
-            let image = self.file.next_image();
+            let snapshot = self.file.next_snapshot();
             match self.add_version(key, &manifest, follower).await? {
-                Some(records) => return self.end(image, records).map(|()| Outcome::Added),
-                None => self.file.discard(image),
+                Some(records) => return self.end(snapshot, records).map(|()| Outcome::Added),
+                None => self.file.discard(snapshot),
             }
         }
         Ok(Outcome::Elusive)
@@ -150,9 +150,9 @@ impl Supplements<'_, '_> {
     }
 
     fn add_deletion(&mut self, key: &Key) -> Result<(), Failure> {
-        let image = self.file.next_image();
+        let snapshot = self.file.next_snapshot();
         self.write(key, &[], ContentType::new(DELETED).as_ref(), None)?;
-        self.end(image, 1)
+        self.end(snapshot, 1)
     }
 
     fn write(
@@ -168,12 +168,12 @@ impl Supplements<'_, '_> {
         self.file.add_part(part, unix_ms()).map_err(|error| cannot_write(self.folder, &error))
     }
 
-    fn end(&mut self, image: Image, records: u64) -> Result<(), Failure> {
+    fn end(&mut self, snapshot: SnapshotOffset, records: u64) -> Result<(), Failure> {
         self.file
-            .end_image(NO_PARTITION, Digest { sum: 0, records })
+            .end_snapshot(NO_PARTITION, Digest { sum: 0, records })
             .map_err(|error| cannot_write(self.folder, &error))?;
         let found =
-            Survey::of(self.file, image, &Selection::default()).map_err(|flaw| unreadable(self.folder, &flaw))?;
+            Survey::of(self.file, snapshot, &Selection::default()).map_err(|flaw| unreadable(self.folder, &flaw))?;
         self.survey.add(found);
         Ok(())
     }

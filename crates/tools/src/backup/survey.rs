@@ -17,7 +17,7 @@ use jumpgate_types::api::{
 use jumpgate_types::codec;
 use jumpgate_types::redis::Hold;
 
-use super::file::{BackupFile, Flaw, Image, Totals};
+use super::file::{BackupFile, Flaw, SnapshotOffset, Totals};
 use super::supplement::DELETED;
 use crate::FileBackup;
 use crate::memory_estimate;
@@ -44,13 +44,14 @@ pub(crate) struct Survey {
     pub(crate) libraries: Vec<Library>,
     /// The values that may be manifests.
     manifests: BTreeMap<Key, Manifest>,
-    /// The main key space's reserved keys with their images and sizes, and with their values if they are records of uploads.
-    reserved: BTreeMap<Key, (Image, u64, Vec<u8>)>,
+    /// The main key space's reserved keys with their snapshots and sizes, and with their values if they are records of
+    /// uploads.
+    reserved: BTreeMap<Key, (SnapshotOffset, u64, Vec<u8>)>,
 }
 
 #[derive(Debug)]
 struct Manifest {
-    image: Image,
+    snapshot: SnapshotOffset,
     value: Vec<u8>,
     content_type: Option<ContentType>,
 }
@@ -59,9 +60,9 @@ struct Manifest {
 #[derive(Debug, Default)]
 pub(crate) struct Files {
     /// The keys of the complete files, with the snapshots that have them.
-    pub(crate) manifests: BTreeMap<Key, Image>,
+    pub(crate) manifests: BTreeMap<Key, SnapshotOffset>,
     /// The reserved keys that the complete files need, and their size.
-    pub(crate) parts: BTreeMap<Key, Image>,
+    pub(crate) parts: BTreeMap<Key, SnapshotOffset>,
     part_bytes: u64,
     /// The keys of the files that lack chunks.
     pub(crate) broken: BTreeSet<Key>,
@@ -90,14 +91,14 @@ impl Survey {
     /// Reads one snapshot, and checks that it matches its partition's digest.
     pub(crate) fn of(
         file: &mut BackupFile<impl Read + Seek>,
-        image: Image,
+        snapshot: SnapshotOffset,
         selection: &Selection,
     ) -> Result<Self, Flaw> {
         let mut survey = Self::default();
-        file.records(image, &mut |record| survey.note(record, image, selection)).map(|()| survey)
+        file.records(snapshot, &mut |record| survey.note(record, snapshot, selection)).map(|()| survey)
     }
 
-    fn note(&mut self, record: Record<'_>, image: Image, selection: &Selection) {
+    fn note(&mut self, record: Record<'_>, snapshot: SnapshotOffset, selection: &Selection) {
         let Some(key) = Key::from_stored(record.key) else { return };
         if selection.has(&key) {
             *self.keys.entry(key.space()).or_default() += 1;
@@ -105,7 +106,7 @@ impl Survey {
             self.memory_bytes += memory_of(&record);
             if may_be_manifest(record.key, record.content_type) {
                 let content_type = record.content_type.and_then(ContentType::from_stored_bytes);
-                self.manifests.insert(key, Manifest { image, value: record.value.to_vec(), content_type });
+                self.manifests.insert(key, Manifest { snapshot, value: record.value.to_vec(), content_type });
             }
         } else if key.space() == KeySpace::Database(Database::SCRIPTS) && key == Request::libraries_key() {
             self.libraries = libraries_in(record.value).unwrap_or_default();
@@ -124,7 +125,7 @@ impl Survey {
             if name != LAST_BACKUP && !name.starts_with(STAGING) {
                 let value = if name.starts_with(UPLOADS) { record.value.to_vec() } else { Vec::new() };
                 self.memory_bytes += memory_of(&record);
-                self.reserved.insert(key, (image, record.value.len() as u64, value));
+                self.reserved.insert(key, (snapshot, record.value.len() as u64, value));
             }
         }
     }
@@ -167,20 +168,20 @@ impl Survey {
     pub(crate) fn files(&self, mut follower: Box<dyn FileBackup>, selection: &Selection) -> Files {
         let mut files = Files::default();
         for (key, manifest) in &self.manifests {
-            let Manifest { image, value, content_type } = manifest;
+            let Manifest { snapshot, value, content_type } = manifest;
             if manifest.is_deleted() {
                 files.deleted.insert(key.clone());
             } else if follower.chunks_of(value, content_type.as_ref()).all(|chunk| self.has_part(&chunk)) {
                 follower.add(key.as_str(), value, content_type.as_ref());
-                files.manifests.insert(key.clone(), *image);
+                files.manifests.insert(key.clone(), *snapshot);
             } else {
                 files.broken.insert(key.clone());
             }
         }
         let named: BTreeSet<&str> = self.manifests.keys().map(Key::as_str).collect();
-        for (key, (image, bytes, value)) in &self.reserved {
+        for (key, (snapshot, bytes, value)) in &self.reserved {
             if follower.takes(key.as_str()) {
-                files.parts.insert(key.clone(), *image);
+                files.parts.insert(key.clone(), *snapshot);
                 files.part_bytes += bytes;
             } else {
                 let paths = follower.unnamed(key.as_str(), value);

@@ -64,12 +64,12 @@ pub(super) async fn export(export: Export, check_library: CheckLibrary) -> Resul
     }
     let mut next = Some(only.unwrap_or(0));
     while let Some(partition) = next {
-        let whole =
-            fetcher.fetch(partition, &mut spool, |file, image| file.records(image, &mut |_| {}).map(|()| image));
-        if let Some(image) = whole.await? {
-            let read = spool.entries(image, &|key| selection.has(key), &mut |entry| rdb.add(entry));
+        let whole = fetcher
+            .fetch(partition, &mut spool, |file, snapshot| file.records(snapshot, &mut |_| {}).map(|()| snapshot));
+        if let Some(snapshot) = whole.await? {
+            let read = spool.entries(snapshot, &|key| selection.has(key), &mut |entry| rdb.add(entry));
             read.map_err(|flaw| unreadable(&folder, &flaw)).and(rdb.written.clone())?;
-            spool.discard(image);
+            spool.discard(snapshot);
         }
         next = Some(partition + 1).filter(|next| only.is_none() && fetcher.has(*next));
     }

@@ -22,7 +22,7 @@ use super::record::{Record, Written};
 use super::redis_keys::{Choice, space_name};
 use super::strings;
 use crate::atomic_file::unnamed_file;
-use crate::backup::file::{self, BackupFile, Flaw, Image};
+use crate::backup::file::{self, BackupFile, Flaw, SnapshotOffset};
 use crate::backup::folder::{age_text, time_text};
 use crate::backup::survey::{self, Files, Selection, Survey};
 use crate::export::unix_ms;
@@ -72,8 +72,8 @@ impl Restore {
     pub(super) fn read(&self, file: impl Read + Seek, outlet: &mut Outlet) -> Result<(), Failure> {
         let refused = |flaw: Flaw| Failure::Failed(format!("{flaw}. Nothing was stored"));
         let mut file = BackupFile::open(file).map_err(refused)?;
-        let (images, files) = self.survey(&mut file, outlet).map_err(refused)?;
-        if images.is_empty() {
+        let (snapshots, files) = self.survey(&mut file, outlet).map_err(refused)?;
+        if snapshots.is_empty() {
             let is_all = self.selection.space.is_none() && self.selection.prefix.is_empty();
             let hint = if is_all {
                 "keys, so it may be from after the loss"
@@ -82,21 +82,21 @@ impl Restore {
             };
             return Err(Failure::Failed(format!("it has no {hint}")));
         }
-        self.pass_all(&mut file, &images, &files, outlet).map_err(|flaw| Failure::Failed(flaw.to_string()))
+        self.pass_all(&mut file, &snapshots, &files, outlet).map_err(|flaw| Failure::Failed(flaw.to_string()))
     }
 
-    /// Checks the file, and says what it has. Returns the images with wanted keys.
+    /// Checks the file, and says what it has. Returns the snapshots with wanted keys.
     fn survey(
         &self,
         file: &mut BackupFile<impl Read + Seek>,
         outlet: &mut Outlet,
-    ) -> Result<(Vec<Image>, Files), Flaw> {
-        let (head, images) = file
+    ) -> Result<(Vec<SnapshotOffset>, Files), Flaw> {
+        let (head, snapshots) = file
             .check(&mut |bytes| outlet.push(Line { number: 0, content: Content::Checked, progress: bytes }, bytes))?;
         let (mut survey, mut wanted) = (Survey::default(), Vec::new());
-        for image in images {
-            let found = Survey::of(file, image, &self.selection)?;
-            wanted.extend(found.has_any().then_some(image));
+        for snapshot in snapshots {
+            let found = Survey::of(file, snapshot, &self.selection)?;
+            wanted.extend(found.has_any().then_some(snapshot));
             survey.add(found);
         }
         let files = survey.files((self.files)(), &self.selection);
@@ -124,22 +124,22 @@ impl Restore {
     fn pass_all(
         &self,
         file: &mut BackupFile<impl Read + Seek>,
-        images: &[Image],
+        snapshots: &[SnapshotOffset],
         files: &Files,
         outlet: &mut Outlet,
     ) -> Result<(), Flaw> {
-        for image in images {
+        for snapshot in snapshots {
             if !outlet.is_wanted {
                 return Ok(());
             }
-            file.entries(*image, &|key| self.selection.has(key) && !files.has(key), &mut |entry| {
+            file.entries(*snapshot, &|key| self.selection.has(key) && !files.has(key), &mut |entry| {
                 self.pass(entry, outlet)
             })?;
         }
         let mut uploads = Vec::new();
         for keys in [&files.manifests, &files.parts] {
-            for image in keys.values().collect::<BTreeSet<_>>() {
-                file.entries(*image, &|key| keys.get(key) == Some(image), &mut |entry| {
+            for snapshot in keys.values().collect::<BTreeSet<_>>() {
+                file.entries(*snapshot, &|key| keys.get(key) == Some(snapshot), &mut |entry| {
                     if entry.key.as_str().starts_with(UPLOADS) { uploads.push(entry) } else { self.pass(entry, outlet) }
                 })?;
             }
