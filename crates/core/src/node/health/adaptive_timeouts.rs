@@ -1,4 +1,6 @@
-//! How slow the machines are and how lossy the links, as one node measures it, and the times that follow.
+//! Lengthens the timeouts for elections, leases and failure detection when machines are slow or links lose messages.
+//! Each node estimates the longest silence that a healthy peer may show, and chooses a *step*: a factor for all these
+//! timeouts.
 //!
 //! ```text
 //! late wake-ups of this node         ─┐
@@ -14,7 +16,8 @@
 //! | loss | the share of numbers that didn't arrive in the last 4 seconds, after 3 gaps ([`Losses`]) | a dead node loses everything and must not count, so only gaps between arrivals do |
 //! | longer than a second | ignored | the process was stopped, which no timing could bear |
 //!
-//! Times get longer at once, and shorter after 30 s in which less would have been enough with a margin.
+//! Timeouts get longer at once. They get shorter only after 30 s in which a lower step would have been enough, with a
+//! margin.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -24,22 +27,24 @@ use jumpgate_types::base::{Instant, Slot, Timing};
 
 use crate::node::view::STOPPED_AFTER;
 
-/// The factors for all times except the heartbeat: more heartbeats within a promise make up for loss. The last factor
-/// turns the default 100 ms into 1.2 s. Longer times would make failovers slow.
+/// The factor of each step, for all times except the heartbeat. The heartbeat stays, so that a longer timeout has more
+/// heartbeats and tolerates more loss. The last factor turns the default 100 ms into 1.2 s. Longer times would make
+/// failovers slow.
 const FACTORS: [f64; 7] = [1.0, 1.5, 2.0, 3.0, 5.0, 8.0, 12.0];
-/// How long a lower step must have been enough.
+/// How long a lower step must have been enough before the node goes down to it.
 const CALM: Duration = Duration::from_secs(30);
-/// The margin that it must have had, in percent of what was measured.
+/// A lower step counts as enough only if it covers this percentage of the measured silence.
 const CALM_PERCENT: u32 = 125;
-/// The seconds of which peaks are kept.
+/// For how many seconds peaks are kept.
 const PEAK_SECONDS: u64 = 16;
 /// The seconds over which loss is counted. With 50 heartbeats a second, a loss of a third is known to a few percent.
 const LOSS_SECONDS: u64 = 4;
-/// With fewer expected numbers the loss is unknown.
+/// The loss counts as zero if fewer messages than this were expected.
 const LOSS_SAMPLES_MIN: u32 = 40;
-/// With fewer gaps they are accidents.
+/// The loss counts as zero if there were fewer gaps than this, because those may be accidents.
 const LOSS_GAPS_MIN: u32 = 3;
-/// A longer gap is an outage. With a loss of a third, such a gap happens by chance once in ten minutes.
+/// A gap of more messages than this is an outage, and doesn't count as loss. With a loss of a third, such a gap happens
+/// by chance once in ten minutes.
 const OUTAGE: u64 = 8;
 /// The logarithm of the allowed probability that all heartbeats and acks within `down` get lost. Three nodes send
 /// 360,000 heartbeats an hour. At one in a million, fewer than one of them begins such a silence.
@@ -79,7 +84,7 @@ impl Peaks {
     }
 }
 
-/// Which of a sender's numbers arrived, by second.
+/// Counts which of a sender's numbered messages have arrived, by second.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Losses {
     newest: u64,
@@ -161,7 +166,7 @@ impl Losses {
 
 impl Count {
     fn share(&self) -> f64 {
-        // Late arrivals may have been expected in an earlier second.
+        // More messages may have come than were expected, because late ones were expected in an earlier second.
         1.0 - f64::from(self.came.min(self.expected)) / f64::from(self.expected.max(1))
     }
 }
@@ -173,12 +178,12 @@ const fn second_of(now: Instant) -> u64 {
 /// Why times must be longer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum Cause {
-    /// They need not.
+    /// The configured times are enough.
     #[default]
     None,
     /// The node wakes up late by this many milliseconds.
     Late(u16),
-    /// Its workers hang for this many milliseconds at a time.
+    /// The node's workers hang for this many milliseconds at a time.
     Workers(u16),
     /// The round trip to that node takes this many milliseconds.
     RoundTrip(Slot, u16),
@@ -191,7 +196,7 @@ pub enum Cause {
 pub struct Need {
     /// 0 means the configured times.
     pub step: u8,
-    /// Why.
+    /// The measurement that calls for this step.
     pub cause: Cause,
 }
 
@@ -257,7 +262,7 @@ pub(crate) fn silence(
 
 /// The number of heartbeats until one round almost certainly succeeds.
 fn rounds(loss: f64) -> f64 {
-    // Beyond this nothing helps. The highest step is reached long before.
+    // With a loss of 100 % the result would be infinite. The highest step is reached long before 95 %.
     let loss = loss.clamp(0.0, 0.95);
     if loss == 0.0 { 1.0 } else { (SILENCE_LN / loss.ln()).ceil().max(1.0) }
 }
@@ -266,7 +271,7 @@ fn millis(time: Duration) -> u16 {
     u16::try_from(time.as_millis()).unwrap_or(u16::MAX)
 }
 
-/// Turns measurements into a step: up at once, down after a calm.
+/// Turns measurements into a step. The step rises at once, and falls only after [`CALM`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Advisor {
     need: Need,
@@ -304,7 +309,7 @@ impl Advisor {
     }
 }
 
-/// The first step whose `down` is longer than `silence`.
+/// The first step whose `down` is at least as long as `silence`.
 fn step_for(base: &Timing, silence: Duration) -> u8 {
     let bears = |factor: &f64| base.down.mul_f64(*factor) >= silence;
     FACTORS.iter().position(bears).unwrap_or(FACTORS.len() - 1) as u8
@@ -336,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn one_peak_is_an_accident_and_two_in_different_seconds_count() {
+    fn a_single_peak_is_ignored_and_two_in_different_seconds_count() {
         let mut peaks = Peaks::default();
         (0..100).for_each(|tenth| peaks.note(at(tenth * 100), ms(2)));
         peaks.note(at(5000), ms(90));
@@ -382,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_out_of_order_is_not_lost() {
+    fn messages_that_arrive_out_of_order_are_not_counted_as_lost() {
         let mut losses = Losses::default();
         for four in 0..100_u64 {
             for number in [3, 1, 4, 2] {
@@ -435,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn widening_is_at_once_and_narrowing_after_a_calm() {
+    fn the_step_rises_at_once_and_falls_only_after_a_calm_period() {
         let base = Timing::default();
         let mut advisor = Advisor::default();
         let mut note = |second: u64, silence_ms: u64| {

@@ -31,14 +31,14 @@ use crate::node::view::{Clocks, STOPPED_AFTER};
 
 /// How often a node measures how late it wakes up, and evaluates all measurements.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// A node that is heard after a longer silence was out of reach.
+/// A peer that is heard again after a silence of this length counts as having been out of reach.
 const SILENCE: Duration = Duration::from_secs(1);
-/// After a pause, sockets are full of old messages, and nothing is measured for this time.
+/// Nothing is measured for this long after the process was paused, because its sockets are full of old messages.
 const SETTLES_WITHIN: Duration = Duration::from_millis(100);
-/// Older reports say nothing about the present.
+/// A report is ignored once it is older than this.
 const FRESH: Duration = Duration::from_secs(2);
-/// How long no node may need longer times before the leader shortens them. Each node waits for a calm before it says
-/// so, but a new leader doesn't know all needs yet.
+/// The leader shortens the times only after no node has needed them for this long. Each node has already waited before
+/// it lowers its need, but a new leader doesn't know all needs yet.
 const NARROW_AFTER: Duration = Duration::from_secs(5);
 
 /// Comes with every message between members.
@@ -75,12 +75,12 @@ struct Pair {
     node: NodeId,
     heard_at: Option<Instant>,
     numbered: u64,
-    /// The clock in its latest report, and when that arrived.
+    /// The peer's clock in its latest report, and when that report arrived.
     echo: Option<(u64, Instant)>,
     trips: Peaks,
     trip: Option<Duration>,
     losses: Losses,
-    /// Its latest report, and when that arrived.
+    /// The peer's latest report, and when it arrived.
     told: Option<(Report, Instant)>,
 }
 
@@ -142,8 +142,8 @@ impl Measurements {
         true
     }
 
-    /// Whether this process was paused until a moment ago. What it reads now may have waited, and it doesn't know yet
-    /// which nodes are alive.
+    /// Whether this process was paused until a moment ago. Messages that it reads now may have waited for long, and it
+    /// doesn't know yet which nodes are alive.
     pub(crate) fn has_just_woken(&self, now: Instant) -> bool {
         self.clocks.has_just_woken(now)
     }
@@ -158,7 +158,7 @@ impl Measurements {
         self.workers_at = self.workers_at.max(Some(at.min(now)));
     }
 
-    /// Notes a message from `from`. Returns whether it was silent before.
+    /// Notes a message from `from`. Returns whether that node had been silent for [`SILENCE`] or longer.
     pub(crate) fn handle_heard(&mut self, now: Instant, from: NodeId) -> bool {
         let Some(pair) = self.pair_mut(from) else { return false };
         pair.heard_at.replace(now).is_some_and(|before| now.since(before) >= SILENCE)
@@ -176,7 +176,7 @@ impl Measurements {
         }
         pair.told = Some((report, now));
         if !measures {
-            // It may have waited in the socket for an unknown time.
+            // The report may have waited in the socket for an unknown time, which would falsify the round trip.
             pair.echo = None;
             return;
         }
@@ -202,7 +202,8 @@ impl Measurements {
 
     /// The report for a message to `to`.
     pub(crate) fn report(&mut self, now: Instant, to: NodeId) -> Report {
-        let (stalled, need) = (self.stalled(now), self.advisor.need());
+        let stalled = self.stalled(now);
+        let need = self.advisor.need();
         let mut report = Report {
             number: 0,
             sent_at: now.0,
@@ -238,8 +239,8 @@ impl Measurements {
 
     // ---- effects -----------------------------------------------------------------------------------------------
 
-    /// Evaluates the measurements, without those of starving `voters`. Returns the times that this node needs by
-    /// itself, unless `base` is enough.
+    /// Finds the starving `voters`, and evaluates the measurements of all other nodes. Returns the times that this node
+    /// needs by itself; `None` if `base` is enough.
     pub(crate) fn weigh(&mut self, now: Instant, base: &Timing, voters: &BTreeSet<NodeId>) -> Option<Timing> {
         let late = |node: &NodeId| Some((node.slot, self.late_percent(now, *node)?));
         let late: Vec<(Slot, u8)> = voters.iter().filter_map(late).collect();
@@ -260,7 +261,8 @@ impl Measurements {
                 loss: 1.0 - (1.0 - inbound) * (1.0 - outbound),
             }
         });
-        let (late, workers) = (self.late.expected(now), self.workers.expected(now));
+        let late = self.late.expected(now);
+        let workers = self.workers.expected(now);
         let (silence, cause) = silence(base.heartbeat, late, workers, links);
         self.advisor.note(now, base, silence, cause);
         let need = self.advisor.need();
@@ -290,7 +292,7 @@ impl Measurements {
         None
     }
 
-    /// This node doesn't lead, so the wait for shorter times starts over.
+    /// Restarts the wait for shorter times. Call this while the node isn't the leader.
     pub(crate) const fn restart_wait(&mut self) {
         self.narrower_since = None;
     }
@@ -376,10 +378,10 @@ impl Pair {
 // ---- CPU starvation -------------------------------------------------------------------------------------------------
 // Nodes that get too little CPU time.
 //
-// Such a node isn't silent and doesn't hang. It answers in bursts. Times that are long enough for it would keep it in
-// the in-sync sets, and every write would wait for its next burst. So if most other nodes are on time, it is left out,
-// and nothing that is measured at it lengthens the times of the others. If most nodes are late, the machines are busy,
-// and longer times help.
+// Such a node isn't silent and doesn't hang, but answers in bursts. Timeouts long enough for that node would keep it in
+// the in-sync sets, and every write would wait for its next burst. So if most other nodes are on time, the starving
+// node is left out, and its measurements don't lengthen the timeouts of the others. If most nodes are late, all
+// machines are busy, and longer timeouts help.
 //
 // Each node measures how late it wakes up on average, as a share of the intended pause. A node that may run for 5 of
 // every 100 ms reaches more than 90 %. One that is paused for 70 ms every two seconds reaches 2 %.
@@ -444,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn both_know_the_round_trip_though_their_clocks_are_far_apart() {
+    fn both_nodes_measure_the_round_trip_though_their_clocks_are_far_apart() {
         let (mut here, mut there, apart) = two();
         for beat in 0..100 {
             let sent = at(beat * 30);
@@ -466,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_of_two_seconds_is_neither_late_nor_slow() {
+    fn a_pause_of_two_seconds_counts_neither_as_lateness_nor_as_a_round_trip() {
         let (mut here, mut there, apart) = two();
         for second in [0, 5, 10] {
             let waiting = here.report(at(second * 1000), node(1));

@@ -1,4 +1,5 @@
-//! Whether a node is healthy, and if not, why. This file judges; the others collect the evidence.
+//! Judges whether a node is healthy, and if not, why. The leader does this for every node. This file has the rules, and
+//! the other files collect the evidence. `down` is the time after which a silent node is declared down.
 //!
 //! | a node | is | and then |
 //! |---|---|---|
@@ -7,8 +8,9 @@
 //! | gets too little CPU time while most voters get enough | [`Verdict::Starves`] | the same, if other nodes have its data |
 //! | acks heartbeats, but confirms no log entries | [`Verdict::StreamStalls`] | it is declared down |
 //!
-//! A node can't be declared down while its lease runs. So it gets no new lease once it is halfway to a verdict
-//! ([`Measurements::falters`], [`Streams::falters`]). The supervisor acts on verdicts and decides when a node may return.
+//! A node can't be declared down while its lease runs. So the leader stops renewing the lease once the node is halfway
+//! to a verdict ([`Measurements::falters`], [`Streams::falters`]). The supervisor acts on verdicts and decides when a
+//! node may return.
 //!
 //! | file | has |
 //! |---|---|
@@ -29,11 +31,11 @@ use streams::Streams;
 use super::ControlEvent;
 use crate::raft::Raft;
 
-/// Workers hang if they make no progress for this many times `down`. Their signs of life wait behind their work, while
-/// the pulse has a thread of its own.
+/// A node's workers hang if they make no progress for this many times `down`. They get longer than the pulse, because
+/// their signs of life wait behind their work, while the pulse has a thread of its own.
 const STANDSTILL: u32 = 3;
-/// A node counts as a witness if it acked within this share of `down`, in thirds. That is three heartbeats by default.
-/// A shorter time would miss nodes behind a lossy network, a longer one would count nodes that have just died.
+/// A node counts as a witness if it has acked within this many thirds of `down`. That is three heartbeats by default. A
+/// shorter time would miss nodes behind a lossy network, and a longer one would count nodes that have just died.
 const WITNESS_THIRDS: u32 = 2;
 /// A node that answers on the stream plane may have a silent pulse for this many times `down`.
 const STREAM_PATIENCE: u32 = 3;
@@ -41,13 +43,13 @@ const STREAM_PATIENCE: u32 = 3;
 /// Why a node is unhealthy. If there are several reasons, the first one counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// It hasn't acked a heartbeat for this long.
+    /// The node hasn't acked a heartbeat for this long.
     Silent(Duration),
-    /// Its workers have made no progress for this long.
+    /// The node's workers have made no progress for this long.
     Hangs(Duration),
-    /// It wakes up late, by this many percent of the intended pause.
+    /// The node wakes up late, by this many percent of the intended pause.
     Starves(u8),
-    /// It confirms no log entries.
+    /// The node confirms no log entries.
     StreamStalls,
 }
 
@@ -84,8 +86,8 @@ impl Evidence<'_> {
     pub(super) fn verdict(self, node: NodeId, heard_at: Instant, tolerated: Tolerated) -> Option<Verdict> {
         let Self { now, raft, measurements, streams } = self;
         let timing = raft.timing();
-        // A node that answers on the stream plane is alive, and only its datagrams get lost. It gets no leases
-        // meanwhile, so its time is limited.
+        // A node that answers on the stream plane is alive, and only its datagrams get lost, so it gets more time. That
+        // time is still limited, because the node gets no leases meanwhile and can't serve reads.
         let answers = raft.peer_stream_heard_at(node).is_some_and(|at| now.since(at) <= timing.down);
         if now.since(heard_at) > timing.down * if answers { STREAM_PATIENCE } else { 1 } {
             Some(Verdict::Silent(now.since(heard_at)))
@@ -98,7 +100,7 @@ impl Evidence<'_> {
         }
     }
 
-    /// Whether `node` is healthy beyond doubt, so that it may take over partitions. `me` is the leader.
+    /// Whether `node` is certainly healthy, so that it may take over partitions. `me` is the leader.
     pub(super) fn is_witness(self, node: NodeId, me: NodeId) -> bool {
         let Self { now, raft, measurements, streams } = self;
         let timing = raft.timing();
@@ -113,12 +115,12 @@ pub(super) fn acked_lately(now: Instant, raft: &Raft, node: NodeId) -> bool {
 }
 
 impl Measurements {
-    /// Whether `node`'s workers hang. Clients and other nodes get no data from it then.
+    /// Whether `node`'s workers hang, so that clients and other nodes get no data from that node.
     pub(super) fn hangs(&self, now: Instant, node: NodeId, timing: &Timing) -> bool {
         self.stalled_at(now, node) > timing.down * STANDSTILL
     }
 
-    /// Whether `node` starves or its workers are about to hang. It gets no lease then.
+    /// Whether `node` starves or its workers are about to hang. Such a node gets no new lease.
     pub(super) fn falters(&self, now: Instant, node: NodeId, timing: &Timing) -> bool {
         self.lags(now, node, timing) || self.starves(node)
     }

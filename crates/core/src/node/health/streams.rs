@@ -1,8 +1,9 @@
 //! Whether each node's stream plane works, as the leader sees it.
 //!
-//! Heartbeats don't show this. A node with a good pulse and dead connections would keep its partitions, and none of
-//! their writes would commit. So the leader appends an empty entry now and then. A node that doesn't confirm entries in
-//! time is declared down. If *no* node confirms them, the leader steps down (see `raft`).
+//! Heartbeats don't show this, because they travel as datagrams. A node with a good pulse and dead connections would
+//! keep its partitions, and none of their writes would commit. So the leader appends an empty entry to the control log
+//! now and then. A node that doesn't confirm entries in time is declared down. If *no* node confirms them, the leader
+//! steps down (see `raft`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,11 +18,12 @@ const TICK_EVERY: Duration = Duration::from_millis(200);
 /// A stream has stalled when it confirms nothing for this many election timeouts, although entries wait. A leader whose
 /// own stream plane is dead steps down after two.
 const STALL_ELECTIONS: u32 = 4;
-/// The same for the previous leader, in half election timeouts. It stepped down after two election timeouts without any
-/// confirmation, so its own stream plane may be the cause.
+/// The shorter limit for the previous leader, in half election timeouts. That node may have stepped down because it got
+/// no confirmation for two election timeouts, so its own stream plane may be the cause.
 const STALL_HALVES_OF_PREDECESSOR: u32 = 5;
-/// How recently a primary's stream must have worked for its expulsions to count. A primary waits longer than this
-/// before it expels a copy, so this proves that it could have received the answer.
+/// How recently a primary's stream must have worked for the leader to accept its expulsions. A primary waits longer
+/// than this before it expels a copy, so a working stream proves that the primary could have received the copy's
+/// answer.
 const HEARD_WITHIN: Duration = Duration::from_millis(400);
 
 /// What a leader knows about the others' streams.
@@ -31,8 +33,8 @@ pub(crate) struct Streams {
     predecessor: Option<NodeId>,
     /// The last confirmed entry of each node, and since when it lags behind without progress.
     waits: BTreeMap<NodeId, (Option<LogIndex>, Instant)>,
-    /// When a node last confirmed a new entry. Both directions of its stream worked then. For the leader itself: when
-    /// any node did.
+    /// When each node last confirmed a new entry, which proves that both directions of its stream worked. The leader's
+    /// own entry has the last time at which any node confirmed one.
     moved_at: BTreeMap<NodeId, Instant>,
     /// Nodes that have stalled for half of the time after which they are declared down.
     falter: BTreeSet<NodeId>,
@@ -41,7 +43,9 @@ pub(crate) struct Streams {
 impl Streams {
     /// The state at the beginning of a leader's term.
     pub(crate) fn new(now: Instant, predecessor: Option<NodeId>) -> Self {
-        let (waits, moved_at, falter) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+        let waits = BTreeMap::new();
+        let moved_at = BTreeMap::new();
+        let falter = BTreeSet::new();
         Self { tick_at: now + TICK_EVERY, predecessor, waits, moved_at, falter }
     }
 
@@ -61,8 +65,8 @@ impl Streams {
         }
     }
 
-    /// Whether `node` gets no lease because its stream has stalled for a while. It can't be declared down while a lease
-    /// runs.
+    /// Whether `node` gets no new lease because its stream has stalled for a while. A running lease would delay
+    /// declaring the node down.
     pub(crate) fn falters(&self, node: NodeId) -> bool {
         self.falter.contains(&node)
     }
@@ -77,7 +81,8 @@ impl Streams {
         if now >= self.tick_at {
             self.tick_at = now + TICK_EVERY;
             if raft.last_index() == raft.commit_index() {
-                // This fails during a leadership transfer. The next one will do.
+                // The proposal fails during a leadership transfer. That does no harm, because the next tick tries
+                // again.
                 let _ = raft.propose_noop(now);
             }
         }
