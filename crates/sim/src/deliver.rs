@@ -171,10 +171,10 @@ impl World {
         let has_applied = self.consensus.look(&self.nodes, node)?;
         let decided = if has_applied { self.consensus.newest_state(node) } else { None };
         let process = &self.nodes[slot.index()];
-        let shards = || node.shards().iter().zip(&process.acts_seen);
-        let acted_on = || shards().flat_map(|(shard, seen)| shard.acted_on_since(*seen));
-        self.data.look(&self.nodes, node, decided, acted_on())?;
-        shards().filter(|(shard, seen)| shard.acts() > **seen).for_each(|(shard, _)| shard.check_invariants());
+        let shards = || node.shards().iter().zip(&process.use_counts_seen);
+        let used = || shards().flat_map(|(shard, seen)| shard.used_since(*seen));
+        self.data.look(&self.nodes, node, decided, used())?;
+        shards().filter(|(shard, seen)| shard.use_count() > **seen).for_each(|(shard, _)| shard.check_invariants());
         // The view and lease by which a shard may answer reads.
         let goes_by = |shard: &ShardCore| (Arc::clone(shard.view()), shard.lease_until());
         let is_same = |(seen, until): &(Arc<View>, Instant), shard: &ShardCore| {
@@ -195,7 +195,7 @@ impl World {
         };
         for (shard, seen) in shards() {
             if is_known(shard) {
-                shard.acted_on_since(*seen).try_for_each(|replica| note_reader(shard, replica.partition()))?;
+                shard.used_since(*seen).try_for_each(|replica| note_reader(shard, replica.partition()))?;
             } else {
                 let partitions = (0..self.options.partitions).map(PartitionId);
                 let mut own = partitions.filter(|id| ShardId::of(*id, self.options.shards) == shard.id());
@@ -204,7 +204,7 @@ impl World {
         }
         let process = &mut self.nodes[slot.index()];
         let Some(node) = &process.node else { return Ok(()) };
-        process.acts_seen.iter_mut().zip(node.shards()).for_each(|(seen, shard)| *seen = shard.acts());
+        process.use_counts_seen.iter_mut().zip(node.shards()).for_each(|(seen, shard)| *seen = shard.use_count());
         let is_unchanged = process.reads_by.len() == node.shards().len()
             && process.reads_by.iter().zip(node.shards()).all(|(seen, shard)| is_same(seen, shard));
         if !is_unchanged {

@@ -13,9 +13,9 @@ impl World {
     pub(super) fn note_evictions(&mut self, slot: Slot) {
         let process = &self.nodes[slot.index()];
         let Some(node) = &process.node else { return };
-        let shards = node.shards().iter().zip(&process.acts_seen);
-        let acted_on = shards.flat_map(|(shard, seen)| shard.acted_on_since(*seen));
-        let rings = acted_on.filter(|replica| replica.is_primary()).map(|replica| replica.ring());
+        let shards = node.shards().iter().zip(&process.use_counts_seen);
+        let used = shards.flat_map(|(shard, seen)| shard.used_since(*seen));
+        let rings = used.filter(|replica| replica.is_primary()).map(|replica| replica.ring());
         let entries = rings.flat_map(|ring| ring.after(ring.base()).into_iter().flatten());
         for (key, version) in entries.filter_map(|entry| evicted(&entry.effect)) {
             if self.clients.evict(key, version) {

@@ -153,9 +153,9 @@ impl World {
         let Some(node) = process.node.as_ref().filter(|_| self.options.journals || self.options.backups) else {
             return;
         };
-        let shards = node.shards().iter().zip(&process.acts_seen);
-        let used = shards
-            .flat_map(|(shard, seen)| shard.acted_on_since(*seen).map(|it| (shard.view().cluster, it.partition())));
+        let shards = node.shards().iter().zip(&process.use_counts_seen);
+        let used =
+            shards.flat_map(|(shard, seen)| shard.used_since(*seen).map(|it| (shard.view().cluster, it.partition())));
         for (cluster, partition) in used.collect::<Vec<_>>() {
             let is_known = self.histories.partitions.get(&partition).is_some_and(|history| history.cluster == cluster);
             let Some(copy) = self.nodes[slot.index()].node.as_ref().and_then(|node| replica(node, partition)) else {

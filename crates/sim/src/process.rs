@@ -31,7 +31,7 @@ pub(super) struct Process {
     /// The hashes of all datagrams that this process has received.
     pub(super) handed: BTreeSet<u64>,
     /// How often the replicas of each shard had been used at the last check.
-    pub(super) acts_seen: Vec<u64>,
+    pub(super) use_counts_seen: Vec<u64>,
     /// The view and lease by which each shard last answered reads.
     pub(super) reads_by: Vec<(Arc<View>, Instant)>,
     /// The folder, which outlives the process.
@@ -51,7 +51,7 @@ impl Process {
             woken_at: Instant::FAR,
             keyring: Arc::default(),
             handed: BTreeSet::new(),
-            acts_seen: Vec::new(),
+            use_counts_seen: Vec::new(),
             reads_by: Vec::new(),
             host: Host::default(),
             journal: JournalHost::default(),

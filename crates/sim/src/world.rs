@@ -297,7 +297,7 @@ impl World {
         let process = &mut self.nodes[slot.index()];
         process.lives += 1;
         process.handed.clear();
-        process.acts_seen = vec![0; usize::from(self.options.shards)];
+        process.use_counts_seen = vec![0; usize::from(self.options.shards)];
         process.reads_by.clear();
         process.paused_until = self.now;
         let local = process.clock.show(self.now);

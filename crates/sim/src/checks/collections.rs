@@ -57,8 +57,8 @@ impl World {
     pub(crate) fn check_collections(&mut self, slot: Slot) -> Result<(), String> {
         let process = &self.nodes[slot.index()];
         let Some(node) = process.node.as_ref().filter(|node| node.view().level >= Level::THIRD) else { return Ok(()) };
-        let shards = node.shards().iter().zip(&process.acts_seen);
-        for copy in shards.flat_map(|(shard, seen)| shard.acted_on_since(*seen)) {
+        let shards = node.shards().iter().zip(&process.use_counts_seen);
+        for copy in shards.flat_map(|(shard, seen)| shard.used_since(*seen)) {
             let (partition, state) = (copy.partition(), (process.lives, copy.committed()));
             if self.rows_checked.get(&(slot, partition)) != Some(&state) && self.must_fit(copy) {
                 self.rows_checked.insert((slot, partition), state);

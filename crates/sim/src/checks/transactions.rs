@@ -25,8 +25,8 @@ impl World {
     /// Checks that the accounts keep their sum wherever `slot` has served them since the last check.
     pub(crate) fn check_accounts(&self, slot: Slot) -> Result<(), String> {
         let process = &self.nodes[slot.index()];
-        let shards = process.node.iter().flat_map(|node| node.shards().iter().zip(&process.acts_seen));
-        let mut serving = shards.flat_map(|(shard, seen)| shard.acted_on_since(*seen)).filter(|it| it.is_serving());
+        let shards = process.node.iter().flat_map(|node| node.shards().iter().zip(&process.use_counts_seen));
+        let mut serving = shards.flat_map(|(shard, seen)| shard.used_since(*seen)).filter(|it| it.is_serving());
         let torn = serving.find_map(|replica| Some((replica.partition(), check_sum(replica.table()).err()?)));
         match torn {
             Some((partition, words)) if self.partition_of_accounts() == Some(partition) => {

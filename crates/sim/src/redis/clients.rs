@@ -468,10 +468,10 @@ impl World {
             }
             return;
         }
-        let shards = node.shards().iter().zip(&process.acts_seen);
-        let acted_on = shards.flat_map(|(shard, seen)| shard.acted_on_since(*seen));
+        let shards = node.shards().iter().zip(&process.use_counts_seen);
+        let used = shards.flat_map(|(shard, seen)| shard.used_since(*seen));
         let is_checked = |it: &&Replica| it.is_primary() && !self.clients.is_void(it.partition());
-        let checked = acted_on.filter(is_checked).try_for_each(|primary| redis.ledger.look(self.now, primary));
+        let checked = used.filter(is_checked).try_for_each(|primary| redis.ledger.look(self.now, primary));
         if let Err(words) = checked {
             self.complain(shortened(&format!("Redis: at {slot} {words}")));
         }

@@ -28,7 +28,7 @@ fn a_large_partition_is_copied_after_a_loss_and_moved_back_beside_small_ones() {
     }
     let (primary, backups) = world.copies_of(&tagged(0)).expect("it has a primary");
     let shards = world.node(primary).expect("it runs").shards();
-    assert!(shards.iter().flat_map(|shard| shard.acted_on_since(0)).any(|replica| replica.is_large()));
+    assert!(shards.iter().flat_map(|shard| shard.used_since(0)).any(|replica| replica.is_large()));
     world.kill(primary);
     let is_copied = |world: &World| world.running().iter().all(|slot| world.held(*slot, &tagged(9)).is_some());
     assert!(world.run_until(PATIENCE, is_copied));
@@ -48,7 +48,7 @@ fn a_busy_partition_leaves_the_others_their_history() {
     world.run(Duration::from_millis(500));
     let rings = |world: &World| {
         let shard = &world.node(Slot(0)).expect("it runs").shards()[0];
-        let held: Vec<usize> = shard.acted_on_since(0).map(|replica| replica.ring().held()).collect();
+        let held: Vec<usize> = shard.used_since(0).map(|replica| replica.ring().held()).collect();
         let busy = held.iter().copied().max().unwrap_or(0);
         (busy, held.iter().sum::<usize>() - busy)
     };

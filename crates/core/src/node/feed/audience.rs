@@ -1,4 +1,5 @@
-//! The subscribers of all nodes, as those have reported them. `PUBLISH` and `PUBSUB` count by this; delivery doesn't need it.
+//! The numbers of subscribers that each node has reported, by channel and pattern. `PUBLISH` and `PUBSUB` count with
+//! these numbers. Delivering a message doesn't need them.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -22,7 +23,7 @@ struct Reported {
 }
 
 impl Audience {
-    /// Takes a report, unless one before it is missing.
+    /// Takes a report, unless an earlier report of that node is missing.
     pub(crate) fn handle_report(&mut self, now: Instant, from: NodeId, report: TopicReport) {
         let known = self.0.entry(from).or_default();
         known.until = now + WANTED_FOR;
@@ -35,7 +36,8 @@ impl Audience {
         report.counts.into_iter().for_each(|count| apply(&mut known.topics, count));
     }
 
-    /// Keeps the reports of `node`, whose last one has this number. Returns whether all of them are here.
+    /// Keeps the reports of `node` for another while. `number` is that of its last report. Returns whether all its
+    /// reports have arrived.
     pub(crate) fn renew(&mut self, now: Instant, node: NodeId, number: u64) -> bool {
         self.0.get_mut(&node).is_some_and(|known| {
             known.until = now + WANTED_FOR;
@@ -48,11 +50,14 @@ impl Audience {
         self.0.retain(|node, known| now < known.until && is_up(*node));
     }
 
-    /// The subscriptions that a message to `channel` may be for, from the pattern after `after` on, and the work of finding
-    /// them, in searches for a key.
+    /// The subscriptions that a message to `channel` may be for, beginning with the pattern after `after`. Also returns
+    /// the work of finding them, in searches for a key.
     pub(crate) fn receivers(&self, is_sharded: bool, channel: &Blob, after: Option<&Blob>) -> (Found, usize) {
         let kind = if is_sharded { TopicKind::ShardChannel } else { TopicKind::Channel };
-        let (mut count, mut patterns, mut reached, mut work) = (0, Vec::new(), None, self.0.len());
+        let mut count = 0;
+        let mut patterns = Vec::new();
+        let mut reached = None;
+        let mut work = self.0.len();
         for Reported { topics, .. } in self.0.values() {
             if after.is_none() {
                 count += topics[kind].get(channel).map_or(0, |subscribers| u64::from(*subscribers));
@@ -63,7 +68,7 @@ impl Audience {
                 (reached, work) = (reached.into_iter().chain(page.reached).min(), work + page.work);
             }
         }
-        // The next part begins where the first node's page has ended.
+        // The answer is complete only up to the earliest end of any node's page, so the next part begins there.
         patterns.retain(|(pattern, _)| reached.as_ref().is_none_or(|reached| pattern <= reached));
         (Found::Receivers { count, patterns, reached }, work)
     }

@@ -1,4 +1,5 @@
-//! The receiving side of the feed: what this node's viewers have seen, and what is missing.
+//! The receiving side of a feed: puts the streams of all shards together, passes on each partition's changes once and
+//! in order, and fetches the changes that are missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::node::View;
 
 /// How long a cursor keeps the entry of a node that is gone. Its partitions begin new epochs long before that.
 const REMEMBER_FOR: Duration = Duration::from_secs(60);
-/// Messages of one stream that may arrive out of order.
+/// How many messages of one stream are remembered as having arrived early.
 const AHEAD_MAX: usize = 1024;
 
 /// What a follower wants its shard to do.
@@ -26,11 +27,11 @@ pub(crate) enum FollowerOutput {
     Show(FeedEvent),
     /// Deliver this to the subscribers.
     Deliver(Publication),
-    /// Ask `from` for the changes of a partition after `after`, or for all that it keeps.
+    /// Ask `from` for the changes of a partition after `after`, or for all changes in its ring if that is `None`.
     Fetch { from: NodeId, partition: PartitionId, after: Option<Seq> },
     /// Ask a shard to begin its stream again, because messages are missing.
     Restart { node: NodeId, shard: u16 },
-    /// A change is gone for good. Disconnect the viewers; they resume by themselves.
+    /// A missing change is in no ring any more. Disconnect the viewers; they resume by themselves.
     Cut,
     /// From now on no change is missed.
     Live,
@@ -45,7 +46,7 @@ pub(crate) struct Follower {
     pub ask_at: Instant,
     is_live: bool,
     streams: BTreeMap<(NodeId, u16), Stream>,
-    /// Shards that send a stream whose beginning this node missed.
+    /// Shards that send a stream whose first message, the heads, this node has missed.
     headless: BTreeSet<(NodeId, u16)>,
     shards: BTreeMap<NodeId, u16>,
     /// The number of the last change shown, by partition.
@@ -67,7 +68,8 @@ struct Stream {
     next: u64,
     /// Messages that arrived early. Threads of one node may overtake each other.
     ahead: BTreeSet<u64>,
-    /// The value of `next` at the last request for events, if messages had arrived early.
+    /// The value of `next` at the last renewal, if messages had arrived early. If it is the same at the next renewal, a
+    /// message is lost.
     stuck_at: Option<u64>,
     /// The latest version that the shard has closed.
     closed: Version,
@@ -75,7 +77,7 @@ struct Stream {
     renewal: u64,
 }
 
-/// The effects of a partition after `after` and up to `last`, of which a message tells.
+/// The range of a partition's effects that one message covers: after `after` and up to `last`.
 #[derive(Clone, Copy)]
 struct Span {
     partition: PartitionId,
@@ -121,7 +123,7 @@ impl Default for Follower {
 }
 
 impl Follower {
-    /// The first viewer has come. `id` numbers the subscription.
+    /// Begins a subscription with the number `id`, because the first viewer has come.
     pub(crate) fn begin(&mut self, now: Instant, id: RequestId, view: &View) {
         let partitions = view.settings.map_or(0, |settings| usize::from(settings.partitions));
         let cursor = FeedCursor::new(view.cluster, view.generation);
@@ -129,7 +131,7 @@ impl Follower {
         *self = Self { id: Some(id), ask_at: now, text: cursor.to_text().into(), cursor, places, ..Self::default() };
     }
 
-    /// The last viewer has gone.
+    /// Ends the subscription, because the last viewer has gone.
     pub(crate) fn end(&mut self) {
         *self = Self::default();
     }
@@ -144,7 +146,7 @@ impl Follower {
         &self.text
     }
 
-    /// Whether it has passed on the effects of `partition` up to `seq`, or began after them.
+    /// Whether the follower has passed on the effects of `partition` up to `seq`, or began after them.
     pub(crate) fn has_reached(&self, partition: PartitionId, seq: Seq) -> bool {
         self.places.get(partition.index()).is_some_and(|place| *place >= Some(seq))
     }
@@ -154,9 +156,10 @@ impl Follower {
         self.floor
     }
 
-    /// Asks again for missing changes. Called after the subscription was renewed at all nodes.
+    /// Asks again for missing changes and broken streams, and schedules the next renewal. Call this whenever the
+    /// subscription is renewed at all nodes.
     pub(crate) fn on_asked(&mut self, now: Instant, view: &View, out: &mut Vec<FollowerOutput>) {
-        let are_whole = self.headless.is_empty() && self.streams.values().all(|it| it.ahead.is_empty());
+        let are_whole = self.headless.is_empty() && self.streams.values().all(|stream| stream.ahead.is_empty());
         let is_whole = self.is_live && self.behind.is_empty() && are_whole;
         self.ask_at = now + if is_whole { RENEW_EVERY } else { ASK_AGAIN_AFTER };
         for partition in self.behind.keys().copied() {
@@ -225,7 +228,7 @@ impl Follower {
         }
         let known = self.streams.get_mut(&(from, shard));
         if forbids(Rule::FeedStreamsHaveHeads, known.as_ref().is_none_or(|stream| stream.session < session)) {
-            // This shard believes that this node has the beginning of the stream. It must begin again.
+            // The sender believes that this node has the beginning of the stream, so it must be told to begin again.
             if self.headless.insert((from, shard)) {
                 out.push(FollowerOutput::Restart { node: from, shard });
             }
@@ -234,7 +237,8 @@ impl Follower {
         let Some(stream) = known.filter(|stream| stream.session == session) else { return };
         let is_next = stream.take(number);
         match body {
-            // This counts only if all earlier messages have arrived, because they have the changes that it closes.
+            // A closed version counts only if all earlier messages have arrived, because those carry the changes up to
+            // that version.
             FeedBody::Closed(closed) if requires(Rule::FeedGapsAreNoticed, is_next) && closed.0 < COUNTER_SANE_MAX => {
                 stream.closed = stream.closed.max(closed);
             }
@@ -251,7 +255,7 @@ impl Follower {
     fn on_head(&mut self, from: NodeId, partition: PartitionId, head: Seq, out: &mut Vec<FollowerOutput>) {
         let Some(place) = self.places.get_mut(partition.index()).filter(|_| head.0 < COUNTER_SANE_MAX) else { return };
         match *place {
-            // Before the feed is live, it promises nothing.
+            // Viewers are promised no changes from before the feed is live, so the follower begins at the head.
             None if !self.is_live => *place = Some(head),
             Some(have) if requires(Rule::FeedGapsAreNoticed, have >= head) => {}
             after => self.fall_behind(from, partition, head, after, out),
@@ -274,7 +278,8 @@ impl Follower {
         self.on_span(from, Span { partition, after, last, is_answer }, publications, FollowerOutput::Deliver, out);
     }
 
-    /// Passes on those of a span's `items` that are new, unless something before them is missing.
+    /// Passes on the new ones among a span's `items`. If earlier effects are missing, it passes on nothing and fetches
+    /// them.
     fn on_span<T>(
         &mut self,
         from: NodeId,
@@ -289,7 +294,8 @@ impl Follower {
         }
         let is_hole = match place {
             Some(have) => after > have,
-            // Earlier changes, from before there was a primary, are unknown. An answer has all that is kept.
+            // The partition had no primary when the feed became live, so the follower doesn't know where its changes
+            // begin. Only the answer to a fetch is sure to have all that the ring keeps.
             None => self.is_live && !is_answer,
         };
         if forbids(Rule::FeedGapsAreNoticed, is_hole) {

@@ -115,7 +115,7 @@ fn a_hole_is_fetched_and_the_cursor_waits_for_it() {
 }
 
 #[test]
-fn a_message_that_is_missing_keeps_the_cursor_and_ends_the_stream() {
+fn a_lost_message_stops_the_cursor_and_restarts_the_stream() {
     let mut bench = Bench::live();
     assert_eq!(bench.shown(0, message(1, 2, events(1, 9, 10, false))), [100], "out of order, and shown anyway");
     bench.take(0, message(1, 3, FeedBody::Closed(Version(300))));

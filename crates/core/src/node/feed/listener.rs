@@ -1,6 +1,7 @@
-//! The receiving side of the feed of publications: what a node's subscribers want, and whether they get all of it.
+//! The receiving side of the feed of publications: what a node's subscribers want, and whether they are sure to get all
+//! of it.
 //!
-//! It has a [`Follower`] of its own, so viewers and subscribers come and go independently.
+//! The listener has a [`Follower`] of its own, so viewers and subscribers come and go independently.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use crate::node::View;
 
 /// How long the feed stays live without subscribers. Some clients subscribe for each task, and shouldn't wait each time.
 const LINGER: Duration = Duration::from_secs(10);
-/// Subscribers are disconnected if some shard hasn't answered for so long, or a gap stays. Another node may serve them better.
+/// Subscribers are disconnected if some shard hasn't answered for this long, or if a gap stays open for this long.
+/// Another node may serve them better.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The subscriptions of one node's clients.
@@ -22,7 +24,7 @@ pub(crate) struct Listener {
     pub follower: Follower,
     topics: Topics<u32>,
     wants_key_events: bool,
-    /// What the subscribers were told.
+    /// The coverage that was last announced to the subscribers.
     live: Coverage,
     /// The number of the last renewal, and of the first one that asked for key events.
     renewal: u64,
@@ -31,7 +33,7 @@ pub(crate) struct Listener {
     confirmed: (u64, Instant),
     /// The number of the last report.
     report: u64,
-    /// The last renewal before all topics were reported, and whether a shard has lacked a report since.
+    /// The last renewal before the latest report of all topics, and whether a shard has lacked a report since then.
     reported_all_after: u64,
     must_report_all: bool,
     wanted_until: Instant,
@@ -44,7 +46,7 @@ impl Listener {
         (self.live, self.must_report_all, self.confirmed) = (Coverage::Nothing, true, (0, now));
     }
 
-    /// Takes new numbers of subscribers, and returns the reports of that for all shards.
+    /// Takes new numbers of subscribers. Returns the reports that tell all shards of them.
     pub(crate) fn change(&mut self, now: Instant, counts: Vec<TopicCount>, wants_key_events: bool) -> Vec<TopicReport> {
         if wants_key_events && !self.wants_key_events {
             (self.key_events_from, self.follower.ask_at) = (self.renewal + 1, now);
@@ -54,22 +56,22 @@ impl Listener {
         if self.must_report_all || counts.is_empty() { Vec::new() } else { self.reports(counts, false) }
     }
 
-    /// Whether it has had subscribers lately.
+    /// Whether the node has subscribers, or had some lately.
     pub(crate) fn is_wanted(&self, now: Instant) -> bool {
         !self.topics.is_empty() || self.wants_key_events || now < self.wanted_until
     }
 
-    /// Whether its subscribers have waited too long for some shard.
+    /// Whether the subscribers have waited too long for some shard.
     pub(crate) fn is_stalled(&self, now: Instant) -> bool {
         self.live > Coverage::Nothing && now.since(self.confirmed.1) > SILENCE_MAX
     }
 
-    /// A shard lacked reports when it got this renewal.
+    /// Notes that a shard lacked reports when it got this `renewal`.
     pub(crate) const fn on_reports_lacking(&mut self, renewal: u64) {
         self.must_report_all |= renewal > self.reported_all_after;
     }
 
-    /// The reports of all topics, if some shard needs them. They go before the next renewal.
+    /// The reports of all topics, if some shard needs them. Send them before the next renewal.
     pub(crate) fn poll_all_reports(&mut self) -> Vec<TopicReport> {
         if !std::mem::take(&mut self.must_report_all) {
             return Vec::new();
@@ -90,7 +92,7 @@ impl Listener {
         Interest { id, renewal: self.renewal, coverage, report: self.report, restart }
     }
 
-    /// What is live, if that has changed.
+    /// The coverage that all shards have confirmed, if it has changed since the last call.
     pub(crate) fn poll_live(&mut self, now: Instant, view: &View) -> Option<Coverage> {
         if let Some(renewal) = self.follower.confirmed(view).filter(|renewal| *renewal > self.confirmed.0) {
             self.confirmed = (renewal, now);
@@ -105,7 +107,8 @@ impl Listener {
 
     /// Splits `counts` into reports that fit into a message.
     fn reports(&mut self, counts: Vec<TopicCount>, replaces_all: bool) -> Vec<TopicReport> {
-        let (mut counts, mut reports) = (counts.into_iter(), Vec::new());
+        let mut counts = counts.into_iter();
+        let mut reports = Vec::new();
         while reports.is_empty() || counts.len() > 0 {
             let mut bytes = 0;
             let part = std::iter::from_fn(|| {

@@ -1,76 +1,86 @@
-//! The change feed between nodes.
+//! The change feed between nodes: each node with viewers gets the committed changes of all partitions.
+//!
+//! Every shard has a [`Broadcaster`], which sends the changes of the partitions that the shard leads. One shard of each node
+//! with viewers has a [`Follower`], which puts these streams together.
 //!
 //! ```text
-//!   every shard of every node: Source                     one shard of a node with viewers: Follower
+//!   Broadcaster                                                             Follower
 //!                ◀── FeedWanted {id, floor, restart}, four times a second ──
 //!     ── 0: Heads {last change of each partition that I lead, closed} ───▶  fetches what is missing
-//!     ── n: Events {partition, after, last, …} ──────────────────────────▶  after > last shown: a gap, so it fetches that
+//!     ── n: Events {partition, after, last, …} ──────────────────────────▶  after > last shown: fetches the gap
 //!     ── n: Closed {version} ────────────────────────────────────────────▶  nothing is missing: the cursor advances
 //!                ◀── FeedFetch {partition, after} ──────────────────────────
 //! ```
 //!
-//! The messages of a source to one follower are a numbered stream. If a number stays missing, because a connection
-//! broke or a queue was full, the follower asks for a new stream. Its first message shows what was missed. The changes
-//! of a partition are numbered across primaries, so a gap shows whichever node sends the next one. Every primary begins
-//! its epoch with a numbered entry. So a gap also shows changes that its predecessor committed and told no node.
+//! A shard *closes* a version by promising that it has sent all its changes up to that version, and that its later writes get
+//! higher ones. A viewer's cursor consists of the closed versions of all nodes.
 //!
-//! A source stops sending three seconds after the last request. So nothing has to be cleaned up after a crash.
+//! A follower notices two kinds of loss:
 //!
-//! Invariants: a follower shows each partition's changes once and in order. Its cursor covers only what it has shown.
+//! - The messages from one broadcaster are a numbered stream. If a number stays missing, because a connection broke or a queue
+//!   was full, the follower asks for a new stream. The heads in that stream's first message show what was missed.
+//! - The changes of a partition are numbered across primaries, so a gap shows whichever node sends the next change. Every
+//!   primary begins its epoch with a numbered entry. So a gap also reveals changes that the previous primary committed and
+//!   never sent.
 //!
-//! Redis' subscribers have a feed of their own, with the same numbers, gaps and streams. It has *publications* in place of values,
-//! and no cursors. [`Interest`] renews it, and says whether key events are wanted besides messages.
+//! A broadcaster stops sending three seconds after a follower's last request. So nothing has to be cleaned up after a crash.
+//!
+//! Invariants: a follower shows each partition's changes once and in order. Its cursor covers only changes that it has shown.
+//!
+//! Redis' subscribers have a feed of their own, with the same numbers, gaps and streams. That feed carries *publications* in
+//! place of values, and has no cursors. An [`Interest`] renews it, and says whether key events are wanted besides messages.
 //!
 //! | file | has |
 //! |---|---|
-//! | `source` | the sending side, in each shard |
+//! | `broadcaster` | the sending side, in each shard |
 //! | `follower` | the receiving side, for a node's viewers |
-//! | `publisher`, `listener` | both sides for publications |
+//! | `publisher`, `listener` | the sending and the receiving side for publications |
 //! | `audience` | how many subscribers each node has reported |
 
 mod audience;
+mod broadcaster;
 mod follower;
 mod listener;
 mod publisher;
-mod source;
 
 use std::time::Duration;
 
 pub(super) use audience::Audience;
 use bincode::{Decode, Encode};
+pub(super) use broadcaster::{Broadcaster, events_after, part_since};
 pub(super) use follower::{Follower, FollowerOutput};
 use jumpgate_types::api::{FeedCursor, FeedEvent, FeedPart};
 use jumpgate_types::base::{Instant, PartitionId, RequestId, Seq, Version};
 use jumpgate_types::redis::{Coverage, Publication, TopicCount};
 pub(super) use listener::Listener;
 pub(super) use publisher::{Addressed, Publisher};
-pub(super) use source::{Source, events_after, part_since};
 
 use crate::placement::PartitionSet;
 use crate::replica::Replica;
 
-/// How often a follower renews its subscription, and sources close versions.
+/// How often a follower renews its subscription. Broadcasters close versions at each renewal.
 const RENEW_EVERY: Duration = Duration::from_millis(250);
-/// The same while changes are missing.
+/// How often a follower renews its subscription while changes are missing.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
-/// How long a source continues after the last request.
+/// How long a broadcaster goes on sending after a follower's last request.
 const WANTED_FOR: Duration = Duration::from_secs(3);
-/// Bytes of keys and values in one message, except for its last event or partition.
+/// The most bytes of keys and values in one message. The message's last event or partition may exceed this.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// Higher versions and numbers from peers are invalid.
 const COUNTER_SANE_MAX: u64 = 1 << 62;
-/// Followers' floors from here on are ignored: new versions exceed the floor, and must stay exact as JSON numbers.
+/// A follower's floor is ignored from this value on. New versions exceed the floor, and must stay exact as JSON
+/// numbers.
 const FLOOR_SANE_MAX: u64 = 1 << 53;
 
 // ---- messages -------------------------------------------------------------------------------------------------------
-// Messages between sources and followers.
+// Messages between broadcasters and followers.
 
 /// One message of the stream from a shard to a node with viewers.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub struct FeedMessage {
     /// The shard of the sender.
     pub shard: u16,
-    /// The stream. Each begins with message 0, the heads.
+    /// The number of the stream. Each stream begins with message 0, the heads.
     pub session: u64,
     /// The message's number in the stream.
     pub number: u64,
@@ -97,9 +107,9 @@ pub enum FeedBody {
     Closed(Version),
     /// What some partitions have published. Since level 3.
     Published(Vec<PartitionPublications>),
-    /// Answers an [`Interest`], whose coverage holds for the rest of the stream. Since level 3.
+    /// Answers an [`Interest`]. The rest of the stream has the coverage that the interest asked for. Since level 3.
     Renewed {
-        /// Its [`Interest::renewal`].
+        /// The [`Interest::renewal`] that is answered.
         renewal: u64,
         /// Whether the sender has all reports up to [`Interest::report`].
         has_reports: bool,
@@ -107,7 +117,7 @@ pub enum FeedBody {
 }
 
 impl FeedBody {
-    /// The first message of a stream, from a node with `shards` shards. `replicas` are those of the sending one.
+    /// The first message of a stream, from a node with `shards` shards. `replicas` are those of the sending shard.
     pub(super) fn heads(shards: u16, replicas: &[Replica], closed: Version) -> Self {
         let led = replicas.iter().filter(|replica| replica.is_primary());
         Self::Heads { shards, heads: led.map(|replica| (replica.partition(), replica.ring().last())).collect(), closed }
@@ -123,9 +133,9 @@ pub struct PartitionPublications {
     pub after: Seq,
     /// The number of the last effect.
     pub last: Seq,
-    /// Whether it was requested.
+    /// Whether the listener has fetched these effects. Otherwise they have just been committed.
     pub is_answer: bool,
-    /// Those that the receiver wants, with the numbers of their effects.
+    /// The publications that the receiver wants, with the numbers of their effects.
     pub publications: Vec<(Seq, Publication)>,
 }
 
@@ -138,7 +148,7 @@ pub struct Interest {
     pub renewal: u64,
     /// What the sender wants.
     pub coverage: Coverage,
-    /// The number of its last [`TopicReport`].
+    /// The number of the sender's last [`TopicReport`].
     pub report: u64,
     /// The shards whose streams must begin again because messages are missing.
     pub restart: Vec<u16>,
@@ -147,9 +157,9 @@ pub struct Interest {
 /// Tells how many subscribers the sender has for some channels and patterns.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub struct TopicReport {
-    /// Its number, one above that of the report before.
+    /// The report's number, one above that of the previous report.
     pub number: u64,
-    /// Whether earlier reports count no more.
+    /// Whether this report replaces all earlier ones.
     pub replaces_all: bool,
     /// The new numbers.
     pub counts: Vec<TopicCount>,
@@ -164,7 +174,7 @@ pub struct PartitionEvents {
     pub after: Seq,
     /// The number of the last change.
     pub last: Seq,
-    /// Whether it was requested. Otherwise it has just been committed.
+    /// Whether the follower has fetched these changes. Otherwise they have just been committed.
     pub is_answer: bool,
     /// The changes that viewers see, with their numbers.
     pub events: Vec<(Seq, FeedEvent)>,
@@ -186,7 +196,7 @@ pub struct Since {
 pub struct SincePart {
     /// The requested partitions that it covers.
     pub covered: PartitionSet,
-    /// Their changes after the cursor.
+    /// The changes of those partitions after the cursor.
     pub events: Vec<FeedEvent>,
     /// Some changes aren't kept any more.
     pub gap: bool,
@@ -195,12 +205,12 @@ pub struct SincePart {
 // ---- resuming -------------------------------------------------------------------------------------------------------
 // What a returning viewer has missed, collected from all shards of all nodes.
 //
-// Each shard covers the partitions whose reads it may answer. The rest is asked for again, as for a listing. Unlike
-// there, order doesn't matter, so a part is delivered as soon as it is large enough.
+// Each shard covers the partitions whose reads it may answer. Missing partitions are asked for again, as for a listing.
+// Unlike in a listing, order doesn't matter, so a part is delivered as soon as it is large enough.
 
-/// The next part for the viewer.
+/// The missed changes that have been collected for the viewer's next part.
 #[derive(Debug)]
-pub(super) struct Resume {
+pub(super) struct MissedChanges {
     pub since: Since,
     pub deadline: Instant,
     pub ask_again_at: Instant,
@@ -209,7 +219,7 @@ pub(super) struct Resume {
     gap: bool,
 }
 
-impl Resume {
+impl MissedChanges {
     pub(super) const fn new(since: Since, deadline: Instant, ask_again_at: Instant) -> Self {
         Self { since, deadline, ask_again_at, events: Vec::new(), bytes: 0, gap: false }
     }
@@ -218,12 +228,13 @@ impl Resume {
     pub(super) fn handle_part(&mut self, part: SincePart) -> bool {
         let mut outside = part.covered.clone();
         outside.remove_all(&self.since.wanted);
-        // A late answer to an earlier request may cover partitions twice, so it is dropped. Its other partitions are
-        // asked for again.
+        // A late answer to an earlier request may cover a partition again. Then the whole answer is dropped, and its
+        // other partitions are asked for again.
         if outside.is_empty() {
             self.since.wanted.remove_all(&part.covered);
             self.gap |= part.gap;
-            let size = |event: &FeedEvent| event.key.as_bytes().len() + event.value.as_ref().map_or(0, |it| it.len());
+            let size =
+                |event: &FeedEvent| event.key.as_bytes().len() + event.value.as_ref().map_or(0, |value| value.len());
             self.bytes += part.events.iter().map(size).sum::<usize>();
             self.events.extend(part.events);
         }

@@ -1,7 +1,7 @@
 //! The sending side of the feed of publications, in each shard.
 //!
-//! Most writes publish nothing that a node wants. They cost it no message: it hears of a whole *quiet* span of them with the
-//! partition's next publication, or at its next renewal.
+//! Most writes publish nothing that a listening node wants. Such writes cause no message of their own. The node hears
+//! of a whole *quiet* span of them with the partition's next publication, or at its next renewal.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use jumpgate_types::api::{Database, Key, RESERVED};
 use jumpgate_types::base::{Instant, NodeId, PartitionId, RequestId, Seq, Version};
 use jumpgate_types::redis::{Coverage, EventClass, Publication};
 
-use super::{FeedBody, FeedMessage, Interest, MESSAGE_BYTES_MAX, PartitionPublications, Source};
+use super::{Broadcaster, FeedBody, FeedMessage, Interest, MESSAGE_BYTES_MAX, PartitionPublications};
 use crate::replica::Replica;
 use crate::store::Effect;
 
-/// A node hears of quiet spans once they have this many bytes. After a failover it fetches all that it hasn't heard of, so
-/// that must be a small part of the rings.
+/// A node is told of its quiet spans once their effects have this many bytes. After a failover the node fetches all
+/// effects that it hasn't heard of, so those must be a small part of the rings.
 const QUIET_BYTES_MAX: usize = 256 << 10;
 
 /// A message of a stream, with its receiver and the number of the subscription.
@@ -24,16 +24,17 @@ pub(crate) type Addressed = (NodeId, RequestId, FeedMessage);
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
     shard: u16,
-    source: Source,
+    streams: Broadcaster,
     peers: BTreeMap<NodeId, Peer>,
 }
 
 #[derive(Debug, Default)]
 struct Peer {
-    /// That of its newest [`Interest`].
+    /// The number and the coverage of the node's newest [`Interest`].
     renewal: u64,
     coverage: Coverage,
-    /// For each partition, the effects after the first number and up to the second, of which it hasn't heard yet.
+    /// The quiet span of each partition: the node hasn't heard of the effects after the first number and up to the
+    /// second.
     quiet: BTreeMap<PartitionId, (Seq, Seq)>,
     quiet_bytes: usize,
 }
@@ -43,9 +44,8 @@ impl Publisher {
         Self { shard, ..Self::default() }
     }
 
-    /// The streams.
-    pub(crate) const fn source(&self) -> &Source {
-        &self.source
+    pub(crate) fn has_listeners(&self) -> bool {
+        !self.streams.is_empty()
     }
 
     /// Handles a renewal of `node`. If a stream begins, `heads` gives its first message.
@@ -58,7 +58,7 @@ impl Publisher {
         heads: impl FnOnce() -> FeedBody,
     ) -> Vec<Addressed> {
         let restart = interest.restart.contains(&self.shard);
-        let begins = self.source.handle_wanted(now, node, interest.id, Version::ZERO, restart);
+        let begins = self.streams.handle_wanted(now, node, interest.id, Version::ZERO, restart);
         let peer = self.peers.entry(node).or_default();
         if interest.renewal >= peer.renewal {
             (peer.renewal, peer.coverage) = (interest.renewal, interest.coverage);
@@ -66,7 +66,11 @@ impl Publisher {
         let quiet = peer.take_quiet();
         let first = if begins { Some(heads()) } else { quiet };
         let renewed = FeedBody::Renewed { renewal: interest.renewal, has_reports };
-        first.into_iter().chain([renewed]).flat_map(|body| self.source.say(Some(node), self.shard, &body)).collect()
+        first
+            .into_iter()
+            .chain([renewed])
+            .flat_map(|body| self.streams.next_messages(Some(node), self.shard, &body))
+            .collect()
     }
 
     /// Answers a node that lacks the effects of `replica` after `after`.
@@ -74,7 +78,7 @@ impl Publisher {
         let Some(peer) = self.peers.get(&node) else { return Vec::new() };
         let (span, _) = committed_after(replica, after.unwrap_or_default(), peer.coverage);
         let body = FeedBody::Published(vec![PartitionPublications { is_answer: true, ..span }]);
-        self.source.say(Some(node), self.shard, &body)
+        self.streams.next_messages(Some(node), self.shard, &body)
     }
 
     /// Tells all nodes of the effects that the primary `replica` has committed after `before`.
@@ -86,7 +90,7 @@ impl Publisher {
                 let (span, bytes) = committed_after(replica, after, peer.coverage);
                 after = span.last;
                 for body in peer.add(span, bytes).into_iter().flatten() {
-                    out.extend(self.source.say(Some(*node), self.shard, &body));
+                    out.extend(self.streams.next_messages(Some(*node), self.shard, &body));
                 }
             }
         }
@@ -98,24 +102,25 @@ impl Publisher {
     pub(crate) fn leak(&mut self, replica: &Replica) -> Vec<Addressed> {
         let effects = replica.uncommitted_effects().map(|(seq, effect)| (seq, &**effect));
         let (span, _) = span_of(replica, replica.ring().last(), effects, Coverage::Messages);
-        self.source.say(None, self.shard, &FeedBody::Published(vec![span]))
+        self.streams.next_messages(None, self.shard, &FeedBody::Published(vec![span]))
     }
 
-    /// Tells all nodes of their quiet spans. A new copy's ring begins now, and that copy may soon be the primary.
+    /// Tells all nodes of their quiet spans. Call this at each new view: a new copy's ring begins only now, so if that
+    /// copy soon becomes the primary, nodes can't fetch earlier effects from it.
     pub(crate) fn flush(&mut self) -> Vec<Addressed> {
         let bodies = self.peers.iter_mut().filter_map(|(node, peer)| Some((*node, peer.take_quiet()?)));
-        bodies.flat_map(|(node, body)| self.source.say(Some(node), self.shard, &body)).collect()
+        bodies.flat_map(|(node, body)| self.streams.next_messages(Some(node), self.shard, &body)).collect()
     }
 
     /// Forgets nodes that haven't renewed in time.
     pub(crate) fn sweep(&mut self, now: Instant) {
-        self.source.sweep(now);
-        self.peers.retain(|node, _| self.source.has(*node));
+        self.streams.sweep(now);
+        self.peers.retain(|node, _| self.streams.has(*node));
     }
 
     /// Forgets all nodes.
     pub(crate) fn clear(&mut self) {
-        self.source.clear();
+        self.streams.clear();
         self.peers.clear();
     }
 }
@@ -123,7 +128,7 @@ impl Publisher {
 impl Peer {
     /// Takes the next span of a partition, whose effects have `bytes`. Returns what to send now.
     fn add(&mut self, mut span: PartitionPublications, bytes: usize) -> [Option<FeedBody>; 2] {
-        // Another node may have led the partition in between.
+        // The new span may not continue the quiet one, if another node has led the partition in between.
         let is_apart = self.quiet.get(&span.partition).is_some_and(|(_, last)| *last != span.after);
         let earlier = if is_apart { self.take_quiet() } else { None };
         if span.publications.is_empty() {
@@ -144,22 +149,29 @@ impl Peer {
     }
 }
 
-/// What fits into one message of the effects after `after`, and their size. It begins later if some aren't kept any more.
+/// The publications of the effects after `after` that fit into one message, and the size of those effects. The span
+/// begins later if the ring has dropped some of them.
 fn committed_after(replica: &Replica, after: Seq, coverage: Coverage) -> (PartitionPublications, usize) {
     let after = after.max(replica.ring().base());
     let effects = replica.ring().after(after).into_iter().flatten().map(|entry| (entry.seq, &*entry.effect));
     span_of(replica, after, effects, coverage)
 }
 
-/// A run's changes aren't writes of their own. A span begins among them if the run was applied in slices.
+/// The publications of `effects`, which follow `after`, and the size of those effects. A run carries its own
+/// publications, so its changes cause no further key events. A span may begin among a run's changes, if the run was
+/// applied in slices.
 fn span_of<'a>(
     replica: &Replica,
     after: Seq,
     effects: impl Iterator<Item = (Seq, &'a Effect)>,
     coverage: Coverage,
 ) -> (PartitionPublications, usize) {
-    let (partition, mut last, mut publications) = (replica.partition(), after, Vec::new());
-    let (mut left_of_run, mut effects_bytes, mut bytes) = (replica.ring().left_of_run_after(after), 0, 0);
+    let partition = replica.partition();
+    let mut last = after;
+    let mut publications = Vec::new();
+    let mut left_of_run = replica.ring().left_of_run_after(after);
+    let mut effects_bytes = 0;
+    let mut bytes = 0;
     for (seq, effect) in effects {
         if bytes >= MESSAGE_BYTES_MAX && (left_of_run == 0 || matches!(effect, Effect::Packed { .. })) {
             break;

@@ -1,8 +1,8 @@
-//! The least recently used value of a shard.
+//! Finds the least recently used value of a shard.
 //!
 //! Each partition that the node leads has one *candidate*: the oldest value of a sample. The candidates stand in queues
-//! by their last use. So a partition loses values only when it has the oldest, however large or busy it is. A partition
-//! is sampled again when its candidate was evicted, or turns out to have been used.
+//! by their last use. So a partition loses values only when it has the shard's oldest candidate, however large or busy
+//! it is. A partition is sampled again when its candidate was evicted, or turns out to have been used.
 //!
 //! Nothing is kept, and nothing costs time, until memory is short for the first time.
 //!
@@ -14,9 +14,10 @@ use std::time::Duration;
 
 use jumpgate_types::api::Key;
 use jumpgate_types::base::rule::{Rule, is_enforced};
-use jumpgate_types::base::{Instant, Rng, SlotSet};
+use jumpgate_types::base::{Rng, SlotSet};
 
-use super::ShardCore;
+use super::context::Context;
+use super::replicas::Replicas;
 use crate::store::Stored;
 
 /// The size of the sample whose oldest value is a partition's candidate. With more, the hit rate hardly rises.
@@ -28,9 +29,10 @@ pub(super) struct Candidate {
     /// The index of its partition.
     pub(super) index: usize,
     pub(super) key: Key,
-    /// The Unix time of its last use, in microseconds. Never later than its sample, though a clock may have been ahead.
+    /// The Unix time of the value's last use, in microseconds. It is capped at the time of the sample, because the
+    /// clock that recorded the use may have been ahead.
     used_micros: u64,
-    /// The same by its record, to notice a later use.
+    /// The time of the last use as the record has it. If the record has another time later, the value was used again.
     recorded_micros: u64,
     /// The nodes with a copy.
     holders: SlotSet,
@@ -39,26 +41,26 @@ pub(super) struct Candidate {
 /// The result of a search for the least recently used value.
 #[derive(Debug)]
 pub(super) enum Oldest {
-    /// This one, which has been unused for so long.
+    /// The oldest candidate, and how long it has been unused.
     Found(Candidate, Duration),
     /// No value can be evicted now.
     None,
-    /// The search has used up its steps. The next one goes on from there.
+    /// The search has used up its steps. The next search continues where this one stopped.
     Unknown,
 }
 
 /// What is known of one partition.
 #[derive(Clone, Debug)]
 enum State {
-    /// Another node leads it.
+    /// Another node leads the partition.
     Elsewhere,
-    /// It has to be sampled.
+    /// The partition has to be sampled.
     Unsampled,
-    /// It has nothing but files, and keys of databases that stay.
+    /// The partition has nothing that may be evicted: at most files, and keys of databases that don't evict.
     Empty,
-    /// It has values, but can't evict any now.
+    /// The partition has values, but can't evict any now.
     Busy,
-    /// It has a candidate.
+    /// The partition has a candidate.
     Queued(Candidate),
 }
 
@@ -68,7 +70,8 @@ pub(super) struct Candidates {
     rng: Rng,
     /// By the partition's index. Empty before the first search.
     states: Vec<State>,
-    /// Last uses and indices, by the nodes with a copy: an eviction makes room only on those.
+    /// The candidates' last uses and indices. There is one queue for each set of nodes with a copy, because an eviction
+    /// makes room only on those nodes.
     queues: BTreeMap<SlotSet, BTreeSet<(u64, usize)>>,
     unsampled: BTreeSet<usize>,
     busy: usize,
@@ -79,14 +82,14 @@ impl Candidates {
         Self { rng: Rng::new(seed), states: Vec::new(), queues: BTreeMap::new(), unsampled: BTreeSet::new(), busy: 0 }
     }
 
-    /// The replica at `index` has acted, so it may have a value to evict now.
+    /// The replica at `index` was called, so it may have a value to evict now.
     pub(super) fn note_change(&mut self, index: usize) {
         if matches!(self.states.get(index), Some(State::Empty | State::Busy)) {
             self.set(index, State::Unsampled);
         }
     }
 
-    /// The partition at `index` has a new record, so its primary or its copies may be others.
+    /// The partition at `index` has a new record, so it may have another primary or other copies.
     pub(super) fn note_record(&mut self, index: usize) {
         if index < self.states.len() {
             self.set(index, State::Unsampled);
@@ -138,51 +141,53 @@ impl Candidates {
             }
         }
     }
-}
 
-impl ShardCore {
     /// The least recently used value that this shard leads and that has a copy on one of the nodes in `short`. Each sample
     /// takes one of the `steps`.
-    pub(super) fn find_oldest(&mut self, now: Instant, short: SlotSet, steps: &mut usize) -> Oldest {
-        if self.candidates.states.len() != self.replicas.len() {
-            self.candidates.clear();
-            self.candidates.states = vec![State::Elsewhere; self.replicas.len()];
-            self.led.iter().for_each(|index| self.candidates.note_record(*index));
+    pub(super) fn find_oldest(
+        &mut self,
+        unix_micros: u64,
+        short: SlotSet,
+        steps: &mut usize,
+        context: &Context,
+        replicas: &Replicas,
+    ) -> Oldest {
+        if self.states.len() != replicas.len() {
+            self.clear();
+            self.states = vec![State::Elsewhere; replicas.len()];
+            replicas.led().iter().for_each(|index| self.note_record(*index));
         }
-        let unix_micros = self.unix_micros(now);
         while *steps > 0 {
-            let index = match (self.candidates.unsampled.first(), self.candidates.first(short)) {
+            let index = match (self.unsampled.first(), self.first(short)) {
                 (Some(index), _) => *index,
                 (None, None) => return Oldest::None,
-                (None, Some(candidate)) if self.is_still_candidate(candidate, unix_micros) => {
+                (None, Some(candidate)) if is_still_candidate(candidate, unix_micros, replicas) => {
                     let idle = Duration::from_micros(unix_micros.saturating_sub(candidate.used_micros));
                     return Oldest::Found(candidate.clone(), idle);
                 }
                 (None, Some(outdated)) => outdated.index,
             };
             *steps -= 1;
-            let state = self.sample(index, unix_micros);
-            self.candidates.set(index, state);
+            let state = self.sample(index, unix_micros, context, replicas);
+            self.set(index, state);
         }
         Oldest::Unknown
     }
 
-    fn is_still_candidate(&self, candidate: &Candidate, unix_micros: u64) -> bool {
-        let stored = self.replicas[candidate.index].read_evictable(&candidate.key);
-        stored.is_some_and(|stored| recorded_micros(stored, unix_micros) == candidate.recorded_micros)
-    }
-
     /// The state of the partition at `index`, by a new sample.
-    fn sample(&mut self, index: usize, unix_micros: u64) -> State {
-        let Some(record) = self.view.record(self.partition(index)).filter(|_| self.led.contains(&index)) else {
+    fn sample(&mut self, index: usize, unix_micros: u64, context: &Context, replicas: &Replicas) -> State {
+        let Some(record) =
+            context.view.record(replicas.partition_at(index)).filter(|_| replicas.led().contains(&index))
+        else {
             return State::Elsewhere;
         };
-        let replica = &self.replicas[index];
-        let sample = replica.evictable(self.candidates.rng.bits(), SAMPLE);
+        let replica = &replicas[index];
+        let sample = replica.evictable(self.rng.bits(), SAMPLE);
         let oldest = sample.min_by_key(|stored| recorded_micros(stored, unix_micros));
         match oldest.or_else(|| replica.first_evictable()) {
             Some(stored) if replica.can_evict() => {
-                let (key, recorded_micros) = (stored.key(), recorded_micros(stored, unix_micros));
+                let key = stored.key();
+                let recorded_micros = recorded_micros(stored, unix_micros);
                 let used_micros = recorded_micros.min(unix_micros);
                 State::Queued(Candidate { index, key, used_micros, recorded_micros, holders: record.members() })
             }
@@ -190,6 +195,12 @@ impl ShardCore {
             _ => State::Busy,
         }
     }
+}
+
+/// Whether the value of `candidate` is still evictable, and wasn't used since its sample.
+fn is_still_candidate(candidate: &Candidate, unix_micros: u64, replicas: &Replicas) -> bool {
+    let stored = replicas[candidate.index].read_evictable(&candidate.key);
+    stored.is_some_and(|stored| recorded_micros(stored, unix_micros) == candidate.recorded_micros)
 }
 
 /// The Unix time of the last use of `stored`. The time of a write is exact, and that of a read is coarse.

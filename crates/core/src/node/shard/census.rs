@@ -1,7 +1,7 @@
 //! Counts the cluster's keys, by asking all shards of all nodes.
 //!
-//! As with a listing, each shard covers the partitions whose reads it may answer, and the others are asked for again.
-//! Unlike a listing, a census never fails: when its time is over, it returns what it has.
+//! As with a listing, each shard covers the partitions whose reads it may answer, and missing partitions are asked for
+//! again. Unlike a listing, a census never fails: when its time is over, it returns what it has.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,10 @@ use std::time::Duration;
 use jumpgate_types::api::{CensusScope, ClusterCensus, Database, DatabaseStatus, KeyCounts, KeySpace};
 use jumpgate_types::base::{Instant, Level, PartitionId, RequestId, Slot, SlotSet};
 
-use super::{SWEEP_EVERY, ShardCore, ShardOutput};
+use super::context::Context;
+use super::outbox::Outbox;
+use super::replicas::Replicas;
+use super::{ShardCore, ShardOutput};
 use crate::node::message::{CensusPart, DatabasePart, NodeMessage, PartitionSet};
 use crate::replica::Replica;
 
@@ -18,11 +21,11 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 /// A census that is being collected.
 #[derive(Debug)]
-pub(super) struct Round {
+struct Round {
     scope: CensusScope,
     deadline: Instant,
     ask_again_at: Instant,
-    /// How many partitions it counts.
+    /// How many partitions the census counts.
     partitions: u16,
     /// The partitions whose part of the main key space is missing.
     wanted: PartitionSet,
@@ -40,7 +43,8 @@ impl Round {
     fn handle_part(&mut self, part: CensusPart) -> bool {
         let mut counted_before = part.covered.clone();
         counted_before.remove_all(&self.wanted);
-        // A late answer may cover a partition again. Its other partitions are asked for once more.
+        // A late answer may cover a partition again. Then its count is dropped, and its other partitions are asked for
+        // once more.
         if counted_before.is_empty() && self.wanted.remove_all(&part.covered) {
             self.main = Some(self.main.unwrap_or_default().and(part.main));
         }
@@ -57,9 +61,10 @@ impl Round {
         }
     }
 
-    /// The main key space, as if missing partitions were like the others.
+    /// The counts of the main key space. Missing partitions are assumed to be like the average of the others.
     fn main(&self) -> Option<KeyCounts> {
-        let (counts, all) = (self.main?, u64::from(self.partitions));
+        let counts = self.main?;
+        let all = u64::from(self.partitions);
         let scaled = |count: u64| count.saturating_mul(all) / (all - self.wanted.count() as u64);
         let [keys, expiring, bytes] = [counts.keys, counts.expiring, counts.bytes].map(scaled);
         Some(KeyCounts { keys, expiring, bytes, ..counts })
@@ -70,16 +75,16 @@ impl ShardCore {
     /// Begins a census. After `wait` at the latest, its result is a [`ShardOutput::Census`] with the returned number.
     /// `None` without a cluster, and below level 3.
     pub fn handle_census(&mut self, now: Instant, scope: CensusScope, wait: Duration) -> Option<RequestId> {
-        let settings = self.view.settings.filter(|_| self.view.level >= Level::THIRD)?;
+        let settings = self.context.view.settings.filter(|_| self.context.view.level >= Level::THIRD)?;
         Some(self.begin_census(now, Round::new(scope, settings.partitions, now + wait)))
     }
 
-    /// The same for the keys of the main key space whose hash slots the nodes in `servers` have.
+    /// Like [`Self::handle_census`], for the keys of the main key space whose hash slots the nodes in `servers` have.
     pub fn handle_census_of(&mut self, now: Instant, servers: SlotSet, wait: Duration) -> Option<RequestId> {
-        let settings = self.view.settings.filter(|_| self.view.level >= Level::THIRD)?;
+        let settings = self.context.view.settings.filter(|_| self.context.view.level >= Level::THIRD)?;
         let mut round = Round::new(CensusScope::Main, 0, now + wait);
         for partition in (0..settings.partitions).map(PartitionId) {
-            if servers.contains(self.view.server_of(partition)) {
+            if servers.contains(self.context.view.server_of(partition)) {
                 round.wanted.insert(partition);
                 round.partitions += 1;
             }
@@ -88,83 +93,100 @@ impl ShardCore {
     }
 
     fn begin_census(&mut self, now: Instant, round: Round) -> RequestId {
-        let id = self.new_id();
-        self.censuses.insert(id, round);
-        self.sweep_at = self.sweep_at.min(now + SWEEP_EVERY).max(now);
-        self.ask_for_census(now, id);
+        self.sweep_soon(now);
+        self.censuses.begin(now, round, &self.context, &mut self.outbox)
+    }
+}
+
+/// The censuses that a shard is collecting.
+#[derive(Debug, Default)]
+pub(super) struct Censuses {
+    rounds: BTreeMap<RequestId, Round>,
+}
+
+impl Censuses {
+    pub(super) fn is_empty(&self) -> bool {
+        self.rounds.is_empty()
+    }
+
+    fn begin(&mut self, now: Instant, round: Round, context: &Context, outbox: &mut Outbox) -> RequestId {
+        let id = outbox.new_id();
+        self.rounds.insert(id, round);
+        self.ask(now, id, context, outbox);
         id
     }
 
-    fn ask_for_census(&mut self, now: Instant, id: RequestId) {
-        // This node may have joined another cluster since.
-        let Some(round) = self.censuses.get_mut(&id).filter(|_| self.view.level >= Level::THIRD) else { return };
+    fn ask(&mut self, now: Instant, id: RequestId, context: &Context, outbox: &mut Outbox) {
+        // Since the census began, this node may have joined a cluster at a lower level.
+        let Some(round) = self.rounds.get_mut(&id).filter(|_| context.view.level >= Level::THIRD) else { return };
         round.ask_again_at = now + ASK_AGAIN_AFTER;
         let message = NodeMessage::AskCensus { id, wanted: round.wanted.clone() };
-        self.tell(self.view.up, message);
+        outbox.broadcast(&context.view, context.view.up, message);
     }
 
-    /// This shard's part of a census.
-    pub(super) fn census_part(&self, now: Instant, wanted: &PartitionSet) -> CensusPart {
-        let mut part = CensusPart::default();
-        for partition in wanted.iter().filter(|&partition| self.owns(partition) && now < self.serves_until(partition)) {
-            part.covered.insert(partition);
-            part.main = part.main.and(count(now, &self.replicas[self.index(partition)], KeySpace::Main));
-        }
-        let of_database = |database: Database| {
-            let partition = self.view.partition_of(&database.prefix())?;
-            let replica =
-                self.replica(partition).filter(|replica| replica.holds_all() && self.holds_in_sync(partition))?;
-            let counts = count(now, replica, KeySpace::Database(database));
-            Some(DatabasePart { database, counts, is_primary: now < self.serves_until(partition) })
-        };
-        part.databases = Database::all().filter_map(of_database).collect();
-        part
-    }
-
-    pub(super) fn on_census_part(&mut self, id: RequestId, part: CensusPart) {
-        if self.censuses.get_mut(&id).is_some_and(|round| round.handle_part(part)) {
-            self.finish_census(id);
+    /// Takes the answer of one shard.
+    pub(super) fn on_part(&mut self, id: RequestId, part: CensusPart, context: &Context, outbox: &mut Outbox) {
+        if self.rounds.get_mut(&id).is_some_and(|round| round.handle_part(part)) {
+            self.finish(id, context, outbox);
         }
     }
 
     /// Ends overdue censuses, and asks again for the missing parts of others.
-    pub(super) fn sweep_censuses(&mut self, now: Instant) {
-        let rounds = self.censuses.iter().map(|(id, round)| (*id, round.deadline, round.ask_again_at));
+    pub(super) fn sweep(&mut self, now: Instant, context: &Context, outbox: &mut Outbox) {
+        let rounds = self.rounds.iter().map(|(id, round)| (*id, round.deadline, round.ask_again_at));
         for (id, deadline, ask_again_at) in rounds.collect::<Vec<_>>() {
             if now >= deadline {
-                self.finish_census(id);
+                self.finish(id, context, outbox);
             } else if now >= ask_again_at {
-                self.ask_for_census(now, id);
+                self.ask(now, id, context, outbox);
             }
         }
     }
 
-    fn finish_census(&mut self, request: RequestId) {
-        let Some(round) = self.censuses.remove(&request) else { return };
+    fn finish(&mut self, request: RequestId, context: &Context, outbox: &mut Outbox) {
+        let Some(round) = self.rounds.remove(&request) else { return };
         let used = round.databases.values().filter(|part| part.counts.keys > 0 && part.database != Database::SCRIPTS);
-        let databases = used.filter_map(|part| self.database_status(part)).collect();
-        self.outputs
-            .push_back(ShardOutput::Census { request, census: ClusterCensus { main: round.main(), databases } });
+        let databases = used.filter_map(|part| database_status(part, context)).collect();
+        outbox.push(ShardOutput::Census { request, census: ClusterCensus { main: round.main(), databases } });
     }
+}
 
-    fn database_status(&self, part: &DatabasePart) -> Option<DatabaseStatus> {
-        let partition = self.view.partition_of(&part.database.prefix())?;
-        let record = self.view.record(partition)?;
-        let name = |slot: Slot| self.options.name(slot).to_owned();
-        let names = |slots: SlotSet| slots.iter().map(name).collect();
-        let KeyCounts { keys, expiring, average_ttl_ms, bytes } = part.counts;
-        Some(DatabaseStatus {
-            db: part.database.number(),
-            keys,
-            expiring,
-            average_ttl_ms,
-            bytes,
-            partition: partition.0,
-            primary: record.primary.map(name),
-            in_sync: names(record.in_sync),
-            learners: names(record.learners),
-        })
+/// This shard's part of a census: the `wanted` partitions whose reads it may answer, and each database that it has in sync.
+pub(super) fn shard_part(now: Instant, wanted: &PartitionSet, context: &Context, replicas: &Replicas) -> CensusPart {
+    let serves = |replica: &Replica| now < context.serves_until(replica);
+    let mut part = CensusPart::default();
+    for replica in wanted.iter().filter_map(|partition| replicas.of(partition)).filter(|replica| serves(replica)) {
+        part.covered.insert(replica.partition());
+        part.main = part.main.and(count(now, replica, KeySpace::Main));
     }
+    let of_database = |database: Database| {
+        let partition = context.view.partition_of(&database.prefix())?;
+        let replica =
+            replicas.of(partition).filter(|replica| replica.holds_all() && context.holds_in_sync(partition))?;
+        let counts = count(now, replica, KeySpace::Database(database));
+        Some(DatabasePart { database, counts, is_primary: serves(replica) })
+    };
+    part.databases = Database::all().filter_map(of_database).collect();
+    part
+}
+
+fn database_status(part: &DatabasePart, context: &Context) -> Option<DatabaseStatus> {
+    let partition = context.view.partition_of(&part.database.prefix())?;
+    let record = context.view.record(partition)?;
+    let name = |slot: Slot| context.options.name(slot).to_owned();
+    let names = |slots: SlotSet| slots.iter().map(name).collect();
+    let KeyCounts { keys, expiring, average_ttl_ms, bytes } = part.counts;
+    Some(DatabaseStatus {
+        db: part.database.number(),
+        keys,
+        expiring,
+        average_ttl_ms,
+        bytes,
+        partition: partition.0,
+        primary: record.primary.map(name),
+        in_sync: names(record.in_sync),
+        learners: names(record.learners),
+    })
 }
 
 fn count(now: Instant, replica: &Replica, space: KeySpace) -> KeyCounts {
@@ -205,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_only_stands_in_for_the_primary() {
+    fn a_backups_count_is_used_only_until_the_primary_has_answered() {
         let mut round = Round::new(CensusScope::Databases, 4, Instant::FAR);
         assert!(!round.handle_part(of_databases(2, false)));
         assert!(round.handle_part(of_databases(3, true)));

@@ -1,10 +1,11 @@
 //! The cursors of `SCAN` in databases.
 //!
-//! A table continues a listing after a key, but Redis' cursors are numbers. So the primary remembers the key of each cursor,
-//! for clients of all nodes, and tells the other copies without waiting for them.
+//! A table continues a listing after a key, but Redis' cursors are numbers. So the primary remembers the key of each
+//! cursor, for clients of all nodes. It also sends each cursor to the other copies, without waiting for them.
 //!
-//! A cursor is the number of its listing and a step. A new primary may not have heard of the last steps. It continues from the
-//! latest one that it knows, under a new number: keys may repeat, and none is missed. Without any, the listing begins again.
+//! A cursor is the number of its listing plus a step. A new primary may not have heard of the last steps. It continues
+//! from the latest step that it knows, under a new number, so keys may repeat and none is missed. If it knows no step,
+//! the listing begins again.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,69 +13,78 @@ use jumpgate_types::api::Key;
 use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{Level, PartitionId, Rng};
 
-use super::{ShardCore, ShardOutput};
+use super::context::Context;
+use super::outbox::Outbox;
 use crate::node::message::{PeerMessage, ShardMessage};
 
 /// The memory for cursors that no client has continued yet. No client says when it abandons a listing.
 const OPEN_BYTES_MAX: usize = 4 << 20;
-/// In a small node they get this part of the shard's memory, but room for some of the longest keys.
+/// In a small node, open cursors get only this part of the shard's memory, but always room for some of the longest
+/// keys.
 const MEMORY_PART: u64 = 32;
 const OPEN_BYTES_MIN: usize = 512 << 10;
-/// Cursors that were continued get this part of that again. A client that has lost the answer sends such a one again.
+/// Cursors that were continued are kept, too, in this part of the memory for open ones. A client that has lost an
+/// answer sends such a cursor again.
 const USED_PART: usize = 4;
-/// What a cursor takes besides its key.
+/// The memory of a cursor besides its key.
 const CURSOR_BYTES: usize = 128;
 /// Some languages can't represent larger integers, and Lua prints only 14 digits.
 const CURSOR_MAX: u64 = 10_u64.pow(14) - 1;
-/// The steps under one number. With more, a forgotten cursor might be taken for one of another listing.
+/// The most steps under one listing's number. With more, there would be fewer numbers, and a forgotten cursor might be
+/// taken for a cursor of another listing.
 const STEPS: u64 = 1000;
 
 /// The cursors of one shard.
 #[derive(Debug)]
 pub(super) struct Cursors {
     known: BTreeMap<u64, Known>,
-    /// By their serial numbers.
+    /// The cursors that no client has continued yet, by their serial numbers, so the oldest comes first.
     open: BTreeMap<u64, u64>,
     open_bytes: usize,
     open_bytes_max: usize,
-    /// The oldest first.
+    /// The cursors that were continued, the oldest first.
     used: VecDeque<u64>,
     used_bytes: usize,
     serial: u64,
-    /// Those that the other copies haven't been told of.
-    untold: Vec<(u64, Key)>,
-    pub(super) random: Rng,
+    /// New cursors that haven't been sent to the other copies yet.
+    unshared: Vec<(u64, Key)>,
+    random: Rng,
 }
 
 #[derive(Debug)]
 struct Known {
     after: Key,
-    /// Its serial number, while it is open.
+    /// The cursor's serial number, while it is open.
     serial: Option<u64>,
-    /// Whether this shard has made it. Only then may it make the next step, or two primaries could give that different keys.
+    /// Whether this shard has made the cursor. Only then may the shard make the next step, or two primaries could give
+    /// that step different keys.
     is_own: bool,
 }
 
 impl Cursors {
     pub(super) fn new(seed: u64) -> Self {
-        let (known, open, used) = Default::default();
         Self {
-            known,
-            open,
+            known: BTreeMap::new(),
+            open: BTreeMap::new(),
             open_bytes: 0,
             open_bytes_max: OPEN_BYTES_MAX,
-            used,
+            used: VecDeque::new(),
             used_bytes: 0,
             serial: 0,
-            untold: Vec::new(),
+            unshared: Vec::new(),
             random: Rng::new(seed),
         }
     }
 
-    /// The same for a shard with `memory_bytes` for data.
+    /// Limits the cursors to a part of the shard's `memory_bytes`.
     pub(super) fn within(self, memory_bytes: u64) -> Self {
         let open_bytes_max = (memory_bytes / MEMORY_PART).clamp(OPEN_BYTES_MIN as u64, OPEN_BYTES_MAX as u64) as usize;
         Self { open_bytes_max, ..self }
+    }
+
+    /// Draws from the generator of the cursors' numbers, which also serves all other random choices of runs.
+    pub(super) fn random_bits(&mut self) -> u64 {
+        self.random.bits()
     }
 
     /// A new cursor that continues `after` a key, and follows the `previous` one.
@@ -87,15 +97,15 @@ impl Cursors {
                 cursor = self.random.below(CURSOR_MAX / STEPS) * STEPS;
             }
         }
-        self.untold.push((cursor, after.clone()));
+        self.unshared.push((cursor, after.clone()));
         self.insert(cursor, after, true);
         cursor
     }
 
-    /// Takes a cursor of a primary.
+    /// Takes a cursor that the primary has made.
     pub(super) fn learn(&mut self, cursor: u64, after: Key) {
         if !self.known.contains_key(&cursor) {
-            // Its client has continued the one before it.
+            // The client has continued the step before this one, so that step isn't open any more.
             self.find(cursor);
             self.insert(cursor, after, false);
         }
@@ -130,18 +140,16 @@ impl Cursors {
         }
         Some(key)
     }
-}
 
-impl ShardCore {
-    /// Tells the other copies of `partition` of the cursors that a draft has just made.
+    /// Sends the cursors that a draft has just made to the other copies of `partition`.
     #[inline]
-    pub(super) fn share_cursors(&mut self, partition: PartitionId) {
-        while let Some((cursor, after)) = self.runs.cursors.untold.pop() {
-            let is_shared = forbids(Rule::CopiesKnowCursors, self.view.level >= Level::FOURTH);
-            let Some(record) = self.view.record(partition).filter(|_| is_shared) else { continue };
-            for to in record.members().without(self.view.me.slot).iter().filter_map(|slot| self.view.peer(slot)) {
+    pub(super) fn share(&mut self, partition: PartitionId, context: &Context, outbox: &mut Outbox) {
+        while let Some((cursor, after)) = self.unshared.pop() {
+            let is_shared = forbids(Rule::CopiesKnowCursors, context.view.level >= Level::FOURTH);
+            let Some(record) = context.view.record(partition).filter(|_| is_shared) else { continue };
+            for to in record.members().without(context.view.me.slot).iter().filter_map(|slot| context.view.peer(slot)) {
                 let message = ShardMessage::Cursor { cursor, after: after.clone() };
-                self.outputs.push_back(ShardOutput::to_peer(to, PeerMessage::Shard(partition, message)));
+                outbox.send(to, PeerMessage::Shard(partition, message));
             }
         }
     }
@@ -156,8 +164,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_listing_ends_no_other_but_abandoned_ones_are_forgotten() {
-        let (mut cursors, key) = (Cursors::new(1), Key::new([b'k'; 1000]).expect("a key"));
+    fn continued_cursors_do_not_displace_open_ones_and_the_oldest_open_ones_are_forgotten() {
+        let mut cursors = Cursors::new(1);
+        let key = Key::new([b'k'; 1000]).expect("a key");
         let slow = cursors.open(key.clone(), 0);
         for _ in 0..10_000 {
             let cursor = cursors.open(key.clone(), 0);
@@ -171,7 +180,8 @@ mod tests {
 
     #[test]
     fn a_new_primary_continues_from_the_latest_step_that_it_has_heard_of() {
-        let (mut old, mut new) = (Cursors::new(1), Cursors::new(2));
+        let mut old = Cursors::new(1);
+        let mut new = Cursors::new(2);
         let [a, b, c] = ["a", "b", "c"].map(|name| Key::new(name).expect("a key"));
         let first = old.open(a.clone(), 0);
         let second = old.open(b.clone(), first);

@@ -1,7 +1,7 @@
-//! Without a quorum, surviving copies answer reads, marked as degraded, and writes are refused.
+//! Requests without a quorum: surviving copies answer reads, which are flagged as degraded, and writes are refused.
 //!
-//! This begins when there has been no leader for longer than an election takes
-//! (`View::is_degraded`). Earlier requests wait until then.
+//! A node serves like this once it has had no leader for longer than an election takes (`View::is_degraded`). Until
+//! then, requests wait.
 //!
 //! ```text
 //! read ──▶ my record has this node in sync ──▶ answered from here, uncommitted writes included
@@ -10,10 +10,9 @@
 //! write ─▶ refused: it did not happen
 //! ```
 //!
-//! A replica may answer if its node's last record has it in sync, and its table is complete
-//! (`Replica::holds_all`). It has every write that was acknowledged under that
-//! record. It may also have writes that the next leader drops, and the record may be outdated if its node was cut off
-//! before. So every such answer is marked.
+//! A replica may answer if its node's last record has it in sync, and its table is complete (`Replica::holds_all`).
+//! Such a replica has every write that was acknowledged under that record. But it may also have writes that the next
+//! leader drops, and the record may be outdated if the node was cut off before. That is why every answer is flagged.
 //!
 //! A node that is asked answers from its own copy or refuses, so a read takes at most one hop.
 
@@ -24,14 +23,14 @@ use jumpgate_types::api::{Consistency, Error, Key, Operation, Request, Response}
 use jumpgate_types::base::{Instant, NodeId, PartitionId, RequestId, SlotSet, limits};
 use jumpgate_types::redis::Attempt;
 
+use super::ShardCore;
 use super::in_flight::{InFlight, Origin, Work};
 use super::runs::only_reads_keys;
-use super::{ShardCore, ShardOutput};
 use crate::node::message::{Forward, PeerMessage, ShardMessage};
 
 /// How long a read waits for survivors. Dead nodes never answer.
 pub(super) const SURVIVORS_AWAITED_FOR: Duration = Duration::from_secs(1);
-/// When they are asked again. A connection may have broken with the request in it.
+/// When the survivors are asked again. A connection may have broken with the request in it.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 impl ShardCore {
@@ -41,18 +40,18 @@ impl ShardCore {
         if work.request.operation.is_write() || needs_primary {
             let what = if work.request.operation.is_write() { "written" } else { "read for certain" };
             let error = Error::NoQuorum(format!("nothing can be {what} until there is one again"));
-            return self.reply(work.origin, Err(error));
+            return self.outbox.reply(work.origin, Err(error));
         }
         if let Some(response) = self.read_survivor(now, partition, &work.request.operation) {
-            return self.reply(work.origin, Ok(response));
+            return self.outbox.reply(work.origin, Ok(response));
         }
-        let others = self.view.record(partition).map_or(SlotSet::EMPTY, |record| record.in_sync);
-        let others = others.without(self.view.me.slot);
+        let others = self.context.view.record(partition).map_or(SlotSet::EMPTY, |record| record.in_sync);
+        let others = others.without(self.context.view.me.slot);
         if others.is_empty() || work.hops >= limits::HOPS_MAX {
-            let error = self.no_survivor(partition);
-            return self.reply(work.origin, Err(error));
+            let error = self.context.no_survivor(partition);
+            return self.outbox.reply(work.origin, Err(error));
         }
-        let id = self.id_for(work.origin);
+        let id = self.outbox.id_for(work.origin);
         let gives_up_at = work.deadline.min(now + SURVIVORS_AWAITED_FOR);
         let work = Box::new(work);
         self.note_in_flight(
@@ -63,23 +62,24 @@ impl ShardCore {
         self.ask_survivors(now, id);
     }
 
-    /// Answers a node that has no quorum either.
+    /// Answers a read from a node that has no quorum and asks for surviving copies.
     pub(super) fn answer_survivor(&mut self, now: Instant, origin: Origin, partition: PartitionId, forward: &Forward) {
-        // A node that knows a newer epoch also knows a newer in-sync set.
-        let is_current =
-            self.owns(partition) && self.view.record(partition).is_some_and(|record| record.epoch >= forward.epoch);
+        // If the sender knows a newer epoch, it also knows a newer in-sync set, which this copy may have left.
+        let is_current = self.replicas.owns(partition)
+            && self.context.view.record(partition).is_some_and(|record| record.epoch >= forward.epoch);
         if is_current {
             self.catch_up(now, partition);
         }
         let response = if is_current { self.read_survivor(now, partition, &forward.request.operation) } else { None };
-        let result = response.ok_or_else(|| self.no_survivor(partition));
-        self.reply(origin, result);
+        let result = response.ok_or_else(|| self.context.no_survivor(partition));
+        self.outbox.reply(origin, result);
     }
 
-    /// Handles the answer of a node that was asked. An error means only that this node can't answer.
+    /// Handles the answer of a node that was asked for its surviving copy. An error only means that this one node can't
+    /// answer.
     pub(super) fn on_survivor_answered(&mut self, id: RequestId, from: NodeId, result: Result<Response, Error>) {
-        let is_registered = self.view.registered(from.slot) == Some(from);
-        let Some(InFlight::Survivors { asked, partition, .. }) = self.in_flight.get_mut(&id) else { return };
+        let is_registered = self.context.view.registered(from.slot) == Some(from);
+        let Some(InFlight::Survivors { asked, partition, .. }) = self.in_flight.get_mut(id) else { return };
         if !is_registered || !asked.contains(from.slot) {
             return;
         }
@@ -90,32 +90,35 @@ impl ShardCore {
                 return;
             }
         }
-        if let Some(in_flight) = self.in_flight.remove(&id) {
-            let result = result.map_err(|_| self.no_survivor(partition));
-            self.reply(in_flight.origin(), result);
+        if let Some(in_flight) = self.in_flight.remove(id) {
+            let result = result.map_err(|_| self.context.no_survivor(partition));
+            self.outbox.reply(in_flight.origin(), result);
         }
     }
 
-    /// Retries requests that were sent to a lost leader, and ends those without an answer.
+    /// Routes reads again that were forwarded before the quorum was lost. Asks silent survivors again, or gives up on
+    /// them.
     pub(super) fn sweep_degraded(&mut self, now: Instant) {
-        let is_degraded = self.view.is_degraded(now);
-        self.retry |= is_degraded && !self.waiting.is_empty();
-        let late = self.in_flight_where(|in_flight| match in_flight {
+        let is_degraded = self.context.view.is_degraded(now);
+        if is_degraded && !self.waiting.is_empty() {
+            self.waiting.retry_all();
+        }
+        let late = self.in_flight.ids_where(|in_flight| match in_flight {
             InFlight::Forwarded { work, .. } => is_degraded && !work.request.operation.is_write(),
             InFlight::Survivors { gives_up_at, .. } => now >= *gives_up_at,
             InFlight::Writing { .. } => false,
         });
-        let again = self.in_flight_where(|in_flight| match in_flight {
+        let again = self.in_flight.ids_where(|in_flight| match in_flight {
             InFlight::Survivors { gives_up_at, ask_again_at, .. } => (*ask_again_at..*gives_up_at).contains(&now),
             InFlight::Forwarded { .. } | InFlight::Writing { .. } => false,
         });
         for id in late {
-            match self.in_flight.remove(&id) {
+            match self.in_flight.remove(id) {
                 Some(InFlight::Survivors { work, partition, .. }) if is_degraded || now >= work.deadline => {
-                    let error = self.no_survivor(partition);
-                    self.reply(work.origin, Err(error));
+                    let error = self.context.no_survivor(partition);
+                    self.outbox.reply(work.origin, Err(error));
                 }
-                // There is a leader again, or the former one is gone.
+                // Either there is a leader again, or the read was forwarded while there still was one.
                 Some(InFlight::Survivors { work, .. } | InFlight::Forwarded { work, .. }) => {
                     self.route(now, *work);
                 }
@@ -125,27 +128,19 @@ impl ShardCore {
         again.into_iter().for_each(|id| self.ask_survivors(now, id));
     }
 
-    /// The error if no copy answers. It names the nodes, and can't be taken for an empty answer.
-    pub(super) fn no_survivor(&self, partition: PartitionId) -> Error {
-        let holders = self.view.record(partition).map_or(SlotSet::EMPTY, |record| record.in_sync);
-        let names: Vec<&str> = holders.iter().map(|slot| self.options.name(slot)).collect();
-        let detail = format!("there is no quorum, and none of its copies answers ({})", names.join(", "));
-        Error::Unavailable { partition, detail }
-    }
-
-    /// What the copy on this node holds, if it may answer.
+    /// Reads from this node's copy, if that copy may answer.
     fn read_survivor(&mut self, now: Instant, partition: PartitionId, operation: &Operation) -> Option<Response> {
         if let Operation::Run(_, run) = operation {
             return self.execute_degraded(now, partition, run).map(Response::Run);
         }
         let key: &Key = operation.key()?;
-        let found = self.replicas[self.index(partition)].read_degraded(now, key).ok()?;
+        let found = self.replicas[partition].read_degraded(now, key).ok()?;
         Some(found.map_or(Response::NotFoundDegraded, Response::Value))
     }
 
     fn ask_survivors(&mut self, now: Instant, id: RequestId) {
-        let view = std::sync::Arc::clone(&self.view);
-        let Some(InFlight::Survivors { work, partition, asked, ask_again_at, .. }) = self.in_flight.get_mut(&id) else {
+        let view = &self.context.view;
+        let Some(InFlight::Survivors { work, partition, asked, ask_again_at, .. }) = self.in_flight.get_mut(id) else {
             return;
         };
         *ask_again_at = now + ASK_AGAIN_AFTER;
@@ -160,7 +155,7 @@ impl ShardCore {
         let forward = Box::new(Forward { id, hops: work.hops + 1, epoch, request });
         for to in asked.iter().filter_map(|slot| view.registered(slot)) {
             let message = PeerMessage::Shard(*partition, ShardMessage::Forward(forward.clone()));
-            self.outputs.push_back(ShardOutput::to_peer(to, message));
+            self.outbox.send(to, message);
         }
     }
 }

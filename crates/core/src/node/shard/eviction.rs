@@ -1,5 +1,5 @@
-//! Which shard evicts. A write runs up a debt in its own shard (`memory`), but the least recently used values may be in
-//! another shard, or be led by another node.
+//! Chooses the shard that evicts. A write runs up a debt in its own shard (see `memory`), but the least recently used
+//! values may be in another shard, or be led by another node.
 //!
 //! ```text
 //!  shard with a debt                          every shard of the node; from level 3 on, of every node
@@ -10,30 +10,36 @@
 //!    │ ◀──── Offer(evicted bytes, the next) ──── │
 //! ```
 //!
-//! If keys are spread evenly, each shard pays its own debt. A shard that is asked remembers nothing. Without an answer, the
-//! shard with the debt goes on with the offers that it has, so a lost message only makes the choice worse.
+//! If keys are spread evenly, each shard pays its own debt. A shard that is asked keeps no state about the question. If
+//! an answer is missing, the shard with the debt goes on with the offers that it has, so a lost message only makes the
+//! choice worse.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use jumpgate_types::api::Operation;
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Instant, Level, NodeId, PartitionId, RequestId, Slot, SlotSet, WhenFull};
 
-use super::candidates::{Candidate, Oldest};
-use super::memory::keys_of;
+use super::candidates::{Candidate, Candidates, Oldest};
+use super::context::Context;
+use super::in_flight::keys_of;
+use super::outbox::Outbox;
+use super::replicas::Replicas;
 use super::{SWEEP_EVERY, ShardCore, ShardOutput};
 use crate::node::message::{AnswerMessage, EvictionOffer, EvictionOrder, NodeMessage, PeerMessage, ShardMessage};
 use crate::store::LastUse;
 
 /// The most samples and evictions for one write. Each eviction needs a sample, too.
 pub(super) const STEPS_BY_WRITE_MAX: usize = 16;
-/// The most samples and evictions by the clock, or for another shard. Then other work of the shard gets its turn.
+/// The most samples and evictions at one timeout, or for one order of another shard. So the shard's other work isn't
+/// delayed for long.
 const STEPS_AT_ONCE_MAX: usize = 512;
 /// How long a shard waits for offers, which may travel behind large values.
 const ANSWER_AWAITED_FOR: Duration = Duration::from_millis(500);
-/// Offers count for a quarter of the time that the shard's own oldest value is unused, within these limits. A shard that
-/// offered nothing has only values that are younger than its answer.
+/// Offers stay valid for a quarter of the time that the shard's own oldest value has been unused, within these limits.
+/// That also holds for an empty offer, because any value that its shard has got since is younger than the offer.
 const OFFERS_LAST: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 /// After this time, all nodes have dropped an evicted value and have said how full they are.
 const ROOM_APPEARS_WITHIN: Duration = Duration::from_secs(1);
@@ -43,41 +49,53 @@ const ROOM_APPEARS_WITHIN: Duration = Duration::from_secs(1);
 pub(super) enum Progress {
     /// Enough was evicted.
     Paid,
-    /// There is more to do at once.
+    /// The shard has used up its steps, and goes on at its next timeout, which is due at once.
     Unfinished,
-    /// It waits for an answer, or for values that can be evicted later.
+    /// The shard waits for an answer, or for values that can be evicted later.
     Waiting,
     /// There is nothing to evict.
     Exhausted,
 }
 
-/// What a shard owes, and what it has evicted.
-#[derive(Debug, Default)]
+/// A request to evict until the balance is high enough.
+pub(super) struct Payment<'a> {
+    /// Only values with a copy on one of these nodes are evicted.
+    pub(super) short: SlotSet,
+    /// The balance to reach.
+    pub(super) wanted: i64,
+    /// How many more samples and evictions are allowed.
+    pub(super) steps: usize,
+    /// The write that is about to begin, if there is one. Its keys aren't evicted.
+    pub(super) write: Option<&'a Operation>,
+}
+
+/// What a shard owes, what it has evicted, and what it could evict next.
+#[derive(Debug)]
 pub(super) struct Evictor {
+    candidates: Candidates,
     /// The bytes evicted for this shard beyond the price of its writes. Negative if bytes remain to be evicted.
-    pub(super) balance: i64,
+    balance: i64,
     /// The balance that waiting writes need.
-    pub(super) awaited: i64,
-    /// The nodes on which those writes don't fit.
-    pub(super) too_full: SlotSet,
-    /// When those writes try again at the latest: other shards make room, too.
+    awaited: i64,
+    /// The nodes on which the waiting writes don't fit.
+    too_full: SlotSet,
+    /// When the waiting writes are retried at the latest, because other shards may have made room for them.
     retry_at: Instant,
-    /// When to go on, if it is behind.
+    /// When to go on evicting, if the balance is too low.
     due_at: Instant,
     /// The last question to all shards.
     poll: Option<Poll>,
-    /// The answers, by node and shard.
+    /// The answers to that question, by node and shard.
     offers: BTreeMap<(Slot, u16), Offered>,
-    /// The shard that evicts for this one now.
+    /// The open order to another shard, which evicts for this one.
     order: Option<Order>,
-    /// Until then, its last eviction may still make room.
+    /// Until then, this shard's last eviction may still make room.
     frees_until: Instant,
-    /// For how many steps of [`LastUse`] the evicted values were unused; `None` before the first.
-    pub(super) idle: Option<u32>,
-    /// Evicted values.
-    pub(super) keys: u64,
-    /// Their memory.
-    pub(super) bytes: u64,
+    /// For how many steps of [`LastUse`] the evicted values had been unused, on average; `None` before the first eviction.
+    idle: Option<u32>,
+    /// How many values this shard has evicted, and their size.
+    keys: u64,
+    bytes: u64,
 }
 
 #[derive(Debug)]
@@ -87,7 +105,7 @@ struct Poll {
     short: SlotSet,
     /// The nodes of which some shard hasn't answered.
     unheard: SlotSet,
-    /// When it began, or ended.
+    /// When the question was asked, or when the last answer came.
     at: Instant,
 }
 
@@ -105,13 +123,80 @@ struct Offered {
 }
 
 impl Evictor {
-    /// When there is something to do on the clock: values to evict, or writes that wait for that.
+    pub(super) const fn new(seed: u64) -> Self {
+        Self {
+            candidates: Candidates::new(seed),
+            balance: 0,
+            awaited: 0,
+            too_full: SlotSet::EMPTY,
+            retry_at: Instant::ZERO,
+            due_at: Instant::ZERO,
+            poll: None,
+            offers: BTreeMap::new(),
+            order: None,
+            frees_until: Instant::ZERO,
+            idle: None,
+            keys: 0,
+            bytes: 0,
+        }
+    }
+
+    pub(super) const fn evicted_keys(&self) -> u64 {
+        self.keys
+    }
+
+    pub(super) const fn evicted_bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// For how many steps of [`LastUse`] the evicted values had been unused, on average.
+    pub(super) const fn evicted_idle(&self) -> Option<u32> {
+        self.idle
+    }
+
+    /// The nodes on which waiting writes don't fit.
+    pub(super) const fn too_full(&self) -> SlotSet {
+        self.too_full
+    }
+
+    /// The replica at `index` was called, so it may have a value to evict now.
+    pub(super) fn note_change(&mut self, index: usize) {
+        self.candidates.note_change(index);
+    }
+
+    /// The partition at `index` has a new record.
+    pub(super) fn note_record(&mut self, index: usize) {
+        self.candidates.note_record(index);
+    }
+
+    /// Forgets the candidates, because the replicas are gone.
+    pub(super) fn forget(&mut self) {
+        self.candidates.clear();
+    }
+
+    /// Takes the `price` of an admitted write from the balance.
+    pub(super) const fn charge(&mut self, price: i64) {
+        self.balance -= price;
+    }
+
+    const fn credit(&mut self, evicted_bytes: u64) {
+        self.balance += evicted_bytes as i64;
+    }
+
+    /// Notes a write that waits until `price` is evicted on the nodes in `too_full`. All waiting writes together ask for at
+    /// most `awaited_max`, unless one of them needs more.
+    pub(super) fn await_room(&mut self, price: i64, awaited_max: i64, too_full: SlotSet) {
+        self.awaited = (self.awaited + price).min(awaited_max).max(self.awaited).max(price);
+        self.too_full = too_full;
+    }
+
+    /// When [`ShardCore::catch_up_evicting`] is due: only while there is a debt, or writes wait for room.
     pub(super) const fn due_at(&self) -> Instant {
         if self.balance < 0 || self.awaited > 0 { self.due_at } else { Instant::FAR }
     }
 
-    /// Lets waiting writes try again only when there is room, or at `until`. Nothing is evicted from a partition during a
-    /// turn, so a slow script that is tried again at once would never get its room.
+    /// Retries waiting writes only when there is room, or at `until`. Nothing is evicted from a partition during a
+    /// turn, so a slow script that is retried at once would never get its room.
     pub(super) fn put_off_retry(&mut self, until: Instant) {
         if self.awaited > 0 {
             self.retry_at = self.retry_at.max(until);
@@ -124,89 +209,98 @@ impl Evictor {
             Some((Duration::from_micros(offer.idle_micros?) + now.since(*at), *shard))
         })
     }
-}
 
-// ---- the shard with a debt ------------------------------------------------------------------------------------------
+    // ---- the shard with a debt ---------------------------------------------------------------------------------
 
-impl ShardCore {
-    /// Evicts until the price of all writes is paid, including the waiting ones.
-    pub(super) fn catch_up_evicting(&mut self, now: Instant) {
-        let progress = self.pay(now, self.short_nodes(), self.evictor.awaited, STEPS_AT_ONCE_MAX, None);
-        let evictor = &mut self.evictor;
-        evictor.due_at = if progress == Progress::Unfinished { now } else { now + SWEEP_EVERY };
+    /// The payment that covers the debt and the waiting writes.
+    const fn catch_up_payment(&self, short: SlotSet) -> Payment<'static> {
+        Payment { short, wanted: self.awaited, steps: STEPS_AT_ONCE_MAX, write: None }
+    }
+
+    /// Schedules the next payment after one with this `progress`. Returns whether the waiting writes should be retried.
+    fn end_catching_up(&mut self, now: Instant, progress: Progress) -> bool {
+        self.due_at = if progress == Progress::Unfinished { now } else { now + SWEEP_EVERY };
         let is_settled = matches!(progress, Progress::Paid | Progress::Exhausted);
-        if evictor.awaited > 0 && (is_settled || now >= evictor.retry_at) {
-            (evictor.awaited, evictor.too_full, evictor.retry_at) = (0, SlotSet::EMPTY, now + SWEEP_EVERY);
-            self.retry = true;
+        let is_retry_due = self.awaited > 0 && (is_settled || now >= self.retry_at);
+        if is_retry_due {
+            self.awaited = 0;
+            self.too_full = SlotSet::EMPTY;
+            self.retry_at = now + SWEEP_EVERY;
+        }
+        is_retry_due
+    }
+
+    /// Resets the balance if no node is short of memory any more.
+    const fn begin_payment(&mut self, payment: &Payment) {
+        if payment.short.is_empty() {
+            self.balance = 0;
         }
     }
 
-    /// Has values with a copy on one of the nodes in `short` evicted, until the balance is `wanted`. `write` is the
-    /// request that is about to begin, whose keys stay.
-    pub(super) fn pay(
+    /// The next step of `payment`: a value of this shard to evict and how long it has been unused, or the reason to stop.
+    fn next_step(
         &mut self,
         now: Instant,
-        short: SlotSet,
-        wanted: i64,
-        mut steps: usize,
-        write: Option<&Operation>,
-    ) -> Progress {
-        if short.is_empty() {
-            self.evictor.balance = 0;
+        unix_micros: u64,
+        payment: &mut Payment,
+        context: &Context,
+        replicas: &Replicas,
+        outbox: &mut Outbox,
+    ) -> ControlFlow<Progress, (Candidate, Duration)> {
+        let Payment { short, wanted, write, .. } = *payment;
+        if self.balance >= wanted {
+            return ControlFlow::Break(Progress::Paid);
         }
-        while self.evictor.balance < wanted {
-            if self.awaits_offers(now) {
-                return Progress::Waiting;
-            }
-            let (own, own_idle) = match self.find_oldest(now, short, &mut steps) {
-                Oldest::Found(candidate, idle) => (Some(candidate), idle),
-                Oldest::None => (None, Duration::ZERO),
-                Oldest::Unknown => return self.go_on_soon(now),
-            };
-            if self.maybe_ask_for_offers(now, short, own_idle) {
-                return Progress::Waiting;
-            }
-            let best = self.evictor.offered(now).max();
-            match (own.filter(|_| best.is_none_or(|(idle, _)| own_idle >= about(idle))), best) {
-                // The clock goes on when the write has begun. Then its keys are safe.
-                (Some(own), _) if write.is_some_and(|write| keys_of(write).any(|key| *key == own.key)) => {
-                    return self.go_on_soon(now);
-                }
-                (Some(own), _) => {
-                    steps -= 1;
-                    self.evictor.balance += self.evict(now, own, own_idle) as i64;
-                }
-                // The clock orders for all waiting writes together.
-                (None, Some(_)) if write.is_some() && wanted > 0 => return self.go_on_soon(now),
-                (None, Some((_, to))) => {
-                    let others = self.evictor.offered(now).filter(|(_, shard)| *shard != to);
-                    let next_best = others.map(|(idle, _)| idle).fold(own_idle, Duration::max);
-                    self.order_eviction(now, to, short, wanted, about(next_best));
-                    return Progress::Waiting;
-                }
-                (None, None) => {
-                    let is_busy =
-                        self.may_free_later(now) || self.evictor.offers.values().any(|known| known.offer.is_busy);
-                    if forbids(Rule::WritesAwaitRoom, is_busy) {
-                        return Progress::Waiting;
-                    }
-                    self.evictor.balance = self.evictor.balance.max(0);
-                    return Progress::Exhausted;
-                }
-            }
+        if self.awaits_offers(now, context) {
+            return ControlFlow::Break(Progress::Waiting);
         }
-        Progress::Paid
+        let (own, own_idle) = match self.find_oldest(unix_micros, short, &mut payment.steps, context, replicas) {
+            Oldest::Found(candidate, idle) => (Some(candidate), idle),
+            Oldest::None => (None, Duration::ZERO),
+            Oldest::Unknown => return ControlFlow::Break(self.go_on_soon(now)),
+        };
+        if self.maybe_ask_for_offers(now, short, own_idle, context, outbox) {
+            return ControlFlow::Break(Progress::Waiting);
+        }
+        let best = self.offered(now).max();
+        ControlFlow::Break(match (own.filter(|_| best.is_none_or(|(idle, _)| own_idle >= about(idle))), best) {
+            // The write's own key must stay. At the next timeout the write has begun, and then that key isn't evictable.
+            (Some(own), _) if write.is_some_and(|write| keys_of(write).any(|key| *key == own.key)) => {
+                self.go_on_soon(now)
+            }
+            (Some(own), _) => {
+                payment.steps -= 1;
+                return ControlFlow::Continue((own, own_idle));
+            }
+            // The next timeout sends one order for all waiting writes together.
+            (None, Some(_)) if write.is_some() && wanted > 0 => self.go_on_soon(now),
+            (None, Some((_, to))) => {
+                let others = self.offered(now).filter(|(_, shard)| *shard != to);
+                let next_best = others.map(|(idle, _)| idle).fold(own_idle, Duration::max);
+                self.order_eviction(now, to, payment, about(next_best), context, outbox);
+                Progress::Waiting
+            }
+            (None, None) => {
+                let is_busy = self.may_free_later(now) || self.offers.values().any(|known| known.offer.is_busy);
+                if forbids(Rule::WritesAwaitRoom, is_busy) {
+                    Progress::Waiting
+                } else {
+                    self.balance = self.balance.max(0);
+                    Progress::Exhausted
+                }
+            }
+        })
     }
 
     const fn go_on_soon(&mut self, now: Instant) -> Progress {
-        self.evictor.due_at = now;
+        self.due_at = now;
         Progress::Unfinished
     }
 
-    /// Whether answers are under way. Gives up on nodes that are down or slow.
-    fn awaits_offers(&mut self, now: Instant) -> bool {
-        let Evictor { poll, order, offers, .. } = &mut self.evictor;
-        let up = self.view.up.with(self.view.me.slot);
+    /// Whether answers of other shards are still expected. Gives up on nodes that are down or slow.
+    fn awaits_offers(&mut self, now: Instant, context: &Context) -> bool {
+        let Self { poll, order, offers, .. } = self;
+        let up = context.view.up.with(context.view.me.slot);
         let is_lost = |order: &mut Order| !up.contains(order.to.0) || now.since(order.at) >= ANSWER_AWAITED_FOR;
         if let Some(lost) = order.take_if(is_lost) {
             offers.retain(|(slot, _), _| *slot != lost.to.0);
@@ -220,49 +314,76 @@ impl ShardCore {
         order.is_some()
     }
 
-    /// Asks all shards for their oldest values, unless the last offers still count. Returns whether it did.
-    fn maybe_ask_for_offers(&mut self, now: Instant, short: SlotSet, own_idle: Duration) -> bool {
+    /// Asks all shards for their oldest values, unless the last offers are still valid. Returns whether it has asked.
+    fn maybe_ask_for_offers(
+        &mut self,
+        now: Instant,
+        short: SlotSet,
+        own_idle: Duration,
+        context: &Context,
+        outbox: &mut Outbox,
+    ) -> bool {
         let lasts = (own_idle / 4).clamp(OFFERS_LAST.0, OFFERS_LAST.1);
         let counts = |poll: &Poll| short.is_subset(poll.short) && now.since(poll.at) < lasts;
-        if self.evictor.poll.as_ref().is_some_and(counts) {
+        if self.poll.as_ref().is_some_and(counts) {
             return false;
         }
-        let (id, me) = (self.new_id(), self.view.me);
+        let id = outbox.new_id();
+        let me = context.view.me;
         let message = NodeMessage::AskOldest { id, short };
-        let asks_peers = self.view.level >= Level::THIRD && is_enforced(Rule::OtherNodesEvict);
-        let peers = if asks_peers { self.view.up.without(me.slot) } else { SlotSet::EMPTY };
+        let asks_peers = context.view.level >= Level::THIRD && is_enforced(Rule::OtherNodesEvict);
+        let peers = if asks_peers { context.view.up.without(me.slot) } else { SlotSet::EMPTY };
         let mut unheard = SlotSet::EMPTY.with(me.slot);
-        for to in peers.iter().filter_map(|slot| self.view.peer(slot)) {
+        for to in peers.iter().filter_map(|slot| context.view.peer(slot)) {
             unheard.insert(to.slot);
-            self.outputs.push_back(ShardOutput::to_peer(to, PeerMessage::EveryShard(message.clone())));
+            outbox.send(to, PeerMessage::EveryShard(message.clone()));
         }
-        self.outputs.push_back(ShardOutput::EveryShard(message));
-        self.evictor.offers.clear();
-        self.evictor.poll = Some(Poll { id, short, unheard, at: now });
+        outbox.push(ShardOutput::EveryShard(message));
+        self.offers.clear();
+        self.poll = Some(Poll { id, short, unheard, at: now });
         true
     }
 
-    /// Tells the shard `to` to evict what is missing to the balance `wanted`.
-    fn order_eviction(&mut self, now: Instant, to: (Slot, u16), short: SlotSet, wanted: i64, idle_min: Duration) {
-        let (id, bytes) = (self.new_id(), wanted.abs_diff(self.evictor.balance));
-        let order = EvictionOrder { id, short, bytes, idle_min_micros: micros(idle_min) };
-        // A shard owns the partition with its own number.
+    /// Tells the shard `to` to evict the rest of `payment`, from values that have been unused for at least `idle_min`.
+    fn order_eviction(
+        &mut self,
+        now: Instant,
+        to: (Slot, u16),
+        payment: &Payment,
+        idle_min: Duration,
+        context: &Context,
+        outbox: &mut Outbox,
+    ) {
+        let Payment { short, wanted, .. } = *payment;
+        let id = outbox.new_id();
+        let order =
+            EvictionOrder { id, short, bytes: wanted.abs_diff(self.balance), idle_min_micros: micros(idle_min) };
+        // Messages are addressed by partition, and each shard owns the partition with its own number.
         let message = PeerMessage::Shard(PartitionId(to.1), ShardMessage::Evict(order));
-        self.outputs.extend(match to.0 == self.view.me.slot {
-            true => Some(ShardOutput::OtherShard(message)),
-            false => self.view.peer(to.0).map(|to| ShardOutput::to_peer(to, message)),
-        });
-        self.evictor.order = Some(Order { id, to, at: now });
+        if to.0 == context.view.me.slot {
+            outbox.push(ShardOutput::OtherShard(message));
+        } else if let Some(node) = context.view.peer(to.0) {
+            outbox.send(node, message);
+        }
+        self.order = Some(Order { id, to, at: now });
         // The next offer of that shard will be for these nodes only.
-        self.evictor.poll.iter_mut().for_each(|poll| poll.short = short);
+        self.poll.iter_mut().for_each(|poll| poll.short = short);
     }
 
     /// Handles the answer to a question for offers, or to an order.
-    pub(super) fn on_eviction_offer(&mut self, now: Instant, from: NodeId, id: RequestId, mut offer: EvictionOffer) {
-        let Evictor { poll, order, offers, balance, due_at, .. } = &mut self.evictor;
+    pub(super) fn on_offer(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        id: RequestId,
+        mut offer: EvictionOffer,
+        context: &Context,
+    ) {
+        let Self { poll, order, offers, balance, due_at, .. } = self;
         let shard = (from.slot, offer.shard);
-        // This shard answers its own question, too, but knows its values better.
-        if from == self.view.me && requires(Rule::OtherShardsEvict, offer.shard == self.id.0) {
+        // This shard answers its own question, too. That offer is ignored, because the shard looks at its own values
+        // directly.
+        if from == context.view.me && requires(Rule::OtherShardsEvict, offer.shard == context.id.0) {
             (offer.idle_micros, offer.is_busy) = (None, false);
         }
         if order.take_if(|order| (order.id, order.to) == (id, shard)).is_some() {
@@ -277,20 +398,79 @@ impl ShardCore {
             }
         }
     }
+
+    // ---- the shard that evicts ---------------------------------------------------------------------------------
+
+    fn find_oldest(
+        &mut self,
+        unix_micros: u64,
+        short: SlotSet,
+        steps: &mut usize,
+        context: &Context,
+        replicas: &Replicas,
+    ) -> Oldest {
+        self.candidates.find_oldest(unix_micros, short, steps, context, replicas)
+    }
+
+    /// Whether it is worth waiting for this shard although it has nothing to evict now.
+    fn may_free_later(&self, now: Instant) -> bool {
+        self.candidates.is_any_busy() || now < self.frees_until
+    }
+
+    /// Counts an evicted value of `bytes`, which had been unused for `idle`.
+    fn note_evicted(&mut self, now: Instant, bytes: u64, idle: Duration) {
+        let idle = LastUse::steps_in(idle);
+        self.keys += 1;
+        self.bytes += bytes;
+        self.frees_until = now + ROOM_APPEARS_WITHIN;
+        // A moving average, because single values vary widely.
+        self.idle = Some(self.idle.map_or(idle, |known| (u64::from(known) * 7 / 8) as u32 + idle / 8));
+    }
 }
 
-// ---- the shard that evicts ------------------------------------------------------------------------------------------
-
 impl ShardCore {
-    /// Evicts as much of `order` as it can at once, and offers its next value. An order of no bytes only asks for that.
+    /// Evicts until the price of all writes is paid, including the waiting ones.
+    pub(super) fn catch_up_evicting(&mut self, now: Instant) {
+        let progress = self.pay(now, self.evictor.catch_up_payment(self.short_nodes()));
+        if self.evictor.end_catching_up(now, progress) {
+            self.waiting.retry_all();
+        }
+    }
+
+    /// Evicts values for `payment`, or orders another shard to.
+    pub(super) fn pay(&mut self, now: Instant, mut payment: Payment) -> Progress {
+        self.evictor.begin_payment(&payment);
+        let unix_micros = self.unix_micros(now);
+        loop {
+            match self.evictor.next_step(
+                now,
+                unix_micros,
+                &mut payment,
+                &self.context,
+                &self.replicas,
+                &mut self.outbox,
+            ) {
+                ControlFlow::Continue((candidate, idle)) => {
+                    let bytes = self.evict(now, candidate, idle);
+                    self.evictor.credit(bytes);
+                }
+                ControlFlow::Break(progress) => return progress,
+            }
+        }
+    }
+
+    /// Evicts as much of another shard's `order` as one call allows, and answers with an offer of the next value. An order of
+    /// zero bytes only asks for the offer.
     pub(super) fn on_eviction_order(&mut self, now: Instant, from: NodeId, order: EvictionOrder) {
-        let (mut steps, mut evicted) = (STEPS_AT_ONCE_MAX, 0);
+        let unix_micros = self.unix_micros(now);
+        let mut steps = STEPS_AT_ONCE_MAX;
+        let mut evicted = 0;
         let idle = loop {
-            if self.options.when_full == WhenFull::Refuse {
+            if self.context.options.when_full == WhenFull::Refuse {
                 break None;
             }
-            match self.find_oldest(now, order.short, &mut steps) {
-                // One eviction takes two steps. The last ones are for the offer.
+            match self.evictor.find_oldest(unix_micros, order.short, &mut steps, &self.context, &self.replicas) {
+                // One eviction takes two steps, with its sample. The last steps are saved to find the value for the offer.
                 Oldest::Found(candidate, idle)
                     if evicted < order.bytes && micros(idle) >= order.idle_min_micros && steps > STEPS_BY_WRITE_MAX =>
                 {
@@ -299,44 +479,37 @@ impl ShardCore {
                 }
                 Oldest::Found(_, idle) => break Some(micros(idle)),
                 Oldest::None => break None,
-                // It may have the oldest of all, so it has to be asked again.
+                // The search isn't finished, and this shard may have the oldest value of all. So it makes the best
+                // offer, to be asked again.
                 Oldest::Unknown => break Some(u64::MAX),
             }
         };
         let offer = EvictionOffer {
-            shard: self.id.0,
-            shards: self.options.shards,
+            shard: self.context.id.0,
+            shards: self.context.options.shards,
             idle_micros: idle,
-            is_busy: self.may_free_later(now),
+            is_busy: self.evictor.may_free_later(now),
             evicted_bytes: u32::try_from(evicted).unwrap_or(u32::MAX),
         };
-        self.answer(from, order.id, AnswerMessage::EvictionOffer(offer));
+        self.outbox.answer(from, order.id, AnswerMessage::EvictionOffer(offer));
     }
 
-    /// Whether it is worth waiting for this shard although it has nothing to evict now.
-    fn may_free_later(&self, now: Instant) -> bool {
-        self.candidates.is_any_busy() || now < self.evictor.frees_until
-    }
-
-    /// Orders the eviction of `candidate`, which is unused for `idle`. Returns the bytes that this frees.
+    /// Lets the replica evict `candidate`, which has been unused for `idle`. Returns the bytes that this frees.
     fn evict(&mut self, now: Instant, candidate: Candidate, idle: Duration) -> u64 {
-        let (unix_micros, level, mut bytes) = (self.unix_micros(now), self.view.level, None);
-        self.with_replica(now, self.partition(candidate.index), |replica, out| {
+        let unix_micros = self.unix_micros(now);
+        let level = self.context.view.level;
+        let mut bytes = None;
+        self.with_replica(now, self.replicas.partition_at(candidate.index), |replica, out| {
             bytes = replica.evict(now, unix_micros, level, candidate.key, out);
         });
         let Some(bytes) = bytes else { return 0 };
-        let (evictor, idle) = (&mut self.evictor, LastUse::steps_in(idle));
-        evictor.keys += 1;
-        evictor.bytes += bytes;
-        evictor.frees_until = now + ROOM_APPEARS_WITHIN;
-        // A moving average, because single values vary widely.
-        evictor.idle = Some(evictor.idle.map_or(idle, |known| (u64::from(known) * 7 / 8) as u32 + idle / 8));
+        self.evictor.note_evicted(now, bytes, idle);
         bytes
     }
 }
 
-/// A value that is unused for this long counts as about as old as one that is unused for `idle`. Samples aren't more exact,
-/// and an exact order would need a message for each value.
+/// The least idle time that counts as about as long as `idle`. Samples aren't more exact than this, and evicting in the
+/// exact order would need a message for each value.
 fn about(idle: Duration) -> Duration {
     idle / 4 * 3
 }

@@ -1,210 +1,48 @@
-//! A shard's part of the feed: the source of its own changes, and for one shard of a node with viewers, the follower.
+//! A shard's part of the change feed (`node/feed`).
+//!
+//! Every shard sends the changes that it commits as a primary to the nodes with viewers. One shard of each such node also
+//! receives the changes of all shards, and collects what a returning viewer has missed.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_types::api::{Error, FeedCursor, FeedPart};
-use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
-use jumpgate_types::base::{Instant, NodeId, PartitionId, RequestId, Seq, Version, limits};
+use jumpgate_types::base::rule::{Rule, is_enforced};
+use jumpgate_types::base::{Instant, NodeId, PartitionId, RequestId, Seq, Version};
 
-use super::{SWEEP_EVERY, ShardCore, ShardOutput};
-use crate::node::feed::{FeedBody, FeedMessage, FollowerOutput, Resume, Since, SincePart, events_after, part_since};
-use crate::node::message::{AnswerMessage, NodeMessage, PartitionSet, PeerMessage};
-use crate::replica::Ring;
+use super::context::Context;
+use super::outbox::Outbox;
+use super::replicas::Replicas;
+use super::{ShardCore, ShardOutput};
+use crate::node::feed::{
+    Broadcaster, FeedBody, FeedMessage, Follower, FollowerOutput, MissedChanges, Since, SincePart, events_after,
+    part_since,
+};
+use crate::node::message::{AnswerMessage, NodeMessage, PartitionSet};
+use crate::replica::Replica;
 
 /// How long a returning viewer waits for missing partitions before it asks again.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
-/// The rings may use 1/8 of a shard's memory.
-const MEMORY_PART: u64 = 8;
-/// How many effects the rings keep while there are no viewers. Many would push more useful data out of the processor's
-/// cache.
-const UNSEEN_EFFECTS_MAX: usize = 256;
 
 impl ShardCore {
-    // ---- the source --------------------------------------------------------------------------------------------
-
-    pub(super) fn on_feed_wanted(
-        &mut self,
-        now: Instant,
-        from: NodeId,
-        id: RequestId,
-        floor: Version,
-        restart: &[u16],
-    ) {
-        let restart = restart.contains(&self.id.0);
-        let begins = self.source.handle_wanted(now, from, id, floor, restart);
-        let clock = self.clock_micros(now);
-        let closed = self.source.close(clock, self.replicas.iter());
-        let body = if begins {
-            FeedBody::heads(self.options.shards, &self.replicas, closed)
-        } else {
-            FeedBody::Closed(closed)
-        };
-        self.say(Some(from), &body);
-    }
-
-    /// A follower lacks changes.
-    pub(super) fn on_feed_fetch(&mut self, from: NodeId, partition: PartitionId, after: Option<Seq>) {
-        if self.owns(partition) && self.replicas[self.index(partition)].is_primary() {
-            let events = events_after(&self.replicas[self.index(partition)], after, true);
-            self.say(Some(from), &FeedBody::Events(events));
-        }
-    }
-
-    /// A replica has applied the effects after `before`. A primary sends them to all subscribers.
-    pub(super) fn on_applied(&mut self, now: Instant, index: usize, mut before: Seq) {
-        self.publish_commits(index, before);
-        if !self.source.is_empty() && self.replicas[index].is_primary() {
-            // If many large writes waited for one ack, they are committed together and don't fit into one message.
-            while before < self.replicas[index].ring().last() {
-                let events = events_after(&self.replicas[index], Some(before), false);
-                before = events.last;
-                self.say(None, &FeedBody::Events(events));
-            }
-        }
-        self.bound_rings(now, index);
-    }
-
-    /// Drops the oldest effects of this shard's rings, after that at `index` has grown. A ring with more than half of a
-    /// limit drops its own, so that a busy partition leaves the others their history.
-    fn bound_rings(&mut self, now: Instant, index: usize) {
-        let has_viewers = self.source.expects_viewers(now) || !self.publisher.source().is_empty();
-        let effects_max = self.options.feed_effects_max;
-        let cores = effects_max.div_ceil(limits::FEED_EFFECTS_MAX).max(1);
-        let effects_enough = if has_viewers { effects_max } else { effects_max.min(UNSEEN_EFFECTS_MAX) };
-        let memory = self.options.memory_bytes_max_at(self.view.level) / u64::from(self.options.shards);
-        let bytes_max = ((cores * limits::FEED_BYTES_MAX) as u64).min(memory / MEMORY_PART);
-        let is_busy = |ring: &Ring| {
-            // A single large value is no reason to drop the newest effect before the oldest.
-            has_viewers && ring.held() > 1 && (ring.held() > effects_max / 2 || ring.bytes() as u64 > bytes_max / 2)
-        };
-        if is_busy(self.replicas[index].ring()) {
-            self.ring_order.busy = Some(index);
-        }
-        while self.ring_order.held() > effects_max
-            || self.ring_bytes > bytes_max
-            || self.ring_order.held() > effects_enough && !self.is_oldest_effect_awaited(now)
-        {
-            let busy = self.ring_order.busy.filter(|busy| is_busy(self.replicas[*busy].ring()));
-            let Some(oldest) = busy.inspect(|busy| self.ring_order.forget(*busy, 1)).or_else(|| self.ring_order.pop())
-            else {
-                return;
-            };
-            self.ring_bytes -= self.replicas[oldest].evict_from_ring() as u64;
-        }
-    }
-
-    /// Whether a backup hasn't read the oldest effect of all rings yet.
-    fn is_oldest_effect_awaited(&mut self, now: Instant) -> bool {
-        !self.image_readers.is_empty()
-            && self.ring_order.oldest().is_some_and(|index| {
-                forbids(Rule::RingsAwaitImages, self.image_readers.need(now, index, self.replicas[index].ring().base()))
-            })
-    }
-
-    fn say(&mut self, to: Option<NodeId>, body: &FeedBody) {
-        for (to, id, message) in self.source.say(to, self.id.0, body) {
-            self.answer(to, id, AnswerMessage::Feed(message));
-        }
-    }
-
-    /// The changes that a returning viewer has missed, for the partitions whose reads this shard may answer.
-    pub(super) fn since(&self, now: Instant, since: &Since) -> SincePart {
-        let mine = self.replicas.iter().filter(|replica| {
-            let partition = replica.partition();
-            since.wanted.contains(partition) && now < self.serves_until(partition)
-        });
-        part_since(since, mine)
-    }
-
-    // ---- the follower ------------------------------------------------------------------------------------------
-
     /// Tells one shard of a node whether the node has viewers.
     pub fn handle_feed_wanted(&mut self, now: Instant, wanted: bool) {
         if wanted {
-            let id = self.new_id();
-            self.follower.begin(now, id, &self.view);
-            self.ask_for_feed(now);
+            self.feed.subscribe(now, &self.context, &mut self.outbox);
         } else {
-            self.follower.end();
+            self.feed.unsubscribe();
         }
     }
 
     /// The cursor of a viewer that has seen everything so far.
     #[must_use]
-    pub fn feed_cursor(&self) -> std::sync::Arc<str> {
-        std::sync::Arc::clone(self.follower.cursor())
+    pub fn feed_cursor(&self) -> Arc<str> {
+        self.feed.cursor()
     }
-
-    pub(super) fn ask_for_feed(&mut self, now: Instant) {
-        let Some(id) = self.follower.id() else { return };
-        let mut out = Vec::new();
-        self.follower.on_asked(now, &self.view, &mut out);
-        self.tell(self.view.up, NodeMessage::FeedWanted { id, floor: self.follower.floor(), restart: Vec::new() });
-        self.on_follower_outputs(now, out);
-    }
-
-    pub(super) fn on_feed_message(&mut self, now: Instant, from: NodeId, id: RequestId, message: FeedMessage) {
-        if self.follower.id() == Some(id) {
-            let mut out = Vec::new();
-            self.follower.handle_message(from, message, &self.view, &mut out);
-            self.on_follower_outputs(now, out);
-        } else if self.listener.follower.id() == Some(id) {
-            self.on_listener_message(now, from, message);
-        }
-    }
-
-    pub(super) fn tell_follower(&mut self, now: Instant) {
-        let mut out = Vec::new();
-        self.follower.handle_view(now, &self.view, &mut out);
-        self.on_follower_outputs(now, out);
-    }
-
-    /// Disconnects the viewers, because their changes belong to an earlier cluster or some are missing.
-    pub(super) fn cut_viewers(&mut self, now: Instant) {
-        if self.follower.id().is_some() {
-            self.outputs.push_back(ShardOutput::FeedCut);
-            self.handle_feed_wanted(now, true);
-        }
-    }
-
-    fn on_follower_outputs(&mut self, now: Instant, outputs: Vec<FollowerOutput>) {
-        for output in outputs {
-            match output {
-                FollowerOutput::Show(event) => {
-                    let cursor = self.feed_cursor();
-                    self.outputs.push_back(ShardOutput::Event { event, cursor });
-                }
-                FollowerOutput::Fetch { from, partition, after } => {
-                    self.tell_node(from, NodeMessage::FeedFetch { partition, after });
-                }
-                FollowerOutput::Restart { node, shard } => {
-                    let Some(id) = self.follower.id() else { return };
-                    let floor = self.follower.floor();
-                    self.tell_node(node, NodeMessage::FeedWanted { id, floor, restart: vec![shard] });
-                }
-                FollowerOutput::Live => self.outputs.push_back(ShardOutput::FeedLive),
-                FollowerOutput::Deliver(_) => {}
-                FollowerOutput::Cut => {
-                    self.cut_viewers(now);
-                    return;
-                }
-            }
-        }
-    }
-
-    pub(super) fn tell_node(&mut self, to: NodeId, message: NodeMessage) {
-        self.outputs.push_back(if to == self.view.me {
-            ShardOutput::EveryShard(message)
-        } else {
-            ShardOutput::to_peer(to, PeerMessage::EveryShard(message))
-        });
-    }
-
-    // ---- viewers that reconnect --------------------------------------------------------------------------------
 
     /// Collects the changes after `cursor` in the partitions `remaining`, or in all if that is empty. The answer is a
-    /// [`ShardOutput::FeedPart`] with this number.
+    /// [`ShardOutput::FeedPart`] with the returned id.
     pub fn handle_feed_since(
         &mut self,
         now: Instant,
@@ -212,166 +50,257 @@ impl ShardCore {
         remaining: Vec<u64>,
         wait: Duration,
     ) -> RequestId {
-        let id = self.new_id();
-        if !cursor.is_of(self.view.cluster, self.view.generation) {
+        let id = self.outbox.new_id();
+        if !cursor.is_of(self.context.view.cluster, self.context.view.generation) {
             let part = FeedPart { gap: true, ..FeedPart::default() };
-            self.outputs.push_back(ShardOutput::FeedPart { request: id, result: Ok(part) });
+            self.outbox.push(ShardOutput::FeedPart { request: id, result: Ok(part) });
             return id;
         }
         let mut wanted = PartitionSet::from_words(remaining);
         if wanted.is_empty() {
-            wanted = PartitionSet::first(self.partitions());
+            wanted = PartitionSet::first(self.context.partition_count());
         }
         // Lost partitions never have changes to send.
-        let lost = self.view.table.iter().enumerate().filter(|(_, record)| record.is_lost());
+        let lost = self.context.view.table.iter().enumerate().filter(|(_, record)| record.is_lost());
         let mut lost_partitions = PartitionSet::default();
         lost.for_each(|(index, _)| lost_partitions.insert(PartitionId(index as u16)));
         wanted.remove_all(&lost_partitions);
         let since = Since { id, cursor: cursor.clone(), wanted };
-        self.resumes.insert(id, Resume::new(since, now + wait, now));
-        self.sweep_at = self.sweep_at.min(now + SWEEP_EVERY).max(now);
-        self.ask_for_missed(now, id);
+        self.sweep_soon(now);
+        self.feed.collect_missed(now, since, now + wait, &self.context, &mut self.outbox);
         id
     }
-
-    fn ask_for_missed(&mut self, now: Instant, id: RequestId) {
-        let Some(resume) = self.resumes.get_mut(&id) else { return };
-        resume.ask_again_at = now + ASK_AGAIN_AFTER;
-        let message = NodeMessage::FeedSince(resume.since.clone());
-        self.tell(self.view.up, message);
-    }
-
-    pub(super) fn on_since_part(&mut self, id: RequestId, part: SincePart) {
-        if self.resumes.get_mut(&id).is_some_and(|resume| resume.handle_part(part))
-            && let Some(resume) = self.resumes.remove(&id)
-        {
-            self.outputs.push_back(ShardOutput::FeedPart { request: id, result: Ok(resume.finish()) });
-        }
-    }
-
-    /// Forgets subscribers that haven't renewed, and asks again for missed changes.
-    pub(super) fn sweep_feed(&mut self, now: Instant) {
-        self.source.sweep(now);
-        self.sweep_publications(now);
-        let ids: Vec<RequestId> = self.resumes.keys().copied().collect();
-        for id in ids {
-            let Some(resume) = self.resumes.get(&id) else { continue };
-            if now >= resume.deadline {
-                self.resumes.remove(&id);
-                let error = Error::DeadlineBefore("not every partition answered in time".to_owned());
-                self.outputs.push_back(ShardOutput::FeedPart { request: id, result: Err(error) });
-            } else if now >= resume.ask_again_at {
-                self.ask_for_missed(now, id);
-            }
-        }
-    }
-
-    /// The version that the feed has closed; new versions must be higher. 0 if a test breaks `Rule::VersionsRise`.
-    pub(super) fn version_floor(&self) -> u64 {
-        if is_enforced(Rule::VersionsRise) { self.source.closed().0 } else { 0 }
-    }
 }
 
-// ---- ring order -----------------------------------------------------------------------------------------------------
-// The order of all effects in the rings of a shard, so that the oldest effect of any partition can be dropped first.
-//
-// A ring that starts over leaves empty places in this order. Finding them would take a search through everything, for
-// each of thousands of partitions. So they are only counted, and skipped when their turn comes.
-
-/// The effects in all rings of a shard, in order of arrival.
-///
-/// Invariant: there is at most one more empty place than there are effects.
+/// The sending and the receiving side of the change feed in one shard.
 #[derive(Debug, Default)]
-pub(super) struct RingOrder {
-    /// The partition of each effect, by index, the oldest first.
-    places: VecDeque<u16>,
-    /// How many places of each partition are empty. They are always its oldest.
-    empty: Vec<usize>,
-    empty_in_all: usize,
-    /// The last partition whose ring had more than half of a limit.
-    busy: Option<usize>,
+pub(super) struct Feed {
+    broadcaster: Broadcaster,
+    /// Active in one shard of a node, while the node has viewers.
+    follower: Follower,
+    /// The changes that are being collected for returning viewers.
+    missed: BTreeMap<RequestId, MissedChanges>,
 }
 
-impl RingOrder {
-    /// The number of effects.
-    pub(super) fn held(&self) -> usize {
-        self.places.len() - self.empty_in_all
+impl Feed {
+    /// When [`Self::renew`] is due.
+    pub(super) const fn due_at(&self) -> Instant {
+        self.follower.ask_at
     }
 
-    /// Adds `count` effects of the partition at `index`.
-    pub(super) fn push(&mut self, index: usize, count: u64) {
-        (0..count).for_each(|_| self.places.push_back(index as u16));
+    pub(super) fn needs_sweep(&self) -> bool {
+        !self.missed.is_empty() || !self.broadcaster.is_empty()
     }
 
-    /// The ring of the partition at `index` has dropped its `count` oldest effects.
-    pub(super) fn forget(&mut self, index: usize, count: usize) {
-        if index >= self.empty.len() {
-            self.empty.resize(index + 1, 0);
-        }
-        self.empty[index] += count;
-        self.empty_in_all += count;
-        if self.empty_in_all > self.held() + 1 {
-            // Cleaning up visits about as many places as were dropped since the last time.
-            let empty = &mut self.empty;
-            self.places.retain(|index| !empty.get_mut(usize::from(*index)).is_some_and(take_one));
-            self.empty_in_all = 0;
-        }
-    }
-
-    /// The index of the partition with the oldest effect of all.
-    fn oldest(&mut self) -> Option<usize> {
-        while let Some(index) = self.places.front().copied().map(usize::from) {
-            if !self.empty.get_mut(index).is_some_and(take_one) {
-                return Some(index);
+    /// Forgets followers that haven't renewed. Asks again for the missed changes of returning viewers, or gives up.
+    pub(super) fn sweep(&mut self, now: Instant, context: &Context, outbox: &mut Outbox) {
+        self.broadcaster.sweep(now);
+        let ids: Vec<RequestId> = self.missed.keys().copied().collect();
+        for id in ids {
+            let Some(missed) = self.missed.get(&id) else { continue };
+            if now >= missed.deadline {
+                self.missed.remove(&id);
+                let error = Error::DeadlineBefore("not every partition answered in time".to_owned());
+                outbox.push(ShardOutput::FeedPart { request: id, result: Err(error) });
+            } else if now >= missed.ask_again_at {
+                self.ask_for_missed(now, id, context, outbox);
             }
-            self.places.pop_front();
-            self.empty_in_all -= 1;
         }
-        None
     }
 
-    /// Removes that effect. Returns the index of its partition.
-    pub(super) fn pop(&mut self) -> Option<usize> {
-        self.oldest().inspect(|_| _ = self.places.pop_front())
+    // ---- sending -----------------------------------------------------------------------------------------------
+
+    /// The highest version that this shard has closed: it has promised followers that all its later writes are above it.
+    pub(super) const fn closed(&self) -> Version {
+        self.broadcaster.closed()
     }
 
-    /// Removes everything, because there are no rings any more.
-    pub(super) fn clear(&mut self) {
-        *self = Self::default();
+    /// [`Self::closed`] as a number, or 0 if a test breaks `Rule::VersionsRise`.
+    pub(super) fn version_floor(&self) -> u64 {
+        if is_enforced(Rule::VersionsRise) { self.closed().0 } else { 0 }
+    }
+
+    /// Whether some node has viewers, or had some so recently that they may return.
+    pub(super) fn expects_viewers(&self, now: Instant) -> bool {
+        self.broadcaster.expects_viewers(now)
+    }
+
+    pub(super) fn forget_followers(&mut self) {
+        self.broadcaster.clear();
+    }
+
+    /// Begins or renews the subscription `id` of the node `from`. Returns the answer, for [`Self::send`].
+    pub(super) fn on_wanted(
+        &mut self,
+        now: Instant,
+        (from, id): (NodeId, RequestId),
+        floor: Version,
+        restart: &[u16],
+        context: &Context,
+        replicas: &Replicas,
+    ) -> FeedBody {
+        let begins = self.broadcaster.handle_wanted(now, from, id, floor, restart.contains(&context.id.0));
+        let closed = self.broadcaster.close(context.clock_micros(now), replicas.iter());
+        if begins { FeedBody::heads(context.options.shards, replicas, closed) } else { FeedBody::Closed(closed) }
+    }
+
+    /// Answers a follower that lacks the changes of `partition` after `after`, if this shard leads that partition.
+    pub(super) fn on_fetch(
+        &mut self,
+        from: NodeId,
+        partition: PartitionId,
+        after: Option<Seq>,
+        context: &Context,
+        replicas: &Replicas,
+        outbox: &mut Outbox,
+    ) {
+        if let Some(replica) = replicas.of(partition).filter(|replica| replica.is_primary()) {
+            self.send(Some(from), &FeedBody::Events(events_after(replica, after, true)), context, outbox);
+        }
+    }
+
+    /// Sends all followers the effects that `replica` has applied after `before`, if it is a primary.
+    pub(super) fn send_commits(&mut self, replica: &Replica, mut before: Seq, context: &Context, outbox: &mut Outbox) {
+        if !self.broadcaster.is_empty() && replica.is_primary() {
+            // If many large writes waited for one ack, they are committed together and don't fit into one message.
+            while before < replica.ring().last() {
+                let events = events_after(replica, Some(before), false);
+                before = events.last;
+                self.send(None, &FeedBody::Events(events), context, outbox);
+            }
+        }
+    }
+
+    /// Sends `body` to the follower on the node `to`, or to all followers.
+    pub(super) fn send(&mut self, to: Option<NodeId>, body: &FeedBody, context: &Context, outbox: &mut Outbox) {
+        for (to, id, message) in self.broadcaster.next_messages(to, context.id.0, body) {
+            outbox.answer(to, id, AnswerMessage::Feed(message));
+        }
+    }
+
+    // ---- receiving ---------------------------------------------------------------------------------------------
+
+    fn subscribe(&mut self, now: Instant, context: &Context, outbox: &mut Outbox) {
+        self.follower.begin(now, outbox.new_id(), &context.view);
+        self.renew(now, context, outbox);
+    }
+
+    fn unsubscribe(&mut self) {
+        self.follower.end();
+    }
+
+    fn cursor(&self) -> Arc<str> {
+        Arc::clone(self.follower.cursor())
+    }
+
+    /// Whether `id` names this shard's current subscription to the change feed.
+    pub(super) fn is_subscription(&self, id: RequestId) -> bool {
+        self.follower.id() == Some(id)
+    }
+
+    /// Renews the subscription at all nodes that are up, and asks again for missing changes.
+    pub(super) fn renew(&mut self, now: Instant, context: &Context, outbox: &mut Outbox) {
+        let Some(id) = self.follower.id() else { return };
+        let mut out = Vec::new();
+        self.follower.on_asked(now, &context.view, &mut out);
+        outbox.broadcast(
+            &context.view,
+            context.view.up,
+            NodeMessage::FeedWanted { id, floor: self.follower.floor(), restart: Vec::new() },
+        );
+        self.on_follower_outputs(now, out, context, outbox);
+    }
+
+    pub(super) fn on_message(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        message: FeedMessage,
+        context: &Context,
+        outbox: &mut Outbox,
+    ) {
+        let mut out = Vec::new();
+        self.follower.handle_message(from, message, &context.view, &mut out);
+        self.on_follower_outputs(now, out, context, outbox);
+    }
+
+    /// Handles a new view. If `is_up_changed`, there may be new nodes to subscribe at.
+    pub(super) fn on_view(&mut self, now: Instant, is_up_changed: bool, context: &Context, outbox: &mut Outbox) {
+        if is_up_changed {
+            self.renew(now, context, outbox);
+        }
+        let mut out = Vec::new();
+        self.follower.handle_view(now, &context.view, &mut out);
+        self.on_follower_outputs(now, out, context, outbox);
+    }
+
+    /// Disconnects the viewers and subscribes anew, because their changes belong to an earlier cluster or some are missing.
+    pub(super) fn cut_viewers(&mut self, now: Instant, context: &Context, outbox: &mut Outbox) {
+        if self.follower.id().is_some() {
+            outbox.push(ShardOutput::FeedCut);
+            self.subscribe(now, context, outbox);
+        }
+    }
+
+    fn on_follower_outputs(
+        &mut self,
+        now: Instant,
+        outputs: Vec<FollowerOutput>,
+        context: &Context,
+        outbox: &mut Outbox,
+    ) {
+        for output in outputs {
+            match output {
+                FollowerOutput::Show(event) => outbox.push(ShardOutput::Event { event, cursor: self.cursor() }),
+                FollowerOutput::Fetch { from, partition, after } => {
+                    outbox.send_to_every_shard(from, NodeMessage::FeedFetch { partition, after });
+                }
+                FollowerOutput::Restart { node, shard } => {
+                    let Some(id) = self.follower.id() else { return };
+                    let floor = self.follower.floor();
+                    outbox.send_to_every_shard(node, NodeMessage::FeedWanted { id, floor, restart: vec![shard] });
+                }
+                FollowerOutput::Live => outbox.push(ShardOutput::FeedLive),
+                FollowerOutput::Deliver(_) => {}
+                FollowerOutput::Cut => return self.cut_viewers(now, context, outbox),
+            }
+        }
+    }
+
+    // ---- viewers that reconnect --------------------------------------------------------------------------------
+
+    fn collect_missed(
+        &mut self,
+        now: Instant,
+        since: Since,
+        deadline: Instant,
+        context: &Context,
+        outbox: &mut Outbox,
+    ) {
+        let id = since.id;
+        self.missed.insert(id, MissedChanges::new(since, deadline, now));
+        self.ask_for_missed(now, id, context, outbox);
+    }
+
+    fn ask_for_missed(&mut self, now: Instant, id: RequestId, context: &Context, outbox: &mut Outbox) {
+        let Some(missed) = self.missed.get_mut(&id) else { return };
+        missed.ask_again_at = now + ASK_AGAIN_AFTER;
+        outbox.broadcast(&context.view, context.view.up, NodeMessage::FeedSince(missed.since.clone()));
+    }
+
+    /// Takes one shard's part of the missed changes.
+    pub(super) fn on_missed_part(&mut self, id: RequestId, part: SincePart, outbox: &mut Outbox) {
+        if self.missed.get_mut(&id).is_some_and(|missed| missed.handle_part(part))
+            && let Some(missed) = self.missed.remove(&id)
+        {
+            outbox.push(ShardOutput::FeedPart { request: id, result: Ok(missed.finish()) });
+        }
     }
 }
 
-/// Subtracts one if possible. Returns whether it was.
-const fn take_one(count: &mut usize) -> bool {
-    let is_any = *count > 0;
-    *count = count.saturating_sub(1);
-    is_any
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn dropped_effects_are_skipped() {
-        let mut order = RingOrder::default();
-        (0..4).for_each(|index| order.push(index, 1));
-        order.push(0, 2);
-        order.forget(0, 2);
-        assert_eq!(order.held(), 4);
-        assert_eq!([(); 5].map(|()| order.pop()), [Some(1), Some(2), Some(3), Some(0), None]);
-        assert_eq!(order.held(), 0);
-    }
-
-    #[test]
-    fn rings_that_start_over_again_and_again_need_no_more_memory() {
-        let mut order = RingOrder::default();
-        order.push(7, 3);
-        for _ in 0..1000 {
-            order.push(1, 5);
-            order.forget(1, 5);
-            assert!(order.held() == 3 && order.places.len() <= 3 + 10, "{}", order.places.len());
-        }
-        assert_eq!([(); 4].map(|()| order.pop()), [Some(7), Some(7), Some(7), None]);
-    }
+/// The changes that a returning viewer has missed, in the partitions whose reads this shard may answer.
+pub(super) fn missed_changes(now: Instant, since: &Since, context: &Context, replicas: &Replicas) -> SincePart {
+    let is_served =
+        |replica: &&Replica| since.wanted.contains(replica.partition()) && now < context.serves_until(replica);
+    part_since(since, replicas.iter().filter(is_served))
 }

@@ -1,4 +1,5 @@
-//! Answers the runs that read [images](jumpgate_backup::image) for backups, and remembers which effects their readers still need.
+//! Answers the runs with which a backup reads the [snapshot](jumpgate_backup::image) of a partition, part by part. A
+//! reader also needs the effects that are committed while it reads, so the rings keep those for a while.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,14 +9,16 @@ use jumpgate_types::api::{Error, Response};
 use jumpgate_types::base::{Instant, PartitionId, Seq, limits};
 use jumpgate_types::redis::{Reply, RunReplies};
 
-use super::{ShardCore, Work};
+use super::ShardCore;
+use super::in_flight::Work;
 
-/// How long effects wait for a reader that doesn't ask. They count as data, so a full node misses their memory.
+/// How long the rings keep effects for a reader that has stopped asking. The effects count as data, so on a full node
+/// they take memory from clients.
 const AWAITED_FOR: Duration = Duration::from_secs(5);
-/// With more readers, the one that has been silent for longest may have to begin again.
+/// With more readers than this, the reader that has been silent for longest may have to begin again.
 const READERS_MAX: usize = 16;
 
-/// The images that are being read, in the order of their last parts.
+/// The snapshots that are being read, in the order of their last requests.
 #[derive(Debug, Default)]
 pub(super) struct ImageReaders(Vec<Reader>);
 
@@ -24,7 +27,7 @@ struct Reader {
     number: u64,
     /// The index of its partition.
     index: usize,
-    /// It needs the effects after this one.
+    /// The reader needs the effects after this number.
     seq: Seq,
     until: Instant,
 }
@@ -36,35 +39,44 @@ impl ImageReaders {
         self.0.iter().any(|reader| reader.index == index && reader.seq <= seq && now < reader.until)
     }
 
-    /// Whether there may be any.
+    /// Whether there are no readers, not even expired ones.
     #[inline]
     pub(super) const fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Notes that the reader `number` has asked for a part. If it `has_more` to read, it still needs the effects after `seq`.
+    fn note(&mut self, now: Instant, number: u64, index: usize, seq: Seq, has_more: bool) {
+        self.0.retain(|reader| reader.number != number && now < reader.until);
+        if has_more {
+            self.0.push(Reader { number, index, seq, until: now + AWAITED_FOR });
+            self.0.drain(..self.0.len().saturating_sub(READERS_MAX));
+        }
     }
 }
 
 impl ShardCore {
     /// Answers with the part after `cursor`. This node serves `partition`, and has a lease.
     pub(super) fn read_image(&mut self, now: Instant, partition: PartitionId, mut work: Work, cursor: Option<Cursor>) {
-        let (index, number) = (self.index(partition), self.random_bits());
+        let index = self.replicas.index_of(partition);
+        let number = self.cursors.random_bits();
         let cursor = cursor.unwrap_or_else(|| self.replicas[index].begin_image(number));
-        let (number, seq) = (cursor.reader, cursor.seq);
+        let Cursor { reader, seq, .. } = cursor;
         let Ok(progress) = self.replicas[index].image_part(now, cursor) else {
             let detail = "a record is damaged; the next comparison of its copies repairs it".to_owned();
-            return self.reply(work.origin, Err(Error::Unavailable { partition, detail }));
+            return self.outbox.reply(work.origin, Err(Error::Unavailable { partition, detail }));
         };
-        let readers = &mut self.image_readers.0;
-        readers.retain(|reader| reader.number != number && now < reader.until);
-        if let Progress::More(..) = progress {
-            // Not after this part: its answer may get lost, and then the same cursor comes again.
-            readers.push(Reader { number, index, seq, until: now + AWAITED_FOR });
-            readers.drain(..readers.len().saturating_sub(READERS_MAX));
-        }
-        let answer = image::encoded(&Answer { cluster: self.view.cluster, partitions: self.partitions(), progress });
+        // The effects of this part stay needed, too: its answer may get lost, and then the same cursor comes again.
+        self.image_readers.note(now, reader, index, seq, matches!(progress, Progress::More(..)));
+        let answer = image::encoded(&Answer {
+            cluster: self.context.view.cluster,
+            partitions: self.context.partition_count(),
+            progress,
+        });
         if answer.len() > limits::LONG_BYTES {
-            self.outputs.extend(work.extend(now, self.view.me));
+            self.outbox.extend_deadline(now, &mut work);
         }
         let replies = RunReplies { replies: Arc::new(vec![Reply::Text(answer.into())]), ..RunReplies::default() };
-        self.reply(work.origin, Ok(Response::Run(replies)));
+        self.outbox.reply(work.origin, Ok(Response::Run(replies)));
     }
 }

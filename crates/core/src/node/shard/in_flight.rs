@@ -1,14 +1,29 @@
-//! Requests that a shard works on, and their origins.
+//! The requests that a shard has accepted and not answered yet. A request is *in flight* once a replica or another node
+//! works on it. It is *waiting* while nothing can be done for it, for example during a failover.
 
-use jumpgate_types::api::Request;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use jumpgate_requests::lane::EXTENSION;
+use jumpgate_types::api::{Key, Operation, Request};
 use jumpgate_types::base::{Epoch, Instant, NodeId, PartitionId, RequestId, SlotSet};
+use jumpgate_types::redis::{Blocking, Run, Step};
+use rustc_hash::FxHashMap;
+
+use crate::replica::Changes;
+
+/// The least time between two extensions of a long run's deadline.
+const EXTEND_EVERY: Duration = Duration::from_secs(2);
+/// The capacity that the map of requests in flight keeps when it shrinks.
+const IN_FLIGHT_CAPACITY_MIN: usize = 512;
 
 /// How a follower passes a `Get` or a `Put` to its primary. A run always takes the direct path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Path {
     /// As [`FollowerMode`](jumpgate_types::base::FollowerMode) says.
     Configured,
-    /// Past the leader, while that works. The caller must repeat a request that fails before its time is over.
+    /// Straight to the primary, unless such requests have lately got no answer. The caller must repeat a request that
+    /// fails before its time is over.
     Direct,
 }
 
@@ -17,17 +32,78 @@ pub enum Path {
 pub(super) struct Work {
     pub(super) origin: Origin,
     pub(super) request: Request,
-    /// It isn't begun after this time. That holds even if it has got more time.
+    /// The request isn't begun after this time, even if the time for its answer was extended.
     pub(super) deadline: Instant,
-    /// When it last got [more time](super::long_runs).
+    /// When the time for its answer was last [extended](super::long_runs).
     pub(super) extended_at: Option<Instant>,
-    /// The size of its last draft, if that was a write with a long reply which had to wait.
+    /// The size of the run's last draft, if that draft was a write with a long reply. Otherwise 0.
     pub(super) moved_bytes: u32,
     pub(super) path: Path,
+    /// How many times the request was forwarded.
     pub(super) hops: u8,
+    /// The partition's epoch in the sender's view. The request waits while this node knows only an older one.
     pub(super) epoch_min: Epoch,
 }
 
+impl Work {
+    /// A request that hasn't been forwarded or tried yet.
+    pub(super) const fn new(origin: Origin, request: Request, deadline: Instant, path: Path) -> Self {
+        Self { origin, request, deadline, extended_at: None, moved_bytes: 0, path, hops: 0, epoch_min: Epoch::ZERO }
+    }
+
+    /// When the request is answered at the latest.
+    pub(super) fn answer_by(&self) -> Instant {
+        self.extended_at.map_or(self.deadline, |at| at.max(self.deadline) + EXTENSION)
+    }
+
+    pub(super) fn may_be_extended(&self, now: Instant) -> bool {
+        self.extended_at.is_none_or(|at| now >= at + EXTEND_EVERY)
+    }
+
+    /// Extends the time for the answer. Returns the origin as it was before, because the notice of the extension is useless
+    /// after the old time.
+    pub(super) fn extend(&mut self, now: Instant) -> Origin {
+        self.extended_at = Some(now);
+        let before = self.origin;
+        if let Origin::Peer { node, id, .. } = before {
+            self.origin = Origin::Peer { node, id, until: self.answer_by() };
+        }
+        before
+    }
+
+    /// Whether the request is a read, or a write that its gateway can repeat under the same idempotency key.
+    pub(super) fn is_repeatable(&self) -> bool {
+        let Request { operation, once, .. } = &self.request;
+        !operation.is_write() || once.is_some_and(|once| once.gateway_and_number().is_some())
+    }
+
+    /// Whether the request is a run with a script.
+    pub(super) fn has_script(&self) -> bool {
+        matches!(&self.request.operation, Operation::Run(_, run) if run.steps.iter().any(Step::has_script))
+    }
+
+    /// Whether the request is the wait of a blocked client. Its gateway sends a wait again whenever it fails.
+    pub(super) fn is_wait(&self) -> bool {
+        let Operation::Run(_, run) = &self.request.operation else { return false };
+        matches!(blocking_step(run), Some(Blocking::Wait { .. }))
+    }
+}
+
+/// The only step of `run`, if the run belongs to a blocking command.
+pub(super) fn blocking_step(run: &Run) -> Option<&Blocking> {
+    if let [Step::Blocking(step)] = &run.steps[..] { Some(step) } else { None }
+}
+
+/// The keys that `operation` reads or changes.
+pub(super) fn keys_of(operation: &Operation) -> impl Iterator<Item = &Key> {
+    let (single, parts) = match operation {
+        Operation::Batch(parts) => (None, &parts[..]),
+        single => (single.key(), &[][..]),
+    };
+    single.into_iter().chain(parts.iter().map(|part| &part.key))
+}
+
+/// Who gets the answer to a request: a client of this node, or the node that has forwarded it and waits `until` then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     Client(RequestId),
@@ -65,5 +141,120 @@ impl InFlight {
             Self::Writing { .. } => true,
             Self::Forwarded { work, .. } | Self::Survivors { work, .. } => work.request.operation.is_write(),
         }
+    }
+}
+
+/// The requests in flight, by the id under which their answer will come.
+#[derive(Debug, Default)]
+pub(super) struct InFlightRequests(FxHashMap<RequestId, InFlight>);
+
+impl InFlightRequests {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn insert(&mut self, id: RequestId, in_flight: InFlight) {
+        self.0.insert(id, in_flight);
+    }
+
+    pub(super) fn remove(&mut self, id: RequestId) -> Option<InFlight> {
+        self.0.remove(&id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: RequestId) -> Option<&mut InFlight> {
+        self.0.get_mut(&id)
+    }
+
+    /// The request `id`, if it was forwarded to `node`.
+    pub(super) fn forwarded_to(&mut self, id: RequestId, node: NodeId) -> Option<&mut Work> {
+        match self.get_mut(id)? {
+            InFlight::Forwarded { to, work } if *to == node => Some(work),
+            _ => None,
+        }
+    }
+
+    /// The ids of the requests for which `is_wanted` holds, the oldest first. The map's own order is arbitrary, and must not
+    /// show in the outputs.
+    pub(super) fn ids_where(&self, is_wanted: impl Fn(&InFlight) -> bool) -> Vec<RequestId> {
+        let wanted = self.0.iter().filter(|(_, in_flight)| is_wanted(in_flight));
+        let mut ids: Vec<RequestId> = wanted.map(|(id, _)| *id).collect();
+        ids.sort_unstable();
+        ids
+    }
+
+    /// Frees the capacity that a burst of requests has left, because each search visits all of it.
+    pub(super) fn shrink(&mut self) {
+        self.0.shrink_to(IN_FLIGHT_CAPACITY_MIN.max(4 * self.0.len()));
+    }
+}
+
+/// The requests that can't begin yet, and which of them are worth retrying.
+///
+/// Thousands of requests may wait while hundreds of partitions begin to be served one by one. So a change in one partition
+/// retries only that partition's requests.
+#[derive(Debug, Default)]
+pub(super) struct WaitingRequests {
+    requests: Vec<(PartitionId, Work)>,
+    are_all_due: bool,
+    due_partitions: Vec<PartitionId>,
+    /// The partitions in which a read waits for the delete of an expired record to be committed.
+    deletes_awaited: BTreeSet<PartitionId>,
+}
+
+impl WaitingRequests {
+    pub(super) const fn len(&self) -> usize {
+        self.requests.len()
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
+
+    pub(super) fn push(&mut self, partition: PartitionId, work: Work) {
+        self.requests.push((partition, work));
+    }
+
+    /// Makes all requests due for a retry.
+    pub(super) const fn retry_all(&mut self) {
+        self.are_all_due = true;
+    }
+
+    /// Makes all requests due if one has reached its deadline. The retry then refuses that request.
+    pub(super) fn retry_if_overdue(&mut self, now: Instant) {
+        self.are_all_due |= self.requests.iter().any(|(_, work)| now >= work.deadline);
+    }
+
+    /// Makes the requests of `partition` due when its replica next applies an effect.
+    pub(super) fn await_delete(&mut self, partition: PartitionId) {
+        self.deletes_awaited.insert(partition);
+    }
+
+    /// Makes the requests of `partition` due if its replica can serve more after these `changes`.
+    pub(super) fn note_changes(&mut self, partition: PartitionId, changes: &Changes) {
+        if changes.serves_more || changes.applied > 0 && self.deletes_awaited.remove(&partition) {
+            self.due_partitions.push(partition);
+        }
+    }
+
+    /// Removes the requests that are due for a retry, in the order in which they began to wait.
+    #[inline]
+    pub(super) fn take_due(&mut self) -> Vec<(PartitionId, Work)> {
+        let partitions = std::mem::take(&mut self.due_partitions);
+        if std::mem::take(&mut self.are_all_due) {
+            std::mem::take(&mut self.requests)
+        } else if partitions.is_empty() {
+            Vec::new()
+        } else {
+            self.requests.extract_if(.., |(partition, _)| partitions.contains(partition)).collect()
+        }
+    }
+
+    /// Removes the requests for which `is_wanted` holds.
+    pub(super) fn take_where(&mut self, is_wanted: impl Fn(&Work) -> bool) -> Vec<Work> {
+        self.requests.extract_if(.., |(_, work)| is_wanted(work)).map(|(_, work)| work).collect()
     }
 }

@@ -25,20 +25,21 @@ impl ShardCore {
 
     /// Begins the queue of a new cluster.
     pub(super) fn open_change_queue(&mut self) {
-        self.journal = ChangeQueue { cluster: self.view.cluster, ..ChangeQueue::default() };
+        self.journal = ChangeQueue { cluster: self.context.view.cluster, ..ChangeQueue::default() };
     }
 
     /// Lets the journal continue the loaded copy at `index`.
     pub(super) fn maybe_tap_restored(&mut self, index: usize) {
-        if self.options.journal_queue_bytes.is_some() && self.view.level >= Level::FOURTH {
+        if self.context.options.journal_queue_bytes.is_some() && self.context.view.level >= Level::FOURTH {
             self.replicas[index].tap_restored();
         }
     }
 
     /// Queues the changes of the tapped replica at `index`.
     pub(super) fn queue_changes(&mut self, index: usize) {
-        let bytes_max = self.options.journal_queue_bytes.unwrap_or_default() / usize::from(self.options.shards);
-        let (partition, queue, mut bytes) = (self.partition(index), &mut self.journal, 0);
+        let bytes_max =
+            self.context.options.journal_queue_bytes.unwrap_or_default() / usize::from(self.context.options.shards);
+        let (partition, queue, mut bytes) = (self.replicas.partition_at(index), &mut self.journal, 0);
         self.replicas[index].take_changes(|change| {
             if let Change::Applied { effect, .. } = &change {
                 bytes += effect.bytes();
@@ -65,16 +66,16 @@ impl Copies for ShardCore {
     }
 
     fn in_sync(&mut self, cluster: ClusterId, partition: PartitionId) -> Option<&mut Replica> {
-        let (view, index) = (&self.view, self.index(partition));
+        let (view, index) = (&self.context.view, self.replicas.index_of(partition));
         let is_in_sync = view.cluster == cluster
             && view.registered(view.me.slot) == Some(view.me)
             && view.record(partition).is_some_and(|record| record.in_sync.contains(view.me.slot))
-            && self.owns(partition);
+            && self.replicas.owns(partition);
         self.replicas.get_mut(index).filter(|replica| is_in_sync && replica.holds_all())
     }
 
     fn table_bytes(&self) -> u64 {
-        self.table_bytes
+        self.replicas.table_bytes()
     }
 
     fn remove_taps(&mut self) {

@@ -1,4 +1,11 @@
-//! Pages of a listing, collected from many shards.
+//! Listings: each page of keys is collected from all shards of all nodes.
+//!
+//! Each shard covers the partitions that it leads. Partitions that no shard covers, for example while their primary
+//! changes, are asked for again. The page is complete when all partitions are covered, so it never lacks keys silently.
+//!
+//! A page with values takes two rounds. The first round finds the keys and the sizes of their values, which shows what
+//! fits on the page. The second round fetches those values. In a single round every shard would have to send at least one
+//! value, however large, and the page would have room for only a few of them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -11,9 +18,12 @@ use jumpgate_types::api::{
 use jumpgate_types::base::rule::{Rule, requires};
 use jumpgate_types::base::{Instant, PartitionId, RequestId, SlotSet, Version, limits};
 
+use super::context::Context;
 use super::degraded::SURVIVORS_AWAITED_FOR;
-use super::{Origin, SWEEP_EVERY, ShardCore, ShardOutput};
-use crate::node::message::{NodeMessage, PartitionSet, PeerMessage, Scan, Scanned};
+use super::in_flight::Origin;
+use super::outbox::Outbox;
+use super::replicas::Replicas;
+use crate::node::message::{NodeMessage, PartitionSet, Scan, Scanned};
 use crate::placement::KeyPlaces;
 use crate::replica::Replica;
 use crate::store::Stored;
@@ -21,19 +31,47 @@ use crate::store::Stored;
 /// How long a listing waits for missing partitions before it asks again.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
-impl ShardCore {
-    pub(super) fn begin_gather(&mut self, now: Instant, id: RequestId, request: Request, deadline: Instant) {
+/// The pages that a shard is collecting for its clients, by the id of their current round.
+#[derive(Debug, Default)]
+pub(super) struct Listings {
+    gathers: BTreeMap<RequestId, Gather>,
+}
+
+impl Listings {
+    pub(super) fn len(&self) -> usize {
+        self.gathers.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.gathers.is_empty()
+    }
+
+    /// Drops the answers so far, because they came from another cluster.
+    pub(super) fn start_over(&mut self) {
+        self.gathers.values_mut().for_each(Gather::forget);
+    }
+
+    /// Begins to collect the page that a client's `request` asks for.
+    pub(super) fn begin(
+        &mut self,
+        now: Instant,
+        id: RequestId,
+        request: Request,
+        deadline: Instant,
+        context: &Context,
+        outbox: &mut Outbox,
+    ) {
         let Operation::List { prefix, after, limit, values } = request.operation else { return };
-        // The number of partitions comes from the cluster, not from the configuration.
+        // The wanted partitions are set when the round begins, because their number comes from the cluster, which may
+        // not be known yet.
         let wanted = PartitionSet::default();
         let scan = Scan { id, prefix, after, limit, values, wanted, degraded: false };
         self.gathers.insert(id, Gather::new(scan, deadline));
-        self.sweep_at = self.sweep_at.min(now + SWEEP_EVERY).max(now);
-        self.begin_rounds(now);
+        self.begin_rounds(now, context, outbox);
     }
 
-    /// Begins waiting rounds in order, while there is room. This limits the bytes that all pages bring here.
-    fn begin_rounds(&mut self, now: Instant) {
+    /// Begins waiting rounds in order, as long as the bytes that all begun rounds will bring stay within the limit.
+    fn begin_rounds(&mut self, now: Instant, context: &Context, outbox: &mut Outbox) {
         let begun = self.gathers.values().filter(|gather| gather.is_begun);
         let mut bytes: usize = begun.map(Gather::bytes).sum();
         let waiting = self.gathers.iter().filter(|(_, gather)| !gather.is_begun);
@@ -46,22 +84,24 @@ impl ShardCore {
             }
             bytes = more;
             gather.is_begun = true;
-            self.ask_for_parts(now, id);
+            self.ask_for_parts(now, id, context, outbox);
         }
     }
 
     /// Asks for the missing partitions.
-    fn ask_for_parts(&mut self, now: Instant, id: RequestId) {
-        let is_degraded = self.view.is_degraded(now);
+    fn ask_for_parts(&mut self, now: Instant, id: RequestId, context: &Context, outbox: &mut Outbox) {
+        let is_degraded = context.view.is_degraded(now);
         let Some(gather) = self.gathers.get_mut(&id) else { return };
         gather.ask_again_at = now + ASK_AGAIN_AFTER;
-        let Some(settings) = self.view.settings else { return };
+        let Some(settings) = context.view.settings else { return };
         // A node of an older release could not decode the key.
-        if gather.scan.after.as_ref().is_some_and(|after| after.level() > self.view.level) {
-            return self.fail_gather(id, Error::BadRequest(REQUEST_ABOVE_LEVEL.to_owned()));
+        if gather.scan.after.as_ref().is_some_and(|after| after.level() > context.view.level) {
+            return self.fail(id, Error::BadRequest(REQUEST_ABOVE_LEVEL.to_owned()), outbox);
         }
-        let only = gather.database().and_then(|database| self.view.partition_of(&database.prefix()));
-        let lost = || (0..).zip(self.view.table.iter()).filter(|(_, it)| it.is_lost()).map(|(nth, _)| PartitionId(nth));
+        let only = gather.database().and_then(|database| context.view.partition_of(&database.prefix()));
+        let lost = || {
+            (0..).zip(context.view.table.iter()).filter(|(_, record)| record.is_lost()).map(|(nth, _)| PartitionId(nth))
+        };
         let skips_lost = gather.skips_lost();
         if gather.scan.wanted.is_empty() {
             match only {
@@ -75,49 +115,60 @@ impl ShardCore {
             }
         }
         let lost = match only {
-            Some(_) => only.filter(|partition| self.view.table[partition.index()].is_lost()),
+            Some(_) => only.filter(|partition| context.view.table[partition.index()].is_lost()),
             None => lost().find(|partition| !skips_lost || gather.scan.wanted.contains(*partition)),
         };
         if let Some(lost) = lost {
-            return self.fail_gather(id, Error::PartitionLost(lost));
+            return self.fail(id, Error::PartitionLost(lost), outbox);
         }
         gather.begin_round(now, is_degraded, SURVIVORS_AWAITED_FOR);
         // Without a quorum, a node that was declared dead may be alive and have a copy.
-        let asked = if is_degraded { SlotSet::first(self.options.slots) } else { self.view.up };
+        let asked = if is_degraded { SlotSet::first(context.options.slots) } else { context.view.up };
         let alone = gather.alone();
         if alone.is_empty() {
             let message = NodeMessage::Scan(gather.scan.clone());
-            return self.tell(asked, message);
+            return outbox.broadcast(&context.view, asked, message);
         }
         for (partition, scan) in alone {
             if is_degraded {
-                self.tell(asked, NodeMessage::Scan(scan));
-            } else if let Some(primary) = self.view.primary(partition) {
-                self.tell_node(primary, NodeMessage::Scan(scan));
+                outbox.broadcast(&context.view, asked, NodeMessage::Scan(scan));
+            } else if let Some(primary) = context.view.primary(partition) {
+                outbox.send_to_every_shard(primary, NodeMessage::Scan(scan));
             }
         }
     }
 
-    /// All partitions are covered. Sends the page, or asks for its values.
-    pub(super) fn finish_round(&mut self, now: Instant, id: RequestId) {
-        let Some(keys) = self.view.keys.clone() else { return };
+    /// Takes the answer of one shard. Once all partitions are covered, sends the page or asks for its values.
+    pub(super) fn on_part(
+        &mut self,
+        now: Instant,
+        id: RequestId,
+        part: Scanned,
+        context: &Context,
+        outbox: &mut Outbox,
+    ) {
+        if !self.gathers.get_mut(&id).is_some_and(|gather| gather.handle_part(part)) {
+            return;
+        }
+        let Some(keys) = context.view.keys.clone() else { return };
         let Some(gather) = self.gathers.remove(&id) else { return };
-        let (client, next) = (gather.client(), self.new_id());
+        let client = gather.client();
+        let next = outbox.new_id();
         match gather.finish(&keys, next) {
-            Finished::Page(page) => self.reply(Origin::Client(client), Ok(Response::Page(page))),
+            Finished::Page(page) => outbox.reply(Origin::Client(client), Ok(Response::Page(page))),
             Finished::Again(gather) => drop(self.gathers.insert(next, gather)),
         }
-        self.begin_rounds(now);
+        self.begin_rounds(now, context, outbox);
     }
 
-    fn fail_gather(&mut self, id: RequestId, error: Error) {
+    fn fail(&mut self, id: RequestId, error: Error, outbox: &mut Outbox) {
         if let Some(gather) = self.gathers.remove(&id) {
-            self.reply(Origin::Client(gather.client()), Err(error));
+            outbox.reply(Origin::Client(gather.client()), Err(error));
         }
     }
 
     /// Ends overdue listings, and asks again for the missing parts of others.
-    pub(super) fn sweep_gathers(&mut self, now: Instant) {
+    pub(super) fn sweep(&mut self, now: Instant, context: &Context, outbox: &mut Outbox) {
         let gathers: Vec<RequestId> = self.gathers.keys().copied().collect();
         for id in gathers {
             let Some(gather) = self.gathers.get(&id) else { continue };
@@ -126,92 +177,72 @@ impl ShardCore {
                     true => Error::DeadlineBefore("not every partition answered in time".to_owned()),
                     false => Error::Busy("too many listings are under way".to_owned()),
                 };
-                self.fail_gather(id, error);
+                self.fail(id, error, outbox);
             } else if now >= gather.gives_up_at {
-                let error = self.no_survivor(gather.scan.wanted.lowest().unwrap_or_default());
-                self.fail_gather(id, error);
+                let error = context.no_survivor(gather.scan.wanted.lowest().unwrap_or_default());
+                self.fail(id, error, outbox);
             } else if gather.is_begun && now >= gather.ask_again_at {
-                self.ask_for_parts(now, id);
+                self.ask_for_parts(now, id, context, outbox);
             }
         }
-        self.begin_rounds(now);
+        self.begin_rounds(now, context, outbox);
     }
+}
 
-    /// This shard's part of a listing.
-    pub(super) fn scan(&self, now: Instant, scan: &Scan) -> Scanned {
-        let wanted = scan.wanted.iter().filter(|&partition| self.owns(partition));
-        let mine = wanted.map(|partition| &self.replicas[self.index(partition)]).filter(|replica| {
-            let partition = replica.partition();
-            // This copy may have left the in-sync set without knowing it yet.
-            let may_answer = match scan.degraded {
-                true => replica.holds_all() && self.holds_in_sync(partition),
-                false => now < self.serves_until(partition),
-            };
-            // Values of damaged records aren't returned.
-            let is_sound = !scan.values || replica.rotten() == 0;
-            may_answer && is_sound
-        });
-        let mine: Vec<&Replica> = mine.collect();
-        let parts = (usize::from(self.options.shards) * self.view.up.len()).min(scan.wanted.count());
-        let bytes_max = part_bytes_max(parts);
-        match scan.degraded {
-            true => first_keys_degraded(now, scan, bytes_max, &mine),
-            false => first_keys(now, scan, bytes_max, &mine),
-        }
-    }
-
-    /// Sends `message` to every shard of this node and of the nodes in `slots`.
-    pub(super) fn tell(&mut self, slots: SlotSet, message: NodeMessage) {
-        let me = self.view.me;
-        let others = slots.iter().filter_map(|slot| self.view.registered(slot)).filter(|&node| node != me);
-        for to in others {
-            let message = PeerMessage::EveryShard(message.clone());
-            self.outputs.push_back(ShardOutput::to_peer(to, message));
-        }
-        self.outputs.push_back(ShardOutput::EveryShard(message));
+/// This shard's part of a listing: the first keys of the wanted partitions whose reads it may answer.
+pub(super) fn shard_part(now: Instant, scan: &Scan, context: &Context, replicas: &Replicas) -> Scanned {
+    let mine = scan.wanted.iter().filter_map(|partition| replicas.of(partition)).filter(|replica| {
+        let partition = replica.partition();
+        // A stale replica may not know yet that it has left the in-sync set, so the view is asked, too.
+        let may_answer = match scan.degraded {
+            true => replica.holds_all() && context.holds_in_sync(partition),
+            false => now < context.serves_until(replica),
+        };
+        // Values of damaged records aren't returned.
+        let is_sound = !scan.values || replica.rotten() == 0;
+        may_answer && is_sound
+    });
+    let mine: Vec<&Replica> = mine.collect();
+    let parts = (usize::from(context.options.shards) * context.view.up.len()).min(scan.wanted.count());
+    let bytes_max = part_bytes_max(parts);
+    match scan.degraded {
+        true => first_keys_degraded(now, scan, bytes_max, &mine),
+        false => first_keys(now, scan, bytes_max, &mine),
     }
 }
 
 // ---- a page ---------------------------------------------------------------------------------------------------------
-// A page of a listing, collected from all shards of all nodes.
-//
-// Each shard covers the partitions that it leads. Partitions that no shard covers, for example while their primary
-// changes, are asked for again. The page is complete when all are covered, so it never lacks keys silently.
-//
-// A page with values takes two rounds. The first one finds the keys and the sizes of their values, which shows what
-// fits on the page. The second one fetches those values. In a single round every shard would have to send at least one
-// value, however large, and the page would have room for only a few of them.
 
-/// The second round asks up to this many partitions one by one. With more of them the values are small, and it asks all
-/// shards.
+/// If the page's keys lie in up to this many partitions, the second round asks each partition by itself. With more
+/// partitions the values are small, and the round asks all shards alike.
 const ASKED_ALONE_MAX: usize = 256;
-/// The second round asks each shard for this many extra keys, in case new ones were written. If more were, the page
-/// ends earlier.
+/// The second round asks each shard for this many extra keys, in case new keys were written since the first round. If
+/// even more were written, the page ends earlier.
 const SPARE_KEYS: usize = 16;
 /// The expected size of a key.
 const KEY_BYTES_EXPECTED: usize = 32;
 
 /// A page that is being collected.
 #[derive(Debug)]
-pub(super) struct Gather {
+struct Gather {
     client: RequestId,
     /// What this round asks for.
-    pub scan: Scan,
-    pub deadline: Instant,
-    pub ask_again_at: Instant,
+    scan: Scan,
+    deadline: Instant,
+    ask_again_at: Instant,
     /// Without a quorum: when to give up on partitions that no surviving copy covers.
-    pub gives_up_at: Instant,
+    gives_up_at: Instant,
     /// Whether some part was asked for without a quorum.
-    pub degraded: bool,
-    /// Whether this round has begun. Before that it waits for other pages.
-    pub is_begun: bool,
+    degraded: bool,
+    /// Whether this round has begun. Before that, it waits until other pages leave room for its bytes.
+    is_begun: bool,
     limit: u32,
     values: bool,
     chosen: Option<Chosen>,
     items: Vec<Item>,
     /// The partitions of each shard that has answered.
     parts: Vec<PartitionSet>,
-    /// The end of the first part that had more keys. Keys after it may be missing.
+    /// The lowest last key among the parts that had more keys. Keys after it may be missing, so the page ends there.
     cut: Option<Key>,
 }
 
@@ -222,7 +253,7 @@ struct Chosen {
     keys: BTreeMap<PartitionId, Vec<(Key, Version)>>,
     last: Key,
     has_more: bool,
-    /// Their size with values.
+    /// The size of these keys with their values.
     bytes: usize,
 }
 
@@ -245,15 +276,15 @@ impl Chosen {
 /// The result of a round.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "it is returned once a round, and taken apart at once")]
-pub(super) enum Finished {
+enum Finished {
     Page(Page),
-    /// A second round is needed. It has its own number.
+    /// A second round is needed. It has its own id.
     Again(Gather),
 }
 
 impl Gather {
     /// The page that a client has asked for with `scan`.
-    pub(super) fn new(mut scan: Scan, deadline: Instant) -> Self {
+    fn new(mut scan: Scan, deadline: Instant) -> Self {
         let values = std::mem::take(&mut scan.values);
         Self {
             client: scan.id,
@@ -273,7 +304,7 @@ impl Gather {
     }
 
     /// Starts over, because the answers came from another cluster.
-    pub(super) fn forget(&mut self) {
+    fn forget(&mut self) {
         self.scan.wanted = PartitionSet::default();
         self.parts.clear();
         (self.scan.limit, self.scan.values) = (self.limit, false);
@@ -281,42 +312,44 @@ impl Gather {
     }
 
     /// The number of the client's request.
-    pub(super) const fn client(&self) -> RequestId {
+    const fn client(&self) -> RequestId {
         self.client
     }
 
-    /// The database whose keys or holds are listed. All of them are in its partition. Other holds may be in any.
+    /// The database whose keys or holds are listed, if there is just one. Then only that database's partition is asked.
     fn database(&self) -> Option<Database> {
         let prefix = &self.scan.prefix;
         match Database::of_stored(prefix)? {
-            Database::HOLDS => Database::all().find(|it| prefix.starts_with(&Key::holds_of(KeySpace::Database(*it)))),
+            Database::HOLDS => {
+                Database::all().find(|database| prefix.starts_with(&Key::holds_of(KeySpace::Database(*database))))
+            }
             database => Some(database),
         }
     }
 
-    /// Whether it lists the holds of all key spaces. Release 0.3.0 asks for those even to export one database, which
-    /// must work while other partitions are lost.
+    /// Whether the page lists the holds of all key spaces, and so leaves out lost partitions. Release 0.3.0 asks for
+    /// all holds even to export one database, which must work while other partitions are lost.
     fn skips_lost(&self) -> bool {
         self.scan.prefix[..] == Database::HOLDS.prefix()
     }
 
     /// About how many bytes this round will bring.
-    pub(super) fn bytes(&self) -> usize {
+    fn bytes(&self) -> usize {
         // A few keys of a database can fill a page.
         let key_bytes = if self.database().is_some() { limits::DATABASE_KEY_BYTES_MAX } else { KEY_BYTES_EXPECTED };
         let keys = (self.limit as usize).saturating_mul(Item::BYTES + key_bytes).min(limits::PAGE_BYTES_MAX);
         self.chosen.as_ref().map_or(keys, |chosen| chosen.bytes)
     }
 
-    /// Begins the round. If it is `degraded`, that is without a quorum, it takes at most `most`.
-    pub(super) fn begin_round(&mut self, now: Instant, degraded: bool, most: Duration) {
+    /// Begins the round. A `degraded` round, which is one without a quorum, gives up after `most`.
+    fn begin_round(&mut self, now: Instant, degraded: bool, most: Duration) {
         self.scan.degraded = degraded;
         self.degraded |= degraded;
         self.gives_up_at = if degraded { self.gives_up_at.min(now + most) } else { Instant::FAR };
     }
 
     /// The requests of this round to single partitions. Empty if all shards get the same request.
-    pub(super) fn alone(&self) -> Vec<(PartitionId, Scan)> {
+    fn alone(&self) -> Vec<(PartitionId, Scan)> {
         let Some(chosen) = self.chosen.as_ref().filter(|chosen| chosen.keys.len() <= ASKED_ALONE_MAX) else {
             let only = self.database().and(self.scan.wanted.lowest());
             return only.map(|partition| (partition, self.scan.clone())).into_iter().collect();
@@ -331,11 +364,11 @@ impl Gather {
     }
 
     /// Takes the answer of one shard. Returns whether the round is complete.
-    pub(super) fn handle_part(&mut self, part: Scanned) -> bool {
+    fn handle_part(&mut self, part: Scanned) -> bool {
         let mut outside = part.covered.clone();
         outside.remove_all(&self.scan.wanted);
-        // A late answer to an earlier request may cover a partition twice, and its keys would be on the page twice. So
-        // it is dropped. Its other partitions are asked for again.
+        // A late answer to an earlier request may cover a partition again, whose keys would then be on the page twice.
+        // So the whole answer is dropped, and its other partitions are asked for again.
         if !outside.is_empty() {
             return self.is_whole();
         }
@@ -352,17 +385,18 @@ impl Gather {
         self.is_whole()
     }
 
-    pub(super) fn is_whole(&self) -> bool {
+    fn is_whole(&self) -> bool {
         requires(Rule::PagesCoverAllPartitions, self.scan.wanted.is_empty())
     }
 
     /// The page, or its second round with the number `next`.
-    pub(super) fn finish(mut self, keys: &KeyPlaces, next: RequestId) -> Finished {
+    fn finish(mut self, keys: &KeyPlaces, next: RequestId) -> Finished {
         let page = self.page();
         let Some(last) = page.items.last().filter(|_| self.values && self.chosen.is_none()) else {
             return Finished::Page(page);
         };
-        let (last, has_more) = (last.key.clone(), page.next_after.is_some());
+        let last = last.key.clone();
+        let has_more = page.next_after.is_some();
         let mut chosen = Chosen { keys: BTreeMap::new(), last, has_more, bytes: 0 };
         for item in &page.items {
             let partition = keys.partition_of(item.key.as_bytes());
@@ -370,8 +404,9 @@ impl Gather {
             self.scan.wanted.insert(partition);
             chosen.bytes += self.bytes_of(item);
         }
-        // Each shard sends as many values as it is asked for, but the page needs only its share. Without a quorum, other
-        // shards may answer than before.
+        // A shard sends as many values as it is asked for, so it is asked only for the largest share that any shard has
+        // of the page. Without a quorum the shares are unknown, because other shards may answer than in the first
+        // round.
         let share = self.parts.drain(..).map(|part| chosen.count_in(&part)).max().filter(|_| !self.degraded);
         let limit = share.map_or(usize::MAX, |share| share + SPARE_KEYS).min(page.items.len());
         (self.scan.id, self.scan.limit, self.scan.values) = (next, limit as u32, true);
@@ -421,9 +456,9 @@ impl Gather {
 // ---- merging partitions ---------------------------------------------------------------------------------------------
 // The first keys of several partitions, in order.
 
-/// The bytes of keys and values that one shard may add to a page with `parts` parts. This is twice its share: the page
-/// ends at the first part with more keys, and the others are about half used then.
-pub(super) const fn part_bytes_max(parts: usize) -> usize {
+/// The bytes of keys and values that one shard may add to a page with `parts` parts. This is twice the shard's share,
+/// because the page ends where the shortest cut part ends, and then only about half of each other part is used.
+const fn part_bytes_max(parts: usize) -> usize {
     limits::PAGE_BYTES_MAX * 2 / if parts > 2 { parts } else { 2 }
 }
 
@@ -432,17 +467,12 @@ pub(super) const fn part_bytes_max(parts: usize) -> usize {
 const SEARCHED_AT_ONCE: usize = 16;
 
 /// The first committed keys of `replicas`.
-pub(super) fn first_keys<'a>(now: Instant, scan: &'a Scan, bytes_max: usize, replicas: &[&'a Replica]) -> Scanned {
+fn first_keys<'a>(now: Instant, scan: &'a Scan, bytes_max: usize, replicas: &[&'a Replica]) -> Scanned {
     merge(now, scan, bytes_max, committed(now, scan, replicas))
 }
 
 /// The first keys of `replicas`, uncommitted writes included.
-pub(super) fn first_keys_degraded<'a>(
-    now: Instant,
-    scan: &'a Scan,
-    bytes_max: usize,
-    replicas: &[&'a Replica],
-) -> Scanned {
+fn first_keys_degraded<'a>(now: Instant, scan: &'a Scan, bytes_max: usize, replicas: &[&'a Replica]) -> Scanned {
     let uncommitted: Vec<BTreeMap<Key, Option<Stored>>> =
         replicas.iter().map(|replica| replica.uncommitted_records(now)).collect();
     let rows = committed(now, scan, replicas).zip(&uncommitted);
@@ -469,7 +499,8 @@ fn overlaid<'a>(
 ) -> impl Iterator<Item = &'a Stored> + 'a {
     let is_asked_for = |key: &Key| Key::is_listed(key.as_bytes(), &scan.prefix) && Some(key) > scan.after.as_ref();
     // A listing has one key space, so a flush hides all that is committed.
-    let is_flushed = Database::of_stored(&scan.prefix).is_some_and(|it| overlay.contains_key(&Key::all_of(it)));
+    let is_flushed =
+        Database::of_stored(&scan.prefix).is_some_and(|database| overlay.contains_key(&Key::all_of(database)));
     let committed = committed.take_while(move |_| !is_flushed);
     let mut below = committed.filter(|stored| !overlay.contains_key(stored.key_bytes())).peekable();
     let above = overlay.iter().filter(move |(key, _)| is_asked_for(key));
@@ -481,7 +512,8 @@ fn overlaid<'a>(
     })
 }
 
-/// So much of a head is in a listing without values. It has the length and the size of the collection.
+/// A listing without values still has this many bytes of a collection's head. They contain the collection's length and
+/// size.
 const HEAD_BYTES_LISTED: usize = 32;
 
 /// Merges `partitions` into one part with at most `scan.limit` keys and `bytes_max` bytes, but at least one key.
@@ -528,7 +560,8 @@ where
             false => is_head.then(|| stored.value()[..value_bytes].into()),
         };
         let expires_in_ms = stored.expires_at().map(|at| at.since(now).as_millis() as u64);
-        let (key, version) = (stored.key(), stored.version());
+        let key = stored.key();
+        let version = stored.version();
         let item = Item { key, version, value_bytes: length as u64, content_type, expires_in_ms, value };
         items.push(item);
         if let Some(next) = keys.next() {
@@ -615,7 +648,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_cuts_and_the_last_page_says_so() {
+    fn a_page_cut_by_the_limit_names_its_last_key_and_the_last_page_names_none() {
         let mut first = gather(2);
         first.handle_part(part(&[0, 1, 2], &["a", "b", "c"], false));
         assert_eq!(finish(first).next_after.map(|key| key.to_string()).as_deref(), Some("b"));

@@ -1,14 +1,15 @@
-//! Reads that need no request: this node leads the partition, and can answer at once. Most reads are like that, and a request
-//! would cost more than they do.
+//! The fast way for reads: if this node leads the key's partition, it answers at once, without building a request. Most
+//! reads take this way, and a request would cost more than the read itself.
 
 use jumpgate_types::api::{Key, Value};
 use jumpgate_types::base::Instant;
 
-use super::ShardCore;
+use super::{ShardCore, validation};
 use crate::replica::Replica;
 
 impl ShardCore {
-    /// The value of `key`, as for a linearizable read. `None` if that needs a [request](Self::handle_request).
+    /// The value of `key`, as for a linearizable read. The outer `None` means that the read needs a
+    /// [request](Self::handle_request).
     pub fn read_at_once(&mut self, now: Instant, key: &Key) -> Option<Option<Value>> {
         let index = self.place_led(now, key)?;
         let value = self.replicas[index].read(now, key).ok()?;
@@ -17,8 +18,8 @@ impl ShardCore {
         Some(value)
     }
 
-    /// Like [`Self::read_at_once`], for the `keys` at the indices `nths`. Their cache misses overlap. Puts each value
-    /// into `found`, at the index of its key.
+    /// Like [`Self::read_at_once`], for the `keys` at the indices `nths`, so that their cache misses overlap. Puts each
+    /// value into `found`, at the index of its key.
     pub fn read_all_at_once(
         &mut self,
         now: Instant,
@@ -41,18 +42,20 @@ impl ShardCore {
         }
     }
 
-    /// The index of the replica that answers reads of `key`. The conditions are those of a request.
+    /// The index of the replica that may answer a read of `key` as its primary. `route` checks the same conditions for
+    /// a request.
     fn place_led(&mut self, now: Instant, key: &Key) -> Option<usize> {
-        if now >= self.lease_until
-            || self.view.is_degraded(now)
-            || self.is_too_long(key)
-            || key.level() > self.view.level
+        if now >= self.context.lease_until
+            || self.context.view.is_degraded(now)
+            || validation::is_too_long(key, &self.context)
+            || key.level() > self.context.view.level
         {
             return None;
         }
-        let partition = self.view.partition_of(key.as_bytes()).filter(|partition| self.owns(*partition))?;
+        let partition =
+            self.context.view.partition_of(key.as_bytes()).filter(|partition| self.replicas.owns(*partition))?;
         self.catch_up(now, partition);
-        let leads = self.view.primary(partition) == Some(self.view.me) && !self.view.table[partition.index()].is_lost();
-        leads.then(|| self.index(partition))
+        let leads = self.context.leads(partition) && !self.context.view.table[partition.index()].is_lost();
+        leads.then(|| self.replicas.index_of(partition))
     }
 }

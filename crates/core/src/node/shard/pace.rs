@@ -1,9 +1,11 @@
-//! Writes and fills keep to the room of the nodes that get them (`node/room.rs`).
+//! Slows down writes and fills, so that they don't exceed the room of the processes that get them.
 //!
-//! What is ahead of the pace waits. A copy that doesn't fit isn't begun, because a part of it is of no use.
+//! A process's *room* is the memory that it has left below its real limit, and the *pace* is how fast the primaries may use
+//! that room up (`node/room.rs`). A write or a fill that is ahead of the pace waits. A fill isn't begun at all if the whole
+//! copy wouldn't fit, because a part of a copy is of no use.
 //!
 //! A pop adds no data, but its job is replicated as a stored reply and as a hold, and travels to the client's node. So writes
-//! with long replies keep the pace, too.
+//! with long replies keep to the pace, too.
 
 use std::time::Duration;
 
@@ -13,41 +15,52 @@ use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{Instant, Slot, SlotSet, limits};
 use jumpgate_types::redis::{Attempt, Reply};
 
-use super::{Origin, ShardCore, Work};
+use super::ShardCore;
+use super::context::Context;
+use super::in_flight::{Origin, Work};
+use crate::node::View;
 use crate::node::room::COST_MAX;
+use crate::replica::Replica;
 
 /// How far large writes and fills may be ahead of the pace.
 const AHEAD: Duration = Duration::from_millis(50);
-/// The same for small writes. It is more than a large one can leave behind, so locks and jobs never wait for those.
+/// How far small writes may be ahead of the pace. A large write can't move the pace that far, so locks and jobs never
+/// wait because of a large write.
 const SMALL_AHEAD: Duration = AHEAD.saturating_mul(2).saturating_add(COST_MAX);
 const SMALL_BYTES_MAX: u64 = 4 << 10;
-/// Longer replies of writes keep the pace.
+/// A write whose replies are longer than this keeps to the pace.
 const SHORT_REPLY_BYTES_MAX: usize = 16 << 10;
-/// Those that move no more than this wait only for the pace, so that ordinary queues always drain.
+/// A write with a long reply that moves no more than this waits only for the pace, never for room. So ordinary queues
+/// always drain.
 const MODEST_BYTES_MAX: u64 = 512 << 10;
-/// Room is tight for one that moves more than this part of the largest write. Several primaries at once might exceed it.
+/// Room is *tight* for a write that moves more than this part of the largest allowed write. If several primaries began
+/// such writes at once, they might exceed the room.
 const TIGHT_PART: u64 = 4;
-/// So they take turns by the time of day. Each begins one in a slot of this length, and the next one has heard of it.
+/// When room is tight, the nodes alternate by the time of day, in time slots of this length. A node begins one such
+/// write in the first half of its time slot, so the next node has heard of that write before it begins its own.
 const TIGHT_SLOT: Duration = Duration::from_millis(200);
-/// A gateway may drop a reply that takes more than this part of the largest write, and fetch it again when it has room.
+/// A gateway may drop a reply that takes more than this part of the largest allowed write, and fetch it again when it
+/// has room.
 const DROPPED_PART: u64 = 64;
-/// That needs this much time. A plain pop that began later could lose its job.
+/// The time that a gateway needs to fetch a dropped reply again. A plain pop that began with less time left could lose
+/// its job.
 const LONG_REPLY_NEEDS: Duration = Duration::from_millis(750);
-/// A shard counts so many bytes by itself. Otherwise all cores would write to one cache line for each small write.
+/// A shard adds up this many bytes before it tells the other shards. Otherwise all cores would write to one cache line
+/// for each small write.
 const UNCOUNTED_BYTES_MAX: u64 = 16 << 10;
-/// The least pause of what waits for the pace, so that many go on together.
+/// The least pause of a write or fill that waits for the pace, so that many of them go on together.
 const PAUSE: Duration = Duration::from_millis(10);
-/// How often a shard looks whether a copy fits by now.
+/// How often a shard checks again whether a learner has room for a whole copy.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// What a shard has sent, and when it goes on.
+/// The bytes that a shard hasn't counted against the pace yet, and when its delayed writes and fills are tried again.
 #[derive(Debug)]
 pub(super) struct Pace {
-    /// The bytes for each slot that the other shards don't know of.
+    /// The bytes sent to each slot that the other shards don't know of yet.
     uncounted: [u64; limits::NODES_MAX],
     writes_at: Instant,
     fills_at: Instant,
-    /// When the next long reply may go although its nodes have little room.
+    /// The earliest time for the next write for which room is tight.
     tight_reply_at: Instant,
 }
 
@@ -64,139 +77,154 @@ impl Pace {
     pub(super) fn due_at(&self) -> Instant {
         self.writes_at.min(self.fills_at)
     }
-}
 
-impl ShardCore {
-    /// Whether a write that adds `bytes` on `holders` has to wait. Then the waiting requests are tried again in time.
-    pub(super) fn is_ahead_of_pace(&mut self, now: Instant, holders: SlotSet, bytes: u64) -> bool {
+    /// Whether the writes that wait for the pace should be retried now. A write that is still too early sets a new time.
+    pub(super) fn take_writes_due(&mut self, now: Instant) -> bool {
+        take_if_due(&mut self.writes_at, now)
+    }
+
+    /// Like [`Self::take_writes_due`], for fills.
+    pub(super) fn take_fills_due(&mut self, now: Instant) -> bool {
+        take_if_due(&mut self.fills_at, now)
+    }
+
+    /// Whether a write that adds `bytes` on `holders` is ahead of the pace. If so, a retry is scheduled.
+    pub(super) fn must_wait(&mut self, now: Instant, holders: SlotSet, bytes: u64, view: &View) -> bool {
         let ahead = if bytes <= SMALL_BYTES_MAX { SMALL_AHEAD } else { AHEAD };
-        let at = self.paced_at(now, holders, ahead);
-        self.pace.writes_at = self.pace.writes_at.min(at.unwrap_or(Instant::FAR));
+        let at = paced_at(now, holders, ahead, view);
+        self.writes_at = self.writes_at.min(at.unwrap_or(Instant::FAR));
         at.is_some()
     }
 
-    /// Whether `work` has a long reply that must wait: for the pace, for room, or until its node's clients have read earlier ones.
-    pub(super) fn must_hold_back(&mut self, now: Instant, index: usize, work: &Work) -> bool {
+    /// Whether `work` is a write to `replica` whose long reply must wait: for the pace, for room, or until the clients of its
+    /// node have read earlier replies. If so, a retry is scheduled.
+    pub(super) fn must_hold_back(&mut self, now: Instant, work: &Work, replica: &Replica, context: &Context) -> bool {
         if work.moved_bytes == 0 {
             return false;
         }
-        let (askers, bytes, rooms) = (self.askers(work), u64::from(work.moved_bytes), &self.view.rooms);
-        let nodes = self.replicas[index].holders().union(askers);
-        let lacks_room = bytes > rooms.write_bytes_max(nodes) || rooms.has_unread_replies(askers);
-        if bytes > MODEST_BYTES_MAX && lacks_room || self.is_tight(bytes, nodes) && !self.has_tight_slot(now) {
-            self.pace.writes_at = self.pace.writes_at.min(now + TIGHT_SLOT / 8);
+        let view = &context.view;
+        let askers = askers(work, view);
+        let bytes = u64::from(work.moved_bytes);
+        let nodes = replica.holders().union(askers);
+        let lacks_room = bytes > view.rooms.write_bytes_max(nodes) || view.rooms.has_unread_replies(askers);
+        if bytes > MODEST_BYTES_MAX && lacks_room || is_tight(bytes, nodes, view) && !self.has_tight_slot(now, context)
+        {
+            self.writes_at = self.writes_at.min(now + TIGHT_SLOT / 8);
             return true;
         }
-        self.is_ahead_of_pace(now, nodes, bytes)
+        self.must_wait(now, nodes, bytes, view)
     }
 
-    /// Whether `work`, which has `begun` only after a wait, would have too little time for a reply that its node may have to drop.
-    pub(super) fn is_late_for_its_reply(&self, begun: Instant, work: &Work) -> bool {
-        let bytes = u64::from(work.moved_bytes);
-        bytes > MODEST_BYTES_MAX
-            && begun + LONG_REPLY_NEEDS >= work.deadline
-            && bytes > self.view.rooms.write_bytes_max(self.askers(work)) / DROPPED_PART
+    /// Whether it is the first half of this node's [`TIGHT_SLOT`], and the shard hasn't used it yet. If the nodes' clocks
+    /// differ, their time slots merely overlap.
+    fn has_tight_slot(&self, now: Instant, context: &Context) -> bool {
+        let half = context.run_clock(now).unix_micros / (TIGHT_SLOT.as_micros() as u64 / 2);
+        let owner = context.view.up.iter().nth((half / 2) as usize % context.view.up.len().max(1));
+        half.is_multiple_of(2) && owner == Some(context.view.me.slot) && now >= self.tight_reply_at
     }
 
-    /// Lets `work` wait that is held back. It is refused before its time ends, so that its client knows that nothing has happened.
+    /// Counts the long reply of `work`, if it has one. The reply counts twice, because it also takes room on its way.
+    pub(super) fn spend_for_reply(&mut self, now: Instant, work: &Work, replica: &Replica, view: &View) {
+        if work.moved_bytes > 0 {
+            let nodes = replica.holders().union(askers(work, view));
+            let bytes = u64::from(work.moved_bytes);
+            // Only a tight write uses up the time slot. Otherwise a busy queue of smaller jobs would leave it none.
+            if is_tight(bytes, nodes, view) {
+                self.tight_reply_at = now + TIGHT_SLOT / 2;
+            }
+            nodes.iter().for_each(|slot| self.spend(now, slot, 2 * bytes, view));
+        }
+    }
+
+    /// Counts `bytes` that the node in `slot` gets.
+    pub(super) fn spend(&mut self, now: Instant, slot: Slot, bytes: u64, view: &View) {
+        let uncounted = &mut self.uncounted[slot.index()];
+        *uncounted += bytes;
+        if *uncounted >= UNCOUNTED_BYTES_MAX {
+            view.rooms.spend(now, slot, std::mem::take(uncounted), view.up.len());
+        }
+    }
+
+    /// The learners that `replica` may not send a chunk now. If there are any, a new check is scheduled.
+    pub(super) fn learners_without_room(&mut self, now: Instant, replica: &Replica, view: &View) -> SlotSet {
+        let learners = if replica.is_primary() { replica.record().learners } else { SlotSet::EMPTY };
+        if learners.is_empty() {
+            return learners;
+        }
+        let mut without_room = unfit_learners(replica, view);
+        let mut look_at = if without_room.is_empty() { Instant::FAR } else { now + LOOK_EVERY };
+        for slot in learners.iter() {
+            if let Some(at) = paced_at(now, SlotSet::EMPTY.with(slot), AHEAD, view) {
+                without_room.insert(slot);
+                look_at = look_at.min(at);
+            }
+        }
+        self.fills_at = self.fills_at.min(look_at);
+        without_room
+    }
+}
+
+impl ShardCore {
+    /// Lets a write wait whose long reply is held back. If too little of its time is left, it is refused instead, so that its
+    /// client knows that nothing has happened.
     pub(super) fn wait_or_refuse(&mut self, now: Instant, work: Work) {
         let needs = if u64::from(work.moved_bytes) > MODEST_BYTES_MAX { LONG_REPLY_NEEDS } else { COST_MAX + AHEAD };
         if now + needs < work.deadline {
             return self.wait(work);
         }
         let detail = "its long reply has waited for memory, or for other clients to read theirs".to_owned();
-        self.reply(work.origin, Err(Error::DeadlineBefore(detail)));
+        self.outbox.reply(work.origin, Err(Error::DeadlineBefore(detail)));
     }
+}
 
-    /// Whether a write that moves `bytes` on `nodes` needs a [`TIGHT_SLOT`].
-    fn is_tight(&self, bytes: u64, nodes: SlotSet) -> bool {
-        bytes > MODEST_BYTES_MAX.max(self.view.rooms.write_bytes_max(nodes) / TIGHT_PART)
-    }
+/// Whether `work`, whose draft was `begun` at that time, has too little time left for its gateway to drop the long reply and
+/// fetch it again.
+pub(super) fn is_late_for_its_reply(begun: Instant, work: &Work, view: &View) -> bool {
+    let bytes = u64::from(work.moved_bytes);
+    bytes > MODEST_BYTES_MAX
+        && begun + LONG_REPLY_NEEDS >= work.deadline
+        && bytes > view.rooms.write_bytes_max(askers(work, view)) / DROPPED_PART
+}
 
-    /// Whether the first half of this node's [`TIGHT_SLOT`] has come, and is unused. Clocks that differ only make slots overlap.
-    fn has_tight_slot(&self, now: Instant) -> bool {
-        let half = self.runs.clock(now).unix_micros / (TIGHT_SLOT.as_micros() as u64 / 2);
-        let owner = self.view.up.iter().nth((half / 2) as usize % self.view.up.len().max(1));
-        half.is_multiple_of(2) && owner == Some(self.view.me.slot) && now >= self.pace.tight_reply_at
-    }
+/// The learners that have nothing of `replica`'s partition yet, and no room for all of it.
+pub(super) fn unfit_learners(replica: &Replica, view: &View) -> SlotSet {
+    let needing = view.needing_data(replica.partition());
+    let bytes = replica.table().bytes() as u64;
+    let is_unfit =
+        |slot: &Slot| forbids(Rule::CopiesMustFit, bytes > view.rooms.copy_bytes_max(*slot, needing.contains(*slot)));
+    replica.unscanned_learners().iter().filter(is_unfit).collect()
+}
 
-    /// Counts the long reply of `work`, if it has one. On its way it takes room a second time.
-    pub(super) fn spend_room_for_reply(&mut self, now: Instant, index: usize, work: &Work) {
-        if work.moved_bytes > 0 {
-            let (nodes, bytes) = (self.replicas[index].holders().union(self.askers(work)), u64::from(work.moved_bytes));
-            // If others used up the slot too, a busy queue would leave none.
-            if self.is_tight(bytes, nodes) {
-                self.pace.tight_reply_at = now + TIGHT_SLOT / 2;
-            }
-            nodes.iter().for_each(|slot| self.spend_room(now, slot, 2 * bytes));
-        }
-    }
+/// Whether a write that moves `bytes` on `nodes` needs a [`TIGHT_SLOT`].
+fn is_tight(bytes: u64, nodes: SlotSet, view: &View) -> bool {
+    bytes > MODEST_BYTES_MAX.max(view.rooms.write_bytes_max(nodes) / TIGHT_PART)
+}
 
-    /// The nodes that may get the answer to `work`. One that came by a detour doesn't name its gateway. Nor does a repeat, but its
-    /// refusal for another node's sake would leave its outcome unknown.
-    fn askers(&self, work: &Work) -> SlotSet {
-        let is_detoured = work.hops > 1 && matches!(work.request.operation, Operation::Run(Attempt::First, _));
-        match work.origin {
-            Origin::Client(_) => SlotSet::EMPTY.with(self.view.me.slot),
-            Origin::Peer { node, .. } if is_detoured => self.view.up.with(node.slot),
-            Origin::Peer { node, .. } => SlotSet::EMPTY.with(node.slot),
-        }
+/// The nodes that may get the answer to `work`. A request that came through the leader doesn't name its gateway, so any node
+/// may get the answer to a first attempt. A repeat counts only for its sender: if it were refused for another node's sake,
+/// its outcome would stay unknown.
+fn askers(work: &Work, view: &View) -> SlotSet {
+    let is_detoured = work.hops > 1 && matches!(work.request.operation, Operation::Run(Attempt::First, _));
+    match work.origin {
+        Origin::Client(_) => SlotSet::EMPTY.with(view.me.slot),
+        Origin::Peer { node, .. } if is_detoured => view.up.with(node.slot),
+        Origin::Peer { node, .. } => SlotSet::EMPTY.with(node.slot),
     }
+}
 
-    /// Counts `bytes` that the node in `slot` gets.
-    pub(super) fn spend_room(&mut self, now: Instant, slot: Slot, bytes: u64) {
-        let uncounted = &mut self.pace.uncounted[slot.index()];
-        *uncounted += bytes;
-        if *uncounted >= UNCOUNTED_BYTES_MAX {
-            self.view.rooms.spend(now, slot, std::mem::take(uncounted), self.view.up.len());
-        }
-    }
+/// When more may be sent to `slots`; `None` if that is now. The sender may be `ahead` of the pace.
+fn paced_at(now: Instant, slots: SlotSet, ahead: Duration, view: &View) -> Option<Instant> {
+    let until = view.rooms.paced_until(slots);
+    forbids(Rule::PrimariesKeepPace, until > now + ahead).then(|| (until - ahead).max(now + PAUSE))
+}
 
-    /// The learners of the partition at `index` that get no chunk now. They are looked at again in time.
-    pub(super) fn learners_without_room(&mut self, now: Instant, index: usize) -> SlotSet {
-        let replica = &self.replicas[index];
-        let learners = if replica.is_primary() { replica.record().learners } else { SlotSet::EMPTY };
-        if learners.is_empty() {
-            return learners;
-        }
-        let mut held = self.unfit_learners(index);
-        let mut look_at = if held.is_empty() { Instant::FAR } else { now + LOOK_EVERY };
-        for slot in learners.iter() {
-            if let Some(at) = self.paced_at(now, SlotSet::EMPTY.with(slot), AHEAD) {
-                held.insert(slot);
-                look_at = look_at.min(at);
-            }
-        }
-        self.pace.fills_at = self.pace.fills_at.min(look_at);
-        held
+/// Whether the timer `at` is due. If so, it is cleared.
+fn take_if_due(at: &mut Instant, now: Instant) -> bool {
+    let is_due = now >= *at;
+    if is_due {
+        *at = Instant::FAR;
     }
-
-    /// The learners that have nothing of the partition at `index` yet, and no room for all of it.
-    pub(super) fn unfit_learners(&self, index: usize) -> SlotSet {
-        let replica = &self.replicas[index];
-        let (needing, bytes) = (self.view.needing_data(replica.partition()), replica.table().bytes() as u64);
-        let is_unfit = |slot: &Slot| {
-            forbids(Rule::CopiesMustFit, bytes > self.view.rooms.copy_bytes_max(*slot, needing.contains(*slot)))
-        };
-        replica.unscanned_learners().iter().filter(is_unfit).collect()
-    }
-
-    /// Goes on with what has waited.
-    pub(super) fn go_on_at_pace(&mut self, now: Instant) {
-        if now >= self.pace.writes_at {
-            (self.pace.writes_at, self.retry) = (Instant::FAR, true);
-        }
-        if now >= self.pace.fills_at {
-            self.pace.fills_at = Instant::FAR;
-            self.note_shortage(now);
-        }
-    }
-
-    /// When more may be sent to `slots`, if not now.
-    fn paced_at(&self, now: Instant, slots: SlotSet, ahead: Duration) -> Option<Instant> {
-        let until = self.view.rooms.paced_until(slots);
-        forbids(Rule::PrimariesKeepPace, until > now + ahead).then(|| (until - ahead).max(now + PAUSE))
-    }
+    is_due
 }
 
 /// The size of `outcome` if it is a write with a long reply, and otherwise 0.

@@ -1,91 +1,92 @@
-//! Handling requests: they are executed, forwarded, delayed or refused, and answered at their deadline at the latest.
+//! The way of a request through a shard: [`ShardCore::route`] executes, forwards, delays or refuses it. Each request is
+//! answered once, by its deadline at the latest.
+//!
+//! A write that may have begun is never sent again from here. If its answer is lost, its client hears that the outcome is
+//! unknown. Reads are routed again.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_requests::lane;
 use jumpgate_types::api::{Consistency, Error, Operation, Request, Response, Value};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
-use jumpgate_types::base::{
-    Epoch, FollowerMode, Instant, Level, NodeId, PartitionId, RequestId, ShardId, Slot, limits,
-};
+use jumpgate_types::base::{Epoch, Instant, Level, NodeId, PartitionId, RequestId, ShardId, Slot, limits};
 use jumpgate_types::codec::encoded_bytes;
 use jumpgate_types::codec::frame::MESSAGE_BYTES_MAX;
 use jumpgate_types::redis::Attempt;
 
+use super::context::Context;
 use super::in_flight::{InFlight, Origin, Path, Work};
 use super::memory::Admission;
 use super::runs::kept_busy;
-use super::validation::needs_upgrade;
-use super::waiters::is_wait;
-use super::{SWEEP_EVERY, ShardCore, ShardOutput};
+use super::validation::{self, needs_upgrade};
+use super::{SWEEP_EVERY, ShardCore};
 use crate::node::message::{AnswerMessage, Forward, PeerMessage, ShardMessage};
 use crate::replica;
 
-/// The receiver of a forwarded request gives up this much earlier than the sender, at most by a quarter of the time
-/// left. So its answer that it never began a write arrives before the sender has to report an unknown outcome.
+/// The receiver of a forwarded request gives up this much earlier than the sender, but by at most a quarter of the time
+/// left. So if the receiver never begins a write, its refusal arrives before the sender has to report an unknown
+/// outcome.
 const ANSWER_TRAVELS_FOR: Duration = SWEEP_EVERY.saturating_mul(3);
-/// The capacity that the map of requests in flight keeps when it shrinks.
-const IN_FLIGHT_KEPT: usize = 512;
 
 impl ShardCore {
-    /// The number of requests that wait for anything.
-    pub(super) fn requests(&self) -> usize {
-        self.in_flight.len() + self.waiting.len() + self.gathers.len() + self.runs.queued
+    /// The number of requests that count against `requests_max`.
+    pub(super) fn pending_requests(&self) -> usize {
+        self.in_flight.len() + self.waiting.len() + self.listings.len() + self.turns.queued()
     }
 
-    /// Executes, forwards, delays or refuses `work`. Each way ends in [`Self::reply`], now or later.
+    /// Executes, forwards, delays or refuses `work`. Each way ends in one reply, now or later.
     pub(super) fn route(&mut self, now: Instant, work: Work) {
         if now >= work.deadline {
             let error = self.busy_with_large_change(now, &work).map(kept_busy);
-            let error = error.unwrap_or_else(|| Error::DeadlineBefore(self.why_not_served(&work)));
-            return self.reply(work.origin, Err(error));
+            let error = error.unwrap_or_else(|| Error::DeadlineBefore(why_not_served(&work, &self.context)));
+            return self.outbox.reply(work.origin, Err(error));
         }
         let key = work.request.operation.key().expect("a listing is gathered, not routed");
-        let Some(partition) = self.view.partition_of(key.as_bytes()) else { return self.wait(work) };
-        if ShardId::of(partition, self.options.shards) != self.id {
-            // It came before this node knew the cluster's partitions.
-            return self.forward(now, partition, Epoch::ZERO, self.view.me, work);
+        let Some(partition) = self.context.view.partition_of(key.as_bytes()) else { return self.wait(work) };
+        if ShardId::of(partition, self.context.options.shards) != self.context.id {
+            // The request came before this node knew the cluster's partitions, so it was given to the wrong shard.
+            return self.forward(now, partition, Epoch::ZERO, self.context.view.me, work);
         }
-        if !self.owns(partition) {
+        if !self.replicas.owns(partition) {
             return self.wait(work);
         }
-        if work.request.operation.level() > self.view.level {
-            // A node forwards a run only after the upgrade is finished, and this one will hear of that.
+        if work.request.operation.level() > self.context.view.level {
+            // Another node forwards a run only after the upgrade is finished, so this node's view will soon have the
+            // new level.
             let is_early = work.hops > 0 && matches!(work.request.operation, Operation::Run(..));
-            return if is_early { self.wait(work) } else { self.reply(work.origin, Err(needs_upgrade())) };
+            return if is_early { self.wait(work) } else { self.outbox.reply(work.origin, Err(needs_upgrade())) };
         }
-        if let Err(error) = self.check_places(partition, &work.request.operation) {
-            return self.reply(work.origin, Err(error));
+        if let Err(error) = validation::check_places(partition, &work.request.operation, &self.context) {
+            return self.outbox.reply(work.origin, Err(error));
         }
         self.catch_up(now, partition);
-        let record = self.view.table[partition.index()];
+        let record = self.context.view.table[partition.index()];
         if record.is_lost() {
-            return self.reply(work.origin, Err(Error::PartitionLost(partition)));
+            return self.outbox.reply(work.origin, Err(Error::PartitionLost(partition)));
         }
         if record.epoch < work.epoch_min {
             return self.wait(work);
         }
-        let primary = self.view.primary(partition);
-        if primary == Some(self.view.me) && !self.view.is_degraded(now) {
+        let primary = self.context.view.primary(partition);
+        if primary == Some(self.context.view.me) && !self.context.view.is_degraded(now) {
             return self.execute(now, partition, work);
         }
-        let next = self.next_hop(now, &work, primary);
+        let next = self.detours.next_hop(now, &work, primary, &self.context);
         if !(next.is_some() && self.reports_use(partition, &work.request.operation))
             && let Some(value) = self.read_as_leader(now, partition, &work.request.operation)
         {
-            return self.reply(work.origin, Ok(found(value)));
+            return self.outbox.reply(work.origin, Ok(found(value)));
         }
         if let Operation::Get { key, consistency: Consistency::Stale } = &work.request.operation
-            && let Ok(value) = self.replicas[self.index(partition)].read_stale(now, key)
+            && let Ok(value) = self.replicas[partition].read_stale(now, key)
         {
-            return self.reply(work.origin, Ok(found(value)));
+            return self.outbox.reply(work.origin, Ok(found(value)));
         }
-        if self.view.is_degraded(now) {
+        if self.context.view.is_degraded(now) {
             return self.route_degraded(now, partition, work);
         }
         match next {
-            Some(to) if self.keeps_time(now, &work, to) => {
+            Some(to) if self.detours.saves_time_for_repeat(now, &work, to, &self.context) => {
                 let deadline = now + work.deadline.since(now) / 2;
                 self.forward(now, partition, record.epoch, to, Work { deadline, ..work });
             }
@@ -104,60 +105,27 @@ impl ShardCore {
     /// - [`Replica::read_backup`](replica::Replica::read_backup) refuses while a write to the key may be uncommitted.
     fn read_as_leader(&self, now: Instant, partition: PartitionId, operation: &Operation) -> Option<Option<Value>> {
         let Operation::Get { key, consistency: Consistency::Linearizable } = operation else { return None };
-        let leads = requires(Rule::OnlyLeaderReadsBackups, self.view.is_leader());
-        let may_read = leads && self.holds_in_sync(partition) && now < self.lease_until;
-        if may_read { self.replicas[self.index(partition)].read_backup(now, key).ok() } else { None }
+        let leads = requires(Rule::OnlyLeaderReadsBackups, self.context.view.is_leader());
+        let may_read = leads && self.context.holds_in_sync(partition) && self.context.has_lease(now);
+        if may_read { self.replicas[partition].read_backup(now, key).ok() } else { None }
     }
 
-    /// Whether this node's copy is in sync by the newest record that it knows.
-    pub(super) fn holds_in_sync(&self, partition: PartitionId) -> bool {
-        let record = &self.view.table[partition.index()];
-        requires(Rule::LeaderReadsInSync, record.in_sync.contains(self.view.me.slot))
-    }
-
-    /// The next node for `work`: the leader, which forwards it if necessary, or the primary.
-    fn next_hop(&self, now: Instant, work: &Work, primary: Option<NodeId>) -> Option<NodeId> {
-        if work.hops >= limits::HOPS_MAX {
-            return None;
-        }
-        let is_direct = match (&work.request.operation, work.path) {
-            (Operation::Run(Attempt::Read | Attempt::First, _), _) => !self.detours.is_under_way(now),
-            (Operation::Run(..), _) | (_, Path::Configured) => false,
-            // Without a leader it waits here, so that a write is known not to have happened.
-            (_, Path::Direct) => self.view.leader.is_some() && !self.detours.doubts_any(now),
-        };
-        let to = if self.relays(work) && !is_direct { self.view.leader } else { primary };
-        to.filter(|&to| to != self.view.me && self.view.peer(to.slot) == Some(to))
-    }
-
-    /// Whether this node is a follower that passes `work` to the leader by its settings.
-    fn relays(&self, work: &Work) -> bool {
-        self.options.followers != FollowerMode::Route && work.hops == 0 && !self.view.is_leader()
-    }
-
-    /// Whether `work` goes past the leader to `to`, and keeps half of its time for a repeat through the leader.
-    fn keeps_time(&self, now: Instant, work: &Work, to: NodeId) -> bool {
-        let may_be_repeated = match work.request.operation {
-            Operation::Run(..) => self.detours.doubts(now, to.slot) && !is_wait(work),
-            _ => work.deadline.since(now) > lane::TIMEOUT / 2,
-        };
-        may_be_repeated && self.relays(work) && Some(to) != self.view.leader
-    }
-
-    /// Executes `work` on a partition that this node leads.
+    /// Executes `work` on a partition that this node leads. A write is checked here for the lease and for memory, and then
+    /// handed to the replica, which answers after the commit.
     fn execute(&mut self, now: Instant, partition: PartitionId, work: Work) {
         self.scans.note_request(now);
-        let index = self.index(partition);
+        let index = self.replicas.index_of(partition);
         let is_withheld = work.request.operation.is_write() && self.replicas[index].withholds_writes();
         if !self.replicas[index].is_serving() || is_withheld {
             return self.wait(work);
         }
-        // A refusal is a read: it may depend only on committed data, which needs a lease to be current. Other writes
-        // are safe without a lease. But a write that begins without a leader couldn't end.
+        // A read needs a lease, because only then is the committed data known to be current. So does a write with a
+        // condition, because its refusal reveals data. Other writes are safe without a lease, but can't finish without
+        // a leader.
         let may_begin = match work.request.operation.depends_on_state() {
-            true if work.request.operation.is_write() => requires(Rule::RefusalsNeedLease, now < self.lease_until),
-            true => now < self.lease_until,
-            false => self.view.leader.is_some(),
+            true if work.request.operation.is_write() => requires(Rule::RefusalsNeedLease, self.context.has_lease(now)),
+            true => self.context.has_lease(now),
+            false => self.context.view.leader.is_some(),
         };
         if !may_begin {
             return self.wait(work);
@@ -165,15 +133,15 @@ impl ShardCore {
         let work = match &work.request.operation {
             Operation::Run(..) => return self.execute_run(now, partition, work, false),
             Operation::Get { .. } => Some(work),
-            _ => self.runs.maybe_queue(partition, work),
+            _ => self.turns.maybe_queue(partition, work),
         };
         let Some(work) = work else { return };
         match self.admit(now, index, &work) {
             Admission::Now => {}
             Admission::Soon => return self.wait(work),
             Admission::Never => {
-                let bytes_max = self.options.memory_bytes_max_at(self.view.level);
-                return self.reply(work.origin, Err(Error::MemoryFull { bytes_max }));
+                let bytes_max = self.context.memory_bytes_max();
+                return self.outbox.reply(work.origin, Err(Error::MemoryFull { bytes_max }));
             }
         }
         match work.request.operation {
@@ -181,7 +149,7 @@ impl ShardCore {
                 let mut read = self.replicas[index].read(now, key);
                 if read.is_err() && self.replicas[index].has_run_out(now, key) {
                     let unix_micros = self.unix_micros(now);
-                    self.deletes_awaited.insert(partition);
+                    self.waiting.await_delete(partition);
                     self.with_replica(now, partition, |replica, out| {
                         replica.delete_expired(now, unix_micros, key, out);
                     });
@@ -190,13 +158,14 @@ impl ShardCore {
                 match read {
                     Ok(value) => {
                         self.note_use(now, index, key);
-                        self.reply(work.origin, Ok(found(value)));
+                        self.outbox.reply(work.origin, Ok(found(value)));
                     }
                     Err(replica::NotServing) => self.wait(work),
                 }
             }
             _ => {
-                let (id, unix_micros) = (self.begin_writing(now, &work), self.unix_micros(now));
+                let id = self.begin_writing(now, &work);
+                let unix_micros = self.unix_micros(now);
                 let Request { operation, once, .. } = work.request;
                 self.with_replica(now, partition, |replica, out| {
                     replica.handle_idempotent_write(now, unix_micros, id, once, operation, out);
@@ -205,43 +174,64 @@ impl ShardCore {
         }
     }
 
-    /// Notes that `work` waits for a replica's answer, and returns the id for that.
+    /// Registers `work` as a write that waits for its commit. Returns the id under which the replica will answer.
     pub(super) fn begin_writing(&mut self, now: Instant, work: &Work) -> RequestId {
-        let id = self.id_for(work.origin);
+        let id = self.outbox.id_for(work.origin);
         self.note_in_flight(now, id, InFlight::Writing { origin: work.origin, deadline: work.answer_by() });
         id
     }
 
+    /// Sends `work` to the node `to`, or to another shard of this node. The receiver waits until it knows `epoch`.
     pub(super) fn forward(&mut self, now: Instant, partition: PartitionId, epoch: Epoch, to: NodeId, work: Work) {
-        let id = self.id_for(work.origin);
+        let id = self.outbox.id_for(work.origin);
         let mut request = work.request.clone();
         let left = work.deadline.since(now);
         let theirs = left - ANSWER_TRAVELS_FOR.min(left / 4);
         request.timeout_ms = u32::try_from(theirs.as_millis()).unwrap_or(u32::MAX).max(1);
         let forward = Box::new(Forward { id, hops: work.hops + 1, epoch, request });
-        let is_mine = to == self.view.me;
-        let of_peer = || self.view.clocks.of_peer(now, to.slot).filter(|_| self.view.level >= Level::SECOND);
-        let at = if is_mine { Some(now) } else { of_peer() };
+        let view = &self.context.view;
+        let of_peer = || view.clocks.of_peer(now, to.slot).filter(|_| view.level >= Level::SECOND);
+        let at = if to == view.me { Some(now) } else { of_peer() };
         let message = match at {
             Some(Instant(at)) => ShardMessage::Asked { at, forward },
             None => ShardMessage::Forward(forward),
         };
-        match is_wait(&work) {
-            true => self.note_forwarded_wait(id, to, partition, &work),
+        match work.is_wait() {
+            true => self.waiters.note_forwarded(id, to, partition, &work, &self.context),
             false => self.note_in_flight(now, id, InFlight::Forwarded { to, work: Box::new(work) }),
         }
-        let message = PeerMessage::Shard(partition, message);
-        self.outputs.push_back(match is_mine {
-            true => ShardOutput::OtherShard(message),
-            false => ShardOutput::to_peer(to, message),
-        });
+        self.outbox.send_until(Instant::FAR, to, PeerMessage::Shard(partition, message));
     }
 
-    /// A message didn't fit into the queue to node `to`. A forwarded request in it never left this node and is refused.
-    /// An answer is kept, because no node asks for it again. Senders repeat everything else.
+    /// Handles the answer to a request that this shard has sent to the node `from`.
+    pub(super) fn on_forward_answered(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        id: RequestId,
+        result: Result<Response, Error>,
+    ) {
+        // Only the node that got the request may answer it. After its deadline, the request isn't in flight any more.
+        if self.in_flight.forwarded_to(id, from).is_some()
+            && let Some(in_flight) = self.in_flight.remove(id)
+        {
+            self.detours.on_answer(now, from.slot);
+            self.outbox.reply(in_flight.origin(), result);
+        } else if let Some(origin) = self.waiters.take_forwarded_to(id, from) {
+            self.outbox.reply(origin, result);
+        } else if self.in_flight.get_mut(id).is_some() {
+            self.on_survivor_answered(id, from, result);
+        } else if let Ok(Response::Run(answer)) = result {
+            self.outbox.discard(answer.replies);
+        }
+    }
+
+    /// Handles a message that didn't fit into the queue to the node `to`. A forwarded request never left this node, so
+    /// it is refused. An answer is kept and sent later, because no node asks for it again. Other messages are dropped,
+    /// because their senders repeat them.
     ///
-    /// A request or an answer that is too large for any queue gets its client an error at once. So does the long answer to
-    /// a read, which would take much memory here.
+    /// If a request or an answer is too large for any queue, its client gets an error at once. The client of a read
+    /// with a long answer also gets an error, because keeping that answer would take much memory.
     pub fn handle_unsent(&mut self, to: NodeId, message: PeerMessage, until: Instant) {
         let is_long = message.as_long().is_some();
         let fits = is_long || encoded_bytes(&message).is_ok_and(|bytes| bytes <= MESSAGE_BYTES_MAX);
@@ -249,41 +239,38 @@ impl ShardCore {
             PeerMessage::Shard(_, ShardMessage::Forward(forward) | ShardMessage::Asked { forward, .. }) => forward,
             PeerMessage::Answer(id, AnswerMessage::Forwarded(_)) if !fits => {
                 let error = Error::OutcomeUnknown("the answer is too large to be sent between nodes".to_owned());
-                return self.answer_until(until, to, id, AnswerMessage::Forwarded(Err(error)));
+                return self.outbox.answer_until(until, to, id, AnswerMessage::Forwarded(Err(error)));
             }
             PeerMessage::Answer(id, AnswerMessage::Forwarded(Ok(Response::Run(answer))))
                 if is_long && answer.copies == 0 =>
             {
-                self.discard(answer.replies);
-                let error = Error::Busy(format!("too many long answers wait for {}", self.options.name(to.slot)));
-                return self.answer_until(until, to, id, AnswerMessage::Forwarded(Err(error)));
+                self.outbox.discard(answer.replies);
+                let error =
+                    Error::Busy(format!("too many long answers wait for {}", self.context.options.name(to.slot)));
+                return self.outbox.answer_until(until, to, id, AnswerMessage::Forwarded(Err(error)));
             }
             PeerMessage::Answer(_, AnswerMessage::Forwarded(_) | AnswerMessage::Extended) => {
-                return self.keep_unsent(to, message, until);
+                return self.outbox.keep_unsent(to, message, until, self.context.options.requests_max);
             }
             _ => return,
         };
-        match self.in_flight.remove(&forward.id) {
+        match self.in_flight.remove(forward.id) {
             Some(InFlight::Forwarded { to, work }) => {
-                let name = self.options.name(to.slot);
+                let name = self.context.options.name(to.slot);
                 let error = match fits {
                     true => Error::Busy(format!("the queue to {name} is full")),
                     false => Error::BadRequest(format!("the request is too large to be sent to {name}")),
                 };
-                self.reply(work.origin, Err(error));
+                self.outbox.reply(work.origin, Err(error));
             }
-            // Other nodes were asked, too.
-            Some(in_flight) => drop(self.in_flight.insert(forward.id, in_flight)),
-            None => self.fail_forwarded_wait(forward.id),
+            // A read without a quorum was sent to other nodes, too, and one of them may still answer.
+            Some(in_flight) => self.in_flight.insert(forward.id, in_flight),
+            None => self.waiters.fail_forwarded(forward.id, &mut self.outbox),
         }
     }
 
-    /// Whether a request that is read now may have waited until its client gave up.
-    pub(super) fn may_have_waited(&self, now: Instant) -> bool {
-        forbids(Rule::LateRequestsAreDropped, self.view.clocks.has_just_woken(now))
-    }
-
-    /// Handles a forwarded request. `at` is when it was forwarded, by this node's clock.
+    /// Handles a request that the node `from` has forwarded. `at` is when it was forwarded, by this node's clock, if
+    /// the sender knew that clock.
     pub(super) fn on_forward(
         &mut self,
         now: Instant,
@@ -297,21 +284,19 @@ impl ShardCore {
         let origin = Origin::Peer { node: from, id: forward.id, until: deadline };
         let is_sound = forward.hops >= 1
             && forward.hops <= limits::HOPS_MAX
-            && forward
-                .request
-                .operation
-                .key()
-                .is_some_and(|key| self.view.partition_of(key.as_bytes()).is_none_or(|of_key| of_key == partition));
+            && forward.request.operation.key().is_some_and(|key| {
+                self.context.view.partition_of(key.as_bytes()).is_none_or(|of_key| of_key == partition)
+            });
         if !is_sound {
             self.reject("unsound_forward");
-            return self.reply(origin, Err(Error::BadRequest("a node forwarded an invalid request".to_owned())));
+            return self.outbox.reply(origin, Err(Error::BadRequest("a node forwarded an invalid request".to_owned())));
         }
-        if let Err(error) = self.check(&forward.request) {
-            return self.reply(origin, Err(error));
+        if let Err(error) = validation::check(&forward.request, self.pending_requests(), &self.context) {
+            return self.outbox.reply(origin, Err(error));
         }
-        if forward.request.operation.is_write() && at.is_none() && self.may_have_waited(now) {
+        if forward.request.operation.is_write() && at.is_none() && self.context.may_have_waited(now) {
             let detail = "the node that it was forwarded to was paused until a moment ago".to_owned();
-            return self.reply(origin, Err(Error::DeadlineBefore(detail)));
+            return self.outbox.reply(origin, Err(Error::DeadlineBefore(detail)));
         }
         if let Operation::Get { consistency: Consistency::Degraded, .. } | Operation::Run(Attempt::Degraded, _) =
             forward.request.operation
@@ -319,89 +304,36 @@ impl ShardCore {
             return self.answer_survivor(now, origin, partition, &forward);
         }
         let Forward { request, hops, epoch: epoch_min, .. } = forward;
-        self.route(
-            now,
-            Work {
-                origin,
-                request,
-                deadline,
-                extended_at: None,
-                moved_bytes: 0,
-                path: Path::Configured,
-                hops,
-                epoch_min,
-            },
-        );
+        self.route(now, Work { hops, epoch_min, ..Work::new(origin, request, deadline, Path::Configured) });
     }
 
+    /// Lets `work` wait until it is retried, or refuses it as busy.
     pub(super) fn wait(&mut self, work: Work) {
-        // There may be so many that they would leave other requests no room.
-        if is_wait(&work) {
-            return self.reply(work.origin, Err(Error::Busy("it can't be served at the moment".to_owned())));
+        let requests_max = self.context.options.requests_max;
+        // Blocked clients may be so many that their waits would leave no room for other requests.
+        if work.is_wait() {
+            return self.outbox.reply(work.origin, Err(Error::Busy("it can't be served at the moment".to_owned())));
         }
-        if self.waiting.len() >= self.options.requests_max {
-            let error = Error::Busy(format!("{} requests are waiting", self.options.requests_max));
-            return self.reply(work.origin, Err(error));
+        if self.waiting.len() >= requests_max {
+            return self.outbox.reply(work.origin, Err(Error::Busy(format!("{requests_max} requests are waiting"))));
         }
         let key = work.request.operation.key().map_or(&[][..], |key| key.as_bytes());
-        // Before a cluster is known, everything waits for the first news of it.
-        self.waiting.push((self.view.partition_of(key).unwrap_or_default(), work));
+        // Before a cluster is known, any partition will do: the first view retries all requests.
+        self.waiting.push(self.context.view.partition_of(key).unwrap_or_default(), work);
     }
 
-    /// Retries waiting requests: all of them if something has changed for all, or those for partitions that are served
-    /// now. Thousands of requests may wait while hundreds of partitions begin to be served one by one.
+    /// Routes the waiting requests again for which something has changed.
     pub(super) fn maybe_retry(&mut self, now: Instant) {
-        self.maybe_stir_after_packed_runs(now);
-        let served = std::mem::take(&mut self.retry_in);
-        let due = if std::mem::take(&mut self.retry) {
-            std::mem::take(&mut self.waiting)
-        } else if served.is_empty() {
-            return;
-        } else {
-            self.waiting.extract_if(.., |(partition, _)| served.contains(partition)).collect()
-        };
-        for (_, work) in due {
+        if self.waiters.has_packed_runs() {
+            self.waiters.stir_after_packed_runs(&self.replicas);
+            self.wake_waiters(now);
+        }
+        for (_, work) in self.waiting.take_due() {
             self.route(now, work);
         }
     }
 
-    /// Answers a request: as an output for a client of this node, and as a message for another node.
-    pub(super) fn reply(&mut self, origin: Origin, result: Result<Response, Error>) {
-        match origin {
-            Origin::Client(request) => self.outputs.push_back(ShardOutput::Reply { request, result }),
-            Origin::Peer { node, id, until } => self.answer_until(until, node, id, AnswerMessage::Forwarded(result)),
-        }
-    }
-
-    pub(super) fn answer(&mut self, to: NodeId, id: RequestId, answer: AnswerMessage) {
-        self.answer_until(Instant::FAR, to, id, answer);
-    }
-
-    /// Sends an answer that is useless after `until`.
-    pub(super) fn answer_until(&mut self, until: Instant, to: NodeId, id: RequestId, answer: AnswerMessage) {
-        let message = PeerMessage::Answer(id, answer);
-        self.outputs.push_back(match to == self.view.me {
-            true => ShardOutput::OtherShard(message),
-            false => ShardOutput::Peer { to, message, until },
-        });
-    }
-
-    /// The requests in flight for which `is_wanted` holds, the oldest first.
-    pub(super) fn in_flight_where(&self, is_wanted: impl Fn(&InFlight) -> bool) -> Vec<RequestId> {
-        let wanted = self.in_flight.iter().filter(|(_, in_flight)| is_wanted(in_flight));
-        let mut ids: Vec<RequestId> = wanted.map(|(id, _)| *id).collect();
-        ids.sort_unstable();
-        ids
-    }
-
-    /// The id under which a request is in flight. A request of this node's client has one already.
-    pub(super) fn id_for(&mut self, origin: Origin) -> RequestId {
-        match origin {
-            Origin::Client(id) => id,
-            Origin::Peer { .. } => self.new_id(),
-        }
-    }
-
+    /// Registers a request that has begun, and makes sure that a sweep will check its deadline.
     pub(super) fn note_in_flight(&mut self, now: Instant, id: RequestId, in_flight: InFlight) {
         if self.in_flight.is_empty() && self.sweep_at < now {
             self.sweep_at = now + SWEEP_EVERY;
@@ -411,30 +343,16 @@ impl ShardCore {
 
     /// The partition of `work`, if this node leads it and is busy with a large change.
     fn busy_with_large_change(&self, now: Instant, work: &Work) -> Option<PartitionId> {
-        let partition = self.view.partition_of(work.request.operation.key()?.as_bytes())?;
-        (self.owns(partition) && now < self.lease_until && self.replicas[self.index(partition)].is_busy())
-            .then_some(partition)
+        let partition = self.context.view.partition_of(work.request.operation.key()?.as_bytes())?;
+        let is_busy = self.context.has_lease(now) && self.replicas.of(partition)?.is_busy();
+        is_busy.then_some(partition)
     }
 
-    fn why_not_served(&self, work: &Work) -> String {
-        let Some(leader) = self.view.leader else { return "no leader is known".to_owned() };
-        let key = work.request.operation.key().map_or(&[][..], |key| key.as_bytes());
-        let Some(partition) = self.view.partition_of(key) else { return "this node knows no cluster yet".to_owned() };
-        match self.view.primary(partition) {
-            Some(primary) => format!(
-                "{} leads {partition} and did not serve it in time (leader: {})",
-                self.options.name(primary.slot),
-                self.options.name(leader.slot)
-            ),
-            None => format!("{partition} has no primary at the moment"),
-        }
-    }
-
-    /// Handles requests that were forwarded to a dead node. Reads are forwarded to another one, and the outcome of
-    /// writes is unknown. A node that was let go still finishes its writes. They wait until another process is
-    /// registered in its slot.
+    /// Handles the requests that were forwarded to a node that is down now. Reads are routed again, and writes end with
+    /// an unknown outcome. A node that was let go still finishes its writes, so those stay in flight until another
+    /// process is registered in its slot.
     pub(super) fn reroute_from_dead(&mut self, now: Instant) {
-        let view = Arc::clone(&self.view);
+        let view = Arc::clone(&self.context.view);
         let is_gone = |to: NodeId, work: &Work| {
             let is_known = view.registered(to.slot) == Some(to);
             let answers = view.let_go.contains(to.slot) && work.request.operation.is_write();
@@ -443,55 +361,59 @@ impl ShardCore {
         self.reroute(now, is_gone, "went down while it worked on it");
     }
 
-    /// A connection to or from the node in `slot` has broken, so a request or its answer may be lost. Those that can be repeated
-    /// don't wait for their deadlines.
+    /// Handles a broken connection to or from the node in `slot`, in which a request or its answer may be lost.
+    /// Forwarded requests that are safe to repeat are given up now, so that they needn't wait for their deadlines.
     pub fn handle_broken_stream(&mut self, now: Instant, slot: Slot) {
-        // A node that stops closes its connections, and has answered.
-        if self.view.let_go.contains(slot) {
+        // A node that stops closes its connections on purpose, after it has answered.
+        if self.context.view.let_go.contains(slot) {
             return;
         }
-        self.reroute(now, |to, work| to.slot == slot && is_repeated(work), "may have got it when the connection broke");
+        let is_lost = |to: NodeId, work: &Work| to.slot == slot && work.is_repeatable();
+        self.reroute(now, is_lost, "may have got it when the connection broke");
     }
 
-    /// Gives up the forwarded requests whose answers may never come. Reads are forwarded again.
+    /// Gives up the forwarded requests for which `is_lost` holds, because their answers may never come. Reads are
+    /// routed again. Writes end with an unknown outcome, whose text is the node's name followed by `why`.
     pub(super) fn reroute(&mut self, now: Instant, is_lost: impl Fn(NodeId, &Work) -> bool, why: &str) {
-        for id in self.in_flight_where(|it| matches!(it, InFlight::Forwarded { to, work } if is_lost(*to, work))) {
-            let Some(InFlight::Forwarded { to, work }) = self.in_flight.remove(&id) else { continue };
-            // This is also true with an idempotency key. The write would be executed only once, but the refusal of a
-            // second attempt would say nothing about the first. Clients know this when they retry.
-            // A script may have killed the node, so its gateway decides even if it only reads.
-            let has_script = super::runs::has_script(&work);
-            if forbids(Rule::WritesAreForwardedOnce, work.request.operation.is_write() || has_script) {
-                let name = self.options.name(to.slot);
-                self.reply(work.origin, Err(Error::OutcomeUnknown(format!("{name} {why}"))));
+        let ids =
+            self.in_flight.ids_where(|sent| matches!(sent, InFlight::Forwarded { to, work } if is_lost(*to, work)));
+        for id in ids {
+            let Some(InFlight::Forwarded { to, work }) = self.in_flight.remove(id) else { continue };
+            // Even a write with an idempotency key isn't sent again from here. It would be executed only once, but a
+            // refusal of the second attempt would say nothing about the first. A client that retries knows this.
+            // A script may have crashed the node, so its gateway decides about a repeat, even if the script only reads.
+            if forbids(Rule::WritesAreForwardedOnce, work.request.operation.is_write() || work.has_script()) {
+                let name = self.context.options.name(to.slot);
+                self.outbox.reply(work.origin, Err(Error::OutcomeUnknown(format!("{name} {why}"))));
             } else {
                 self.route(now, *work);
             }
         }
     }
 
-    /// Ends the repeats that wait here, because another history has begun. It may have their changes without their replies.
+    /// Ends the repeated runs that wait here, because the cluster was recovered or founded anew. The new cluster may
+    /// have a run's changes without its stored replies, so a repeat could execute the run twice.
     pub(super) fn end_waiting_repeats(&mut self) {
-        let is_repeat = |(_, work): &mut (_, Work)| {
-            matches!(work.request.operation, Operation::Run(Attempt::Repeat | Attempt::LookUp, _))
-        };
-        for (_, work) in self.waiting.extract_if(.., is_repeat).collect::<Vec<_>>() {
-            self.reply(work.origin, Err(Error::OutcomeUnknown("the cluster was recovered or founded anew".to_owned())));
+        let is_repeat =
+            |work: &Work| matches!(work.request.operation, Operation::Run(Attempt::Repeat | Attempt::LookUp, _));
+        for work in self.waiting.take_where(is_repeat) {
+            let error = Error::OutcomeUnknown("the cluster was recovered or founded anew".to_owned());
+            self.outbox.reply(work.origin, Err(error));
         }
     }
 
-    /// Answers overdue requests, and asks again for missing parts of others.
+    /// Answers overdue requests, and asks again for the missing parts of listings, censuses and the feed.
     pub(super) fn sweep(&mut self, now: Instant) {
         self.sweep_at = now + SWEEP_EVERY;
-        self.sweep_feed(now);
+        self.feed.sweep(now, &self.context, &mut self.outbox);
+        self.publications.sweep(now, &self.context);
         self.sweep_degraded(now);
-        self.sweep_unsent(now);
+        self.outbox.resend_unsent(now, &self.context.view);
         self.sweep_turns(now);
         self.sweep_dropped_answers(now);
-        // A sweep visits the whole capacity, which a burst of requests leaves large.
-        self.in_flight.shrink_to(IN_FLIGHT_KEPT.max(4 * self.in_flight.len()));
-        for id in self.in_flight_where(|in_flight| now >= in_flight.deadline()) {
-            let Some(in_flight) = self.in_flight.remove(&id) else { continue };
+        self.in_flight.shrink();
+        for id in self.in_flight.ids_where(|in_flight| now >= in_flight.deadline()) {
+            let Some(in_flight) = self.in_flight.remove(id) else { continue };
             if let InFlight::Forwarded { work, .. } = &in_flight
                 && (work.path == Path::Direct || matches!(work.request.operation, Operation::Run(..)))
             {
@@ -500,18 +422,28 @@ impl ShardCore {
             let detail = "the deadline passed while it was under way".to_owned();
             let error =
                 if in_flight.is_write() { Error::OutcomeUnknown(detail) } else { Error::DeadlineBefore(detail) };
-            self.reply(in_flight.origin(), Err(error));
+            self.outbox.reply(in_flight.origin(), Err(error));
         }
-        self.retry |= self.waiting.iter().any(|(_, work)| now >= work.deadline);
+        self.waiting.retry_if_overdue(now);
         self.maybe_retry(now);
-        self.sweep_gathers(now);
-        self.sweep_censuses(now);
+        self.listings.sweep(now, &self.context, &mut self.outbox);
+        self.censuses.sweep(now, &self.context, &mut self.outbox);
     }
 }
 
-/// Whether `work` is a read, or a write that its gateway can repeat.
-pub(super) fn is_repeated(Work { request, .. }: &Work) -> bool {
-    !request.operation.is_write() || request.once.is_some_and(|once| once.gateway_and_number().is_some())
+/// The reason for a client whose request has waited until its deadline.
+fn why_not_served(work: &Work, context: &Context) -> String {
+    let Some(leader) = context.view.leader else { return "no leader is known".to_owned() };
+    let key = work.request.operation.key().map_or(&[][..], |key| key.as_bytes());
+    let Some(partition) = context.view.partition_of(key) else { return "this node knows no cluster yet".to_owned() };
+    match context.view.primary(partition) {
+        Some(primary) => format!(
+            "{} leads {partition} and did not serve it in time (leader: {})",
+            context.options.name(primary.slot),
+            context.options.name(leader.slot)
+        ),
+        None => format!("{partition} has no primary at the moment"),
+    }
 }
 
 /// The answer to a read.

@@ -1,4 +1,5 @@
-//! Runs at their primary: short ones under the shard's lock, and all others in a *turn*.
+//! Executes runs of Redis commands at their primary: short runs under the shard's lock, and all others in a *turn*, on
+//! another thread.
 //!
 //! ```text
 //! run ─┬─ only reads ─▶ a draft on committed data ─▶ answered in the call
@@ -7,8 +8,8 @@
 //!                                                    └─▶ handle_turn_query, for each key
 //! ```
 //!
-//! During a turn, the partition's other writes wait in the order of their arrival. Reads, acks and other partitions go on.
-//! A turn that takes too long, or outlasts its epoch, has changed nothing.
+//! During a turn, the partition's other writes wait in the order of their arrival. Reads, acks and other partitions go
+//! on. A turn that takes too long, or outlasts its epoch, is dropped and has changed nothing.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -26,41 +27,47 @@ use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Epoch, Instant, Level, Options, PartitionId, RequestId, limits};
 use jumpgate_types::redis::{Attempt, Failure, Run, RunReplies, Step};
 
+use super::context::Context;
 use super::cursors::Cursors;
 use super::field_expiry::removes_fields;
+use super::in_flight::Work;
 use super::memory::Admission;
-use super::pace::moved_bytes;
+use super::outbox::Outbox;
+use super::pace::{self, moved_bytes};
 use super::turn_time::{CLOCK_FACTOR, COMMAND_TIME_MAX, Overruns, SHORT_SCRIPT_TIME, with_keys};
-use super::{ShardCore, ShardOutput, Work};
+use super::{ShardCore, ShardOutput};
 use crate::node::feed::Audience;
 use crate::placement::KeyPlaces;
 use crate::replica::{FinishedRun, ReadView, Reads, Replica, RunClock};
 use crate::store::Table;
 
-/// The work for runs under one hold of the lock, in searches for a key: a few milliseconds. Further runs take turns.
+/// The most work that runs may do while the shard's lock is held once: a few milliseconds. The unit is one search for a
+/// key. Runs beyond this limit are executed in turns.
 pub const HOLD_WORK_MAX: usize = 4096;
-/// So many bytes are copied in the time of one search.
+/// Copying this many bytes counts as one unit of work.
 const BYTES_PER_WORK: usize = 1024;
-/// Requests that have waited for a turn are begun under one hold until they have so many keys. A run counts as one.
+/// After a turn, the requests that have waited for it are begun until they have this many keys together. The rest is
+/// begun under later holds of the lock. A run counts as one key.
 const BEGUN_KEYS_MAX: usize = 2048;
-/// The pause before the next of them.
+/// The pause before more of those requests are begun.
 const BEGUN_EVERY: Duration = Duration::from_millis(1);
 /// A turn is [long](super::long_runs) after this time.
 const LONG_AFTER: Duration = Duration::from_millis(100);
-/// A turn ends this much later than its thread should end it. That only happens on a stalled machine.
+/// The shard ends a turn this long after the turn's thread should have ended it. That only happens on a stalled
+/// machine.
 const STALLED_AFTER: Duration = Duration::from_millis(1200);
-/// A script that has waited for its turn needs this much time, so that its gateway hears that it has begun.
+/// A script that has waited for a turn is begun only with this much time left, so that its gateway hears of the
+/// extension before it gives up.
 const NOTICE_TIME: Duration = Duration::from_millis(30);
-/// Smaller differences between the time of day and the node's clock are those of reading both.
-const CLOCK_STEP_MICROS_MIN: u64 = 5000;
-/// Fewer steps gain nothing from fetching their records together, and the records of more would leave the cache again.
+/// The records of a run are prefetched if it has at least `start` steps, and for at most `end` steps. Fewer steps gain
+/// nothing, and the records of more would leave the processor's cache again before they are used.
 const PREFETCHED_STEPS: Range<usize> = 4..256;
 const PREFETCHED_KEY_BYTES_MAX: usize = 256;
 
 /// Names a turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TurnId {
-    /// The partition that it holds.
+    /// The partition whose writes wait for the turn.
     pub partition: PartitionId,
     number: RequestId,
 }
@@ -69,18 +76,18 @@ pub struct TurnId {
 /// [`ShardCore::handle_turn_query`], and pass the result to [`ShardCore::handle_turn_end`].
 #[derive(Clone, Debug)]
 pub struct Turn {
-    /// Its name.
+    /// The id to pass to [`ShardCore::handle_turn_query`] and [`ShardCore::handle_turn_end`].
     pub id: TurnId,
     /// The run.
     pub run: Arc<Run>,
-    /// Its surroundings, but for [`Environment::script_bytes_max`], which the caller chooses.
+    /// The run's environment. The caller has to set [`Environment::script_bytes_max`].
     pub environment: Environment,
     places: KeyPlaces,
     time: Duration,
 }
 
 impl Turn {
-    /// For [`DraftSource::check`].
+    /// Checks that the run may use `key`. This implements [`DraftSource::check`].
     ///
     /// # Errors
     /// If `key` is in another partition.
@@ -88,142 +95,231 @@ impl Turn {
         check_place(&self.places, self.id.partition, key)
     }
 
-    /// The processor time for its first step once that has used so many `keys`, and its time by the clock.
+    /// The limits for the run's first step, once that step has used so many `keys`: in processor time, and in time by
+    /// the clock.
     #[must_use]
     pub fn time_max(&self, keys: u32) -> (Duration, Duration) {
         let time = with_keys(self.time, keys);
         (time, time * CLOCK_FACTOR)
     }
 
-    /// Whether it begins with a script. Otherwise it has [`COMMAND_TIME_MAX`].
+    /// Whether the run begins with a script. A turn of other commands has [`COMMAND_TIME_MAX`].
     #[must_use]
     pub fn is_of_script(&self) -> bool {
         begins_with_script(&self.run)
     }
 }
 
-/// What a shard has for runs.
-#[derive(Debug)]
-pub(super) struct Runs {
-    turns: BTreeMap<PartitionId, Held>,
-    /// Queues whose turns have ended, and that were too long for one hold. Later writes still wait behind them.
-    backlogs: VecDeque<(PartitionId, VecDeque<Work>)>,
-    /// The number of requests that wait for a turn's end, or in a backlog.
-    pub(super) queued: usize,
-    /// The work under the current hold of the lock.
-    pub(super) hold_work: usize,
-    /// The most under an earlier hold.
+/// The work that the shard has done during the current hold of its lock, in the unit of [`HOLD_WORK_MAX`].
+#[derive(Debug, Default)]
+pub(super) struct HoldWork {
+    done: usize,
+    /// The most work during any earlier hold.
     #[cfg(any(test, feature = "sim"))]
-    hold_work_peak: usize,
-    pub(super) cursors: Cursors,
-    overruns: Overruns,
-    /// The time of day when the node's clock was zero.
-    unix_micros_at_zero: u64,
+    peak: usize,
 }
 
-/// A turn, and the requests that wait for its end.
+impl HoldWork {
+    /// Begins to count for a new hold of the lock.
+    pub(super) fn reset(&mut self) {
+        #[cfg(any(test, feature = "sim"))]
+        {
+            self.peak = self.peak.max(self.done);
+        }
+        self.done = 0;
+    }
+
+    pub(super) const fn add(&mut self, work: usize) {
+        self.done += work;
+    }
+}
+
+/// The turns of a shard's partitions, and the writes that wait behind them.
+#[derive(Debug, Default)]
+pub(super) struct Turns {
+    active: BTreeMap<PartitionId, ActiveTurn>,
+    /// Queues whose turn has ended, and that were too long to begin under one hold of the lock. Later writes still wait
+    /// behind them.
+    backlogs: VecDeque<(PartitionId, VecDeque<Work>)>,
+    /// The number of requests in the queues of all turns and in the backlogs.
+    queued: usize,
+    overruns: Overruns,
+}
+
+/// A run that another thread is executing, and the requests that wait for its end.
 #[derive(Debug)]
-struct Held {
+struct ActiveTurn {
     number: RequestId,
     work: Work,
+    /// The turn's result is dropped if the partition has another epoch by then.
     epoch: Epoch,
     reads: Reads,
+    /// Whether nothing can be evicted for the run.
     is_full: bool,
     queue: VecDeque<Work>,
-    /// The time that it began with, and the number of its questions.
+    /// The time that the turn was given at its start. Each of its `queries` earns it some more.
     time: Duration,
     queries: u32,
 }
 
-impl Runs {
-    pub(super) fn new(seed: u64, options: &Options) -> Self {
-        let cursors = Cursors::new(seed).within(options.memory_bytes_max / u64::from(options.shards));
-        let (turns, unix_micros_at_zero) = (BTreeMap::new(), options.unix_micros_at_zero);
-        Self {
-            turns,
-            backlogs: VecDeque::new(),
-            queued: 0,
-            hold_work: 0,
-            #[cfg(any(test, feature = "sim"))]
-            hold_work_peak: 0,
-            cursors,
-            overruns: Overruns::default(),
-            unix_micros_at_zero,
-        }
+impl Turns {
+    /// Whether there is neither a turn nor a backlog.
+    pub(super) fn is_empty(&self) -> bool {
+        self.active.is_empty() && self.backlogs.is_empty()
     }
 
-    pub(super) fn begin_hold(&mut self) {
-        #[cfg(any(test, feature = "sim"))]
-        {
-            self.hold_work_peak = self.hold_work_peak.max(self.hold_work);
-        }
-        self.hold_work = 0;
-    }
-
-    pub(super) const fn clock(&self, now: Instant) -> RunClock {
-        RunClock { now, unix_micros: self.unix_micros_at_zero + now.0 / 1000 }
-    }
-
-    pub(super) fn has_turns(&self) -> bool {
-        !self.turns.is_empty() || !self.backlogs.is_empty()
+    pub(super) const fn queued(&self) -> usize {
+        self.queued
     }
 
     /// Whether a run has the turn of `partition`.
-    pub(super) fn is_held(&self, partition: PartitionId) -> bool {
-        self.turns.contains_key(&partition)
+    pub(super) fn is_taken(&self, partition: PartitionId) -> bool {
+        self.active.contains_key(&partition)
     }
 
-    /// Lets `work` wait if another run has the turn of `partition`, or behind its backlog. Otherwise returns it.
+    /// Queues `work` if `partition` has an active turn or a backlog. Otherwise returns `work`, which may begin.
     pub(super) fn maybe_queue(&mut self, partition: PartitionId, work: Work) -> Option<Work> {
         let is_run = matches!(work.request.operation, Operation::Run(..));
-        let held = self.turns.get_mut(&partition).filter(|_| is_run || is_enforced(Rule::WritesAwaitTheTurn));
+        let turn = self.active.get_mut(&partition).filter(|_| is_run || is_enforced(Rule::WritesAwaitTheTurn));
         let backlog = self.backlogs.iter_mut().find(|(of, _)| *of == partition).map(|(_, queue)| queue);
-        let Some(queue) = held.map(|held| &mut held.queue).or(backlog) else { return Some(work) };
+        let Some(queue) = turn.map(|turn| &mut turn.queue).or(backlog) else { return Some(work) };
         queue.push_back(work);
         self.queued += 1;
         None
     }
-}
 
-impl ShardCore {
-    /// Notes the time of day, which commands such as `EXPIREAT` and `TIME` use. It may have been set since the start.
-    pub fn handle_time_of_day(&mut self, now: Instant, unix_micros: u64) {
-        let at_zero = unix_micros.saturating_sub(now.0 / 1000);
-        if at_zero.abs_diff(self.runs.unix_micros_at_zero) >= CLOCK_STEP_MICROS_MIN {
-            self.runs.unix_micros_at_zero = at_zero;
+    /// Drops all turns and backlogs. Returns their requests, none of which has changed anything.
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = Work> + use<> {
+        self.queued = 0;
+        let active = std::mem::take(&mut self.active).into_values();
+        let backlogs = std::mem::take(&mut self.backlogs).into_iter().flat_map(|(_, queue)| queue);
+        active.flat_map(|turn| [turn.work].into_iter().chain(turn.queue)).chain(backlogs)
+    }
+
+    /// The time that a turn of `run` gets.
+    fn time_for(&self, now: Instant, partition: PartitionId, run: &Run, context: &Context) -> Duration {
+        match begins_with_script(run) {
+            // Below level 4, queued writers give up after 1.5 s, so scripts get less time.
+            true if context.view.level < Level::FOURTH => SHORT_SCRIPT_TIME,
+            true => self.overruns.script_time(now, partition, context.options.script_time_max),
+            false => COMMAND_TIME_MAX,
         }
     }
 
-    /// The work since [`Self::catch_up_with`], in searches for a key: that of runs, and the effects that were applied.
+    /// Notes that a script has run out of time, so that the partition's next scripts get less.
+    fn note_overrun(&mut self, now: Instant, partition: PartitionId) {
+        self.overruns.note(now, partition);
+    }
+
+    fn begin(&mut self, partition: PartitionId, turn: ActiveTurn) {
+        self.active.insert(partition, turn);
+    }
+
+    fn has(&self, id: TurnId) -> bool {
+        self.active.get(&id.partition).is_some_and(|turn| turn.number == id.number)
+    }
+
+    fn get_mut(&mut self, id: TurnId) -> Option<&mut ActiveTurn> {
+        self.active.get_mut(&id.partition).filter(|turn| turn.number == id.number)
+    }
+
+    /// Ends the turn of `partition`. The requests in its queue count as queued until [`Self::dequeue`] takes them.
+    fn end(&mut self, partition: PartitionId) -> Option<ActiveTurn> {
+        self.active.remove(&partition)
+    }
+
+    /// Takes the first request from the `queue` of an ended turn or a backlog.
+    fn dequeue(&mut self, queue: &mut VecDeque<Work>) -> Option<Work> {
+        queue.pop_front().inspect(|_| self.queued -= 1)
+    }
+
+    /// Puts back the rest of a `queue`: behind the partition's new turn, or else as a backlog. Returns whether it has become
+    /// a backlog.
+    fn requeue(&mut self, partition: PartitionId, mut queue: VecDeque<Work>) -> bool {
+        if let Some(turn) = self.active.get_mut(&partition) {
+            // Woken clients may have queued their tries meanwhile. Those came later than the requests in `queue`.
+            queue.append(&mut turn.queue);
+            turn.queue = queue;
+            return false;
+        }
+        let is_backlog = !queue.is_empty();
+        self.backlogs.extend(is_backlog.then_some((partition, queue)));
+        is_backlog
+    }
+
+    fn pop_backlog(&mut self) -> Option<(PartitionId, VecDeque<Work>)> {
+        self.backlogs.pop_front()
+    }
+
+    /// Extends the deadlines of long turns, and refuses overdue requests in the queues. Returns the turns that have stalled.
+    fn sweep(&mut self, now: Instant, outbox: &mut Outbox) -> Vec<TurnId> {
+        let mut overdue = Vec::new();
+        let mut stalled = Vec::new();
+        let mut take_overdue = |partition: PartitionId, queue: &mut VecDeque<Work>| {
+            if queue.iter().any(|work| now >= work.deadline) {
+                let late: VecDeque<Work>;
+                (late, *queue) = queue.drain(..).partition(|work| now >= work.deadline);
+                overdue.extend(late.into_iter().map(|work| (partition, work)));
+            }
+        };
+        self.backlogs.iter_mut().for_each(|(partition, queue)| take_overdue(*partition, queue));
+        for (partition, turn) in &mut self.active {
+            take_overdue(*partition, &mut turn.queue);
+            let begun = turn.reads.clock.now;
+            if (begun + LONG_AFTER..turn.work.answer_by()).contains(&now) {
+                outbox.extend_deadline(now, &mut turn.work);
+            }
+            let time_max = with_keys(turn.time, turn.queries) * CLOCK_FACTOR + STALLED_AFTER;
+            if now >= (begun + time_max).min(turn.work.answer_by()) {
+                stalled.push(TurnId { partition: *partition, number: turn.number });
+            }
+        }
+        self.queued -= overdue.len();
+        for (partition, work) in overdue {
+            outbox.reply(work.origin, Err(kept_busy(partition)));
+        }
+        stalled
+    }
+}
+
+impl ShardCore {
+    /// Notes the time of day, which commands such as `EXPIREAT` and `TIME` use. The system's clock may have been set
+    /// since the process started.
+    pub fn handle_time_of_day(&mut self, now: Instant, unix_micros: u64) {
+        self.context.set_time_of_day(now, unix_micros);
+    }
+
+    /// The work since [`Self::catch_up_with`], for drafts and for applying effects. The unit is one search for a key.
     /// Beyond [`HOLD_WORK_MAX`] the caller should release the lock before further inputs.
     #[must_use]
     pub const fn hold_work(&self) -> usize {
-        self.runs.hold_work
+        self.hold_work.done
     }
 
     /// The highest [`Self::hold_work`] so far, for tests.
     #[cfg(any(test, feature = "sim"))]
     #[must_use]
     pub fn hold_work_peak(&self) -> usize {
-        self.runs.hold_work_peak.max(self.runs.hold_work)
+        self.hold_work.peak.max(self.hold_work.done)
     }
 
     /// Executes a run on a partition that this node serves with a lease. If `is_full`, nothing can be evicted for it.
     pub(super) fn execute_run(&mut self, now: Instant, partition: PartitionId, work: Work, is_full: bool) {
         let Operation::Run(attempt, run) = &work.request.operation else { return };
-        let (attempt, run, index) = (*attempt, Arc::clone(run), self.index(partition));
+        let attempt = *attempt;
+        let run = Arc::clone(run);
+        let index = self.replicas.index_of(partition);
         if attempt == Attempt::Read
             && let Some(cursor) = image::cursor_in(&run)
         {
             return self.read_image(now, partition, work, cursor);
         }
         if attempt == Attempt::Read && memory_use::is_asked_by(&run) {
-            return self.tell_memory_use(&work);
+            return self.outbox.reply(work.origin, Ok(self.memory().report(self.evictor.evicted_keys())));
         }
         let Some(mut work) = self.admit_blocking(now, partition, work) else { return };
-        let clock = self.runs.clock(now);
+        let clock = self.context.run_clock(now);
         let environment = self.environment(index, clock, attempt, is_full);
-        let has_script = has_script(&work);
         if attempt == Attempt::Read && only_reads_keys(&run) {
             let mut reads = Reads::new(clock, ReadView::Committed);
             if let Ok(outcome) = self.draft(partition, &run, environment, &mut reads)
@@ -233,57 +329,51 @@ impl ShardCore {
                 let Outcome { replies, bytes, hits, misses, .. } = outcome;
                 reads.keys.iter().for_each(|key| self.note_use(now, index, key));
                 if bytes > limits::LONG_BYTES {
-                    self.outputs.extend(work.extend(now, self.view.me));
+                    self.outbox.extend_deadline(now, &mut work);
                 }
                 let replies = RunReplies { replies: Arc::new(replies), hits, misses, ..RunReplies::default() };
-                return self.reply(work.origin, Ok(Response::Run(replies)));
+                return self.outbox.reply(work.origin, Ok(Response::Run(replies)));
             }
         }
-        let Some(work) = self.runs.maybe_queue(partition, work) else { return };
+        let Some(work) = self.turns.maybe_queue(partition, work) else { return };
         if self.replicas[index].has_packed_run() {
             return self.wait(work);
         }
         if self.maybe_answer_repeat(now, partition, &run, &work) {
             return;
         }
-        // Otherwise it would copy its job each time that the waiting requests are tried.
-        if self.must_hold_back(now, index, &work) {
+        // Checked before the draft, or a pop that is held back would copy its large job at every retry.
+        if self.pace.must_hold_back(now, &work, &self.replicas[index], &self.context) {
             return self.wait_or_refuse(now, work);
         }
         let mut reads = Reads::new(clock, ReadView::Ordered);
         let outcome = match attempt {
             Attempt::LookUp => Ok(Outcome::default()),
-            _ if has_script => Err(Halt::TooLong),
+            _ if work.has_script() => Err(Halt::TooLong),
             _ => self.draft(partition, &run, environment, &mut reads),
         };
-        match (outcome, self.view.keys.clone()) {
+        match (outcome, self.context.view.keys.clone()) {
             (Ok(outcome), _) => self.finish_run(now, partition, work, reads, outcome, is_full),
             (Err(Halt::Refused(_)), _) | (_, None) => self.wait(work),
             (Err(Halt::TooLong | Halt::TooLarge), Some(places)) => {
-                let (number, epoch) = (self.new_id(), self.replicas[index].status().epoch);
+                let number = self.outbox.new_id();
+                let epoch = self.replicas[index].status().epoch;
                 self.replicas[index].begin_turn();
-                let (reads, queue) = (Reads::new(clock, ReadView::Ordered), VecDeque::new());
-                let time = self.turn_time(now, partition, &run);
-                let held = Held { number, work, epoch, reads, is_full, queue, time, queries: 0 };
-                self.runs.turns.insert(partition, held);
+                let reads = Reads::new(clock, ReadView::Ordered);
+                let time = self.turns.time_for(now, partition, &run, &self.context);
+                let queue = VecDeque::new();
+                let active = ActiveTurn { number, work, epoch, reads, is_full, queue, time, queries: 0 };
+                self.turns.begin(partition, active);
                 let turn = Turn { id: TurnId { partition, number }, run, environment, places, time };
-                self.outputs.push_back(ShardOutput::Turn(Box::new(turn)));
+                self.outbox.push(ShardOutput::Turn(Box::new(turn)));
             }
         }
     }
 
-    fn turn_time(&self, now: Instant, partition: PartitionId, run: &Run) -> Duration {
-        match begins_with_script(run) {
-            // Only at level 4 do the writers behind it wait for as long.
-            true if self.view.level < Level::FOURTH => SHORT_SCRIPT_TIME,
-            true => self.runs.overruns.script_time(now, partition, self.options.script_time_max),
-            false => COMMAND_TIME_MAX,
-        }
-    }
-
-    /// Executes a run that only reads on this node's copy, without a quorum. `None` if the copy may not answer.
+    /// Executes a read-only run on this node's copy, without a quorum. `None` if the copy may not answer.
     pub(super) fn execute_degraded(&mut self, now: Instant, partition: PartitionId, run: &Run) -> Option<RunReplies> {
-        let (index, clock) = (self.index(partition), self.runs.clock(now));
+        let index = self.replicas.index_of(partition);
+        let clock = self.context.run_clock(now);
         let environment = self.environment(index, clock, Attempt::Read, false);
         let Outcome { replies, hits, misses, .. } =
             match self.draft(partition, run, environment, &mut Reads::new(clock, ReadView::Degraded)) {
@@ -294,51 +384,52 @@ impl ShardCore {
         Some(RunReplies { replies: Arc::new(replies), copies: 0, hits, misses, degraded: true })
     }
 
-    /// Answers a question of the run that has a turn.
+    /// Answers a query of the run that has a turn, for example for the record of a key.
     ///
     /// # Errors
     /// If the turn is over, or the record is damaged.
     pub fn handle_turn_query(&mut self, id: TurnId, query: Query) -> Result<Found, Halt> {
-        let index = self.index(id.partition);
-        let held = self.runs.turns.get_mut(&id.partition).filter(|held| held.number == id.number);
-        let both = held.zip(self.replicas.get_mut(index)).filter(|(held, replica)| serves_in(replica, held.epoch));
-        let (held, replica) = both.ok_or_else(|| refused(id.partition, "its turn is over"))?;
-        held.queries = held.queries.saturating_add(1);
-        let found = answer(replica, &mut self.runs.cursors, &self.audience, &mut held.reads, query);
-        self.share_cursors(id.partition);
+        let index = self.replicas.index_of(id.partition);
+        let both = self.turns.get_mut(id).zip(self.replicas.get_mut(index));
+        let both = both.filter(|(turn, replica)| serves_in(replica, turn.epoch));
+        let (turn, replica) = both.ok_or_else(|| refused(id.partition, "its turn is over"))?;
+        turn.queries = turn.queries.saturating_add(1);
+        let found = answer(replica, &mut self.cursors, self.publications.audience(), &mut turn.reads, query);
+        self.cursors.share(id.partition, &self.context, &mut self.outbox);
         found
     }
 
-    /// Whether a turn still holds its partition.
+    /// Whether the turn `id` is still active.
     #[must_use]
     pub fn has_turn(&self, id: TurnId) -> bool {
-        self.runs.turns.get(&id.partition).is_some_and(|held| held.number == id.number)
+        self.turns.has(id)
     }
 
     /// Takes the result of a turn, and begins the requests that have waited for it.
     pub fn handle_turn_end(&mut self, now: Instant, id: TurnId, result: Result<Outcome, Halt>) {
         let partition = id.partition;
         if !self.has_turn(id) {
-            return self.discard(result);
+            return self.outbox.discard(result);
         }
         self.catch_up(now, partition);
-        let Some(Held { work, epoch, reads, is_full, queue, time, queries, .. }) = self.runs.turns.remove(&partition)
+        let Some(ActiveTurn { work, epoch, reads, is_full, queue, time, queries, .. }) = self.turns.end(partition)
         else {
             return;
         };
-        let (index, serves) = (self.index(partition), serves_in(&self.replicas[self.index(partition)], epoch));
+        let index = self.replicas.index_of(partition);
+        let serves = serves_in(&self.replicas[index], epoch);
         let was_of_client = !removes_fields(&work);
         self.replicas[index].unpin();
         match result {
-            // Nothing has changed, so the next primary may execute it.
+            // The epoch has ended during the turn. The run has changed nothing, so the next primary may execute it.
             _ if !serves => {
-                self.discard(result);
+                self.outbox.discard(result);
                 self.route(now, work);
             }
             Ok(outcome) => self.finish_run(now, partition, work, reads, outcome, is_full),
-            Err(Halt::Refused(error)) => self.reply(work.origin, Err(error)),
+            Err(Halt::Refused(error)) => self.outbox.reply(work.origin, Err(error)),
             Err(Halt::TooLong) if is_of_script(&work) => {
-                self.runs.overruns.note(now, partition);
+                self.turns.note_overrun(now, partition);
                 let detail =
                     format!("Error running script: it took longer than {} ms", with_keys(time, queries).as_millis());
                 let is_transaction = matches!(&work.request.operation, Operation::Run(_, run) if matches!(run.steps[0], Step::Exec { .. }));
@@ -349,43 +440,39 @@ impl ShardCore {
                 self.finish_run(now, partition, work, reads, Outcome::failed(run::beyond_limits(halt)), is_full)
             }
         }
-        // Otherwise turns that follow each other could keep a field for ever, and caches wouldn't hear of its end.
+        // No fields are removed during a turn. Without this, back-to-back turns could keep an expired field for ever,
+        // and caches would never hear that it has expired.
         if was_of_client {
             self.remove_expired_fields(now, index);
         }
         self.after_turn(now, partition, queue);
     }
 
-    /// Lets expiry and the waiting requests go on, until one of them takes the next turn.
+    /// Deletes expired keys, and then begins the requests in `queue` until one of them takes the next turn.
     fn after_turn(&mut self, now: Instant, partition: PartitionId, mut queue: VecDeque<Work>) {
-        // Otherwise turns that follow each other could keep an expired key for ever.
-        if self.replicas[self.index(partition)].table().next_deadline() <= now {
+        // No keys expire during a turn. Without this, back-to-back turns could keep an expired key for ever.
+        if self.replicas[partition].table().next_deadline() <= now {
             let unix_micros = self.unix_micros(now);
             self.with_replica(now, partition, |replica, out| replica.handle_timeout(now, unix_micros, out));
         }
         let mut keys = 0;
-        while !self.runs.turns.contains_key(&partition)
+        while !self.turns.is_taken(partition)
             && requires(Rule::HoldsAreBounded, keys < BEGUN_KEYS_MAX)
-            && let Some(mut work) = queue.pop_front()
+            && let Some(mut work) = self.turns.dequeue(&mut queue)
         {
-            self.runs.queued -= 1;
             keys += if let Operation::Batch(parts) = &work.request.operation { parts.len() } else { 1 };
-            if has_script(&work) && work.deadline < now + NOTICE_TIME {
-                self.reply(work.origin, Err(kept_busy(partition)));
+            if work.has_script() && work.deadline < now + NOTICE_TIME {
+                self.outbox.reply(work.origin, Err(kept_busy(partition)));
                 continue;
             }
-            // Otherwise each script in a long queue would be begun just too late.
-            if has_script(&work) && work.deadline < now + 2 * LONG_AFTER {
-                self.outputs.extend(work.extend(now, self.view.me));
+            // A turn is normally extended after `LONG_AFTER`. In a long queue, that would be just too late for each
+            // script.
+            if work.has_script() && work.deadline < now + 2 * LONG_AFTER {
+                self.outbox.extend_deadline(now, &mut work);
             }
             self.route(now, work);
         }
-        if let Some(held) = self.runs.turns.get_mut(&partition) {
-            // Tries of woken clients may have come meanwhile.
-            queue.append(&mut held.queue);
-            held.queue = queue;
-        } else if !queue.is_empty() {
-            self.runs.backlogs.push_back((partition, queue));
+        if self.turns.requeue(partition, queue) {
             self.sweep_at = self.sweep_at.min(now + BEGUN_EVERY);
         }
         self.maybe_retry(now);
@@ -393,52 +480,16 @@ impl ShardCore {
 
     /// Ends turns that take too long, refuses overdue requests that wait for one, and goes on with a backlog.
     pub(super) fn sweep_turns(&mut self, now: Instant) {
-        let (mut overdue, mut stalled) = (Vec::new(), Vec::new());
-        let mut take_overdue = |partition: PartitionId, queue: &mut VecDeque<Work>| {
-            if queue.iter().any(|work| now >= work.deadline) {
-                let late: VecDeque<Work>;
-                (late, *queue) = queue.drain(..).partition(|work| now >= work.deadline);
-                overdue.extend(late.into_iter().map(|work| (partition, work)));
-            }
-        };
-        self.runs.backlogs.iter_mut().for_each(|(partition, queue)| take_overdue(*partition, queue));
-        for (partition, held) in &mut self.runs.turns {
-            take_overdue(*partition, &mut held.queue);
-            let begun = held.reads.clock.now;
-            if (begun + LONG_AFTER..held.work.answer_by()).contains(&now) {
-                self.outputs.extend(held.work.extend(now, self.view.me));
-            }
-            let time_max = with_keys(held.time, held.queries) * CLOCK_FACTOR + STALLED_AFTER;
-            if now >= (begun + time_max).min(held.work.answer_by()) {
-                stalled.push(TurnId { partition: *partition, number: held.number });
-            }
-        }
-        self.runs.queued -= overdue.len();
-        for (partition, work) in overdue {
-            self.reply(work.origin, Err(kept_busy(partition)));
-        }
-        for id in stalled {
+        for id in self.turns.sweep(now, &mut self.outbox) {
             let error = Error::DeadlineBefore(TURN_IS_OVER.to_owned());
             self.handle_turn_end(now, id, Err(Halt::Refused(error)));
         }
-        if let Some((partition, queue)) = self.runs.backlogs.pop_front() {
+        if let Some((partition, queue)) = self.turns.pop_backlog() {
             self.after_turn(now, partition, queue);
         }
     }
 
-    /// Drops all turns, because the replicas are gone. Their requests wait like others.
-    pub(super) fn forget_turns(&mut self) {
-        self.runs.queued = 0;
-        for held in std::mem::take(&mut self.runs.turns).into_values() {
-            [held.work].into_iter().chain(held.queue).for_each(|work| self.wait(work));
-        }
-        std::mem::take(&mut self.runs.backlogs).into_iter().flat_map(|(_, queue)| queue).for_each(|it| self.wait(it));
-    }
-
-    pub(super) fn random_bits(&mut self) -> u64 {
-        self.runs.cursors.random.bits()
-    }
-
+    /// The limits and inputs for a run on the partition at `index`. If `is_full`, nothing can be evicted for the run.
     pub(super) fn environment(
         &mut self,
         index: usize,
@@ -446,17 +497,17 @@ impl ShardCore {
         attempt: Attempt,
         is_full: bool,
     ) -> Environment {
-        let (is_read, Options { value_bytes_max, string_bytes_max, .. }) = (attempt.is_read(), &*self.options);
-        let (value_bytes_max, string_bytes_max, packs) =
-            (*value_bytes_max, *string_bytes_max, self.view.level >= Level::FOURTH);
+        let Options { value_bytes_max, string_bytes_max, .. } = *self.context.options;
+        let is_read = attempt.is_read();
+        let packs = self.context.view.level >= Level::FOURTH;
         Environment {
-            level: self.view.level,
+            level: self.context.view.level,
             unix_micros: clock.unix_micros,
-            random: self.random_bits(),
+            random: self.cursors.random_bits(),
             value_bytes_max,
             string_bytes_max: if packs { string_bytes_max } else { value_bytes_max },
             packing: packs.then(|| self.packing()),
-            key_bytes_max: self.options.key_bytes_max,
+            key_bytes_max: self.context.options.key_bytes_max,
             run_bytes_max: if packs { limits::PACKED_RUN_BYTES_MAX } else { limits::RUN_CHANGES_BYTES_MAX },
             reply_bytes_max: if is_read { limits::READ_REPLY_BYTES_MAX } else { limits::STORED_REPLY_BYTES_MAX },
             script_bytes_max: 0,
@@ -473,7 +524,8 @@ impl ShardCore {
         Packing::USUAL
     }
 
-    /// Makes a draft under the lock, with the work that this hold has left.
+    /// Executes `run` on a draft, under the lock. Fails with [`Halt::TooLong`] if this hold of the lock has too little
+    /// work left.
     pub(super) fn draft(
         &mut self,
         partition: PartitionId,
@@ -481,37 +533,47 @@ impl ShardCore {
         environment: Environment,
         reads: &mut Reads,
     ) -> Result<Outcome, Halt> {
-        let index = self.index(partition);
-        let places = self.view.keys.as_ref().ok_or_else(|| refused(partition, "no cluster is known"))?;
-        let (replica, Runs { cursors, hold_work, .. }) = (&mut self.replicas[index], &mut self.runs);
+        let index = self.replicas.index_of(partition);
+        let places = self.context.view.keys.as_ref().ok_or_else(|| refused(partition, "no cluster is known"))?;
+        let replica = &mut self.replicas[index];
         if PREFETCHED_STEPS.start <= run.steps.len() {
             prefetch(replica, run);
         }
-        let mut source = UnderLock { replica, cursors, audience: &self.audience, reads, places, hold_work };
+        let mut source = UnderLock {
+            replica,
+            cursors: &mut self.cursors,
+            audience: self.publications.audience(),
+            reads,
+            places,
+            hold_work: &mut self.hold_work.done,
+        };
         let outcome = run::execute(run, environment, &mut source, None);
-        self.share_cursors(partition);
+        self.cursors.share(partition, &self.context, &mut self.outbox);
         outcome
     }
 
-    /// Answers a run that was executed before, or can't write now. Returns whether it has.
+    /// Lets the replica answer a writing run without executing it: with the stored replies if the run was executed
+    /// before, or with an error if the replica can't take the write now. Returns whether the replica has taken the
+    /// request.
     fn maybe_answer_repeat(&mut self, now: Instant, partition: PartitionId, run: &Run, work: &Work) -> bool {
         let idempotency = work.request.once.filter(|_| work.request.operation.is_write());
-        let Some(idempotency) =
-            idempotency.filter(|idempotency| !self.replicas[self.index(partition)].is_ready_for(idempotency))
+        let Some(idempotency) = idempotency.filter(|idempotency| !self.replicas[partition].is_ready_for(idempotency))
         else {
             return false;
         };
-        let (id, mut is_answered) = (self.begin_writing(now, work), false);
+        let id = self.begin_writing(now, work);
+        let mut is_answered = false;
         self.with_replica(now, partition, |replica, out| {
             is_answered = replica.answer_repeat(now, id, &idempotency, run, out)
         });
         if !is_answered {
-            self.in_flight.remove(&id);
+            self.in_flight.remove(id);
         }
         is_answered
     }
 
-    /// Orders a finished draft, if there is memory for it. Otherwise it is dropped, and made again later.
+    /// Hands a finished draft to the replica, which orders its changes and answers after the commit. If there is no
+    /// memory for the changes, the draft is dropped, and the run is executed again later.
     fn finish_run(
         &mut self,
         now: Instant,
@@ -524,62 +586,64 @@ impl ShardCore {
         work.moved_bytes = moved_bytes(&outcome);
         let is_long = outcome.bytes > limits::LONG_BYTES || !outcome.pieces.is_empty();
         if is_long {
-            self.outputs.extend(work.extend(now, self.view.me));
+            self.outbox.extend_deadline(now, &mut work);
         }
         let Operation::Run(attempt, run) = &work.request.operation else { return };
-        let index = self.index(partition);
+        let index = self.replicas.index_of(partition);
         let is_withheld = self.replicas[index].withholds_writes() && (*attempt != Attempt::Read || !reads.is_settled());
         let mut once = work.request.once;
         if *attempt == Attempt::Read && outcome.has_effects() {
             let replica = &self.replicas[index];
             if !outcome.only_expires {
                 let error = Error::BadRequest("a run that should only read has written".to_owned());
-                return self.reply(work.origin, Err(error));
+                return self.outbox.reply(work.origin, Err(error));
             } else if replica.may_order() {
-                once = Some(self.next_expiry_run().0);
+                once = Some(self.field_expiry.next_run(|| self.cursors.random_bits()).0);
             } else if replica.tells_by_clock() {
-                outcome = Outcome {
-                    replies: outcome.replies,
-                    hits: outcome.hits,
-                    misses: outcome.misses,
-                    ..Outcome::default()
-                };
+                // The deletes can't be committed now, but this primary may report an expiry by its clock.
+                let Outcome { replies, hits, misses, .. } = outcome;
+                outcome = Outcome { replies, hits, misses, ..Outcome::default() };
             } else {
                 return self.wait(work);
             }
         }
         reads.keys.iter().for_each(|key| self.note_use(now, index, key));
         let is_held_back = !is_withheld
-            && (self.is_late_for_its_reply(reads.clock.now, &work) || self.must_hold_back(now, index, &work));
+            && (pace::is_late_for_its_reply(reads.clock.now, &work, &self.context.view)
+                || self.pace.must_hold_back(now, &work, &self.replicas[index], &self.context));
         let admission = match is_withheld || is_held_back {
             true => Admission::Soon,
             false => self.admit_run(now, index, &work, &reads, outcome.added_bytes, is_full),
         };
         if !matches!(admission, Admission::Now) {
             if is_long {
-                self.discard(outcome);
+                self.outbox.discard(outcome);
             }
             self.evictor.put_off_retry(now + 2 * now.since(reads.clock.now));
             return match admission {
-                Admission::Never if !is_full && now < self.lease_until => self.execute_run(now, partition, work, true),
+                Admission::Never if !is_full && self.context.has_lease(now) => {
+                    self.execute_run(now, partition, work, true)
+                }
                 _ if is_held_back => self.wait_or_refuse(now, work),
                 _ => self.wait(work),
             };
         }
-        self.spend_room_for_reply(now, index, &work);
+        self.pace.spend_for_reply(now, &work, &self.replicas[index], &self.context.view);
         self.note_loans(index, &outcome);
-        self.note_for_waiters(now, partition, run, &outcome);
-        self.runs.hold_work += outcome.changes.len() + outcome.pieces.len();
-        let (request, unix_micros) = (self.begin_writing(now, &work), self.unix_micros(now));
+        self.waiters.note_run(now, partition, run, &outcome, &self.context, &mut self.outbox);
+        self.hold_work.add(outcome.changes.len() + outcome.pieces.len());
+        let request = self.begin_writing(now, &work);
+        let unix_micros = self.unix_micros(now);
         let finished = FinishedRun { request, attempt: *attempt, once, run, reads, outcome };
         self.with_replica(now, partition, |replica, out| replica.finish_run(now, unix_micros, finished, out));
         #[cfg(feature = "sim")]
-        self.on_run_ordered(index);
+        self.publications.on_run_ordered(&self.replicas[index], &mut self.outbox);
         self.wake_waiters(now);
     }
 }
 
-/// Fetches the records of a pipeline from memory together. Most commands name their key first.
+/// Prefetches the records of a pipeline's keys together. It takes each command's first argument for its key, which is
+/// true for most commands.
 fn prefetch(replica: &Replica, run: &Run) {
     let calls = run.steps.iter().take(PREFETCHED_STEPS.end).filter_map(|step| step.calls().first());
     let mut names: Vec<&[u8]> = calls.filter_map(|call| call.words.iter().nth(1)).collect();
@@ -589,12 +653,7 @@ fn prefetch(replica: &Replica, run: &Run) {
     Table::prefetch(&keys.iter().map(|key| (replica.table(), key)).collect::<Vec<_>>());
 }
 
-/// Whether `work` is a run with a script.
-pub(super) fn has_script(work: &Work) -> bool {
-    matches!(&work.request.operation, Operation::Run(_, run) if run.steps.iter().any(Step::has_script))
-}
-
-/// Whether a run that changes nothing needs neither an interpreter nor the primary's uncommitted effects.
+/// Whether a read-only run can be answered from committed data alone, without a script's interpreter.
 pub(super) fn only_reads_keys(run: &Run) -> bool {
     run.steps.iter().all(|step| !step.has_script() && !needs_order(step))
 }
@@ -607,7 +666,8 @@ fn begins_with_script(run: &Run) -> bool {
     run.steps.first().is_some_and(Step::has_script)
 }
 
-/// Whether a step must see uncommitted effects although it only reads. A watch must miss none of them.
+/// Whether a step must see uncommitted effects even if it only reads. For example, a watch must not miss a write that
+/// is ordered and not yet committed.
 const fn needs_order(step: &Step) -> bool {
     match step {
         Step::Call(_) => false,
@@ -620,6 +680,7 @@ fn serves_in(replica: &Replica, epoch: Epoch) -> bool {
     replica.is_serving() && replica.status().epoch == epoch
 }
 
+/// The error for a request whose time ran out behind a turn or a large change. The request has not begun.
 pub(super) fn kept_busy(partition: PartitionId) -> Error {
     Error::DeadlineBefore(format!("{KEPT_BUSY}{partition} busy"))
 }
@@ -640,6 +701,7 @@ fn check_place(places: &KeyPlaces, partition: PartitionId, key: &Key) -> Result<
     Err(Failure::generic(detail))
 }
 
+/// Answers a query of a draft: from the cursors, the numbers of subscribers, or the replica.
 fn answer(
     replica: &mut Replica,
     cursors: &mut Cursors,

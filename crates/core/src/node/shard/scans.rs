@@ -1,23 +1,24 @@
-//! How fast a shard fills learners.
+//! Decides when a shard's primaries may send chunks of their tables to learners. Filling one learner is a *scan*.
 //!
 //! | learner of a partition | is filled | why |
 //! |---|---|---|
-//! | that has lost a copy | as fast as the learner can take it, with a limit of bytes under way; if there are clients, in turns with short pauses | the next failure could take the last copy |
-//! | with enough copies, after nodes came or went | in turns with longer pauses, and with a limit of bytes a second | nothing is in danger, so clients shouldn't notice |
+//! | that has lost a copy (*hurried*) | as fast as the learner can take it, with a limit of bytes under way; if there are clients, in bursts with short rests | the next failure could take the last copy |
+//! | with enough copies, after nodes came or went | in bursts with longer rests, and with a limit of bytes a second | nothing is in danger, so clients shouldn't notice |
 //!
-//! Scans use the same connections as live replication and client requests. Those wait for the data that was sent before
-//! them, so the bytes under way are limited. A *turn* is one chunk of a partition, or several small partitions
+//! Scans use the same connections as live replication and client requests, which wait for all data that was sent before
+//! them. So the bytes under way are limited. A *burst* is one chunk of a partition, or several small partitions
 //! together. One by one, thousands of small partitions would take longer to contact than to fill.
 //!
-//! The pause after a turn leaves the processors of both nodes to other work. It lasts a multiple of the turn's time. So
+//! The *rest* after a burst leaves the processors of both nodes to other work. It lasts a multiple of the burst's time. So
 //! it is short on idle machines, and longer when chunks wait for other work. It is also longer while clients use this
 //! shard.
 //!
-//! A *large* partition takes no turns, or gigabytes would have a single copy for minutes. It has several chunks under way,
-//! or one short one while it is written, and only bytes a second limit it. Small partitions that have lost a copy come before it.
+//! A *large* partition isn't sent in bursts, or gigabytes would have a single copy for minutes. It has several chunks under
+//! way, or one short chunk while it is written, and only a limit of bytes a second slows it. Small partitions that have lost a
+//! copy come before it.
 //!
-//! Waiting learners are in queues. A learner of the second kind is contacted only when its turn comes,
-//! because it gets all new effects from then on. A scan that has begun continues before another one begins.
+//! Waiting scans are in queues. A learner that isn't hurried is contacted only when its scan begins, because it gets all new
+//! effects from then on. A scan that has begun continues before another one begins.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -28,26 +29,27 @@ use crate::replica::{CHUNK_COSTS, Message, Replica, ScanPermit, ScanWaits};
 
 /// The cost of contacting a learner, in bytes. Each contact also causes entries in the control log.
 const GREETING_COSTS: u64 = 16 << 10;
-/// The budget of a turn, in bytes. A whole chunk fills it.
-const TURN_COSTS: u64 = 256 << 10;
-/// The pause after a turn, as a multiple of the turn's time, and its upper limit.
+/// The budget of a burst, in bytes. A whole chunk fills it.
+const BURST_COSTS: u64 = 256 << 10;
+/// The rest after a burst, as a multiple of the burst's time, and its upper limit.
 const RESTS: Rests = Rests { times: 2, at_most: Duration::from_millis(50) };
-/// The same if clients have used this shard lately. Dozens of shards may share the processors with them, and only one
-/// or two turns should happen at the same time. The upper limit is for slow processors. Longer pauses would double the
-/// time of a move there, and writes would gain nothing.
+/// The rest if clients have used this shard lately. Dozens of shards may share the processors with the clients, and
+/// only one or two bursts should happen at the same time. The upper limit is for slow processors: longer rests would
+/// double the time of a move there, and writes would gain nothing.
 const RESTS_BESIDE_CLIENTS: Rests = Rests { times: 32, at_most: Duration::from_millis(300) };
-/// The same for lost copies. Without pauses, they would be made five times as fast, but one write in a hundred would
-/// take fifteen times as long. The upper limit is for thousands of small partitions. With longer pauses, a restarted
-/// node would lack its copies for more than two seconds.
+/// The rest for partitions that have lost a copy. Without rests, the copies would be made five times as fast, but one
+/// write in a hundred would take fifteen times as long. The upper limit is for thousands of small partitions: with
+/// longer rests, a restarted node would lack its copies for more than two seconds.
 const RESTS_IN_A_HURRY: Rests = Rests { times: 7, at_most: Duration::from_millis(10) };
 /// The bytes a second for lost copies of large partitions, if clients have used this shard lately.
 const LARGE_BYTES_PER_SECOND: u64 = 384 << 20;
 /// How long a client's request counts as recent.
 const ASKED_LATELY: Duration = Duration::from_secs(1);
-/// A turn without acks for this long doesn't stop the others any more.
+/// A burst that has had no acks for this long doesn't delay other scans any more.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(1);
-/// How long unused allowance is kept. Also the longest time in which the allowance makes up for urgent scans.
+/// How long unused allowance is kept.
 const SAVES_UP_FOR: Duration = Duration::from_millis(5);
+/// Hurried scans use the allowance without waiting for it. Other scans then wait at most this long to make up for that.
 const OWES_AT_MOST: Duration = Duration::from_secs(1);
 
 /// The scans of one shard that are under way or waiting.
@@ -57,13 +59,16 @@ const OWES_AT_MOST: Duration = Duration::from_secs(1);
 pub(super) struct Scans {
     under_way_max: u64,
     under_way: u64,
+    /// The bytes of tables that this process has sent to learners from this shard.
+    sent_bytes: u64,
+    /// Limits the scans that aren't hurried.
     allowance: RateLimiter,
-    /// The same for lost copies of large partitions.
+    /// Limits the scans of large partitions that have lost a copy.
     large_allowance: RateLimiter,
     /// The large partition that [`Scans::next`] has just returned.
     granted: Option<u16>,
-    turn: Option<Turn>,
-    /// When the next urgent turn may begin.
+    burst: Option<Burst>,
+    /// When the next urgent burst may begin.
     hurried_at: Instant,
     /// When a client last used this shard.
     asked_at: Option<Instant>,
@@ -76,7 +81,7 @@ pub(super) struct Scans {
 
 /// Learners that are filled together before the next pause.
 #[derive(Debug)]
-struct Turn {
+struct Burst {
     begun: Instant,
     is_hurried: bool,
     /// The partitions with bytes under way.
@@ -93,11 +98,11 @@ struct Rests {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Partition {
-    /// Whether it has lost a copy that isn't replaced yet.
+    /// Whether the partition has lost a copy that isn't replaced yet.
     is_short: bool,
     is_large: bool,
     is_queued: bool,
-    /// Its cost in a turn, in bytes.
+    /// What the partition's next chunk costs in a burst, in bytes.
     costs: u64,
 }
 
@@ -107,7 +112,8 @@ impl Scans {
         Self {
             under_way_max,
             under_way: 0,
-            turn: None,
+            sent_bytes: 0,
+            burst: None,
             hurried_at: Instant::ZERO,
             asked_at: None,
             allowance: RateLimiter { per_second, spent_until: Instant::ZERO },
@@ -120,12 +126,16 @@ impl Scans {
         }
     }
 
-    /// Forgets everything, because there are no replicas any more.
+    /// Forgets all scans, because there are no replicas any more.
     pub(super) fn forget(&mut self) {
-        *self = Self::new(self.under_way_max, self.allowance.per_second);
+        *self = Self { sent_bytes: self.sent_bytes, ..Self::new(self.under_way_max, self.allowance.per_second) };
     }
 
-    /// The record of the partition at `index` has changed. It should have `wanted` copies.
+    pub(super) const fn sent_bytes(&self) -> u64 {
+        self.sent_bytes
+    }
+
+    /// The record of the partition at `index` has changed. The partition should have `wanted` copies.
     pub(super) fn note_copies(
         &mut self,
         index: usize,
@@ -156,17 +166,17 @@ impl Scans {
         }
     }
 
-    /// What the replica at `index` may send now, with `own` bytes under way. If clients need the processors, it must be
-    /// its turn.
+    /// What the replica at `index` may send now, with `own` bytes under way. Unless its scan is hurried and the shard
+    /// has no clients, the replica must belong to the current burst.
     pub(super) fn permit(&mut self, now: Instant, index: usize, own: u64) -> ScanPermit {
         let Partition { is_short: is_hurried, is_large, .. } = *self.partition(index);
         if is_large {
             return ScanPermit { may_send: self.granted == Some(index as u16), is_hurried, ..ScanPermit::default() };
         }
         let fits = self.under_way.saturating_sub(own) < self.under_way_max;
-        let is_its_turn = own == 0 && self.turn.as_ref().is_some_and(|turn| turn.members.contains(&(index as u16)));
-        let needs_no_turn = is_hurried && !self.is_beside_clients(now);
-        ScanPermit { may_send: fits && (needs_no_turn || is_its_turn), is_hurried, ..ScanPermit::default() }
+        let is_in_burst = own == 0 && self.burst.as_ref().is_some_and(|burst| burst.members.contains(&(index as u16)));
+        let needs_no_burst = is_hurried && !self.is_beside_clients(now);
+        ScanPermit { may_send: fits && (needs_no_burst || is_in_burst), is_hurried, ..ScanPermit::default() }
     }
 
     fn is_beside_clients(&self, now: Instant) -> bool {
@@ -178,8 +188,9 @@ impl Scans {
         self.asked_at = Some(now);
     }
 
-    /// Counts a message to another replica, with `filling_bytes` of a table.
+    /// Counts a message to another replica against the allowances. The message carries `filling_bytes` of a table.
     pub(super) fn charge(&mut self, message: &Message, filling_bytes: u64) {
+        self.sent_bytes += filling_bytes;
         match message {
             Message::ScanChunk { .. } => {
                 self.allowance.take(filling_bytes + CHUNK_COSTS);
@@ -192,18 +203,18 @@ impl Scans {
         }
     }
 
-    /// Notes that the bytes under way of the replica at `index` have changed from `before` to `after`, and whether it
-    /// waits.
+    /// Notes that the replica at `index` has `after` bytes under way instead of `before`. Queues the replica if it
+    /// `waits` to send more.
     pub(super) fn note(&mut self, now: Instant, index: usize, before: u64, after: u64, waits: Option<ScanWaits>) {
         self.under_way = self.under_way - before + after;
         if after == 0 {
-            self.leave_turn(now, index);
+            self.leave_burst(now, index);
         }
         let partition = self.partition(index);
         let Some(waits) = waits.filter(|_| !partition.is_queued) else { return };
         partition.is_queued = true;
         let greeting_costs = if waits.has_begun { 0 } else { GREETING_COSTS };
-        partition.costs = (waits.bytes + CHUNK_COSTS).min(TURN_COSTS) + greeting_costs;
+        partition.costs = (waits.bytes + CHUNK_COSTS).min(BURST_COSTS) + greeting_costs;
         let queue = self.queue_of(index);
         match waits.has_begun {
             true => queue.push_front(index as u16),
@@ -211,14 +222,16 @@ impl Scans {
         }
     }
 
-    /// The partition at `index` has nothing under way any more. After the last one of a turn, the pause begins.
-    fn leave_turn(&mut self, now: Instant, index: usize) {
-        let Some(turn) = &mut self.turn else { return };
-        let count = turn.members.len();
-        turn.members.retain(|&member| usize::from(member) != index);
-        if turn.members.is_empty() && count > 0 {
-            let (took, is_hurried) = (now.since(turn.begun), turn.is_hurried);
-            self.turn = None;
+    /// The partition at `index` has nothing under way any more. If it was the last member of the burst, the rest
+    /// begins.
+    fn leave_burst(&mut self, now: Instant, index: usize) {
+        let Some(burst) = &mut self.burst else { return };
+        let count = burst.members.len();
+        burst.members.retain(|&member| usize::from(member) != index);
+        if burst.members.is_empty() && count > 0 {
+            let took = now.since(burst.begun);
+            let is_hurried = burst.is_hurried;
+            self.burst = None;
             let rests = match (is_hurried, self.is_beside_clients(now)) {
                 (true, _) => RESTS_IN_A_HURRY,
                 (false, true) => RESTS_BESIDE_CLIENTS,
@@ -237,10 +250,10 @@ impl Scans {
         }
         let next = match self.hurried.is_empty() && self.hurried_large.is_empty() {
             true => None,
-            false => self.next_in_turns(now, true).or_else(|| self.next_large(now)),
+            false => self.next_in_bursts(now, true).or_else(|| self.next_large(now)),
         };
         let is_none_urgent = self.hurried.is_empty() && self.hurried_large.is_empty();
-        let next = next.or_else(|| is_none_urgent.then(|| self.next_in_turns(now, false))?)?;
+        let next = next.or_else(|| is_none_urgent.then(|| self.next_in_bursts(now, false))?)?;
         let partition = self.partition(usize::from(next));
         partition.is_queued = false;
         self.granted = partition.is_large.then_some(next);
@@ -256,53 +269,53 @@ impl Scans {
         self.large_allowance.is_left(now).then(|| self.hurried_large.pop_front())?
     }
 
-    /// The next partition of one of the other queues.
-    fn next_in_turns(&mut self, now: Instant, is_hurried: bool) -> Option<u16> {
+    /// The next partition from the queue of small hurried scans, or from the queue of unhurried ones.
+    fn next_in_bursts(&mut self, now: Instant, is_hurried: bool) -> Option<u16> {
         let queue = if is_hurried { &mut self.hurried } else { &mut self.unhurried };
         let first = first_queued(queue, &self.partitions)?;
         let Partition { is_large, costs, .. } = *self.partition(usize::from(first));
-        let needs_turn = !is_hurried || self.is_beside_clients(now);
-        // Asking for a whole turn lets a large partition wait for the present one.
-        if needs_turn && !self.may_take_turn(now, is_hurried, if is_large { TURN_COSTS } else { costs }) {
+        let needs_burst = !is_hurried || self.is_beside_clients(now);
+        // A large partition asks for a whole burst's budget, so it waits until the present burst has ended.
+        if needs_burst && !self.may_take_burst(now, is_hurried, if is_large { BURST_COSTS } else { costs }) {
             return None;
         }
-        if needs_turn && !is_large {
-            let turn = self.turn.get_or_insert(Turn { begun: now, is_hurried, members: Vec::new(), costs: 0 });
-            turn.members.push(first);
-            turn.costs += costs;
+        if needs_burst && !is_large {
+            let burst = self.burst.get_or_insert(Burst { begun: now, is_hurried, members: Vec::new(), costs: 0 });
+            burst.members.push(first);
+            burst.costs += costs;
         }
         if is_hurried { self.hurried.pop_front() } else { self.unhurried.pop_front() }
     }
 
-    /// Whether a learner with these `costs` may be filled now, in the present turn or a new one.
-    fn may_take_turn(&mut self, now: Instant, is_hurried: bool, costs: u64) -> bool {
-        if let Some(turn) = self.turn_before(is_hurried)
-            && now.since(turn.begun) < GIVEN_UP_AFTER
+    /// Whether a learner with these `costs` may be filled now, in the present burst or a new one.
+    fn may_take_burst(&mut self, now: Instant, is_hurried: bool, costs: u64) -> bool {
+        if let Some(burst) = self.burst_before(is_hurried)
+            && now.since(burst.begun) < GIVEN_UP_AFTER
         {
-            return turn.costs + costs <= TURN_COSTS;
+            return burst.costs + costs <= BURST_COSTS;
         }
-        self.turn = None;
+        self.burst = None;
         if is_hurried { self.hurried_at <= now } else { self.allowance.is_left(now) }
     }
 
-    /// The turn that must end first. Urgent scans don't wait for others.
-    fn turn_before(&self, is_hurried: bool) -> Option<&Turn> {
-        self.turn.as_ref().filter(|turn| turn.is_hurried || !is_hurried)
+    /// The burst that a new scan has to wait for. A hurried scan doesn't wait for an unhurried burst.
+    fn burst_before(&self, is_hurried: bool) -> Option<&Burst> {
+        self.burst.as_ref().filter(|burst| burst.is_hurried || !is_hurried)
     }
 
     /// When the next waiting scan may continue if nothing else happens.
-    pub(super) fn go_on_at(&self) -> Instant {
+    pub(super) fn due_at(&self) -> Instant {
         if self.under_way >= self.under_way_max {
             return Instant::FAR;
         }
-        let turn_at = |is_hurried, rested_at: Instant| {
-            self.turn_before(is_hurried).map_or(rested_at, |turn| rested_at.max(turn.begun + GIVEN_UP_AFTER))
+        let burst_at = |is_hurried, rested_at: Instant| {
+            self.burst_before(is_hurried).map_or(rested_at, |burst| rested_at.max(burst.begun + GIVEN_UP_AFTER))
         };
         let large_at = if self.hurried_large.is_empty() { Instant::FAR } else { self.large_allowance.spent_until };
         if !self.hurried.is_empty() {
-            turn_at(true, self.hurried_at).min(large_at)
+            burst_at(true, self.hurried_at).min(large_at)
         } else if self.hurried_large.is_empty() && !self.unhurried.is_empty() {
-            turn_at(false, self.allowance.spent_until)
+            burst_at(false, self.allowance.spent_until)
         } else {
             large_at
         }
@@ -326,7 +339,8 @@ impl Scans {
     }
 }
 
-/// The first partition in `queue` that still waits. One that has become urgent is in two queues.
+/// The first partition in `queue` that still waits. A partition that became hurried while it waited is in two queues,
+/// so an entry may be outdated.
 fn first_queued(queue: &mut VecDeque<u16>, partitions: &[Partition]) -> Option<u16> {
     while queue.front().is_some_and(|first| !partitions[usize::from(*first)].is_queued) {
         queue.pop_front();
@@ -366,7 +380,7 @@ mod tests {
     use super::*;
 
     const CHUNK: u64 = 64 << 10;
-    const GOES_ON: ScanWaits = ScanWaits { has_begun: true, bytes: TURN_COSTS };
+    const GOES_ON: ScanWaits = ScanWaits { has_begun: true, bytes: BURST_COSTS };
 
     fn at(micros: u64) -> Instant {
         Instant::ZERO + Duration::from_secs(1) + Duration::from_micros(micros)
@@ -388,7 +402,7 @@ mod tests {
     fn send(scans: &mut Scans, now: Instant) -> Vec<usize> {
         let mut sent = Vec::new();
         while let Some(index) = scans.next(now) {
-            assert!(scans.permit(now, index, 0).may_send, "it is its turn");
+            assert!(scans.permit(now, index, 0).may_send, "the queue has let it go on");
             scans.note(now, index, 0, CHUNK, None);
             sent.push(index);
         }
@@ -396,36 +410,36 @@ mod tests {
     }
 
     fn wait(scans: &mut Scans, indices: impl IntoIterator<Item = usize>) {
-        let waits = ScanWaits { has_begun: false, bytes: TURN_COSTS };
+        let waits = ScanWaits { has_begun: false, bytes: BURST_COSTS };
         indices.into_iter().for_each(|index| scans.note(at(0), index, 0, 0, Some(waits)));
     }
 
     #[test]
-    fn without_hurry_one_chunk_is_under_way_at_a_time_and_a_rest_comes_after_it() {
+    fn an_unhurried_scan_has_one_chunk_under_way_and_rests_after_each() {
         let mut scans = scans(u64::MAX);
         wait(&mut scans, 0..3);
         assert_eq!(send(&mut scans, at(0)), [0]);
         assert!(!scans.permit(at(0), 1, 0).may_send);
         assert!(send(&mut scans, at(900)).is_empty(), "it is under way");
-        // Its next chunk waits like all others, but before scans that haven't begun.
+        // The next chunk of partition 0 waits like all others, but comes before scans that haven't begun.
         assert!(!scans.permit(at(900), 0, CHUNK).may_send);
         scans.note(at(1000), 0, CHUNK, 0, Some(GOES_ON));
-        assert_eq!((send(&mut scans, at(2999)), scans.go_on_at()), (vec![], at(3000)));
+        assert_eq!((send(&mut scans, at(2999)), scans.due_at()), (vec![], at(3000)));
         assert_eq!(send(&mut scans, at(3000)), [0]);
         scans.note(at(3100), 0, CHUNK, 0, None);
         assert_eq!((send(&mut scans, at(3299)), send(&mut scans, at(3300))), (vec![], vec![1]));
     }
 
     #[test]
-    fn small_partitions_share_a_turn_and_a_large_one_has_its_own() {
+    fn small_partitions_share_a_burst_and_a_large_one_has_its_own() {
         let mut scans = scans(u64::MAX);
-        let small = ScanWaits { has_begun: false, bytes: TURN_COSTS / 3 - GREETING_COSTS - CHUNK_COSTS };
+        let small = ScanWaits { has_begun: false, bytes: BURST_COSTS / 3 - GREETING_COSTS - CHUNK_COSTS };
         (0..5).for_each(|index| scans.note(at(0), index, 0, 0, Some(small)));
         assert_eq!(send(&mut scans, at(0)), [0, 1, 2]);
         scans.note(at(100), 1, CHUNK, 0, None);
-        assert!(send(&mut scans, at(100)).is_empty(), "completed scans still count in the turn");
+        assert!(send(&mut scans, at(100)).is_empty(), "completed scans still count in the burst");
         scans.note(at(200), 0, CHUNK, 0, None);
-        // The last one is larger than expected. Its rest comes first in the next turn, alone.
+        // Partition 2 is larger than expected. Its next chunk comes first in the next burst, alone.
         scans.note(at(1000), 2, CHUNK, 0, Some(GOES_ON));
         assert_eq!((send(&mut scans, at(2999)), send(&mut scans, at(3000))), (vec![], vec![2]));
         scans.note(at(3000), 2, CHUNK, 0, None);
@@ -447,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn without_hurry_no_more_than_so_much_is_sent_in_a_second() {
+    fn unhurried_scans_keep_to_the_limit_of_bytes_a_second() {
         let mut scans = scans(10 * CHUNK);
         wait(&mut scans, 0..100);
         let mut sent = 0;
@@ -473,30 +487,31 @@ mod tests {
         );
         scans.note(at(1), 1, CHUNK, 0, None);
         assert_eq!(send(&mut scans, at(1)), [5]);
-        // It is complete again. Further copies aren't urgent.
+        // Partition 6 has all its copies again, so a further copy isn't hurried.
         scans.note_copies(6, Some(&with_copies(1)), &with_copies(2), 2);
         scans.note_copies(6, Some(&with_copies(2)), &with_copies(2), 3);
         assert!(!scans.permit(at(1), 6, 0).is_hurried && scans.permit(at(1), 7, 0).is_hurried);
     }
 
     #[test]
-    fn beside_clients_a_lost_copy_is_made_again_in_turns_before_all_others() {
+    fn beside_clients_a_lost_copy_is_made_again_in_bursts_before_all_others() {
         let mut scans = scans(u64::MAX);
         wait(&mut scans, 0..1);
         assert_eq!(send(&mut scans, at(0)), [0]);
         scans.note_request(at(0));
         (1..3).for_each(|index| scans.note_copies(index, Some(&with_copies(2)), &with_copies(1), 2));
         (1..4).for_each(|index| scans.note(at(0), index, 0, 0, Some(GOES_ON)));
-        assert_eq!(send(&mut scans, at(0)), [2], "it doesn't wait for turns that aren't urgent");
+        assert_eq!(send(&mut scans, at(0)), [2], "it doesn't wait for bursts that aren't urgent");
         scans.note(at(1000), 0, CHUNK, 0, None);
         scans.note(at(1000), 2, CHUNK, 0, None);
-        assert_eq!((send(&mut scans, at(7999)), scans.go_on_at()), (vec![], at(8000)));
+        assert_eq!((send(&mut scans, at(7999)), scans.due_at()), (vec![], at(8000)));
         assert_eq!(send(&mut scans, at(8000)), [1]);
     }
 
     /// The bytes that large partition 0 sends in a second beside clients, if acks take a millisecond.
     fn sent_by_large(scans: &mut Scans) -> u64 {
-        let (mut sent, mut under_way) = (0, 0);
+        let mut sent = 0;
+        let mut under_way = 0;
         scans.note_size(0, true);
         for millis in 0..1000 {
             let now = at(1000 * millis);
@@ -508,11 +523,11 @@ mod tests {
                 let (epoch, attach) = Default::default();
                 let chunk =
                     Message::ScanChunk { epoch, attach, after: None, records: vec![], last: false, recent: vec![] };
-                scans.charge(&chunk, TURN_COSTS - CHUNK_COSTS);
-                scans.note(now, 0, under_way, under_way + TURN_COSTS, Some(GOES_ON));
-                (sent, under_way) = (sent + TURN_COSTS, under_way + TURN_COSTS);
+                scans.charge(&chunk, BURST_COSTS - CHUNK_COSTS);
+                scans.note(now, 0, under_way, under_way + BURST_COSTS, Some(GOES_ON));
+                (sent, under_way) = (sent + BURST_COSTS, under_way + BURST_COSTS);
             }
-            assert!(under_way <= scans.under_way_max && scans.go_on_at() > now);
+            assert!(under_way <= scans.under_way_max && scans.due_at() > now);
         }
         sent
     }
@@ -527,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn small_partitions_that_have_lost_a_copy_come_before_a_large_one_which_uses_their_rests() {
+    fn small_hurried_partitions_come_before_a_large_one_which_sends_during_their_rests() {
         let mut scans = scans(u64::MAX);
         scans.note_request(at(0));
         scans.note_size(0, true);
@@ -544,16 +559,16 @@ mod tests {
         let mut scans = scans(u64::MAX);
         wait(&mut scans, 0..2);
         assert_eq!(send(&mut scans, at(0)), [0]);
-        assert_eq!(scans.go_on_at(), at(0) + GIVEN_UP_AFTER);
+        assert_eq!(scans.due_at(), at(0) + GIVEN_UP_AFTER);
         assert_eq!(send(&mut scans, at(0) + GIVEN_UP_AFTER), [1]);
     }
 
     #[test]
-    fn after_a_burst_of_hurried_chunks_the_others_wait_for_a_bounded_time() {
+    fn after_many_hurried_chunks_unhurried_scans_wait_for_a_bounded_time() {
         let mut scans = scans(1);
         scans.allowance.take(u64::MAX);
         wait(&mut scans, 0..1);
         assert!(send(&mut scans, at(0)).is_empty());
-        assert_eq!(scans.go_on_at(), at(0) + OWES_AT_MOST);
+        assert_eq!(scans.due_at(), at(0) + OWES_AT_MOST);
     }
 }

@@ -1,9 +1,11 @@
 //! How long a turn may take.
 //!
-//! Its thread counts processor time, so a busy machine costs it nothing. The clock only bounds a machine that stands still.
+//! A turn's thread counts processor time, so a busy machine doesn't shorten the turn. The limit by the clock only
+//! matters on a machine that stands still.
 //!
-//! A script that has used up its time has kept its partition's writers waiting for nothing. So for a while that partition's
-//! scripts get less, and less again with each that runs out. That bounds endless scripts without knowing their clients.
+//! A script that runs out of time has kept its partition's writers waiting for nothing. So for a while that partition's
+//! scripts get less time, and less again after each further overrun. That limits the harm of endless scripts without
+//! knowing which client sends them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,21 +14,21 @@ use jumpgate_types::base::{Instant, PartitionId};
 
 /// The time for a turn of commands: enough to sort or add a million members.
 pub const COMMAND_TIME_MAX: Duration = Duration::from_secs(5);
-/// The time for a script below level 4, and after one has run out of time.
+/// The time for a script below level 4, and after a script in the same partition has run out of time.
 pub(super) const SHORT_SCRIPT_TIME: Duration = Duration::from_millis(500);
-/// Scripts get no less, however many have run out.
+/// The least time for a script, however many scripts have run out of time.
 const SCRIPT_TIME_MIN: Duration = Duration::from_millis(50);
-/// For so long after the first one, scripts get less time. Later ones don't prolong that, or a long script that is sent again and
-/// again would never get its time back.
+/// How long scripts get less time after the first overrun. Later overruns don't prolong this, or a long script that is
+/// sent again and again would never get its full time back.
 const SHORT_FOR: Duration = Duration::from_secs(60);
-/// A turn gets this much more for each key that it uses, up to a million.
+/// A turn gets this much more time for each key that it uses, for up to [`KEYS_MAX`] keys.
 const TIME_PER_KEY: Duration = Duration::from_micros(10);
 const KEYS_MAX: u32 = 1 << 20;
 /// By the clock a turn may take this many times its processor time.
 pub(super) const CLOCK_FACTOR: u32 = 3;
 
-/// The time of a turn that began with `time`, and has used so many `keys`. A short time grows less, or an endless script could
-/// earn more than it spends.
+/// The time of a turn that began with `time`, and has used so many `keys`. A short `time` grows less with each key, or
+/// an endless script could earn more time than it spends.
 pub(super) fn with_keys(time: Duration, keys: u32) -> Duration {
     time + (TIME_PER_KEY * keys.min(KEYS_MAX)).mul_f64(time.div_duration_f64(COMMAND_TIME_MAX).min(1.0))
 }
@@ -61,7 +63,8 @@ mod tests {
 
     #[test]
     fn endless_scripts_get_ever_less_time_in_their_partition_for_one_minute() {
-        let (mut overruns, at) = (Overruns::default(), |seconds| Instant::ZERO + Duration::from_secs(seconds));
+        let mut overruns = Overruns::default();
+        let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
         let ms = |overruns: &Overruns, second, partition| {
             overruns.script_time(at(second), PartitionId(partition), COMMAND_TIME_MAX).as_millis()
         };

@@ -1,4 +1,4 @@
-//! Checks of a request against the limits, the cluster's level, and what one partition can do as a whole.
+//! Checks a request against the limits and the cluster's level, and checks that one partition can execute all of it.
 
 use std::collections::BTreeSet;
 
@@ -6,107 +6,107 @@ use jumpgate_types::api::{BatchPart, Change, ContentType, Error, Idempotency, Ke
 use jumpgate_types::base::{KeyHash, PartitionId, limits};
 use jumpgate_types::redis::{Attempt, Run};
 
-use super::ShardCore;
+use super::context::Context;
 
-impl ShardCore {
-    pub(super) fn check(&self, request: &Request) -> Result<(), Error> {
-        let options = &self.options;
-        if let Some(key) = request.operation.key().filter(|key| self.is_too_long(key)) {
-            let (bytes, most) = (key.name().len(), options.key_bytes_max);
-            return Err(Error::BadRequest(format!("the key has {bytes} bytes; at most {most} are allowed")));
-        }
-        match &request.operation {
-            operation if value_bytes(operation) > options.value_bytes_max => {
-                let bytes = value_bytes(operation) as u64;
-                Err(Error::ValueTooLarge { bytes, bytes_max: options.value_bytes_max as u64 })
-            }
-            Operation::Change { key, change: Change::Rewrite { expiry_of, .. }, .. } if expiry_of != key => {
-                Err(foreign_expiry(expiry_of))
-            }
-            Operation::Put { key, .. } | Operation::Change { key, .. } if !key.is_storable() => Err(no_value()),
-            Operation::Delete { key, .. } if !key.is_storable() && key.whole_database().is_none() => Err(no_value()),
-            operation if brings_head(operation) => {
-                Err(Error::BadRequest("only Redis' commands write a collection".to_owned()))
-            }
-            Operation::Batch(parts) => self.check_batch(parts),
-            Operation::Run(attempt, run) if !is_sound_run(*attempt, run, request.once) => {
-                Err(Error::BadRequest("a run needs a step, and a gateway's idempotency key if it may write".to_owned()))
-            }
-            list @ Operation::List { .. } if list.level() > self.view.level => match self.view.settings {
-                Some(_) => Err(needs_upgrade()),
-                None => Err(Error::NoQuorum("this node knows no cluster yet".to_owned())),
-            },
-            Operation::List { limit, .. } if *limit == 0 || *limit as usize > limits::PAGE_ITEMS_MAX => {
-                let most = limits::PAGE_ITEMS_MAX;
-                Err(Error::BadRequest(format!("limit is {limit}; a page has 1 to {most} keys")))
-            }
-            _ if self.requests() >= options.requests_max => {
-                Err(Error::Busy(format!("{} requests are waiting", options.requests_max)))
-            }
-            _ => Ok(()),
-        }
+/// Checks what can be checked before the request's partition is known. `pending` other requests are unanswered.
+pub(super) fn check(request: &Request, pending: usize, context: &Context) -> Result<(), Error> {
+    let options = &context.options;
+    if let Some(key) = request.operation.key().filter(|key| is_too_long(key, context)) {
+        let bytes = key.name().len();
+        let most = options.key_bytes_max;
+        return Err(Error::BadRequest(format!("the key has {bytes} bytes; at most {most} are allowed")));
     }
-
-    /// Whether `key` is beyond the configured limit. That holds only for the main key space.
-    #[inline]
-    pub(super) fn is_too_long(&self, key: &Key) -> bool {
-        let most = self.options.key_bytes_max;
-        key.as_bytes().len() > most && key.space() == KeySpace::Main && key.name().len() > most
-    }
-
-    /// Whether a batch is within the limits, and has each key once.
-    fn check_batch(&self, parts: &[BatchPart]) -> Result<(), Error> {
-        let options = &self.options;
-        let mut keys = BTreeSet::new();
-        let twice = parts.iter().find(|part| !keys.insert(part.key.as_bytes()));
-        let too_long = parts.iter().filter(|part| self.is_too_long(&part.key)).map(|part| part.key.name().len()).max();
-        let foreign = parts.iter().find_map(|part| match &part.change {
-            Some(Change::Rewrite { expiry_of, .. }) if !keys.contains(expiry_of.as_bytes()) => Some(expiry_of),
-            _ => None,
-        });
-        if parts.is_empty() || parts.len() > limits::BATCH_OPS_MAX {
-            let most = limits::BATCH_OPS_MAX;
-            Err(Error::BadRequest(format!("an atomic batch has 1 to {most} operations, and this one {}", parts.len())))
-        } else if let Some(part) = twice {
-            Err(Error::BadRequest(format!("an atomic batch has each key once, and this one has {} twice", part.key)))
-        } else if let Some(longest) = too_long {
-            let most = options.key_bytes_max;
-            Err(Error::BadRequest(format!("a key has {longest} bytes; at most {most} are allowed")))
-        } else if !parts.iter().all(|part| part.key.is_storable()) {
-            Err(no_value())
-        } else if let Some(key) = foreign {
-            Err(foreign_expiry(key))
-        } else if self.requests() >= options.requests_max {
+    match &request.operation {
+        operation if value_bytes(operation) > options.value_bytes_max => {
+            let bytes = value_bytes(operation) as u64;
+            Err(Error::ValueTooLarge { bytes, bytes_max: options.value_bytes_max as u64 })
+        }
+        Operation::Change { key, change: Change::Rewrite { expiry_of, .. }, .. } if expiry_of != key => {
+            Err(foreign_expiry(expiry_of))
+        }
+        Operation::Put { key, .. } | Operation::Change { key, .. } if !key.is_storable() => Err(no_value()),
+        Operation::Delete { key, .. } if !key.is_storable() && key.whole_database().is_none() => Err(no_value()),
+        operation if brings_head(operation) => {
+            Err(Error::BadRequest("only Redis' commands write a collection".to_owned()))
+        }
+        Operation::Batch(parts) => check_batch(parts, pending, context),
+        Operation::Run(attempt, run) if !is_sound_run(*attempt, run, request.once) => {
+            Err(Error::BadRequest("a run needs a step, and a gateway's idempotency key if it may write".to_owned()))
+        }
+        list @ Operation::List { .. } if list.level() > context.view.level => match context.view.settings {
+            Some(_) => Err(needs_upgrade()),
+            None => Err(Error::NoQuorum("this node knows no cluster yet".to_owned())),
+        },
+        Operation::List { limit, .. } if *limit == 0 || *limit as usize > limits::PAGE_ITEMS_MAX => {
+            let most = limits::PAGE_ITEMS_MAX;
+            Err(Error::BadRequest(format!("limit is {limit}; a page has 1 to {most} keys")))
+        }
+        _ if pending >= options.requests_max => {
             Err(Error::Busy(format!("{} requests are waiting", options.requests_max)))
-        } else {
-            Ok(())
         }
-    }
-
-    /// Checks that all keys of a batch are in `partition`. Keys of different partitions can't change atomically.
-    pub(super) fn check_places(&self, partition: PartitionId, operation: &Operation) -> Result<(), Error> {
-        let Operation::Batch(parts) = operation else { return Ok(()) };
-        // Key spaces may share a partition, but only by chance.
-        let space = parts.first().map(|part| part.key.space()).unwrap_or_default();
-        if parts.iter().any(|part| part.key.space() != space) {
-            return Err(Error::BadRequest("an atomic batch has keys of one database, or of none".to_owned()));
-        }
-        if space == KeySpace::Main && self.view.key_hash() == Some(KeyHash::Xxh3) {
-            let why = "this cluster was founded by 0.1.0, and can't keep keys together: atomic batches need a new one";
-            return Err(Error::BadRequest(why.to_owned()));
-        }
-        let first = parts.first().map(|part| part.key.as_str()).unwrap_or_default();
-        let elsewhere = parts.iter().find(|part| self.view.partition_of(part.key.as_bytes()) != Some(partition));
-        elsewhere.map_or(Ok(()), |other| {
-            let other = &other.key;
-            Err(Error::BadRequest(format!(
-                "{first} and {other} are in different partitions; keys with the same {{tag}} can change together"
-            )))
-        })
+        _ => Ok(()),
     }
 }
 
-/// The bytes that an operation brings for values. Those of a batch count together, because they travel in one message.
+/// Whether `key` is longer than the configured limit, which applies only to the main key space.
+#[inline]
+pub(super) fn is_too_long(key: &Key, context: &Context) -> bool {
+    let most = context.options.key_bytes_max;
+    key.as_bytes().len() > most && key.space() == KeySpace::Main && key.name().len() > most
+}
+
+/// Whether a batch is within the limits, and has each key once.
+fn check_batch(parts: &[BatchPart], pending: usize, context: &Context) -> Result<(), Error> {
+    let options = &context.options;
+    let mut keys = BTreeSet::new();
+    let twice = parts.iter().find(|part| !keys.insert(part.key.as_bytes()));
+    let too_long = parts.iter().filter(|part| is_too_long(&part.key, context)).map(|part| part.key.name().len()).max();
+    let foreign = parts.iter().find_map(|part| match &part.change {
+        Some(Change::Rewrite { expiry_of, .. }) if !keys.contains(expiry_of.as_bytes()) => Some(expiry_of),
+        _ => None,
+    });
+    if parts.is_empty() || parts.len() > limits::BATCH_OPS_MAX {
+        let most = limits::BATCH_OPS_MAX;
+        Err(Error::BadRequest(format!("an atomic batch has 1 to {most} operations, and this one {}", parts.len())))
+    } else if let Some(part) = twice {
+        Err(Error::BadRequest(format!("an atomic batch has each key once, and this one has {} twice", part.key)))
+    } else if let Some(longest) = too_long {
+        let most = options.key_bytes_max;
+        Err(Error::BadRequest(format!("a key has {longest} bytes; at most {most} are allowed")))
+    } else if !parts.iter().all(|part| part.key.is_storable()) {
+        Err(no_value())
+    } else if let Some(key) = foreign {
+        Err(foreign_expiry(key))
+    } else if pending >= options.requests_max {
+        Err(Error::Busy(format!("{} requests are waiting", options.requests_max)))
+    } else {
+        Ok(())
+    }
+}
+
+/// Checks that all keys of a batch are in `partition`. Keys of different partitions can't change atomically.
+pub(super) fn check_places(partition: PartitionId, operation: &Operation, context: &Context) -> Result<(), Error> {
+    let Operation::Batch(parts) = operation else { return Ok(()) };
+    // Key spaces may share a partition, but only by chance.
+    let space = parts.first().map(|part| part.key.space()).unwrap_or_default();
+    if parts.iter().any(|part| part.key.space() != space) {
+        return Err(Error::BadRequest("an atomic batch has keys of one database, or of none".to_owned()));
+    }
+    if space == KeySpace::Main && context.view.key_hash() == Some(KeyHash::Xxh3) {
+        let why = "this cluster was founded by 0.1.0, and can't keep keys together: atomic batches need a new one";
+        return Err(Error::BadRequest(why.to_owned()));
+    }
+    let first = parts.first().map(|part| part.key.as_str()).unwrap_or_default();
+    let elsewhere = parts.iter().find(|part| context.view.partition_of(part.key.as_bytes()) != Some(partition));
+    elsewhere.map_or(Ok(()), |other| {
+        let other = &other.key;
+        Err(Error::BadRequest(format!(
+            "{first} and {other} are in different partitions; keys with the same {{tag}} can change together"
+        )))
+    })
+}
+
+/// The size of the values in `operation`. The values of a batch count together, because they travel in one message.
 fn value_bytes(operation: &Operation) -> usize {
     let of = |change: &Change| change.value().map_or(0, |value| value.len());
     match operation {
@@ -132,7 +132,7 @@ fn brings_head(operation: &Operation) -> bool {
     }
 }
 
-/// Only the keys of a write are known to be in its partition.
+/// The error for a write that takes its expiry from a `key` that it doesn't name. That key may be in another partition.
 fn foreign_expiry(key: &Key) -> Error {
     Error::BadRequest(format!("a value can't take the expiry of {key}, which the write doesn't name"))
 }

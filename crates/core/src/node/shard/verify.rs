@@ -1,20 +1,24 @@
-//! Regular checks of all copies of a shard, in two independent rounds:
+//! Finds damaged copies. Each shard checks all its copies regularly, in two independent rounds:
 //!
-//! - One **compares** copies. Each primary sends digests of its tables to its in-sync backups. A round takes one
-//!   `sync_interval`, however much data there is, because digests are always up to date. It also drops remembered
-//!   writes that are too old.
-//! - One **hashes** every record again. It also takes one `sync_interval` if that needs little of a core
-//!   ([`HASHED_PER_SECOND`]), and longer with more data. So the load of an idle node doesn't grow with its data. The
-//!   status has the age of the last complete round.
+//! - One round **compares** copies: each primary sends the digest of its table to its in-sync backups. This takes one
+//!   `sync_interval`, however much data there is, because digests are always up to date. The round also drops dedup
+//!   entries that are too old.
+//! - The other round **hashes** every record again, to find *rotten* records, whose bytes no longer match their checksum.
+//!   It also takes one `sync_interval` if that needs little of a core ([`HASHED_PER_SECOND`]), and longer with more data. So
+//!   the load of an idle node doesn't grow with its data. The status shows the age of the last complete round.
 //!
-//! Replicas handle what is found. Both rounds consist of many small steps, so they never hold the shard for long.
+//! The replicas repair what is found. Both rounds consist of many small steps, so they never hold the shard's lock for long.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use jumpgate_types::api::Key;
-use jumpgate_types::base::{Instant, NodeId, PartitionId, Rng};
+use jumpgate_types::base::{Instant, NodeId, PartitionId, Rng, Version};
 
+use super::context::Context;
+use super::outbox::Outbox;
+use super::replicas::Replicas;
 use super::{ShardCore, ShardOutput};
 use crate::node::message::{NodeMessage, PartitionDigest, PeerMessage};
 use crate::node::{ControlEvent, Load};
@@ -27,7 +31,7 @@ const STEP_EVERY_MIN: Duration = Duration::from_millis(10);
 const STEP_EVERY_MAX: Duration = Duration::from_millis(500);
 /// How soon the next step comes if one couldn't do everything that was due.
 const STEP_AGAIN_AFTER: Duration = Duration::from_millis(2);
-/// How often rotten records are asked for.
+/// How often a replica asks other copies for its rotten records.
 const ASK_EVERY: Duration = Duration::from_millis(150);
 /// The bytes that one step hashes, except for the last record. Small records take a few tenths of a millisecond.
 const STEP_BYTES_MAX: u64 = 512 << 10;
@@ -40,7 +44,7 @@ const HASHED_PER_SECOND: u64 = 32 << 20;
 const RECORD_BYTES: u64 = 1 << 10;
 /// The overhead of a partition.
 const PARTITION_BYTES: u64 = 256;
-/// How many damaged records are reported one by one within some time. Further ones are only counted.
+/// How many damaged records are reported one by one within [`NOTICES_EVERY`]. Further ones are only counted.
 const NOTICES_MAX: u32 = 10;
 const NOTICES_EVERY: Duration = Duration::from_secs(10);
 
@@ -48,15 +52,15 @@ const NOTICES_EVERY: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct Verifier {
     /// When the next step is due. Never if there are no partitions.
-    pub(super) step_at: Instant,
-    /// What was found. The sizes of tables aren't set here.
-    pub(super) load: Load,
+    step_at: Instant,
+    /// The counts of hashed and damaged records, and the time of the last complete check. The other fields aren't set here.
+    load: Load,
     rng: Rng,
     /// When the last step was done.
     stepped_at: Instant,
     comparing: Comparing,
     hashing: Hashing,
-    /// The rows of all tables, and the size that these had then.
+    /// The number of rows in all tables, and the size that the tables had when the rows were counted.
     rows: u64,
     rows_counted_at_bytes: u64,
     /// By index: when a backup's table was last known to equal its primary's. Meaningless for other roles.
@@ -65,14 +69,15 @@ pub(super) struct Verifier {
     rotten: BTreeSet<usize>,
     notices_since: Instant,
     notices: u32,
-    unsaid: u64,
+    /// The damaged records that were counted and not reported yet.
+    unreported: u64,
 }
 
 /// The comparing round.
 #[derive(Debug, Default)]
 struct Comparing {
     began_at: Instant,
-    /// Its length, with a random part, so that nodes don't work in step.
+    /// The round's length. It has a random part, so that nodes don't work in step.
     length: Duration,
     /// The next partition.
     index: usize,
@@ -82,11 +87,11 @@ struct Comparing {
 #[derive(Debug, Default)]
 struct Hashing {
     began_at: Instant,
-    /// Its shortest length, also with a random part.
+    /// The round's shortest length, also with a random part.
     length: Duration,
     /// The work that is due and not done, counted by [`work`]; negative if a step did more than was due.
     due: i64,
-    /// The current partition by index. `after` is the last key.
+    /// The index of the current partition, and the last key that was hashed in it.
     index: usize,
     after: Option<Key>,
 }
@@ -106,7 +111,27 @@ impl Verifier {
             rotten: BTreeSet::new(),
             notices_since: Instant::ZERO,
             notices: 0,
-            unsaid: 0,
+            unreported: 0,
+        }
+    }
+
+    pub(super) const fn due_at(&self) -> Instant {
+        self.step_at
+    }
+
+    pub(super) const fn load(&self) -> Load {
+        self.load
+    }
+
+    /// Begins the checks, if the shard has just got its replicas.
+    pub(super) fn maybe_begin(&mut self, now: Instant, context: &Context, replicas: &Replicas) {
+        if self.step_at == Instant::FAR && !replicas.is_empty() {
+            let interval = context.options.sync_interval;
+            self.equal_at = vec![now; replicas.len()];
+            self.begin_comparing(now, interval);
+            self.begin_hashing(now, interval);
+            self.stepped_at = now;
+            self.step_at = now + self.rng.duration(interval / steps_of_round(replicas));
         }
     }
 
@@ -116,12 +141,12 @@ impl Verifier {
         *self = Self { load, ..Self::new(self.rng.bits()) };
     }
 
-    /// A backup's table equals its primary's.
+    /// Notes that the table of the backup at `index` equals its primary's.
     pub(super) fn verified(&mut self, now: Instant, index: usize) {
         self.equal_at[index] = now;
     }
 
-    /// A replica has changed.
+    /// Notes whether the replica at `index` has become a backup, and whether it has rotten records.
     pub(super) fn note(&mut self, now: Instant, index: usize, changes: &Changes) {
         if changes.became_backup {
             // A filled table was hashed on arrival, and a former primary's table is right by definition.
@@ -134,13 +159,115 @@ impl Verifier {
         }
     }
 
+    /// Counts damage that a replica has found or repaired, and tells the operator.
+    pub(super) fn on_damage(&mut self, now: Instant, partition: PartitionId, damage: Damage, outbox: &mut Outbox) {
+        // A rotten record is found first and repaired later. All other damage is repaired when it is found.
+        let is_found = damage.repaired_from.is_none() || damage.fault != Fault::Rotten;
+        self.load.differences += u64::from(is_found);
+        self.load.repairs += u64::from(damage.repaired_from.is_some());
+        if now.since(self.notices_since) >= NOTICES_EVERY {
+            self.notices_since = now;
+            self.notices = 0;
+        }
+        self.notices += 1;
+        // Partial damage is always reported, because an application may have to repair each such key.
+        if self.notices > NOTICES_MAX && damage.fault != Fault::Partial {
+            self.unreported += 1;
+        } else {
+            outbox.push(ShardOutput::Notice(ControlEvent::Damage { partition, damage }));
+        }
+    }
+
+    fn rotten(&self) -> BTreeSet<usize> {
+        self.rotten.clone()
+    }
+
+    /// Reports the damage that was only counted, and schedules the next step. That step comes soon if hashing `is_behind`.
+    fn end_step(&mut self, now: Instant, is_behind: bool, context: &Context, replicas: &Replicas, outbox: &mut Outbox) {
+        if self.unreported > 0 && now.since(self.notices_since) >= NOTICES_EVERY {
+            let count = std::mem::take(&mut self.unreported);
+            outbox.push(ShardOutput::Notice(ControlEvent::MoreDamage { count }));
+        }
+        let usual = (context.options.sync_interval / steps_of_round(replicas)).clamp(STEP_EVERY_MIN, STEP_EVERY_MAX);
+        let usual = if self.rotten.is_empty() { usual } else { usual.min(ASK_EVERY) };
+        self.step_at = now + if is_behind { STEP_AGAIN_AFTER } else { usual };
+    }
+
+    /// The indices of the partitions that are due to be compared. After the last partition, the next round begins.
+    fn take_due_comparisons(&mut self, now: Instant, context: &Context, replicas: &Replicas) -> Range<usize> {
+        let Comparing { began_at, length, index } = self.comparing;
+        let count = replicas.len();
+        let end = (share(count as u64, now.since(began_at), length) as usize).min(count).max(index);
+        self.comparing.index = end;
+        if end >= count {
+            self.begin_comparing(now, context.options.sync_interval);
+        }
+        index..end
+    }
+
+    /// Adds the hashing that has become due since the last step.
+    fn add_due_hashing(&mut self, now: Instant, context: &Context, replicas: &Replicas) {
+        let records = replicas.table_keys() + self.count_rows(replicas);
+        let all = work(records, replicas.table_bytes()) + PARTITION_BYTES * replicas.len() as u64;
+        let elapsed = now.since(self.stepped_at).min(MADE_UP_MAX);
+        self.stepped_at = now;
+        let most = share(HASHED_PER_SECOND / u64::from(context.options.shards.max(1)), elapsed, Duration::from_secs(1));
+        let due = share(all, elapsed, self.hashing.length).min(most);
+        // Limit the backlog to one round.
+        self.hashing.due = (self.hashing.due + due as i64).min(all as i64);
+    }
+
+    const fn is_hashing_due(&self) -> bool {
+        self.hashing.due > 0
+    }
+
+    /// About how many rows all tables have. They are counted again only if the size of the tables has changed.
+    fn count_rows(&mut self, replicas: &Replicas) -> u64 {
+        if std::mem::replace(&mut self.rows_counted_at_bytes, replicas.table_bytes()) != replicas.table_bytes() {
+            self.rows = replicas.iter().map(|replica| replica.table().row_count() as u64).sum();
+        }
+        self.rows
+    }
+
+    /// Hashes the next records of the current partition, and takes their bytes from `budget`. Returns that partition and the
+    /// keys and versions of the rotten records.
+    fn hash_next(&mut self, replicas: &Replicas, budget: &mut u64) -> (PartitionId, Vec<(Key, Version)>) {
+        let index = self.hashing.index;
+        let scrubbed = replicas[index].table().scrub(self.hashing.after.as_ref(), *budget);
+        self.load.scrubbed_records += scrubbed.records;
+        self.load.scrubbed_bytes += scrubbed.bytes;
+        let is_end = scrubbed.reached.is_none();
+        let partition_bytes = if is_end { PARTITION_BYTES } else { 0 };
+        self.hashing.due -= (work(scrubbed.records, scrubbed.bytes) + partition_bytes) as i64;
+        *budget = budget.saturating_sub(scrubbed.bytes + partition_bytes);
+        self.hashing.after = scrubbed.reached;
+        self.hashing.index += usize::from(is_end);
+        (replicas.partition_at(index), scrubbed.rotten)
+    }
+
+    /// Ends the hashing round and begins the next, if all partitions are hashed. Returns whether it has.
+    fn maybe_end_hashing(&mut self, now: Instant, context: &Context, replicas: &Replicas) -> bool {
+        if self.hashing.index != replicas.len() {
+            return false;
+        }
+        let backups = replicas.iter().zip(&self.equal_at);
+        let backups = backups.filter(|(replica, _)| replica.status().role == ReplicaRole::Backup);
+        let oldest = backups.map(|(_, at)| *at).min().unwrap_or(Instant::FAR);
+        if self.rotten.is_empty() {
+            self.load.verified_at = Some(oldest.min(self.hashing.began_at));
+        }
+        self.begin_hashing(now, context.options.sync_interval);
+        true
+    }
+
     fn begin_comparing(&mut self, now: Instant, interval: Duration) {
         self.comparing = Comparing { began_at: now, length: self.jittered(interval), index: 0 };
     }
 
-    /// Work that is due stays. If a step did too much, the next round does less.
+    /// The due work carries over to the new round. So if a step did too much, the next round begins with less.
     fn begin_hashing(&mut self, now: Instant, interval: Duration) {
-        let (due, length) = (self.hashing.due, self.jittered(interval));
+        let due = self.hashing.due;
+        let length = self.jittered(interval);
         self.hashing = Hashing { began_at: now, length, due, index: 0, after: None };
     }
 
@@ -154,74 +281,36 @@ const fn work(records: u64, bytes: u64) -> u64 {
     records * RECORD_BYTES + bytes
 }
 
+fn steps_of_round(replicas: &Replicas) -> u32 {
+    (replicas.len() * 2).clamp(1, STEPS_MAX) as u32
+}
+
 impl ShardCore {
-    /// Begins the checks, because the partitions are known.
-    pub(super) fn begin_verifying(&mut self, now: Instant) {
-        if self.verifier.step_at == Instant::FAR && !self.replicas.is_empty() {
-            let interval = self.options.sync_interval;
-            self.verifier.equal_at = vec![now; self.replicas.len()];
-            self.verifier.begin_comparing(now, interval);
-            self.verifier.begin_hashing(now, interval);
-            self.verifier.stepped_at = now;
-            self.verifier.step_at = now + self.verifier.rng.duration(interval / self.verifying_steps());
-        }
-    }
-
-    /// The number of steps in a round.
-    fn verifying_steps(&self) -> u32 {
-        (self.replicas.len() * 2).clamp(1, STEPS_MAX) as u32
-    }
-
     /// Does the next step of both rounds.
     pub(super) fn verify(&mut self, now: Instant) {
-        for index in self.verifier.rotten.clone() {
-            let partition = self.partition(index);
+        for index in self.verifier.rotten() {
+            let partition = self.replicas.partition_at(index);
             self.with_replica(now, partition, |replica, out| replica.chase_rotten(out));
         }
         let is_behind = self.hash_again(now);
         for (to, digests) in self.compare(now) {
             let message = PeerMessage::EveryShard(NodeMessage::Digests(digests));
-            self.outputs.push_back(ShardOutput::to_peer(to, message));
+            self.outbox.send(to, message);
         }
-        if self.verifier.unsaid > 0 && now.since(self.verifier.notices_since) >= NOTICES_EVERY {
-            let count = std::mem::take(&mut self.verifier.unsaid);
-            self.outputs.push_back(ShardOutput::Notice(ControlEvent::MoreDamage { count }));
-        }
-        let usual = (self.options.sync_interval / self.verifying_steps()).clamp(STEP_EVERY_MIN, STEP_EVERY_MAX);
-        let usual = if self.verifier.rotten.is_empty() { usual } else { usual.min(ASK_EVERY) };
-        self.verifier.step_at = now + if is_behind { STEP_AGAIN_AFTER } else { usual };
+        self.verifier.end_step(now, is_behind, &self.context, &self.replicas, &mut self.outbox);
     }
 
     /// Handles the digests of a primary.
     pub(super) fn on_digests(&mut self, now: Instant, from: NodeId, digests: Vec<PartitionDigest>) {
-        if self.view.registered(from.slot) != Some(from) {
+        if self.context.view.registered(from.slot) != Some(from) {
             return self.reject("unregistered_sender");
         }
         for PartitionDigest { partition, epoch, seq, digest } in digests {
-            if self.owns(partition) {
+            if self.replicas.owns(partition) {
                 self.with_replica(now, partition, |replica, out| {
                     replica.handle_digest(now, from, (epoch, seq), digest, out);
                 });
             }
-        }
-    }
-
-    /// A replica has found damage or repaired it.
-    pub(super) fn on_damage(&mut self, now: Instant, partition: PartitionId, damage: Damage) {
-        let verifier = &mut self.verifier;
-        // A rotten record is found first and repaired later. All other damage is repaired when it is found.
-        let is_found = damage.repaired_from.is_none() || damage.fault != Fault::Rotten;
-        verifier.load.differences += u64::from(is_found);
-        verifier.load.repairs += u64::from(damage.repaired_from.is_some());
-        if now.since(verifier.notices_since) >= NOTICES_EVERY {
-            (verifier.notices_since, verifier.notices) = (now, 0);
-        }
-        verifier.notices += 1;
-        // An application may have to repair each of these.
-        if verifier.notices > NOTICES_MAX && damage.fault != Fault::Partial {
-            verifier.unsaid += 1;
-        } else {
-            self.outputs.push_back(ShardOutput::Notice(ControlEvent::Damage { partition, damage }));
         }
     }
 
@@ -234,11 +323,8 @@ impl ShardCore {
     /// Continues comparing as far as is due. Returns the digests for other nodes.
     fn compare(&mut self, now: Instant) -> BTreeMap<NodeId, Vec<PartitionDigest>> {
         let mut digests: BTreeMap<NodeId, Vec<PartitionDigest>> = BTreeMap::new();
-        let Comparing { began_at, length, index } = self.verifier.comparing;
-        let count = self.replicas.len();
-        let due = share(count as u64, now.since(began_at), length) as usize;
-        for index in index..due.min(count) {
-            let partition = self.partition(index);
+        for index in self.verifier.take_due_comparisons(now, &self.context, &self.replicas) {
+            let partition = self.replicas.partition_at(index);
             if let Some((epoch, seq, digest, backups)) = self.replicas[index].to_compare() {
                 for backup in backups {
                     digests.entry(backup).or_default().push(PartitionDigest { partition, epoch, seq, digest });
@@ -247,68 +333,24 @@ impl ShardCore {
             if self.replicas[index].has_old_marks(now) {
                 self.with_replica(now, partition, |replica, _| replica.forget_old_marks(now));
             }
-            self.verifier.comparing.index = index + 1;
-        }
-        if self.verifier.comparing.index >= count {
-            self.verifier.begin_comparing(now, self.options.sync_interval);
         }
         digests
     }
 
     /// Continues hashing as far as is due. Returns whether that was too much for one step.
     fn hash_again(&mut self, now: Instant) -> bool {
-        let all =
-            work(self.table_keys + self.count_rows(), self.table_bytes) + PARTITION_BYTES * self.replicas.len() as u64;
-        let elapsed = now.since(self.verifier.stepped_at).min(MADE_UP_MAX);
-        self.verifier.stepped_at = now;
-        let most = share(HASHED_PER_SECOND / u64::from(self.options.shards.max(1)), elapsed, Duration::from_secs(1));
-        let due = share(all, elapsed, self.verifier.hashing.length).min(most);
-        // Limit the backlog to one round.
-        self.verifier.hashing.due = (self.verifier.hashing.due + due as i64).min(all as i64);
+        self.verifier.add_due_hashing(now, &self.context, &self.replicas);
         let mut budget = STEP_BYTES_MAX;
-        while self.verifier.hashing.due > 0 && budget > 0 {
-            let index = self.verifier.hashing.index;
-            let scrubbed = self.replicas[index].table().scrub(self.verifier.hashing.after.as_ref(), budget);
-            self.verifier.load.scrubbed_records += scrubbed.records;
-            self.verifier.load.scrubbed_bytes += scrubbed.bytes;
-            let is_end = scrubbed.reached.is_none();
-            let partition_bytes = if is_end { PARTITION_BYTES } else { 0 };
-            self.verifier.hashing.due -= (work(scrubbed.records, scrubbed.bytes) + partition_bytes) as i64;
-            budget = budget.saturating_sub(scrubbed.bytes + partition_bytes);
-            self.verifier.hashing.after = scrubbed.reached;
-            if !scrubbed.rotten.is_empty() {
-                let partition = self.partition(index);
-                self.with_replica(now, partition, |replica, out| replica.handle_rotten(scrubbed.rotten, out));
+        while self.verifier.is_hashing_due() && budget > 0 {
+            let (partition, rotten) = self.verifier.hash_next(&self.replicas, &mut budget);
+            if !rotten.is_empty() {
+                self.with_replica(now, partition, |replica, out| replica.handle_rotten(rotten, out));
             }
-            if !is_end {
-                continue;
-            }
-            self.verifier.hashing.index += 1;
-            if self.verifier.hashing.index == self.replicas.len() {
-                self.end_hashing(now);
+            if self.verifier.maybe_end_hashing(now, &self.context, &self.replicas) {
                 return false;
             }
         }
-        self.verifier.hashing.due > 0
-    }
-
-    /// About how many rows all tables have. An idle shard doesn't count them again.
-    fn count_rows(&mut self) -> u64 {
-        if std::mem::replace(&mut self.verifier.rows_counted_at_bytes, self.table_bytes) != self.table_bytes {
-            self.verifier.rows = self.replicas.iter().map(|replica| replica.table().row_count() as u64).sum();
-        }
-        self.verifier.rows
-    }
-
-    fn end_hashing(&mut self, now: Instant) {
-        let backups = self.replicas.iter().zip(&self.verifier.equal_at);
-        let backups = backups.filter(|(replica, _)| replica.status().role == ReplicaRole::Backup);
-        let oldest = backups.map(|(_, at)| *at).min().unwrap_or(Instant::FAR);
-        let is_sound = self.verifier.rotten.is_empty();
-        if is_sound {
-            self.verifier.load.verified_at = Some(oldest.min(self.verifier.hashing.began_at));
-        }
-        self.verifier.begin_hashing(now, self.options.sync_interval);
+        self.verifier.is_hashing_due()
     }
 }
 

@@ -1,14 +1,17 @@
-//! Clients that wait with a blocking command: their tickets at the primary, and their waits on the way there.
+//! Clients that wait with a blocking command, such as `BLPOP`.
 //!
-//! Tickets aren't replicated. A gateway renews its waits, so a new primary learns them with their old places, and each wait
-//! begins with a look at its keys. So no wake is lost.
+//! A blocked client has a *ticket*, which is its place in the queues of its keys. Its gateway sends the primary a *try*
+//! to execute the command, and a *wait* to be told when another try is worthwhile. Tickets aren't replicated. But a
+//! gateway renews its waits, so a new primary learns the tickets with their old places, and each wait begins with a
+//! look at its keys. So no wake is lost.
 //!
 //! ```text
 //! "nothing yet" ─▶ parked ─ its key has something ─▶ woken ─▶ its try is executed, after those of older woken ones
 //!                    └─ not renewed, left ─▶ gone ◀─ no try within 50 ms: the wake passes on
 //! ```
 //!
-//! A wake is only a hint. So it needn't wait for the commit of the push, and a needless one does no harm.
+//! A wake is only a hint to try again. So the primary needn't wait for the commit of the push, and a needless wake does
+//! no harm.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,33 +24,39 @@ use jumpgate_commands::source::{Found, Query};
 use jumpgate_types::api::{Error, Key, KeySpace, Operation, Response, collection_length};
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Epoch, Instant, NodeId, PartitionId, RequestId};
-use jumpgate_types::redis::{Attempt, BlockedClient, Blocking, Reply, Run, RunReplies, Step, Ticket, TicketId, Tried};
+use jumpgate_types::redis::{Attempt, BlockedClient, Blocking, Reply, Run, RunReplies, Ticket, TicketId, Tried};
 
-use super::{Origin, ShardCore, Work};
-use crate::node::View;
-use crate::replica::{ReadView, Reads, Replica};
+use super::ShardCore;
+use super::context::Context;
+use super::detours::Detours;
+use super::in_flight::{Origin, Work, blocking_step};
+use super::outbox::Outbox;
+use super::replicas::Replicas;
+use crate::replica::{ReadView, Reads, Replica, RunClock};
 
-/// How long a ticket stays without a wait: until its gateway has used its wake, or has sent the next wait.
+/// How long a ticket is kept without a wait. In that time its gateway sends the try after a wake, or the next wait.
 const ABSENT_FOR: Duration = Duration::from_millis(50);
-/// The most tickets in a shard: those of several gateways with all their connections.
+/// The most tickets in a shard. That is enough for several gateways with all their connections.
 const TICKETS_MAX: usize = 1 << 17;
 
-/// The waiters of a shard.
+/// The blocked clients of the partitions that this shard leads, and the waits that it has forwarded to other nodes.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
     tickets: BTreeMap<TicketId, Waiter>,
     /// The [`Waiter::until`] of each ticket.
     deadlines: BTreeSet<(Instant, TicketId)>,
-    /// None is empty.
+    /// The tickets of each key, by what they demand of the key. Empty queues are removed.
     queues: BTreeMap<Key, BTreeMap<Demand, Queue>>,
     /// Queues in which the primary may have to wake a client.
     stirred: BTreeSet<(Key, Demand)>,
-    /// Tries that have no older woken ticket before them any more.
+    /// Deferred tries that may be executed, because no older woken ticket is ahead of them any more.
     released: VecDeque<Work>,
+    /// Whether [`ShardCore::wake_waiters`] is running. The tries that it executes call it again.
     is_waking: bool,
     /// The partitions with a packed run that may not be applied yet.
     packed_in: BTreeSet<PartitionId>,
-    /// Waits that another node has. They are many and long, so no sweep visits them.
+    /// Waits that were forwarded to another node. They are many and last long, so they have their own deadlines instead
+    /// of being swept with the requests in flight.
     forwarded: BTreeMap<RequestId, Forwarded>,
     forwarded_deadlines: BTreeSet<(Instant, RequestId)>,
 }
@@ -60,9 +69,10 @@ struct Waiter {
     node: NodeId,
     keys: Vec<Key>,
     demand: Demand,
-    /// Its last step, by which the primary can see whether a stream has something for it.
+    /// The run of the client's last wait. The primary executes it on a draft to see whether a stream has entries for
+    /// the client.
     run: Option<Arc<Run>>,
-    /// Where the primary sends the answer to the wait, and whether no other wait follows.
+    /// Where the answer to the open wait goes, and whether that wait is the client's last.
     wait: Option<(Origin, bool)>,
     woken_for: Option<Key>,
     until: Instant,
@@ -72,11 +82,12 @@ struct Waiter {
 #[derive(Debug, Default)]
 struct Queue {
     parked: BTreeSet<Ticket>,
-    /// Also those that were woken for another key, because they may take from this one.
+    /// The woken tickets, including those woken for another of their keys, because their tries may take from this key.
     woken: BTreeSet<Ticket>,
-    /// How many were woken for this key.
+    /// How many tickets were woken for this key, and so will probably take one member each.
     claims: usize,
-    /// Wakes since the last try that were not used. So many more are woken, or a row of dead clients would take long.
+    /// How many wakes since the last try were not used. That many extra tickets are woken, or a row of dead clients
+    /// would delay the living ones for long.
     unused: usize,
     /// Tries that wait for older woken tickets.
     deferred: BTreeMap<Ticket, Vec<Work>>,
@@ -92,7 +103,7 @@ struct Forwarded {
 }
 
 impl Waiters {
-    /// When [`ShardCore::expire_waiters`] is due.
+    /// When [`Self::expire`] is due.
     pub(super) fn due_at(&self) -> Instant {
         let forwarded = self.forwarded_deadlines.first().map_or(Instant::FAR, |(at, _)| *at);
         self.deadlines.first().map_or(forwarded, |(at, _)| forwarded.min(*at))
@@ -112,7 +123,8 @@ impl Waiters {
         self.tickets.insert(waiter.ticket.id, waiter);
     }
 
-    /// Takes a ticket out of its queues. If it was woken, others may go on.
+    /// Takes a ticket out of its queues. If it was woken, the tickets and tries behind it may go on. `is_unused` says
+    /// that the ticket's time ran out without a try.
     fn remove(&mut self, id: TicketId, is_unused: bool) -> Option<Waiter> {
         let waiter = self.tickets.remove(&id)?;
         self.deadlines.remove(&(waiter.until, id));
@@ -141,19 +153,244 @@ impl Waiters {
         Some(waiter)
     }
 
-    fn take_forwarded(&mut self, id: RequestId) -> Option<Forwarded> {
-        self.forwarded.remove(&id).inspect(|it| _ = self.forwarded_deadlines.remove(&(it.deadline, id)))
+    /// A ticket that is in no queue yet. `None` if the shard has too many, or the client's command doesn't block.
+    fn new_waiter(
+        &self,
+        partition: PartitionId,
+        space: KeySpace,
+        client: &BlockedClient,
+        until: Instant,
+        context: &Context,
+    ) -> Option<Waiter> {
+        let (keys, demand) = demand_of(client, space).filter(|_| self.tickets.len() < TICKETS_MAX)?;
+        let BlockedClient { ticket, node, .. } = *client;
+        let epoch = context.view.record(partition)?.epoch;
+        Some(Waiter { ticket, partition, epoch, node, keys, demand, run: None, wait: None, woken_for: None, until })
     }
-}
 
-/// The step of a run for a blocking command.
-pub(super) fn blocking_step(run: &Run) -> Option<&Blocking> {
-    if let [Step::Blocking(step)] = &run.steps[..] { Some(step) } else { None }
-}
+    /// Removes a ticket, and answers its open wait.
+    fn dismiss(&mut self, id: TicketId, is_unused: bool, outbox: &mut Outbox) -> Option<Waiter> {
+        let mut waiter = self.remove(id, is_unused)?;
+        if let Some((origin, _)) = waiter.wait.take() {
+            outbox.reply(origin, answer(Reply::Number(0)));
+        }
+        Some(waiter)
+    }
 
-/// Whether `work` is a wait, which its gateway sends again whenever it fails.
-pub(super) fn is_wait(work: &Work) -> bool {
-    matches!(&work.request.operation, Operation::Run(_, run) if matches!(blocking_step(run), Some(Blocking::Wait { .. })))
+    /// Gives a client whose try has found nothing its place in the queues, as of `since`, until its wait comes. The caller has
+    /// dismissed the client's earlier ticket.
+    fn keep_place(
+        &mut self,
+        now: Instant,
+        partition: PartitionId,
+        space: KeySpace,
+        client: &BlockedClient,
+        since: u64,
+        context: &Context,
+    ) {
+        if let Some(waiter) = self.new_waiter(partition, space, client, now + ABSENT_FOR, context) {
+            self.insert(Waiter { ticket: Ticket { since, ..client.ticket }, ..waiter });
+        }
+    }
+
+    fn has_tickets(&self) -> bool {
+        !self.tickets.is_empty()
+    }
+
+    fn is_woken(&self, id: TicketId) -> bool {
+        self.tickets.get(&id).is_some_and(|waiter| waiter.woken_for.is_some())
+    }
+
+    /// The run of a ticket's last wait, and its partition.
+    fn run_of(&self, id: TicketId) -> Option<(Arc<Run>, PartitionId)> {
+        let waiter = self.tickets.get(&id)?;
+        Some((waiter.run.clone()?, waiter.partition))
+    }
+
+    /// Whether a ticket older than `ticket` is woken in the queue of `key`.
+    fn has_older_woken(&self, key: &Key, demand: &Demand, ticket: Ticket) -> bool {
+        self.queue(key, demand).and_then(|queue| queue.woken.first()).is_some_and(|oldest| *oldest < ticket)
+    }
+
+    fn claims(&self, key: &Key, demand: &Demand) -> usize {
+        self.queue(key, demand).map_or(0, |queue| queue.claims)
+    }
+
+    /// Lets the try of `ticket` wait for the older woken tickets in the queue of `key`.
+    fn defer(&mut self, key: &Key, demand: &Demand, ticket: Ticket, work: Work) {
+        let queue = self.queues.get_mut(key).and_then(|queues| queues.get_mut(demand));
+        queue.expect("it has a woken ticket").deferred.entry(ticket).or_default().push(work);
+    }
+
+    /// Notes that the primary may have to wake a client in the queues of `keys`.
+    fn stir(&mut self, keys: Vec<Key>, demand: &Demand) {
+        self.stirred.extend(keys.into_iter().map(|key| (key, demand.clone())));
+    }
+
+    /// Notes what a run that is about to be ordered means for blocked clients. Call [`ShardCore::wake_waiters`] afterwards.
+    pub(super) fn note_run(
+        &mut self,
+        now: Instant,
+        partition: PartitionId,
+        run: &Run,
+        outcome: &Outcome,
+        context: &Context,
+        outbox: &mut Outbox,
+    ) {
+        if let Some(Blocking::Try { client, .. }) = blocking_step(run) {
+            self.dismiss(client.ticket.id, false, outbox);
+            if let Some(since) = outcome.replies.first().and_then(Tried::waits_since) {
+                self.keep_place(now, partition, run.key.space(), client, since, context);
+            }
+        }
+        if !outcome.pieces.is_empty() {
+            self.packed_in.insert(partition);
+        }
+        let Self { queues, stirred, .. } = self;
+        if queues.is_empty() {
+            return;
+        }
+        let flushed = outcome.is_flushed.then(|| queues.iter().filter(|(key, _)| key.space() == run.key.space()));
+        let changed = outcome.changes.iter().filter_map(|(key, _)| queues.get_key_value(key));
+        for (key, of_key) in changed.chain(flushed.into_iter().flatten()) {
+            stirred.extend(of_key.keys().map(|demand| (key.clone(), demand.clone())));
+        }
+    }
+
+    #[inline]
+    pub(super) fn has_packed_runs(&self) -> bool {
+        !self.packed_in.is_empty()
+    }
+
+    /// Stirs all queues of the partitions that have applied their packed run. The changes of a packed run can't be read
+    /// before that. Call [`ShardCore::wake_waiters`] afterwards.
+    pub(super) fn stir_after_packed_runs(&mut self, replicas: &Replicas) {
+        let is_open =
+            |partition: &PartitionId| replicas.get(replicas.index_of(*partition)).is_some_and(Replica::has_packed_run);
+        let applied: BTreeSet<PartitionId>;
+        (self.packed_in, applied) = self.packed_in.iter().copied().partition(is_open);
+        if applied.is_empty() {
+            return;
+        }
+        for waiter in self.tickets.values().filter(|waiter| applied.contains(&waiter.partition)) {
+            self.stirred.extend(waiter.keys.iter().map(|key| (key.clone(), waiter.demand.clone())));
+        }
+    }
+
+    /// Returns whether the caller may wake clients, which it may unless an outer call is doing that already.
+    const fn begin_waking(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_waking, true)
+    }
+
+    const fn end_waking(&mut self) {
+        self.is_waking = false;
+    }
+
+    fn pop_stirred(&mut self) -> Option<(Key, Demand)> {
+        self.stirred.pop_first()
+    }
+
+    fn pop_released(&mut self) -> Option<Work> {
+        self.released.pop_front()
+    }
+
+    /// The parked tickets in the queue of `key` that may be worth waking, the oldest first. `members` counts the members that
+    /// the key has in a partition.
+    fn wake_candidates(&self, key: &Key, demand: &Demand, members: impl FnOnce(PartitionId) -> usize) -> Vec<Ticket> {
+        let Some(queue) = self.queue(key, demand) else { return Vec::new() };
+        let Some(first) = queue.parked.first().and_then(|first| self.tickets.get(&first.id)) else { return Vec::new() };
+        let count = match demand {
+            Demand::Entries => usize::MAX,
+            Demand::Group(_) => (1 + queue.unused).saturating_sub(queue.claims),
+            Demand::Members(_) => match members(first.partition) {
+                0 => 0,
+                members => (members + queue.unused).saturating_sub(queue.claims),
+            },
+        };
+        let is_counted = matches!(demand, Demand::Members(_));
+        // A stream's ticket has no run to test until its wait arrives. The wait will look at the stream itself.
+        let is_known = |ticket: &&Ticket| is_counted || self.tickets[&ticket.id].run.is_some();
+        queue.parked.iter().filter(is_known).take(count).copied().collect()
+    }
+
+    /// Wakes a ticket because of `key`, and tells its gateway to send a try.
+    fn wake(&mut self, now: Instant, id: TicketId, key: &Key, outbox: &mut Outbox) {
+        let Some(mut waiter) = self.tickets.remove(&id) else { return };
+        self.deadlines.remove(&(waiter.until, id));
+        for key in &waiter.keys {
+            let queue = self.queues.get_mut(key).and_then(|queues| queues.get_mut(&waiter.demand));
+            queue.into_iter().for_each(|queue| _ = queue.parked.remove(&waiter.ticket));
+        }
+        if let Some((origin, _)) = waiter.wait.take() {
+            outbox.reply(origin, answer(Reply::Number(1)));
+        }
+        self.insert(Waiter { woken_for: Some(key.clone()), until: now + ABSENT_FOR, ..waiter });
+    }
+
+    /// Ends the waits and tickets whose time is over. Call [`ShardCore::wake_waiters`] afterwards.
+    pub(super) fn expire(&mut self, now: Instant, detours: &mut Detours, outbox: &mut Outbox) {
+        while let Some(&(_, id)) = self.deadlines.first().filter(|(at, _)| *at <= now) {
+            let is_renewed = matches!(self.tickets.get(&id), Some(Waiter { wait: Some((_, false)), .. }));
+            if let Some(waiter) = self.dismiss(id, true, outbox).filter(|_| is_renewed) {
+                self.insert(Waiter { until: now + ABSENT_FOR, ..waiter });
+            }
+        }
+        while let Some(&(_, id)) = self.forwarded_deadlines.first().filter(|(at, _)| *at <= now) {
+            detours.begin(now);
+            self.fail_forwarded(id, outbox);
+        }
+    }
+
+    /// Handles a new view. Ends the waits of clients at dead nodes. Also ends the waits in partitions with a new epoch, so
+    /// that their gateways send them to the new primary. Call [`ShardCore::wake_waiters`] afterwards.
+    pub(super) fn on_view(&mut self, context: &Context, replicas: &Replicas, outbox: &mut Outbox) {
+        let is_current = |partition, epoch| context.view.record(partition).is_some_and(|record| record.epoch == epoch);
+        let is_void = |waiter: &&Waiter| {
+            let leads = context.leads(waiter.partition) && replicas.owns(waiter.partition);
+            !leads || !is_current(waiter.partition, waiter.epoch) || !context.is_up(waiter.node)
+        };
+        for id in self.tickets.values().filter(is_void).map(|waiter| waiter.ticket.id).collect::<Vec<_>>() {
+            self.dismiss(id, false, outbox);
+        }
+        let is_lost = |wait: &Forwarded| !is_current(wait.partition, wait.epoch) || !context.is_up(wait.to);
+        for id in self.forwarded.iter().filter(|(_, wait)| is_lost(wait)).map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.fail_forwarded(id, outbox);
+        }
+    }
+
+    // ---- waits on their way to another node --------------------------------------------------------------------
+
+    /// Notes that a wait was forwarded to the node `to`.
+    pub(super) fn note_forwarded(
+        &mut self,
+        id: RequestId,
+        to: NodeId,
+        partition: PartitionId,
+        work: &Work,
+        context: &Context,
+    ) {
+        let epoch = context.view.record(partition).map(|record| record.epoch).unwrap_or_default();
+        let Work { origin, deadline, .. } = *work;
+        self.forwarded_deadlines.insert((deadline, id));
+        self.forwarded.insert(id, Forwarded { origin, to, partition, epoch, deadline });
+    }
+
+    /// Removes the wait `id` if it was forwarded to `node`. Returns where its answer goes.
+    pub(super) fn take_forwarded_to(&mut self, id: RequestId, node: NodeId) -> Option<Origin> {
+        self.forwarded.get(&id).filter(|wait| wait.to == node)?;
+        self.take_forwarded(id).map(|wait| wait.origin)
+    }
+
+    /// Ends a forwarded wait with an error, after which its gateway sends the wait again.
+    pub(super) fn fail_forwarded(&mut self, id: RequestId, outbox: &mut Outbox) {
+        if let Some(Forwarded { origin, partition, .. }) = self.take_forwarded(id) {
+            outbox.reply(origin, Err(Error::Unavailable { partition, detail: "its wait has ended".to_owned() }));
+        }
+    }
+
+    fn take_forwarded(&mut self, id: RequestId) -> Option<Forwarded> {
+        self.forwarded.remove(&id).inspect(|wait| _ = self.forwarded_deadlines.remove(&(wait.deadline, id)))
+    }
 }
 
 fn answer(reply: Reply) -> Result<Response, Error> {
@@ -162,23 +399,36 @@ fn answer(reply: Reply) -> Result<Response, Error> {
 
 /// The distinct keys that a client waits for, and what it wants of them.
 fn demand_of(client: &BlockedClient, space: KeySpace) -> Option<(Vec<Key>, Demand)> {
-    let command = DataCommand::of_call(&client.call, space).filter(|it| it.spec.takes(it.args().count()))?;
-    let (demand, mut keys) = (command.wants()?.demand, command.awaited_keys().to_vec());
+    let command = DataCommand::of_call(&client.call, space);
+    let command = command.filter(|command| command.spec.takes(command.args().count()))?;
+    let demand = command.wants()?.demand;
+    let mut keys = command.awaited_keys().to_vec();
     keys.sort_unstable();
     keys.dedup();
     Some((keys, demand))
 }
 
-// ---- at the primary -------------------------------------------------------------------------------------------------
+/// How many members `key` has for `demand`. `None` if only a try can tell, because the key has another type or is a stream.
+fn members(clock: RunClock, replica: Option<&mut Replica>, key: &Key, demand: &Demand) -> Option<usize> {
+    let Demand::Members(kind) = demand else { return None };
+    match replica?.query(&Query::Read(key.clone()), &mut Reads::new(clock, ReadView::Ordered)).ok()? {
+        Found::Record(Some(head)) => (head.kind() == Some(*kind)).then(|| collection_length(&head.value) as usize),
+        _ => Some(0),
+    }
+}
+
+// ---- executing tries and waits at the primary -----------------------------------------------------------------------
 
 impl ShardCore {
-    /// Takes a step of a blocking command. Returns it if it is to be executed now.
+    /// Handles `work` if it is a wait, a leave, or a try that must not be executed yet. Returns any other `work`, which
+    /// the caller executes.
     pub(super) fn admit_blocking(&mut self, now: Instant, partition: PartitionId, work: Work) -> Option<Work> {
         let Operation::Run(attempt, run) = &work.request.operation else { return Some(work) };
-        let (attempt, run) = (*attempt, Arc::clone(run));
+        let attempt = *attempt;
+        let run = Arc::clone(run);
         match blocking_step(&run) {
-            Some(Blocking::Try { client, number, .. }) if !self.waiters.tickets.is_empty() => {
-                // Only such a one can't have a hold or a stored reply.
+            Some(Blocking::Try { client, number, .. }) if self.waiters.has_tickets() => {
+                // Only the first attempt of a client's first try is sure to have neither a hold nor a stored reply.
                 let is_new = attempt == Attempt::First && *number == 0;
                 return self.admit_try(now, partition, client, is_new, work);
             }
@@ -187,8 +437,8 @@ impl ShardCore {
                 self.on_wait(now, partition, &run, client, (work.origin, *is_last), until);
             }
             Some(Blocking::Leave(id)) => {
-                self.dismiss(*id, false);
-                self.reply(work.origin, answer(Reply::OK));
+                self.waiters.dismiss(*id, false, &mut self.outbox);
+                self.outbox.reply(work.origin, answer(Reply::OK));
             }
             _ => return Some(work),
         }
@@ -196,7 +446,8 @@ impl ShardCore {
         None
     }
 
-    /// Lets a try wait for older tickets that are woken. A new one that they will leave nothing gets its place at once.
+    /// Defers a try while older tickets are woken, so that clients are served in order. If those tickets will leave
+    /// nothing for a new try, it is answered with "nothing yet" at once. Returns a try that may be executed now.
     fn admit_try(
         &mut self,
         now: Instant,
@@ -209,27 +460,27 @@ impl ShardCore {
         let Some((keys, demand)) = demand_of(client, space).filter(|(_, demand)| *demand != Demand::Entries) else {
             return Some(work);
         };
-        let has_older = |key: &&Key| {
-            let oldest = self.waiters.queue(key, &demand).and_then(|queue| queue.woken.first());
-            oldest.is_some_and(|oldest| *oldest < client.ticket)
-        };
-        let Some(behind) = keys.iter().find(has_older).cloned() else { return Some(work) };
+        let has_older = |key: &&Key| self.waiters.has_older_woken(key, &demand, client.ticket);
+        let Some(behind) = keys.iter().find(has_older) else { return Some(work) };
+        let index = self.replicas.index_of(partition);
+        let clock = self.context.run_clock(now);
         let is_claimed = |key: &Key| {
-            let claims = self.waiters.queue(key, &demand).map_or(0, |queue| queue.claims);
-            self.members(now, partition, key, &demand).is_some_and(|members| members <= claims)
+            let members = members(clock, self.replicas.get_mut(index), key, &demand);
+            members.is_some_and(|members| members <= self.waiters.claims(key, &demand))
         };
-        // A group is woken one by one. With many consumers, a try would wait for all of them.
+        // A group's consumers are woken one by one. With many of them, a deferred try would wait for all.
         if is_new && (matches!(demand, Demand::Group(_)) || keys.iter().all(is_claimed)) {
-            let since = self.runs.clock(now).unix_micros;
-            self.keep_place(now, partition, space, client, since);
-            self.reply(work.origin, answer(Tried::NotYet { since, words: None }.into_reply()));
+            let since = clock.unix_micros;
+            self.waiters.dismiss(client.ticket.id, false, &mut self.outbox);
+            self.waiters.keep_place(now, partition, space, client, since, &self.context);
+            self.outbox.reply(work.origin, answer(Tried::NotYet { since, words: None }.into_reply()));
             return None;
         }
-        let queue = self.waiters.queues.get_mut(&behind).and_then(|queues| queues.get_mut(&demand));
-        queue.expect("it has a woken ticket").deferred.entry(client.ticket).or_default().push(work);
+        self.waiters.defer(behind, &demand, client.ticket, work);
         None
     }
 
+    /// Parks the ticket of `client` until `until`, and looks whether its keys have something already.
     fn on_wait(
         &mut self,
         now: Instant,
@@ -239,231 +490,62 @@ impl ShardCore {
         wait: (Origin, bool),
         until: Instant,
     ) {
-        if self.waiters.tickets.get(&client.ticket.id).is_some_and(|known| known.woken_for.is_some()) {
-            return self.reply(wait.0, answer(Reply::Number(1)));
+        let id = client.ticket.id;
+        if self.waiters.is_woken(id) {
+            return self.outbox.reply(wait.0, answer(Reply::Number(1)));
         }
-        self.dismiss(client.ticket.id, false);
-        let Some(waiter) = self.new_waiter(partition, run.key.space(), client, until) else {
-            return self.reply(wait.0, Err(Error::Busy("too many clients are waiting".to_owned())));
+        self.waiters.dismiss(id, false, &mut self.outbox);
+        let Some(waiter) = self.waiters.new_waiter(partition, run.key.space(), client, until, &self.context) else {
+            return self.outbox.reply(wait.0, Err(Error::Busy("too many clients are waiting".to_owned())));
         };
-        let (keys, demand) = (waiter.keys.clone(), waiter.demand.clone());
+        let keys = waiter.keys.clone();
+        let demand = waiter.demand.clone();
         self.waiters.insert(Waiter { run: Some(Arc::clone(run)), wait: Some(wait), ..waiter });
         if !is_enforced(Rule::WaitsLookAtTheirKeys) {
             return;
         }
         if demand != Demand::Entries {
-            self.waiters.stirred.extend(keys.into_iter().map(|key| (key, demand.clone())));
-        } else if let Some(key) = keys.first().filter(|_| self.would_be_served(now, client.ticket.id)) {
-            self.wake(now, client.ticket.id, key);
+            self.waiters.stir(keys, &demand);
+        } else if let Some(key) = keys.first().filter(|_| self.would_be_served(now, id)) {
+            self.waiters.wake(now, id, key, &mut self.outbox);
         }
     }
 
-    fn new_waiter(
-        &self,
-        partition: PartitionId,
-        space: KeySpace,
-        client: &BlockedClient,
-        until: Instant,
-    ) -> Option<Waiter> {
-        let (keys, demand) = demand_of(client, space).filter(|_| self.waiters.tickets.len() < TICKETS_MAX)?;
-        let (ticket, node, epoch) = (client.ticket, client.node, self.view.record(partition)?.epoch);
-        Some(Waiter { ticket, partition, epoch, node, keys, demand, run: None, wait: None, woken_for: None, until })
-    }
-
-    /// Keeps the place of a client whose wait is about to come.
-    fn keep_place(
-        &mut self,
-        now: Instant,
-        partition: PartitionId,
-        space: KeySpace,
-        client: &BlockedClient,
-        since: u64,
-    ) {
-        self.dismiss(client.ticket.id, false);
-        if let Some(waiter) = self.new_waiter(partition, space, client, now + ABSENT_FOR) {
-            self.waiters.insert(Waiter { ticket: Ticket { since, ..client.ticket }, ..waiter });
-        }
-    }
-
-    /// Removes a ticket, and ends its wait.
-    fn dismiss(&mut self, id: TicketId, is_unused: bool) -> Option<Waiter> {
-        let mut waiter = self.waiters.remove(id, is_unused)?;
-        if let Some((origin, _)) = waiter.wait.take() {
-            self.reply(origin, answer(Reply::Number(0)));
-        }
-        Some(waiter)
-    }
-
-    /// Notes what a run that is about to be ordered means for waiting clients. Call [`Self::wake_waiters`] afterwards.
-    pub(super) fn note_for_waiters(&mut self, now: Instant, partition: PartitionId, run: &Run, outcome: &Outcome) {
-        if let Some(Blocking::Try { client, .. }) = blocking_step(run) {
-            self.dismiss(client.ticket.id, false);
-            if let Some(since) = outcome.replies.first().and_then(Tried::waits_since) {
-                self.keep_place(now, partition, run.key.space(), client, since);
-            }
-        }
-        if !outcome.pieces.is_empty() {
-            self.waiters.packed_in.insert(partition);
-        }
-        let Waiters { queues, stirred, .. } = &mut self.waiters;
-        if queues.is_empty() {
-            return;
-        }
-        let flushed = outcome.is_flushed.then(|| queues.iter().filter(|(key, _)| key.space() == run.key.space()));
-        let changed = outcome.changes.iter().filter_map(|(key, _)| queues.get_key_value(key));
-        for (key, of_key) in changed.chain(flushed.into_iter().flatten()) {
-            stirred.extend(of_key.keys().map(|demand| (key.clone(), demand.clone())));
-        }
-    }
-
-    /// Looks at the keys of all waiting clients of partitions that have applied a packed run. Only then does it show.
-    #[inline]
-    pub(super) fn maybe_stir_after_packed_runs(&mut self, now: Instant) {
-        if self.waiters.packed_in.is_empty() {
-            return;
-        }
-        let is_open =
-            |partition: &PartitionId| self.replicas.get(self.index(*partition)).is_some_and(Replica::has_packed_run);
-        let applied: BTreeSet<PartitionId>;
-        (self.waiters.packed_in, applied) = self.waiters.packed_in.iter().copied().partition(is_open);
-        let Waiters { tickets, stirred, .. } = &mut self.waiters;
-        for waiter in tickets.values().take_while(|_| !applied.is_empty()).filter(|it| applied.contains(&it.partition))
-        {
-            stirred.extend(waiter.keys.iter().map(|key| (key.clone(), waiter.demand.clone())));
-        }
-        self.wake_waiters(now);
-    }
-
-    /// Wakes the clients whose keys have something for them, and executes the tries whose turn has come.
+    /// Wakes the clients whose keys have something for them, and executes the deferred tries that were released.
     pub(super) fn wake_waiters(&mut self, now: Instant) {
-        if self.waiters.is_waking {
+        if !self.waiters.begin_waking() {
             return;
         }
-        self.waiters.is_waking = true;
         loop {
-            if let Some((key, demand)) = self.waiters.stirred.pop_first() {
+            if let Some((key, demand)) = self.waiters.pop_stirred() {
                 self.wake_queue(now, &key, &demand);
-            } else if let Some(work) = self.waiters.released.pop_front() {
+            } else if let Some(work) = self.waiters.pop_released() {
                 self.route(now, work);
             } else {
                 break;
             }
         }
-        self.waiters.is_waking = false;
+        self.waiters.end_waking();
     }
 
     fn wake_queue(&mut self, now: Instant, key: &Key, demand: &Demand) {
-        let Some(queue) = self.waiters.queue(key, demand) else { return };
-        let Some(first) = queue.parked.first().and_then(|first| self.waiters.tickets.get(&first.id)) else { return };
-        let (partition, claims, unused) = (first.partition, queue.claims, queue.unused);
-        let count = match demand {
-            Demand::Entries => usize::MAX,
-            Demand::Group(_) => (1 + unused).saturating_sub(claims),
-            Demand::Members(_) => match self.members(now, partition, key, demand).unwrap_or(0) {
-                0 => 0,
-                members => (members + unused).saturating_sub(claims),
-            },
+        let clock = self.context.run_clock(now);
+        let count = |partition| {
+            members(clock, self.replicas.get_mut(self.replicas.index_of(partition)), key, demand).unwrap_or(0)
         };
-        let parked = self.waiters.queue(key, demand).into_iter().flat_map(|queue| &queue.parked);
-        let is_counted = matches!(demand, Demand::Members(_));
-        // One whose wait is still to come is looked at then.
-        let is_known = |ticket: &&Ticket| is_counted || self.waiters.tickets[&ticket.id].run.is_some();
-        for ticket in parked.filter(is_known).take(count).copied().collect::<Vec<_>>() {
-            if is_counted || self.would_be_served(now, ticket.id) {
-                self.wake(now, ticket.id, key);
+        for ticket in self.waiters.wake_candidates(key, demand, count) {
+            if matches!(demand, Demand::Members(_)) || self.would_be_served(now, ticket.id) {
+                self.waiters.wake(now, ticket.id, key, &mut self.outbox);
             }
         }
     }
 
-    fn wake(&mut self, now: Instant, id: TicketId, key: &Key) {
-        let Some(mut waiter) = self.waiters.tickets.remove(&id) else { return };
-        self.waiters.deadlines.remove(&(waiter.until, id));
-        for key in &waiter.keys {
-            let queue = self.waiters.queues.get_mut(key).and_then(|queues| queues.get_mut(&waiter.demand));
-            queue.into_iter().for_each(|queue| _ = queue.parked.remove(&waiter.ticket));
-        }
-        if let Some((origin, _)) = waiter.wait.take() {
-            self.reply(origin, answer(Reply::Number(1)));
-        }
-        self.waiters.insert(Waiter { woken_for: Some(key.clone()), until: now + ABSENT_FOR, ..waiter });
-    }
-
-    /// How many members `key` has for this demand. `None` if a try must tell: it has another type, or is a stream.
-    fn members(&mut self, now: Instant, partition: PartitionId, key: &Key, demand: &Demand) -> Option<usize> {
-        let Demand::Members(kind) = demand else { return None };
-        let (index, mut reads) = (self.index(partition), Reads::new(self.runs.clock(now), ReadView::Ordered));
-        match self.replicas.get_mut(index)?.query(&Query::Read(key.clone()), &mut reads).ok()? {
-            Found::Record(Some(head)) => (head.kind() == Some(*kind)).then(|| collection_length(&head.value) as usize),
-            _ => Some(0),
-        }
-    }
-
-    /// Executes the command of a ticket on a draft that is dropped.
+    /// Whether a try of the ticket would get something. The command is executed on a draft that is then dropped.
     fn would_be_served(&mut self, now: Instant, id: TicketId) -> bool {
-        let Some(Waiter { run: Some(run), partition, .. }) = self.waiters.tickets.get(&id) else { return false };
-        let (run, partition, clock) = (Arc::clone(run), *partition, self.runs.clock(now));
-        let environment = self.environment(self.index(partition), clock, Attempt::Read, false);
+        let Some((run, partition)) = self.waiters.run_of(id) else { return false };
+        let clock = self.context.run_clock(now);
+        let environment = self.environment(self.replicas.index_of(partition), clock, Attempt::Read, false);
         let outcome = self.draft(partition, &run, environment, &mut Reads::new(clock, ReadView::Ordered));
         outcome.ok().and_then(|outcome| Tried::waits_since(outcome.replies.first()?)).is_none()
     }
-
-    /// Ends the waits and tickets whose time is over.
-    pub(super) fn expire_waiters(&mut self, now: Instant) {
-        while let Some(&(_, id)) = self.waiters.deadlines.first().filter(|(at, _)| *at <= now) {
-            let is_renewed = matches!(self.waiters.tickets.get(&id), Some(Waiter { wait: Some((_, false)), .. }));
-            if let Some(waiter) = self.dismiss(id, true).filter(|_| is_renewed) {
-                self.waiters.insert(Waiter { until: now + ABSENT_FOR, ..waiter });
-            }
-        }
-        while let Some(&(_, id)) = self.waiters.forwarded_deadlines.first().filter(|(at, _)| *at <= now) {
-            self.detours.begin(now);
-            self.fail_forwarded_wait(id);
-        }
-        self.wake_waiters(now);
-    }
-
-    /// Ends the waits of clients at dead nodes, and those that another primary needs to know.
-    pub(super) fn tell_waiters_of_view(&mut self, now: Instant) {
-        let view = Arc::clone(&self.view);
-        let is_current = |partition, epoch| view.record(partition).is_some_and(|record| record.epoch == epoch);
-        let is_void = |it: &&Waiter| {
-            let leads = view.primary(it.partition) == Some(view.me) && self.owns(it.partition);
-            !leads || !is_current(it.partition, it.epoch) || !is_up(&view, it.node)
-        };
-        for id in self.waiters.tickets.values().filter(is_void).map(|it| it.ticket.id).collect::<Vec<_>>() {
-            self.dismiss(id, false);
-        }
-        let is_lost = |(_, it): &(&RequestId, &Forwarded)| !is_current(it.partition, it.epoch) || !is_up(&view, it.to);
-        for id in self.waiters.forwarded.iter().filter(is_lost).map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.fail_forwarded_wait(id);
-        }
-        self.wake_waiters(now);
-    }
-
-    // ---- on the way ------------------------------------------------------------------------------------------------
-
-    /// Notes that a wait was sent to the node `to`.
-    pub(super) fn note_forwarded_wait(&mut self, id: RequestId, to: NodeId, partition: PartitionId, work: &Work) {
-        let epoch = self.view.record(partition).map(|record| record.epoch).unwrap_or_default();
-        let (origin, deadline) = (work.origin, work.deadline);
-        self.waiters.forwarded_deadlines.insert((deadline, id));
-        self.waiters.forwarded.insert(id, Forwarded { origin, to, partition, epoch, deadline });
-    }
-
-    /// Where the answer goes, if `id` is a wait that this node has sent to the node `from`.
-    pub(super) fn take_forwarded_wait(&mut self, id: RequestId, from: NodeId) -> Option<Origin> {
-        self.waiters.forwarded.get(&id).filter(|it| it.to == from)?;
-        self.waiters.take_forwarded(id).map(|it| it.origin)
-    }
-
-    /// Lets the gateway send a wait again.
-    pub(super) fn fail_forwarded_wait(&mut self, id: RequestId) {
-        if let Some(Forwarded { origin, partition, .. }) = self.waiters.take_forwarded(id) {
-            self.reply(origin, Err(Error::Unavailable { partition, detail: "its wait has ended".to_owned() }));
-        }
-    }
-}
-
-pub(super) fn is_up(view: &View, node: NodeId) -> bool {
-    view.registered(node.slot) == Some(node) && view.up.contains(node.slot)
 }

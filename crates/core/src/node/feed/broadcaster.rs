@@ -1,4 +1,4 @@
-//! The sending side of the feed, in each shard.
+//! The sending side of a feed, in each shard: which nodes have subscribed, and the numbers of their streams.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,16 +13,18 @@ use crate::replica::Replica;
 /// How long the rings keep their full size after the last viewer has gone.
 const RETURNS_WITHIN: Duration = Duration::from_secs(15 * 60);
 
-/// The subscribers of a shard's changes, and the version up to which they are closed.
+/// The nodes that have subscribed to a shard's changes, and the version up to which the shard has closed.
 ///
-/// Invariant: `closed` never falls, and the shard gives only versions above it.
+/// Invariant: `closed` never falls, and the shard gives new writes only versions above it.
 #[derive(Debug, Default)]
-pub(crate) struct Source {
+pub(crate) struct Broadcaster {
     subscribers: BTreeMap<NodeId, Subscriber>,
+    /// The number of the last stream that was begun.
     sessions: u64,
     closed: Version,
+    /// The highest version that any follower has shown.
     floor: Version,
-    /// Until then an earlier viewer may return.
+    /// Until then a viewer that has left may return, and ask for what it has missed.
     returns_until: Instant,
 }
 
@@ -34,9 +36,9 @@ struct Subscriber {
     next: u64,
 }
 
-impl Source {
-    /// Handles a subscription of `node`. Returns whether a stream begins. If so, the caller sends its heads, and
-    /// otherwise the closed version.
+impl Broadcaster {
+    /// Begins or renews the subscription of `node`. Returns whether a new stream begins. If so, the caller sends the
+    /// heads, and otherwise the closed version.
     pub(crate) fn handle_wanted(
         &mut self,
         now: Instant,
@@ -59,8 +61,9 @@ impl Source {
         true
     }
 
-    /// The next message for each subscriber, or only for `to`, with the subscription's number.
-    pub(crate) fn say(
+    /// Wraps `body` as the next message of each subscriber's stream, or only of the stream to `to`. Returns each message with
+    /// its receiver and the subscription's id.
+    pub(crate) fn next_messages(
         &mut self,
         to: Option<NodeId>,
         shard: u16,
@@ -106,8 +109,8 @@ impl Source {
         self.closed
     }
 
-    /// Closes versions up to the clock and the highest one that any follower has seen, but below all uncommitted
-    /// writes.
+    /// Closes the versions up to `clock`, or up to the highest version that a follower has shown if that is higher. The
+    /// closed version stays below all uncommitted writes.
     pub(crate) fn close<'a>(&mut self, clock: u64, replicas: impl Iterator<Item = &'a Replica>) -> Version {
         let most = self.floor.max(Version(clock));
         let under_way = replicas.filter_map(Replica::first_uncommitted).min();
@@ -118,12 +121,14 @@ impl Source {
     }
 }
 
-/// The changes of `replica` after `after` that fit into one message. If the oldest of them aren't kept any more, the
-/// message begins later and says so in its own `after`.
+/// The changes of `replica` after `after` that fit into one message. If the ring has dropped the oldest of them, the
+/// message begins later, and its own `after` shows that.
 pub(crate) fn events_after(replica: &Replica, after: Option<Seq>, is_answer: bool) -> PartitionEvents {
     let ring = replica.ring();
     let from = after.unwrap_or_default().max(ring.base());
-    let (mut last, mut bytes, mut events) = (from, 0, Vec::new());
+    let mut last = from;
+    let mut bytes = 0;
+    let mut events = Vec::new();
     for entry in ring.after(from).into_iter().flatten() {
         if bytes >= MESSAGE_BYTES_MAX {
             break;
@@ -137,7 +142,8 @@ pub(crate) fn events_after(replica: &Replica, after: Option<Seq>, is_answer: boo
     PartitionEvents { partition: replica.partition(), after: from, last, is_answer, events }
 }
 
-/// The changes after a cursor in the partitions of `replicas`. It stops after the partition that fills the message.
+/// The changes after a cursor in the partitions of `replicas`. The answer ends after the partition that fills the
+/// message.
 pub(crate) fn part_since<'a>(since: &Since, replicas: impl Iterator<Item = &'a Replica>) -> SincePart {
     let mut part = SincePart::default();
     let mut bytes = 0;
@@ -152,7 +158,8 @@ pub(crate) fn part_since<'a>(since: &Since, replicas: impl Iterator<Item = &'a R
             return part;
         };
         for mut event in entries.flat_map(|entry| entry.events(replica.partition())) {
-            // Long strings aren't in the rings, so their sum has no limit.
+            // The rings don't hold long strings, so the rings' limit doesn't bound their total size. Once the message
+            // is full, they are left out.
             event.value.take_if(|_| bytes >= MESSAGE_BYTES_MAX && event.content_type == Some(ContentType::LONG_STRING));
             let event = replica.with_whole_string(event);
             bytes += bytes_of(&event);
