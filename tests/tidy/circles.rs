@@ -1,58 +1,154 @@
-//! Modules must not import each other in a circle. Then each can be read after those that it names.
+//! The files and subfolders of a folder must not import each other in a circle. Then each can be read after those that it names.
+//!
+//! The rule holds in every folder of the product. It doesn't look at imports between a module and its own children, and so doesn't
+//! follow a name that the parent re-exports.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::source::Source;
 
-/// Complains about each file or folder in `folder` that is in a circle of imports or needs one that is.
-pub(crate) fn check_circles(sources: &[Source], folder: &str) -> Vec<String> {
-    let (_, modules) = folder.split_once("src/").expect("a folder of sources");
-    let path = format!("crate/{modules}").trim_end_matches('/').replace('/', "::");
-    let files = sources.iter().filter_map(|source| Some((name(source, folder)?, source)));
-    let mut left: Vec<(&str, Vec<String>)> = Vec::new();
-    for (name, source) in files {
-        let below = source.path[folder.len()..].split('/').filter(|part| *part != "mod.rs").count();
-        let mut named = source.paths_below(&vec!["super"; below].join("::"));
-        named.extend(source.paths_below(&path));
-        let named = named.into_iter().map(|(_, named)| named).filter(|named| named != name);
-        match left.iter_mut().find(|(known, _)| *known == name) {
-            Some((_, known)) => known.extend(named),
-            None => left.push((name, named.collect())),
+/// A folder, the members of a circle in it in alphabetical order, and why they need each other.
+pub(crate) type KnownCircle = (&'static str, &'static str, &'static str);
+
+/// The circles that exist. This list may only get shorter: a module that joins a circle fails, and so does an outdated entry.
+#[rustfmt::skip]
+pub(crate) const KNOWN_CIRCLES: &[KnownCircle] = &[
+    ("crates/collections/src", "collection expiring_fields hash long_string members stream",
+        "`Collection` is the one form of all types, and each type's file adds its encoding to it"),
+    ("crates/core/src/node/shard", "eviction memory",
+        "the check of memory evicts, and eviction counts keys as that check does"),
+    ("crates/core/src/replica", "collections peer_copies primary runs salvage verify writes",
+        "the primary's state has a part from each file, and each file has methods that use that state"),
+    ("crates/gateway/src/redis", "connection execution inspection pubsub sentinel",
+        "the executor owns the other parts' state, and they use its time slices and the connections' listener"),
+    ("crates/gateway/src/redis/execution", "blocking executor functions legacy local_draft pipeline scripts settlements",
+        "`Executor` has a field from most of these files, and each of them executes through it"),
+    ("crates/gateway/src/redis/pubsub", "dispatcher hub subscriber trackers",
+        "the hub starts its dispatcher and owns the trackers, and both call the hub"),
+    ("crates/sim/src", "backups bandwidth checks faults jobs journal_checks journals kept_checks planned_stop probes \
+        process redis releases requests resident scenario viewers world",
+        "`World` owns the state of every workload and check, and each of them acts on the whole world"),
+    ("crates/sim/src/jobs", "actors note",
+        "a worker has a note, which is sent through the worker's gateway"),
+    ("crates/sim/src/redis", "caches ledger subscribers",
+        "the ledger records messages for subscribers, and their caches are checked against the ledger"),
+    ("crates/sim/src/redis", "members model",
+        "the model of collections is a part of the model of Redis, and uses its replies"),
+    ("crates/tools/src/import", "backup collections dry_run json lines rdb record redis_keys report strings table",
+        "`lines` chooses the reader of a format, and each reader feeds `lines`; a record sends its own parts"),
+    ("crates/types/src/api", "batch json members stream_members",
+        "a listed item has members, and the answer to restoring members has the result of a batch"),
+];
+
+/// For each file or subfolder of one folder, the siblings that it imports.
+type Imports = BTreeMap<String, BTreeSet<String>>;
+
+/// Complains about each circle that isn't `known`, and about each known one that isn't there.
+pub(crate) fn check_circles(sources: &[Source], known: &[KnownCircle]) -> Vec<String> {
+    let mut found = BTreeSet::new();
+    for (folder, imports) in imports_by_folder(sources) {
+        found.extend(circles(&imports).into_iter().map(|members| (folder.clone(), members)));
+    }
+    let mut complaints = Vec::new();
+    for (folder, members, _) in known {
+        if !found.remove(&((*folder).to_owned(), (*members).to_owned())) {
+            complaints.push(format!("{folder}: there is no circle of exactly {members}; correct the list"));
         }
     }
-    // A file that imports none of the others is in no circle, and makes none for those that import it.
-    loop {
-        let names: Vec<&str> = left.iter().map(|(name, _)| *name).collect();
-        left.retain(|(_, named)| named.iter().any(|named| names.contains(&named.as_str())));
-        if left.len() == names.len() {
-            break;
+    complaints.extend(found.iter().map(|(folder, members)| format!("{folder}: a circle of imports: {members}")));
+    complaints
+}
+
+fn imports_by_folder(sources: &[Source]) -> BTreeMap<String, Imports> {
+    let mut folders = BTreeMap::<String, Imports>::new();
+    // A file with this name has helpers that are compiled only for tests.
+    for source in sources.iter().filter(|source| !source.path.ends_with("/testing.rs")) {
+        let (package, file) = source.path.split_once("src/").expect("a file of a package");
+        let module: Vec<&str> =
+            file.trim_end_matches(".rs").split('/').filter(|part| !matches!(*part, "mod" | "lib")).collect();
+        for path in source.paths_in_crate() {
+            let target = resolve(&module, &path);
+            // The import counts in the folder where the two paths part.
+            let Some(depth) = module.iter().zip(&target).position(|(own, other)| own != other) else { continue };
+            let folder = format!("{package}{}", [&["src"], &module[..depth]].concat().join("/"));
+            let imports = folders.entry(folder).or_default();
+            imports.entry(module[depth].to_owned()).or_default().insert(target[depth].to_owned());
         }
     }
-    let names: Vec<&str> = left.iter().map(|(name, _)| *name).collect();
-    let complaint = |(name, named): &(&str, Vec<String>)| {
-        let mut named: Vec<_> = named.iter().filter(|named| names.contains(&named.as_str())).cloned().collect();
-        named.sort();
-        named.dedup();
-        format!("{folder}{name} is in a circle of imports, or needs one, with {}", named.join(", "))
-    };
-    left.iter().map(complaint).collect()
+    folders
 }
 
-/// The name of the file or folder directly in `folder`. `mod.rs` and `lib.rs` only list them.
-fn name<'a>(source: &'a Source, folder: &str) -> Option<&'a str> {
-    let first = source.path.strip_prefix(folder)?.split('/').next()?;
-    Some(first.trim_end_matches(".rs")).filter(|name| !matches!(*name, "mod" | "lib"))
+/// Turns a `path` that is written in `module` into a path from the root of the crate.
+fn resolve<'a>(module: &[&'a str], path: &'a [String]) -> Vec<&'a str> {
+    let mut resolved = module.to_vec();
+    for part in path {
+        match part.as_str() {
+            "crate" => resolved.clear(),
+            "super" => _ = resolved.pop(),
+            name => resolved.push(name),
+        }
+    }
+    resolved
 }
 
-#[test]
-fn a_circle_is_found() {
-    let check = |texts: [&str; 3]| {
-        let paths = ["src/net/a.rs", "src/net/b/mod.rs", "src/net/b/c.rs"];
-        let sources: Vec<_> = paths.into_iter().zip(texts).map(|(path, text)| Source::new(path, text)).collect();
-        check_circles(&sources, "src/net/")
+/// The largest groups of modules in which each one reaches all others, as names with spaces between them.
+fn circles(imports: &Imports) -> BTreeSet<String> {
+    let reached: BTreeMap<&str, BTreeSet<&str>> =
+        imports.keys().map(|name| (name.as_str(), reached_from(name, imports))).collect();
+    let circle_of = |name: &str| {
+        let leads_back = |other: &&str| reached.get(other).is_some_and(|names| names.contains(name));
+        reached[name].iter().copied().filter(leads_back).collect::<Vec<_>>().join(" ")
     };
-    assert!(check(["use super::b::C;", "use super::Options;", "use super::D;"]).is_empty());
-    for back in ["fn f() { super::super::a::f() }", "use crate::net::a::A;"] {
-        let found = check(["use super::b::C;", "", back]);
-        assert_eq!(found.len(), 2);
-        assert_eq!(found[0], "src/net/a is in a circle of imports, or needs one, with b");
+    imports.keys().map(|name| circle_of(name)).filter(|members| !members.is_empty()).collect()
+}
+
+/// The modules that `start` imports, directly or through others.
+fn reached_from<'a>(start: &'a str, imports: &'a Imports) -> BTreeSet<&'a str> {
+    let mut reached = BTreeSet::new();
+    let mut unvisited = vec![start];
+    while let Some(name) = unvisited.pop() {
+        let imported = imports.get(name).into_iter().flatten().map(String::as_str);
+        unvisited.extend(imported.filter(|other| reached.insert(*other)));
+    }
+    reached
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const A_AND_B: KnownCircle = ("src/net", "a b", "a reason");
+
+    /// The complaints if `a` imports `b`, `d` imports `a`, and a file of `b` has this text.
+    fn check(text_in_b: &str, known: &[KnownCircle]) -> Vec<String> {
+        let sources = [
+            Source::new("src/net/a.rs", "use super::b::C;"),
+            Source::new("src/net/b/mod.rs", "use super::Options;"),
+            Source::new("src/net/b/c.rs", text_in_b),
+            Source::new("src/net/d.rs", "use crate::net::a::A;"),
+        ];
+        check_circles(&sources, known)
+    }
+
+    #[test]
+    fn a_circle_is_found_however_its_import_is_written() {
+        for text in ["fn f() { super::super::a::f() }", "use crate::net::a::A;", "use crate::{cli, net::{a::A, e}};"] {
+            assert_eq!(check(text, &[]), ["src/net: a circle of imports: a b"], "{text}");
+        }
+    }
+
+    #[test]
+    fn comments_tests_and_namesakes_make_no_circle() {
+        for text in ["// crate::net::a", "#[cfg(test)]\nuse crate::net::a::A;", "use super::a;", "use crate::a;"] {
+            assert_eq!(check(text, &[]), [""; 0], "{text}");
+        }
+    }
+
+    #[test]
+    fn a_known_circle_may_neither_grow_nor_stay_listed_when_it_is_gone() {
+        let outdated = "src/net: there is no circle of exactly a b; correct the list";
+        assert_eq!(check("use crate::net::a;", &[A_AND_B]), [""; 0]);
+        assert_eq!(check("use crate::net::d;", &[A_AND_B]), [outdated, "src/net: a circle of imports: a b d"]);
+        assert_eq!(check("", &[A_AND_B]), [outdated]);
     }
 }

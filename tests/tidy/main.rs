@@ -98,9 +98,7 @@ const UNFINISHED: [&str; 3] = ["todo!", "unimplemented!", "dbg!"];
 
 #[test]
 fn modules_import_each_other_in_one_direction() {
-    for folder in ["src/", "crates/types/src/", "crates/core/src/", "crates/gateway/src/", "crates/gateway/src/http/"] {
-        tidy(|sources| circles::check_circles(sources, folder));
-    }
+    tidy(|sources| circles::check_circles(sources, circles::KNOWN_CIRCLES));
 }
 
 #[test]

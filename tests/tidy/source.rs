@@ -67,11 +67,37 @@ impl Source {
         found
     }
 
+    /// The parts of each path that begins with `crate` or `super`. Braces are expanded: `crate::{a, b::C}` is two paths.
+    pub(crate) fn paths_in_crate(&self) -> Vec<Vec<String>> {
+        let starts = ["crate", "super"].into_iter().flat_map(|word| find_words(&self.code, word));
+        let mut found = Vec::new();
+        for at in starts.filter(|at| !self.code[..*at].ends_with(&[':', ':'])) {
+            self.expand_path(at, Vec::new(), &mut found);
+        }
+        found
+    }
+
+    /// Continues `path` with the word at `at`, and with all that follows it.
+    fn expand_path(&self, at: usize, mut path: Vec<String>, found: &mut Vec<Vec<String>>) {
+        let word = self.word_at(at);
+        let entries = self.entries(at + word.chars().count());
+        path.push(word);
+        for entry in &entries {
+            self.expand_path(*entry, path.clone(), found);
+        }
+        if entries.is_empty() {
+            found.push(path);
+        }
+    }
+
+    fn word_at(&self, at: usize) -> String {
+        self.code[at..].iter().take_while(|letter| is_word(**letter)).collect()
+    }
+
     /// The first part of each path after `at`, if `::` follows there.
     fn parts_after(&self, at: usize, found: &mut Vec<(usize, String)>) {
         for entry in self.entries(at) {
-            let word: String = self.code[entry..].iter().take_while(|letter| is_word(**letter)).collect();
-            let part = if self.code.get(entry) == Some(&'*') { "*".to_owned() } else { word };
+            let part = if self.code.get(entry) == Some(&'*') { "*".to_owned() } else { self.word_at(entry) };
             if !part.is_empty() {
                 found.push((self.line_of(entry), part));
             }
