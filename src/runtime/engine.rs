@@ -43,7 +43,7 @@ use self::journal::JournalLink;
 use self::shard::LockedShard;
 use self::turns::Turns;
 use super::clock::Clock;
-use super::pulse::{ControlCounts, ControlInput};
+use super::control_input::{ControlCounts, ControlInput};
 use super::transport::StreamTransport;
 
 /// The shard that tells other nodes whether this one has clients of the feed, or subscribers.

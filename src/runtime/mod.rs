@@ -27,6 +27,7 @@
 //! | file | what it holds |
 //! |---|---|
 //! | `clock` | [`Clock`]: a monotonic clock that includes suspend |
+//! | `control_input` | [`ControlInput`]: what other threads send to the control core |
 //! | `engine` | [`Engine`]: the shards behind their locks; implements [`jumpgate_gateway::service::Core`] |
 //! | `garbage` | the thread that frees what the shards have dropped |
 //! | `pulse` | the control core's thread |
@@ -34,6 +35,7 @@
 //! | `transport` | [`StreamTransport`], [`PulseTransport`]: the network as the runtime needs it |
 
 mod clock;
+mod control_input;
 mod engine;
 mod garbage;
 mod pulse;
@@ -42,7 +44,8 @@ mod transport;
 
 pub use clock::Clock;
 pub(crate) use clock::unix_ms;
+pub use control_input::{ControlCounts, ControlInput};
 pub(crate) use engine::ResidentGauge;
 pub use engine::{Engine, EventSink, Host};
-pub use pulse::{ControlCounts, ControlInput, PulseThread};
+pub use pulse::PulseThread;
 pub use transport::{PulseTransport, StreamTransport};

@@ -1,22 +1,21 @@
 //! The control core's thread.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use jumpgate_core::journal::Files;
-use jumpgate_core::keep::{Folder, Offer};
-use jumpgate_core::node::message::{ControlMessage, PeerMessage, SetAside};
+use jumpgate_core::node::message::PeerMessage;
 use jumpgate_core::node::{ControlCore, ControlOutput};
-use jumpgate_types::api::{AdminReport, AdminRequest, ClusterStatus, Error};
-use jumpgate_types::base::{InSyncChange, Instant, Term, limits};
-use jumpgate_types::codec::{Envelope, Keyring};
+use jumpgate_types::api::{AdminReport, Error};
+use jumpgate_types::base::{Instant, Term, limits};
+use jumpgate_types::codec::Envelope;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::control_input::{ControlCounts, ControlInput};
 use super::engine::Engine;
 use super::transport::PulseTransport;
 
@@ -29,49 +28,6 @@ const DATAGRAMS_PER_TURN: usize = 64;
 const LOAD_EVERY: Duration = Duration::from_millis(50);
 /// How late that update may be, so that it rarely needs a wake-up of its own.
 const LOAD_LATE_BY: Duration = Duration::from_millis(25);
-
-/// An input for the control core from another thread.
-#[derive(Debug)]
-pub enum ControlInput {
-    /// A message of the stream plane.
-    Message(Box<(Envelope, ControlMessage)>),
-    /// Changes that this node's primaries propose.
-    Proposals(Vec<InSyncChange>),
-    /// The new secrets.
-    Keyring(Arc<Keyring>),
-    /// A request for the cluster's state.
-    Status(oneshot::Sender<ClusterStatus>),
-    /// A request for counters.
-    Counts(oneshot::Sender<ControlCounts>),
-    /// An operator's request.
-    Admin(AdminRequest, oneshot::Sender<Result<AdminReport, Error>>),
-    /// A request to hand over what the node leads, and to report when it may stop.
-    PrepareStop(oneshot::Sender<Result<AdminReport, Error>>),
-    /// The node ends and keeps its data. The answer is the node's last knowledge of the cluster, or `None` if it has no
-    /// data worth keeping.
-    End(oneshot::Sender<Option<Offer>>),
-    /// The node stops.
-    Stop,
-    /// The process was told to stop.
-    Signal,
-    /// The kept files that the process has found in its folder, in answer to the core's request.
-    Folder(Box<Folder>),
-    /// The files that are set aside.
-    SetAside(SetAside),
-    /// Like [`Self::Folder`], from a process with a journal.
-    Files(Box<Files>),
-}
-
-/// The control core's counters.
-#[derive(Clone, Debug, Default)]
-pub struct ControlCounts {
-    /// Elections in which this node was a candidate since its process started.
-    pub elections: u64,
-    /// Rejected datagrams and messages in them, by reason.
-    pub pulse: BTreeMap<&'static str, u64>,
-    /// Rejected control messages of the stream plane, by reason.
-    pub stream: BTreeMap<&'static str, u64>,
-}
 
 /// The running thread.
 #[derive(Debug)]

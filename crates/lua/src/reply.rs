@@ -4,7 +4,7 @@ use jumpgate_commands::double;
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{ErrorCode, Failure, Protocol, Reply};
 
-use crate::vm::{Result, Stack, Value};
+use crate::vm::{Error, Result, Stack, Value};
 
 /// How deep tables may be nested in a result. A table may contain itself.
 const DEPTH_MAX: usize = 128;
@@ -222,4 +222,9 @@ impl Conversion {
         self.depth -= 1;
         Ok(reply)
     }
+}
+
+/// Pushes an error table with the code `ERR`.
+pub(crate) fn refuse(stack: &mut Stack<'_>, detail: &str) -> Error {
+    push_error(stack, format!("ERR {detail}").as_bytes()).err().unwrap_or(Error::Thrown)
 }

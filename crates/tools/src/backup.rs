@@ -39,7 +39,7 @@ use self::folder::{Folder, Listed, Reason, reasons_to_stay};
 use self::supplement::Supplements;
 use self::survey::{Selection, Survey};
 use super::atomic_file::AtomicFile;
-use super::export::unix_ms;
+use super::clock::unix_ms;
 use super::failure::explain;
 use super::output::{Output, note, one_line};
 use super::signals::Signals;

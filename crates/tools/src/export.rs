@@ -8,12 +8,12 @@ mod redis_commands;
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use futures_util::future::{LocalBoxFuture, join_all};
 use indicatif::{BinaryBytes, ProgressBar};
-use jumpgate_client::client::{Client, ClientError};
+use jumpgate_client::client::Client;
 use jumpgate_types::api::json::{ItemJson, Listed, from_base64, to_base64};
 use jumpgate_types::api::members::STAGING;
 use jumpgate_types::api::{ContentType, Database, FILES, HeadersJson, Key, KeySpace, LAST_BACKUP, RESERVED, Scope};
@@ -21,10 +21,12 @@ use serde::Serialize;
 
 use self::collections::Reading;
 use self::redis_commands::Commands;
+use super::clock::unix_ms;
+use super::failure::is_unknown_scope;
 use super::files::is_of_tree;
 use super::import::LINE_BYTES_MAX;
 use super::key_options::database;
-use super::output::{note, one_line, printable};
+use super::output::{SURVIVORS, note, one_line, printable};
 use super::signals::Signals;
 use super::sink::{Sink, is_stdout, is_written_atomically};
 use super::{Failure, FileBackup, Target};
@@ -33,9 +35,6 @@ use super::{Failure, FileBackup, Target};
 const PAGE_ITEMS: u32 = 1000;
 /// For this many collections, the first pages are requested at once.
 const COLLECTIONS_AT_ONCE: usize = 16;
-/// The warning for listings that were read without a quorum.
-pub(super) const SURVIVORS: &str =
-    "there is no quorum: this is what the surviving copies have, and newer values may be missing";
 /// How often the spinner turns.
 const TICK: Duration = Duration::from_millis(100);
 
@@ -392,12 +391,6 @@ fn note_kept(kept: Option<PathBuf>) {
     }
 }
 
-/// Whether the gateway lacks the route, or the cluster the level.
-pub(super) fn is_unknown_scope(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused { problem, .. }
-        if problem.status == 404 || problem.kind == "urn:jumpgate:problem:level-too-low")
-}
-
 /// Whether a full export needs this item. Of files, it needs only chunks that belong to files in this export.
 fn is_wanted(files: &mut dyn FileBackup, item: &ItemJson) -> bool {
     if item.key.starts_with(RESERVED) {
@@ -419,11 +412,6 @@ fn spinner(to_stdout: bool) -> ProgressBar {
     let bar = ProgressBar::new_spinner();
     bar.enable_steady_tick(TICK);
     bar
-}
-
-/// This machine's clock, in milliseconds since 1970.
-pub(super) fn unix_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
 /// The fields `ttl_ms` and `expires_at_ms` of a key that had `expires_in_ms` left at `read_at_ms`.

@@ -105,3 +105,9 @@ pub(super) fn explain(error: &ClientError) -> String {
         _ => error.to_string(),
     }
 }
+
+/// Whether the gateway lacks the route, or the cluster the level.
+pub(super) fn is_unknown_scope(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused { problem, .. }
+        if problem.status == 404 || problem.kind == "urn:jumpgate:problem:level-too-low")
+}

@@ -72,8 +72,9 @@ use table::TableOptions;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::export::{is_unknown_scope, unix_ms};
+use super::clock::unix_ms;
 use super::failure::explain;
+use super::failure::is_unknown_scope;
 use super::key_options::database;
 use super::output::{Output, note, one_line};
 use super::{Failure, MergeUpload, NewFileBackup, Target};

@@ -32,6 +32,7 @@
 //! | `memory_estimate` | how much memory a node accounts for a record |
 //! | `failure`, `output`, `signals` | exit codes; stdout and stderr; Ctrl-C |
 //! | `sink`, `atomic_file` | stdout or a file; files that appear complete |
+//! | `clock` | the time of day |
 //! | `harness` | starts and breaks nodes, for drills and tests |
 
 mod admin;
@@ -39,6 +40,7 @@ mod atomic_file;
 mod backup;
 mod bench;
 mod change;
+mod clock;
 mod delete;
 mod drill;
 mod export;

@@ -6,9 +6,8 @@ use clap::Args;
 use indicatif::BinaryBytes;
 use jumpgate_types::api::json::{Listed, from_base64};
 
-use super::export::SURVIVORS;
 use super::members::summary;
-use super::output::{Output, note, printable, value_for_people};
+use super::output::{Output, SURVIVORS, note, printable, value_for_people};
 use super::{Failure, KeyOptions, Target};
 
 /// Keys in one request.

@@ -5,9 +5,8 @@ use jumpgate_client::client::{Client, ClientError};
 use jumpgate_types::api::members::{Member, MemberJson, Order, score_text};
 use jumpgate_types::api::{CollectionKind, Key};
 
-use super::export::SURVIVORS;
 use super::key_options::typed_key;
-use super::output::{Output, note, value_for_people};
+use super::output::{Output, SURVIVORS, note, value_for_people};
 use super::{Failure, KeyOptions, Target};
 
 /// Members in one request.

@@ -5,6 +5,10 @@ use std::io::{self, BufWriter, Stdout, Write as _};
 
 use super::Failure;
 
+/// The warning for listings that were read without a quorum.
+pub(super) const SURVIVORS: &str =
+    "there is no quorum: this is what the surviving copies have, and newer values may be missing";
+
 /// Buffered stdout. If it is closed, the command ends quietly.
 pub struct Output {
     writer: BufWriter<Stdout>,

@@ -14,8 +14,9 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::handshake::{self, Verdict, end_of};
-use super::identity::{Fault, Identity};
-use super::listener::{VERIFY_EVERY, WELCOME_BYTES, welcome};
+use super::identity::Identity;
+use super::listener::{WELCOME_BYTES, welcome};
+use super::reverify::until_faulty;
 use super::{CODE_DONE, Identities};
 use crate::net::addresses::Dials;
 use crate::net::listen;
@@ -189,27 +190,6 @@ impl Peer {
     async fn until_refused(&self, mut identities: Identities) {
         until_faulty(&mut identities, |identity| identity.verify_listener(&self.chain, self.slot, handshake::now()))
             .await;
-    }
-}
-
-/// Runs `verify` periodically and after each reload until it finds a fault, and returns the fault.
-pub(super) async fn until_faulty<T>(
-    identities: &mut Identities,
-    mut verify: impl FnMut(&Identity) -> Result<T, Fault>,
-) -> Fault {
-    loop {
-        let identity = Arc::clone(&identities.borrow_and_update());
-        if let Err(fault) = verify(&identity) {
-            return fault;
-        }
-        // The sender may be gone, but certificates still expire.
-        let _ = timeout(VERIFY_EVERY, wait_for_change(identities)).await;
-    }
-}
-
-async fn wait_for_change(identities: &mut Identities) {
-    if identities.changed().await.is_err() {
-        std::future::pending::<()>().await;
     }
 }
 

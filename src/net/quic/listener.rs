@@ -17,17 +17,15 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::dialer::until_faulty;
 use super::handshake::{self, ConnectionIds, ResetKey, end_of};
 use super::identity::Fault;
+use super::reverify::until_faulty;
 use super::{CODE_DONE, CODE_REFUSED, Identities};
 use crate::net::Counters;
 use crate::net::stream::{
     ConnectionLimits, End, FrameSink, ListenerOptions, Unauthenticated, drive_reader, read_until_shutdown,
 };
 
-/// How often open connections are checked. Expired or withdrawn certificates are refused within this time.
-pub(super) const VERIFY_EVERY: Duration = Duration::from_secs(2);
 /// How long a stopping listener waits for its close frames to reach the peers.
 const FAREWELL: Duration = Duration::from_millis(200);
 

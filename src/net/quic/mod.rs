@@ -7,6 +7,7 @@
 //! | `handshake` | the TLS and QUIC configuration of both ends |
 //! | `dialer` | [`run_writer`]: connects and writes frames |
 //! | `listener` | [`run_listener`]: accepts connections |
+//! | `reverify` | verifies the certificates of open connections again |
 //!
 //! As over TCP, a connection carries frames in one direction. The dialer opens two streams: first one for urgent
 //! priorities, then one for bulk data when there is any ([`jumpgate_types::base::Priority`]). TLS protects the frames,
@@ -46,6 +47,7 @@ mod dialer;
 mod handshake;
 mod identity;
 mod listener;
+mod reverify;
 
 #[cfg(test)]
 pub(in crate::net) mod testing;

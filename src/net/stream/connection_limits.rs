@@ -15,7 +15,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::reader::End;
+use super::end::End;
 use crate::net::Counters;
 
 /// Receives the frames of all connections.

@@ -11,8 +11,8 @@ use jumpgate_types::codec::fragments::Reassembler;
 use jumpgate_types::codec::{CodecError, Envelope, Frame, Payload};
 use tokio::sync::Semaphore;
 
+use super::chunk::{Chunk, PushError};
 use super::connection_limits::FrameSink;
-use super::outbox::{Chunk, PushError};
 
 /// The limit for the bytes in one queue. An empty queue accepts one message of any size.
 const QUEUED_BYTES_MAX: usize = 256 << 20;

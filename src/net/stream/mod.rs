@@ -13,10 +13,12 @@
 //!
 //! | file | what it holds |
 //! |---|---|
+//! | `chunk` | [`Chunk`]: the messages that form one frame |
 //! | `outbox` | [`Outbox`]: the bounded queue of messages for one peer |
 //! | `long_messages` | messages that travel in several frames, as bulk data |
 //! | `writer` | [`Link`]: connects, writes, and reconnects |
-//! | `reader` | reads frames from one connection; why a connection ends |
+//! | `reader` | reads frames from one connection |
+//! | `end` | why a connection ends |
 //! | `connection_limits` | [`ListenerOptions`], [`FrameSink`]: limits for incoming connections, and the receiver of frames |
 //!
 //! There are three priorities ([`Priority`](jumpgate_types::base::Priority)): the cluster's log, other urgent messages, and bulk data
@@ -33,7 +35,9 @@
 //! Invariant: an unauthenticated connection costs a few kilobytes and its socket over TCP, some tens of kilobytes
 //! over QUIC. It never takes the place of an authenticated one.
 
+mod chunk;
 mod connection_limits;
+mod end;
 mod long_messages;
 mod outbox;
 mod reader;
@@ -44,9 +48,11 @@ pub(in crate::net) mod testing;
 #[cfg(test)]
 mod tests;
 
+pub use chunk::{Chunk, PushError};
 pub(in crate::net) use connection_limits::{ConnectionLimits, Entry, Unauthenticated, read_until_shutdown};
 pub use connection_limits::{FrameSink, ListenerOptions};
-pub use outbox::{Chunk, Outbox, PushError};
-pub(in crate::net) use reader::{End, drive_reader};
+pub(in crate::net) use end::End;
+pub use outbox::Outbox;
+pub(in crate::net) use reader::drive_reader;
 pub(in crate::net) use writer::{Carrier, DialError, Dialed, FrameWriter, LINGER, run};
 pub use writer::{Link, LinkEvent, LinkOptions};

@@ -8,10 +8,10 @@ use jumpgate_core::node::LongMessage;
 use jumpgate_gateway::pool::{Charge, Pool, Purpose};
 use jumpgate_types::base::Priority;
 use jumpgate_types::codec::{CodecError, Envelope, Payload, fragments, frame};
-use thiserror::Error;
 use tokio::sync::Notify;
 use tracing::error;
 
+use super::chunk::{Chunk, PushError};
 use super::long_messages::Outgoing;
 use crate::net::Counters;
 
@@ -36,31 +36,6 @@ pub(in crate::net) enum Priorities {
     Hurried,
     /// The bulk priority.
     Bulk,
-}
-
-/// Why a message was not queued.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-pub enum PushError {
-    /// The queue is full.
-    #[error("more than {bytes_max} bytes wait for this peer")]
-    Full {
-        /// The queue's limit.
-        bytes_max: usize,
-    },
-    /// The message can't be encoded.
-    #[error(transparent)]
-    Codec(#[from] CodecError),
-}
-
-/// Messages for one receiver, which form the payload of a frame.
-#[derive(Debug)]
-pub struct Chunk {
-    /// The sender and the receiver.
-    pub envelope: Envelope,
-    /// The messages, each with its length.
-    pub payload: Payload,
-    /// The number of messages.
-    pub messages: u64,
 }
 
 /// The queue between the cores, which push from any thread without waiting, and one peer's writer.

@@ -1,17 +1,16 @@
 //! Reads frames from one incoming connection.
 
-use std::io;
 use std::sync::Arc;
 
 use bytes::{BufMut as _, BytesMut};
 use jumpgate_types::base::Slot;
 use jumpgate_types::codec::frame::SHORT_PAYLOAD_BYTES_MAX;
-use jumpgate_types::codec::{CodecError, FrameDecoder, fragments};
-use thiserror::Error;
+use jumpgate_types::codec::{FrameDecoder, fragments};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout_at};
 
 use super::connection_limits::{FrameSink, ListenerOptions};
+use super::end::End;
 use super::long_messages::Incoming;
 use crate::net::Counters;
 
@@ -23,68 +22,6 @@ const READ_BYTES_MAX: usize = 256 << 10;
 /// A long frame gets a buffer of its full length once `1 / OWN_BUFFER_PART` of it has arrived: for a value of 1 MiB,
 /// after the first read. Untouched memory costs nothing.
 const OWN_BUFFER_PART: usize = 32;
-
-/// Why a connection ended.
-#[derive(Debug, Error)]
-pub(in crate::net) enum End {
-    /// The peer closed it between two frames.
-    #[error("the peer closed it")]
-    Closed,
-    /// The peer closed it within a frame or a long message: it died or gave up.
-    #[error("the peer closed it within a frame")]
-    CutOff,
-    /// The connection broke.
-    #[error("it broke: {0}")]
-    Broken(io::Error),
-    /// The peer sent an invalid frame.
-    #[error("refused: {0}")]
-    Refused(CodecError),
-    /// The first header didn't arrive in time.
-    #[error("no frame came in time")]
-    NoFirstFrame,
-    /// The peer didn't authenticate in time.
-    #[error("the peer did not authenticate in time")]
-    NoProof,
-    /// The connection was unauthenticated, and a newer one needed its place.
-    #[error("it was unauthenticated, and another connection needed its place")]
-    Displaced,
-    /// The peer's credentials aren't valid, or no longer.
-    #[error("{words}")]
-    Untrusted {
-        /// The reason as a label of metrics.
-        reason: &'static str,
-        /// The reason in a sentence.
-        words: String,
-    },
-    /// The peer refused this node's credentials.
-    #[error("the peer refused it: {0}")]
-    RefusedByPeer(String),
-    /// The connection's secret was removed.
-    #[error("its secret is no longer valid")]
-    SecretRemoved,
-    /// Too many peers are connected.
-    #[error("too many connections are open already")]
-    OverCap,
-    /// An incomplete frame made no progress.
-    #[error("a frame stood still for too long")]
-    HalfFrame,
-}
-
-impl End {
-    /// The reason as a label of metrics, if the peer is responsible.
-    pub(in crate::net) const fn rejection(&self) -> Option<&'static str> {
-        match self {
-            Self::Closed | Self::CutOff | Self::Broken(_) | Self::RefusedByPeer(_) | Self::OverCap => None,
-            Self::Refused(error) => Some(error.reason()),
-            Self::Untrusted { reason, .. } => Some(reason),
-            Self::NoFirstFrame => Some("no_first_frame"),
-            Self::NoProof => Some("no_proof"),
-            Self::Displaced => Some("displaced"),
-            Self::SecretRemoved => Some("secret_removed"),
-            Self::HalfFrame => Some("half_frame"),
-        }
-    }
-}
 
 /// Reads frames from `stream` with `decoder`, and passes them to `sink` until the connection ends. A peer that
 /// `is_proven` may stay idle.

@@ -18,8 +18,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use super::outbox::{Chunk, Outbox, Priorities};
-use super::reader::End;
+use super::chunk::Chunk;
+use super::end::End;
+use super::outbox::{Outbox, Priorities};
 use crate::net::Counters;
 
 /// Frames in one call: 2 MiB of full ones, about a socket's buffer.

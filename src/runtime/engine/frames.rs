@@ -9,7 +9,7 @@ use jumpgate_types::codec::{CodecError, Frame, frame};
 
 use super::Engine;
 use super::shard::hand_over;
-use crate::runtime::pulse::ControlInput;
+use crate::runtime::control_input::ControlInput;
 
 /// Messages decoded and passed on together, few enough for the processor's cache.
 const MESSAGES_AT_ONCE: usize = 128;

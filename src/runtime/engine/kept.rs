@@ -7,7 +7,7 @@ use jumpgate_types::base::{PartitionId, ShardId};
 use tokio::sync::oneshot;
 
 use super::Engine;
-use crate::runtime::pulse::ControlInput;
+use crate::runtime::control_input::ControlInput;
 
 impl Engine {
     /// Gives a kept copy to its shard, before there is a cluster.

@@ -13,8 +13,8 @@ use smallvec::SmallVec;
 
 use super::Engine;
 use super::shard::{ShardState, hand_over};
+use crate::runtime::control_input::ControlInput;
 use crate::runtime::garbage;
-use crate::runtime::pulse::ControlInput;
 
 /// What happens to a shard's new writes before its lock is released.
 #[derive(Clone, Copy)]

@@ -22,7 +22,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::{Engine, FEED_SHARD};
-use crate::runtime::pulse::ControlInput;
+use crate::runtime::control_input::ControlInput;
 
 /// How long a new client of the feed waits until every node sends its changes to this node.
 const FEED_LIVE_WITHIN: Duration = Duration::from_secs(5);

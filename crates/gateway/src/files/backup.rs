@@ -7,7 +7,8 @@ use jumpgate_types::api::{ContentType, Key};
 
 use super::manifest::Manifest;
 use super::path::PREFIX;
-use super::record::{Record, State, UploadId};
+use super::record::{Record, State};
+use super::upload_id::UploadId;
 
 /// The files of an export, and their chunks that are still missing.
 #[derive(Debug, Default)]

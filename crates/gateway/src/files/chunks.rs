@@ -5,7 +5,7 @@ use std::ops::Range;
 use jumpgate_types::base::Blob;
 
 use super::manifest::{Manifest, hex};
-use super::record::UploadId;
+use super::upload_id::UploadId;
 
 /// Cuts a stream of bytes into chunks of one size, except for the last one, and hashes it.
 ///

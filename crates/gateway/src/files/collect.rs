@@ -12,9 +12,10 @@ use jumpgate_types::base::{Instant, Version};
 
 use super::manifest::Manifest;
 use super::path::{FilePath, PREFIX};
-use super::record::{self, Record, State, UploadId};
+use super::record::{self, Record, State};
 use super::store::{CasResult, Store, StoreClient, delete_chunk};
 use super::upload::RENEW_AFTER;
+use super::upload_id::UploadId;
 use super::{FileError, IN_FLIGHT_MAX};
 
 /// An upload whose record is unchanged for this long is abandoned. This is several times the interval at which uploads

@@ -8,7 +8,7 @@ use jumpgate_types::base::{Blob, Version, limits};
 use serde::{Deserialize, Serialize};
 
 use super::path::FilePath;
-use super::record::UploadId;
+use super::upload_id::UploadId;
 use super::{CHUNK_BYTES, FILE_BYTES_MAX, FileError, SEGMENTS_MAX};
 
 /// The content type of a manifest.

@@ -56,6 +56,7 @@
 //! | `path` | [`FilePath`] and [`FolderPath`]: valid names, and their keys |
 //! | `manifest` | [`Manifest`], [`Entry`]: the values under a name |
 //! | `chunks` | [`Chunker`] cuts bytes into chunks; [`pieces`] finds the chunks of a range |
+//! | `upload_id` | [`UploadId`], and the keys of an upload |
 //! | `record` | an upload's record, and its changes |
 //! | `store` | [`Store`], and [`StoreClient`] for the requests of one operation |
 //! | `upload`, `download` | writing and reading one file |
@@ -90,6 +91,7 @@ mod replacing;
 mod store;
 mod tree;
 mod upload;
+mod upload_id;
 
 pub use backup::Backup;
 pub use chunks::{Chunker, Piece, pieces};
@@ -99,11 +101,12 @@ pub use error::FileError;
 pub use list::{FolderEntry, Listing, list};
 pub use manifest::{Conditions, Entry, Manifest, Segment, Tags};
 pub use path::{FilePath, FolderPath, PathError, TreePath};
-pub use record::{Replacing, UploadId, imported_record};
+pub use record::{Replacing, imported_record};
 pub use replacing::{note_replacing, replacing};
 pub use store::{Store, StoreClient};
 pub use tree::{Stat, create_folder, delete, keep_folder, remove_folder, rename, set_modified, stat};
 pub use upload::{Placement, Upload, Written};
+pub use upload_id::UploadId;
 // The names of releases 0.1.0 and 0.2.0.
 #[doc(hidden)]
 pub use {FolderEntry as Found, StoreClient as Asker};

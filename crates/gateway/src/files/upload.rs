@@ -12,8 +12,9 @@ use jumpgate_types::base::{Blob, Instant};
 use super::chunks::Chunker;
 use super::manifest::{Conditions, Entry, Manifest, Segment};
 use super::path::FilePath;
-use super::record::{self, ATTEMPTS_MAX, Record, State, UploadId};
+use super::record::{self, ATTEMPTS_MAX, Record, State};
 use super::store::{CasResult, Store, StoreClient, delete_chunk, put_chunk};
+use super::upload_id::UploadId;
 use super::{CHUNK_BYTES, FILE_BYTES_MAX, FileError, IN_FLIGHT_MAX, SEGMENTS_MAX};
 
 /// How often the record of a long upload is changed, so that no collector takes it for abandoned.

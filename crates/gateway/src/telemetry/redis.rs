@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use jumpgate_types::redis::{ErrorCode, Failure};
 
-use super::traffic::{Gauge, SHARDS, shard_of_thread};
+use super::counters::{Gauge, SHARDS, shard_of_thread};
 
 /// The most commands that the table of commands may have.
 pub const COMMANDS_MAX: usize = 512;

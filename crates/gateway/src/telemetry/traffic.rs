@@ -11,10 +11,9 @@ use std::time::Duration;
 
 use jumpgate_types::api::Scope;
 
+pub use super::counters::Gauge;
+use super::counters::{SHARDS, shard_of_thread};
 use super::redis::RedisTraffic;
-
-/// Sets of counters. With more threads, some share a set.
-pub(super) const SHARDS: usize = 8;
 
 /// The upper limits of the latency buckets in microseconds. The last bucket has none.
 pub const LATENCY_BOUNDS_US: [u32; 16] = [
@@ -250,40 +249,8 @@ pub struct Traffic {
     cut_off: [Gauge; CutOff::ALL.len()],
 }
 
-/// A number that rises and falls. Reading it has no ordering guarantees.
-#[derive(Debug, Default)]
-pub struct Gauge(AtomicI64);
-
-impl Gauge {
-    /// Adds one.
-    pub fn add(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Subtracts one.
-    pub fn remove(&self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-
-    /// The current number.
-    #[must_use]
-    pub fn value(&self) -> u64 {
-        u64::try_from(self.0.load(Ordering::Relaxed)).unwrap_or(0)
-    }
-}
-
 thread_local! {
-    static SHARD: usize = {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        NEXT.fetch_add(1, Ordering::Relaxed) as usize % SHARDS
-    };
     static LAST_ID: Cell<u64> = Cell::new(rand::random());
-}
-
-/// The set of counters that this thread uses.
-#[inline]
-pub(super) fn shard_of_thread() -> usize {
-    SHARD.with(|shard| *shard)
 }
 
 /// An id for a request without one. Each thread counts from a random start, so ids differ.

@@ -3,7 +3,7 @@
 
 use jumpgate_commands::functions::{FLAGS, Function, NO_NAME, is_name};
 
-use super::redis::refuse;
+use crate::reply::refuse;
 use crate::vm::{Result, Return, Slot, Stack, Value};
 
 /// The most functions of a library, and the longest name or description. These are stored outside of Lua's memory.

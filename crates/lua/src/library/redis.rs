@@ -10,7 +10,7 @@ use jumpgate_types::redis::{Protocol, Reply, Words};
 use smallvec::SmallVec;
 
 use crate::meter::Stop;
-use crate::reply;
+use crate::reply::{self, refuse};
 use crate::vm::{Error, Result, Return, Stack, Value};
 
 const VERSION: &str = "7.4.0";
@@ -68,11 +68,6 @@ pub fn digest(text: &[u8]) -> Digest {
 pub(crate) fn hexadecimal(digest: &Digest) -> String {
     let digits = digest.iter().flat_map(|byte| [byte >> 4, byte & 15]);
     digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
-}
-
-/// Pushes an error table with the code `ERR`.
-pub(super) fn refuse(stack: &mut Stack<'_>, detail: &str) -> Error {
-    reply::push_error(stack, format!("ERR {detail}").as_bytes()).err().unwrap_or(Error::Thrown)
 }
 
 /// Executes the command in the arguments and pushes its reply. Returns false if that is an error.

@@ -13,7 +13,8 @@ use jumpgate_types::codec;
 
 use super::file::{BackupFile, Flaw, SnapshotOffset};
 use crate::Failure;
-use crate::export::{is_unknown_scope, unix_ms};
+use crate::clock::unix_ms;
+use crate::failure::is_unknown_scope;
 use crate::sink::cannot_write;
 
 /// The most attempts at the snapshot of one partition.

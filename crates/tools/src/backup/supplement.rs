@@ -17,13 +17,11 @@ use jumpgate_types::api::{Consistency, ContentType, FILES, Key, Scope, Value};
 
 use super::fetch::unreadable;
 use super::file::{BackupFile, SnapshotOffset};
-use super::survey::{Selection, Survey, may_be_manifest};
-use crate::export::unix_ms;
+use super::survey::{DELETED, Selection, Survey, may_be_manifest};
+use crate::clock::unix_ms;
 use crate::sink::cannot_write;
 use crate::{Failure, FileBackup, NewFileBackup};
 
-/// An empty value of this type cancels the manifest in an earlier snapshot.
-pub(super) const DELETED: &str = "application/vnd.jumpgate.deleted";
 /// A supplement has this number in the place of a partition's.
 const NO_PARTITION: u16 = u16::MAX;
 /// How often all files are listed at most, if some disappear before they are read.

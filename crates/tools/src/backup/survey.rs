@@ -18,9 +18,11 @@ use jumpgate_types::codec;
 use jumpgate_types::redis::Hold;
 
 use super::file::{BackupFile, Flaw, SnapshotOffset, Totals};
-use super::supplement::DELETED;
 use crate::FileBackup;
 use crate::memory_estimate;
+
+/// An empty value of this type cancels the manifest in an earlier snapshot.
+pub(super) const DELETED: &str = "application/vnd.jumpgate.deleted";
 
 /// Which keys of a backup are wanted.
 #[derive(Clone, Debug, Default)]

@@ -25,7 +25,7 @@ use crate::atomic_file::unnamed_file;
 use crate::backup::file::{self, BackupFile, Flaw, SnapshotOffset};
 use crate::backup::folder::{age_text, time_text};
 use crate::backup::survey::{self, Files, Selection, Survey};
-use crate::export::unix_ms;
+use crate::clock::unix_ms;
 use crate::members::PAGE_MEMBERS;
 use crate::{Failure, NewFileBackup};
 

@@ -14,7 +14,7 @@ use super::outcome::{NotStored, Stored, of_part};
 use super::record::Record;
 use super::{Destination, Importer, in_two_groups};
 use crate::Failure;
-use crate::export::unix_ms;
+use crate::clock::unix_ms;
 use crate::members::PAGE_MEMBERS;
 use crate::memory_estimate::of_record;
 use crate::values::milliseconds;

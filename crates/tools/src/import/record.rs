@@ -31,7 +31,7 @@ use super::outcome::{NotStored, Stored, is_kept};
 use super::strings;
 use crate::MergeUpload;
 use crate::backup::survey::may_be_manifest;
-use crate::export::is_unknown_scope;
+use crate::failure::is_unknown_scope;
 
 /// The most JSON that an operation needs beside its key, value and content type: names, quotes, a number, an
 /// idempotency key.

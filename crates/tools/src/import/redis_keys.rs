@@ -18,7 +18,7 @@ use super::collections::Chunk;
 use super::lines::{Content, Outlet};
 use super::record::{Record, Written};
 use crate::Failure;
-use crate::export::unix_ms;
+use crate::clock::unix_ms;
 use crate::members::PAGE_MEMBERS;
 
 /// Of a key that is too long, a message shows so many bytes.

@@ -19,7 +19,7 @@ use bincode::error::EncodeError;
 
 use super::bounded::encode_with;
 use super::fields::{FieldReader, put};
-use super::frame::LENGTH_BYTES;
+use super::payload::LENGTH_BYTES;
 use super::{CodecError, Frame, Payload};
 use crate::base::limits::LONG_MESSAGE_BYTES_MAX;
 

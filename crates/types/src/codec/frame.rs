@@ -48,18 +48,12 @@ use super::fields::FieldReader;
 use super::handshake::Session;
 use super::header::{Header, HeaderReader, HeaderWriter, KEYED_PREAMBLE, PREAMBLE, checksum_of};
 use super::keyring::CODE_BYTES;
-use super::payload::Payload;
+pub use super::payload::{HEADER_BYTES, MESSAGE_BYTES_MAX, PAYLOAD_BYTES_MAX};
+use super::payload::{LENGTH_BYTES, Payload};
 use super::{CodecError, Envelope, NameHash};
 use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::{Slot, zero_copy};
 
-pub(super) const LENGTH_BYTES: usize = 4;
-/// The length of a frame's header.
-pub const HEADER_BYTES: usize = 82;
-/// The longest payload of a frame.
-pub const PAYLOAD_BYTES_MAX: usize = FRAME_BYTES_MAX - HEADER_BYTES;
-/// The longest message, which fills a frame alone.
-pub const MESSAGE_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - LENGTH_BYTES;
 /// A longer payload gets a buffer of its own, as long as the frame. A value that fills most of that buffer isn't copied
 /// out of it ([`Frame::decode`]).
 pub const SHORT_PAYLOAD_BYTES_MAX: usize = 64 << 10;

@@ -7,9 +7,8 @@
 use std::sync::LazyLock;
 
 use super::fields::{FieldReader, put};
-use super::frame::{HEADER_BYTES, PAYLOAD_BYTES_MAX};
 use super::handshake;
-use super::payload::Payload;
+use super::payload::{HEADER_BYTES, PAYLOAD_BYTES_MAX, Payload};
 use super::{CodecError, Envelope, NameHash};
 
 const MAGIC: [u8; 4] = *b"jgsf";

@@ -8,8 +8,16 @@ use bytes::Bytes;
 use super::CodecError;
 use super::bounded::encode_with;
 use super::fields::put;
-use super::frame::{LENGTH_BYTES, MESSAGE_BYTES_MAX};
+use crate::base::limits::FRAME_BYTES_MAX;
 use crate::base::zero_copy::{LENT_BYTES_MIN, lent};
+
+pub(super) const LENGTH_BYTES: usize = 4;
+/// The length of a frame's header.
+pub const HEADER_BYTES: usize = 82;
+/// The longest payload of a frame.
+pub const PAYLOAD_BYTES_MAX: usize = FRAME_BYTES_MAX - HEADER_BYTES;
+/// The longest message, which fills a frame alone.
+pub const MESSAGE_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - LENGTH_BYTES;
 
 /// The payload of a frame while messages are appended.
 ///

@@ -9,18 +9,11 @@ use jumpgate_types::api::stream_members::{
     ConsumerMember, GroupMember, Name, PendingMember, StreamMember, StreamState,
 };
 use jumpgate_types::api::{CollectionKind, StreamId};
-use redis::{Cmd, Value, cmd};
+use redis::Value;
 
 use super::connection::{Stop, array, bytes, first, number, pairs, text, unexpected};
 use super::values::{DatabaseReader, PAGE_MEMBERS, on_key};
-use crate::export::unix_ms;
-
-/// The command for the first reply.
-pub(super) fn first_command(name: &[u8]) -> Cmd {
-    let mut command = cmd("XINFO");
-    command.arg("STREAM").arg(name).arg("FULL").arg("COUNT").arg(PAGE_MEMBERS);
-    command
-}
+use crate::clock::unix_ms;
 
 /// A reply with names and values in turn. Earlier servers lack some names, which are nil then.
 struct Fields(BTreeMap<String, Value>);

@@ -14,7 +14,7 @@ use jumpgate_types::base::limits;
 use redis::{Cmd, Value, cmd};
 
 use super::connection::{Connection, Stop, array, bytes, first, number, pairs, text, unexpected};
-use crate::export::unix_ms;
+use crate::clock::unix_ms;
 use crate::import::redis_keys::{RedisKeys, too_large};
 
 /// The keys of one `SCAN`.
@@ -48,7 +48,7 @@ impl Measured {
     fn command(&self) -> Option<Cmd> {
         let (name, arguments): (_, &[&str]) = match self.kind {
             None => ("GET", &[]),
-            Some(Stream) => return Some(super::streams::first_command(&self.name)),
+            Some(Stream) => return Some(first_stream_command(&self.name)),
             Some(_) if self.length > PAGE_MEMBERS => return None,
             Some(Hash) => ("HGETALL", &[]),
             Some(List) => ("LRANGE", &["0", "-1"]),
@@ -302,4 +302,11 @@ fn members(kind: CollectionKind, reply: Value) -> Result<Vec<Member>, Stop> {
         SortedSet => pairs(reply)?.map(|(member, it)| Ok(Member::Scored(bytes(member)?.into(), score(it)?))).collect(),
         _ => array(reply)?.into_iter().map(|member| Ok(Member::Plain(bytes(member)?.into()))).collect(),
     }
+}
+
+/// The command that begins to read a stream.
+fn first_stream_command(name: &[u8]) -> Cmd {
+    let mut command = cmd("XINFO");
+    command.arg("STREAM").arg(name).arg("FULL").arg("COUNT").arg(PAGE_MEMBERS);
+    command
 }
