@@ -383,7 +383,7 @@ impl<'a> Draft<'a> {
 
     fn check_may_write(&self) -> Result<(), Failure> {
         let may_write = self.run.access.may_write || self.is_hidden() || self.is_expiring;
-        if may_write { Ok(()) } else { Err(denied("this needs a token with the role write")) }
+        if may_write { Ok(()) } else { Err(Failure::new(ErrorCode::NoPerm, api::cause::needs_write_role(""))) }
     }
 
     fn load(&mut self, key: &Key) -> Result<&Entry, Failure> {

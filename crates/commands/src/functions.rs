@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use bincode::{Decode, Encode};
 use jumpgate_rdb::payload;
+use jumpgate_types::api::cause;
 use jumpgate_types::base::{Blob, limits};
 use jumpgate_types::codec;
 use jumpgate_types::redis::{Failure, Reply};
@@ -132,12 +133,6 @@ pub fn libraries_in(record: &[u8]) -> Result<Vec<Library>, Failure> {
     if record.is_empty() { Ok(Vec::new()) } else { codec::decode(record).map_err(unreadable) }
 }
 
-/// Whether a change has failed because a library with that name is there.
-#[must_use]
-pub fn is_taken(failure: &Failure) -> bool {
-    failure.detail.starts_with("Library '")
-}
-
 /// The reply to `FUNCTION DUMP`.
 #[must_use]
 pub fn dump(libraries: &[Library]) -> Blob {
@@ -190,7 +185,7 @@ impl Change {
         }
         let (mut libraries, mut functions) = (BTreeSet::new(), BTreeSet::new());
         if let Some(Library { name, .. }) = all.iter().find(|it| !libraries.insert(&it.name)) {
-            return Err(Failure::generic(format!("Library '{name:.128}' already exists")));
+            return Err(Failure::generic(cause::library_exists(name)));
         }
         let mut names = all.iter().flat_map(|library| &library.functions).map(|function| &function.name);
         if let Some(name) = names.find(|name| !functions.insert(name.to_ascii_lowercase())) {

@@ -7,11 +7,6 @@
 use jumpgate_types::base::Level;
 use jumpgate_types::redis::Failure;
 
-/// The text of the `BadRequest` with which a node refuses a request above the level that it knows. Released nodes have no code
-/// for that, so the text never changes.
-pub const REQUEST_ABOVE_LEVEL: &str =
-    "this works only after the cluster's upgrade is finished (jumpgate upgrade --finish)";
-
 /// The reply for something that the cluster's level lacks. `what` is the start of a sentence, such as "subscribing works".
 #[must_use]
 pub fn needs_upgrade(what: &str) -> Failure {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use jumpgate_types::api::cause::{self, ReplyCause};
 pub use jumpgate_types::redis::Digest;
 use jumpgate_types::redis::{ErrorCode, Failure, Protocol, Reply, Words};
 
@@ -70,24 +71,21 @@ pub enum ScriptError {
     Halted,
 }
 
-/// How the error of a script that doesn't compile begins. Its code is `ERR`, as in Redis, so the text never changes.
-const NOT_COMPILED: &str = "Error compiling script";
-
 /// The error of a script that doesn't compile.
 #[must_use]
 pub fn compile_failure(message: &str) -> Failure {
-    Failure::generic(format!("{NOT_COMPILED} (new function): {message}"))
+    Failure::generic(cause::script_not_compiled(message))
 }
 
 /// What a reply tells about the script of its command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ScriptOutcome {
-    /// It has ended, with a result or an error.
+    /// The script has ended, with a result or an error.
     Ended,
-    /// It doesn't compile.
+    /// The script doesn't compile.
     NotCompiled,
-    /// Nothing, because the cluster has failed.
+    /// The reply tells nothing about the script, because the cluster has failed.
     Unknown,
 }
 
@@ -96,8 +94,12 @@ impl ScriptOutcome {
     #[must_use]
     pub fn of(reply: &Reply) -> Self {
         match reply {
-            Reply::Error(it) if matches!(it.code, ErrorCode::Unavailable | ErrorCode::Unknown) => Self::Unknown,
-            Reply::Error(it) if it.detail.starts_with(NOT_COMPILED) => Self::NotCompiled,
+            Reply::Error(failure) if matches!(failure.code, ErrorCode::Unavailable | ErrorCode::Unknown) => {
+                Self::Unknown
+            }
+            Reply::Error(failure) if ReplyCause::of(failure) == Some(ReplyCause::ScriptNotCompiled) => {
+                Self::NotCompiled
+            }
             _ => Self::Ended,
         }
     }

@@ -29,6 +29,7 @@ use jumpgate_commands::args::Args;
 use jumpgate_commands::edit::{Edit, Expiry};
 use jumpgate_commands::strings::{self, Set, SetReply, StringEdit};
 use jumpgate_commands::table::{self, Handler};
+use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{
     Consistency, Error, Idempotency, Key, KeySpace, Operation, Outcome, Precondition, PutMode, Request, Response, Value,
 };
@@ -208,9 +209,9 @@ impl Setbacks {
         if error.outcome() == Outcome::Unknown {
             return was_at_work;
         }
-        let why = if let Error::DeadlineBefore(why) = error { why.as_str() } else { "" };
-        let is_kept_busy = why.starts_with(retry::KEPT_BUSY);
-        self.lost_turns += u8::from(why == retry::TURN_IS_OVER);
+        let cause = Cause::of(error);
+        let is_kept_busy = cause == Some(Cause::KeptBusy);
+        self.lost_turns += u8::from(cause == Some(Cause::TurnExpired));
         let is_refused = !is_kept_busy && (was_at_work || lacks_memory(error));
         if is_refused {
             self.refused_for = now.since(*self.first_refused_at.get_or_insert(now));
@@ -220,7 +221,7 @@ impl Setbacks {
 }
 
 fn lacks_memory(error: &Error) -> bool {
-    matches!(error, Error::Busy(why) if why == retry::MEMORY_IN_USE)
+    Cause::of(error) == Some(Cause::MemoryInUse)
 }
 
 impl Lane {

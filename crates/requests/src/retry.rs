@@ -20,12 +20,6 @@ use jumpgate_types::base::Instant;
 
 /// The pause before a failed request is repeated. A failover takes a few of them.
 pub const PAUSE: Duration = Duration::from_millis(20);
-/// Why a primary has ended a run that had its partition's turn.
-pub const TURN_IS_OVER: &str = "its time was over, and it has changed nothing";
-/// So begins the reason of a primary that hasn't begun a request, because a script or a large change came before it.
-pub const KEPT_BUSY: &str = "scripts or long commands have kept ";
-/// Why a primary has ended a run that found no memory for its turn.
-pub const MEMORY_IN_USE: &str = "the memory for large commands is in use";
 /// Partitions remember a gateway's own idempotency keys for longer than this. So a refusal within it proves that no earlier
 /// attempt has run.
 const SURELY_REMEMBERED_FOR: Duration = Duration::from_secs(1);

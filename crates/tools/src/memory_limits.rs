@@ -23,19 +23,22 @@ pub(super) async fn warnings(client: &Client, status: &ClusterStatus) -> Vec<Str
     of_each_node(client, status, STATUS_WAITS).await.into_iter().filter_map(line).collect()
 }
 
-/// What finishing the upgrade does to the nodes' limits, as further steps of its `plan`.
-pub(super) async fn upgrade_steps(client: &Client, plan: &[String]) -> Vec<String> {
-    // Only this level changes limits.
-    if !Level::FOURTH.brings().iter().any(|what| plan.iter().any(|step| step.ends_with(what))) {
-        return Vec::new();
-    }
+/// What finishing the upgrade does to the nodes' limits, as further steps of the upgrade's plan.
+pub(super) async fn upgrade_steps(client: &Client) -> Vec<String> {
     match client.status().await {
+        Ok(status) if !upgrade_changes_limits(&status) => Vec::new(),
         Ok(status) => {
             let nodes = of_each_node(client, &status, PLAN_WAITS).await;
             nodes.into_iter().filter_map(|(node, limits)| upgrade_step(node, limits.as_ref())).collect()
         }
         Err(error) => vec![format!("WARNING: it isn't known whether a node would be full: {error}")],
     }
+}
+
+/// Only reaching level 4 changes the nodes' limits.
+fn upgrade_changes_limits(status: &ClusterStatus) -> bool {
+    Level(status.level) < Level::FOURTH
+        && status.upgrade.as_ref().is_some_and(|upgrade| Level(upgrade.to) >= Level::FOURTH)
 }
 
 fn upgrade_step(node: &NodeStatus, limits: Option<&MemoryLimits>) -> Option<String> {

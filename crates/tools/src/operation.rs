@@ -49,7 +49,7 @@ impl Operating {
         let planner = client.clone().with_timeout(self.target.timeout.min(PLAN_TIMEOUT));
         let mut plan = planner.admin(&AdminRequest { action: action.clone(), dry_run: true }).await.map_err(failure)?;
         if action == AdminAction::FinishUpgrade {
-            let steps = super::memory_limits::upgrade_steps(&planner, &plan.steps).await;
+            let steps = super::memory_limits::upgrade_steps(&planner).await;
             plan.steps.extend(steps);
         }
         if self.dry_run {

@@ -14,8 +14,8 @@ use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, Query};
 use jumpgate_core::node::Turn;
 use jumpgate_gateway::pool::{Charge, Pool, Purpose};
 use jumpgate_lua::{LuaInterpreter, TimeSource as _};
-use jumpgate_requests::retry::{KEPT_BUSY, MEMORY_IN_USE};
-use jumpgate_types::api::{Error, Key};
+use jumpgate_types::api::Key;
+use jumpgate_types::api::cause::Cause;
 use jumpgate_types::base::limits;
 use jumpgate_types::redis::{Failure, Reply, Step};
 
@@ -199,8 +199,8 @@ impl Executor {
             let command_bytes = turn.run.steps.iter().map(Step::bytes).sum();
             let asker = Asker { partition: turn.id.partition, command_bytes };
             self.memory.wait_for(lack, asker, deadline).map_err(|obstacle| match obstacle {
-                Obstacle::Turns => Halt::Refused(Error::DeadlineBefore(format!("{KEPT_BUSY}its primary busy"))),
-                Obstacle::Clients => Halt::Refused(Error::Busy(MEMORY_IN_USE.to_owned())),
+                Obstacle::Turns => Halt::Refused(Cause::kept_busy("its primary busy")),
+                Obstacle::Clients => Halt::Refused(Cause::MemoryInUse.error()),
             })?;
             if is_over(engine, turn) {
                 return Err(Halt::TooLong);

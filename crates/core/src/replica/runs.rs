@@ -14,7 +14,7 @@ use std::time::Duration;
 use jumpgate_commands::edit::{self, Ttl};
 use jumpgate_commands::run::Outcome;
 use jumpgate_commands::source::{Found, Query};
-use jumpgate_requests::retry::KEPT_BUSY;
+use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{Database, Error, Idempotency, Key, KeySpace, Response};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, RequestId, Version, limits};
@@ -408,7 +408,7 @@ impl Replica {
         }
         if has_met_too_many {
             // The next attempt meets fewer.
-            let error = Error::DeadlineBefore(format!("{KEPT_BUSY}{} busy: many keys have expired", self.partition));
+            let error = Cause::kept_busy(&format!("{} busy: many keys have expired", self.partition));
             out.push(Output::Reply { request, result: Err(error) });
             return self.stream_soon(now, out);
         }

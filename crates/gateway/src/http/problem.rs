@@ -430,11 +430,7 @@ impl From<Error> for Problem {
             Error::Conflict(_) => (StatusCode::CONFLICT, "conflict", "Not possible now", Extra::Nothing),
         };
         let outcome = error.outcome();
-        let detail = match error {
-            Error::BadRequest(detail) => detail,
-            other => other.to_string(),
-        };
-        Self { outcome, ..Self::new(status, name, title, detail.into(), extra) }
+        Self { outcome, ..Self::new(status, name, title, error.to_string().into(), extra) }
     }
 }
 

@@ -203,12 +203,12 @@ fn a_patient_run_holds_back_only_the_replies_of_its_partition() {
 #[test]
 fn a_run_that_never_fits_into_its_turn_does_not_hold_its_partition_for_all_of_the_patience() {
     let mut sender = Sender::patient("EVAL x 0", 60);
-    let attempts = sender.fail_for(60, |_| Error::DeadlineBefore(retry::TURN_IS_OVER.to_owned())).len();
+    let attempts = sender.fail_for(60, |_| Cause::TurnExpired.error()).len();
     assert_eq!((attempts, sender.codes()), (LOST_TURNS_MAX.into(), vec![Some(ErrorCode::Unavailable)]));
 }
 
 fn kept_busy(_: String) -> Error {
-    Error::DeadlineBefore(format!("{}p1 busy", retry::KEPT_BUSY))
+    Cause::kept_busy("p1 busy")
 }
 
 impl Sender {
@@ -243,7 +243,7 @@ fn waiting_behind_a_script_uses_up_no_time_while_the_client_is_there_but_ends_af
 }
 
 fn no_memory(_: String) -> Error {
-    Error::Busy(retry::MEMORY_IN_USE.to_owned())
+    Cause::MemoryInUse.error()
 }
 
 impl Sender {
@@ -270,7 +270,7 @@ fn a_run_that_finds_no_memory_is_tried_four_times_a_second_and_its_error_says_wh
     let mut sender = Sender::new(&["EVAL x 0"], false);
     assert_eq!(sender.outlast(|sender| _ = sender.fail_after(0, false, no_memory)), (11, 45));
     let reply = sender.lane.poll_reply();
-    assert!(matches!(&reply, Some(Reply::Error(it)) if it.detail.ends_with(retry::MEMORY_IN_USE)), "{reply:?}");
+    assert_eq!(reply, Some(Failure::from(Cause::MemoryInUse.error()).into()));
 }
 
 #[test]

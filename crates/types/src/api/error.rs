@@ -3,13 +3,14 @@
 use bincode::{Decode, Encode};
 use thiserror::Error;
 
+use super::cause::{Cause, for_people};
 use crate::base::{PartitionId, Version};
 
 /// Why a request failed. [`Error::outcome`] and [`Error::retry`] tell the client what it can do.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Encode, Decode)]
 pub enum Error {
     /// The request is invalid.
-    #[error("{0}")]
+    #[error("{}", for_people(.0))]
     BadRequest(String),
     /// The operation isn't possible in the current state.
     #[error("{0}")]
@@ -38,7 +39,7 @@ pub enum Error {
         bytes_max: u64,
     },
     /// Too many requests are waiting.
-    #[error("this node is busy: {0}")]
+    #[error("this node is busy: {}", for_people(.0))]
     Busy(String),
     /// There is no leader, or no majority is in contact.
     #[error("no leader with a quorum: {0}")]
@@ -69,7 +70,7 @@ pub enum Error {
         bytes_max: u64,
     },
     /// The deadline passed before the operation began.
-    #[error("the deadline passed before the operation began: {0}")]
+    #[error("the deadline passed before the operation began: {}", for_people(.0))]
     DeadlineBefore(String),
     /// The operation began, and then the deadline passed or a node failed.
     #[error("it is not known whether the operation happened: {0}")]
@@ -133,6 +134,35 @@ impl Error {
             | Self::MemoryFull { .. }
             | Self::DeadlineBefore(_) => Retry::Safe,
             Self::OutcomeUnknown(_) => Retry::IfIdempotent,
+        }
+    }
+}
+
+impl Cause {
+    /// The cause of an error from a node of any release, if it has one.
+    #[must_use]
+    pub fn of(error: &Error) -> Option<Self> {
+        let (Error::BadRequest(detail) | Error::Busy(detail) | Error::DeadlineBefore(detail)) = error else {
+            return None;
+        };
+        Self::split(detail).map(|(cause, _)| cause)
+    }
+
+    /// The error for [`Self::KeptBusy`]. The free text `rest`, such as "p7 busy", ends its message. Other causes have no free
+    /// text, because released nodes compare their whole detail.
+    #[must_use]
+    pub fn kept_busy(rest: &str) -> Error {
+        Error::DeadlineBefore([Self::KeptBusy.code(), rest].concat())
+    }
+
+    /// The error with this cause.
+    #[must_use]
+    pub fn error(self) -> Error {
+        let detail = self.code().to_owned();
+        match self {
+            Self::TurnExpired | Self::KeptBusy => Error::DeadlineBefore(detail),
+            Self::MemoryInUse => Error::Busy(detail),
+            Self::AboveLevel => Error::BadRequest(detail),
         }
     }
 }

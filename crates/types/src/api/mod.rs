@@ -21,6 +21,7 @@
 //! | `idempotency` | [`Idempotency`]: idempotency keys |
 //! | `response` | [`Response`], [`Value`], [`Page`] |
 //! | `error` | [`Error`], with its [`Outcome`] and [`Retry`] class |
+//! | `cause` | the causes of errors that a node acts on, and their codes |
 //! | `feed`, `cursor` | [`FeedEvent`], [`FeedCursor`] |
 //! | `status` | [`ClusterStatus`]: `/v1/cluster` and `jumpgate status` |
 //! | `advice` | what is wrong with a cluster, and the command that mends it |
@@ -38,6 +39,7 @@ mod admin;
 pub mod advice;
 mod backup;
 pub mod batch;
+pub mod cause;
 mod census;
 pub mod change;
 mod collection;

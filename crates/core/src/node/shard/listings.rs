@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::time::Duration;
 
-use jumpgate_commands::level::REQUEST_ABOVE_LEVEL;
+use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{
     Database, Error, Item, Key, KeySpace, Operation, Page, Request, Response, collection_length,
 };
@@ -96,7 +96,7 @@ impl Listings {
         let Some(settings) = context.view.settings else { return };
         // A node of an older release could not decode the key.
         if gather.scan.after.as_ref().is_some_and(|after| after.level() > context.view.level) {
-            return self.fail(id, Error::BadRequest(REQUEST_ABOVE_LEVEL.to_owned()), outbox);
+            return self.fail(id, Cause::AboveLevel.error(), outbox);
         }
         let only = gather.database().and_then(|database| context.view.partition_of(&database.prefix()));
         let lost = || {

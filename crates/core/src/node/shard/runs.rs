@@ -21,7 +21,7 @@ use jumpgate_commands::internal::memory_use;
 use jumpgate_commands::packed::Packing;
 use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
-use jumpgate_requests::retry::{KEPT_BUSY, TURN_IS_OVER};
+use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{Error, Key, KeySpace, Operation, Response};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Epoch, Instant, Level, Options, PartitionId, RequestId, limits};
@@ -481,7 +481,7 @@ impl ShardCore {
     /// Ends turns that take too long, refuses overdue requests that wait for one, and goes on with a backlog.
     pub(super) fn sweep_turns(&mut self, now: Instant) {
         for id in self.turns.sweep(now, &mut self.outbox) {
-            let error = Error::DeadlineBefore(TURN_IS_OVER.to_owned());
+            let error = Cause::TurnExpired.error();
             self.handle_turn_end(now, id, Err(Halt::Refused(error)));
         }
         if let Some((partition, queue)) = self.turns.pop_backlog() {
@@ -682,7 +682,7 @@ fn serves_in(replica: &Replica, epoch: Epoch) -> bool {
 
 /// The error for a request whose time ran out behind a turn or a large change. The request has not begun.
 pub(super) fn kept_busy(partition: PartitionId) -> Error {
-    Error::DeadlineBefore(format!("{KEPT_BUSY}{partition} busy"))
+    Cause::kept_busy(&format!("{partition} busy"))
 }
 
 fn refused(partition: PartitionId, detail: &str) -> Halt {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{BatchPart, Change, ContentType, Error, Idempotency, Key, KeySpace, Operation, Request};
 use jumpgate_types::base::{KeyHash, PartitionId, limits};
 use jumpgate_types::redis::{Attempt, Run};
@@ -143,7 +144,7 @@ fn is_sound_run(attempt: Attempt, run: &Run, idempotency: Option<Idempotency>) -
 }
 
 pub(super) fn needs_upgrade() -> Error {
-    Error::BadRequest(jumpgate_commands::level::REQUEST_ABOVE_LEVEL.to_owned())
+    Cause::AboveLevel.error()
 }
 
 fn no_value() -> Error {

@@ -7,6 +7,7 @@ use futures_util::Stream;
 use jumpgate_commands::functions::{self, Change, LIBRARIES_BYTES_MAX};
 use jumpgate_commands::loaded_scripts::Request;
 use jumpgate_lua::LuaInterpreter;
+use jumpgate_types::api::cause::ReplyCause;
 use jumpgate_types::api::json::to_base64;
 use jumpgate_types::api::{self, Error, Operation};
 use jumpgate_types::redis::{Access, Attempt, Protocol, Reply, Run};
@@ -53,7 +54,9 @@ where
     call.confirm(shared)?;
     match execute(shared, call, Request::key(), Request::ChangeLibraries(&change).step(), &shared.restores).await {
         Some(Reply::List(_)) => Ok(StatusCode::NO_CONTENT.into_response()),
-        Some(Reply::Error(failure)) if functions::is_taken(&failure) => Err(Problem::exists()),
+        Some(Reply::Error(failure)) if ReplyCause::of(&failure) == Some(ReplyCause::LibraryExists) => {
+            Err(Problem::exists())
+        }
         Some(Reply::Error(failure)) => Err(failure.into()),
         _ => Err(Problem::internal()),
     }

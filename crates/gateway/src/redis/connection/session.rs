@@ -21,6 +21,7 @@ use jumpgate_commands::glob::literal_prefix;
 use jumpgate_commands::keys::crosses_databases;
 use jumpgate_commands::keyspace::KeyspaceCommand;
 use jumpgate_commands::table::{self, Spec};
+use jumpgate_types::api::cause::{ReplyCause, needs_write_role};
 use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::{Blob, limits};
 use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol, Reply, TopicKind, Watch};
@@ -314,11 +315,11 @@ impl Session {
         if self.role == redis::Role::Replica && writes() { Err(read_only()) } else { Ok(()) }
     }
 
-    /// A replica's error in place of `failure`. Primaries know only that its clients may not write.
+    /// The `READONLY` error that replaces `failure` at the replica port. A primary doesn't know the client's port, only that the
+    /// client may not write.
     pub(super) fn as_read_only(&self, failure: &Failure) -> Option<Failure> {
-        // A script passes an error on with its code in the text.
-        let is_denied = || failure.code == ErrorCode::NoPerm || failure.detail.starts_with("NOPERM ");
-        (self.role == redis::Role::Replica && is_denied() && failure.detail.contains("the role write")).then(read_only)
+        let is_replica = self.role == redis::Role::Replica;
+        (is_replica && ReplyCause::of(failure) == Some(ReplyCause::NeedsWriteRole)).then(read_only)
     }
 
     /// Checks that the client's token is still valid and allows the command.
@@ -340,6 +341,9 @@ impl Session {
         };
         let permission = allowed(grant, command);
         match (guard.require(permission), permission) {
+            (Err(_), Err(Denied::Role { needed: Role::Write, held })) => {
+                Err(Failure::new(ErrorCode::NoPerm, needs_write_role(&format!("; this one has {held}"))))
+            }
             (Err(_), Err(denied)) => Err(Failure::new(ErrorCode::NoPerm, denied.to_string())),
             _ => Ok(()),
         }

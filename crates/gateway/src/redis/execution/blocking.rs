@@ -10,6 +10,7 @@ use jumpgate_commands::flags::CommandFlags;
 use jumpgate_commands::number;
 use jumpgate_requests::blocking::{Action, Gateway, Waiter};
 use jumpgate_requests::lane::Client;
+use jumpgate_types::api::cause::needs_write_role;
 use jumpgate_types::api::{Error, Key, Request, Response};
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Settlement, TicketId};
@@ -146,10 +147,7 @@ impl Executor {
         };
         let client = number::integer(&args[0]).ok_or_else(number::no_integer)?;
         if !self.access.may_write || !self.access.reaches(b"") {
-            return Err(Failure::new(
-                ErrorCode::NoPerm,
-                "this needs a token with the role write, and without prefixes",
-            ));
+            return Err(Failure::new(ErrorCode::NoPerm, needs_write_role(", and without prefixes")));
         }
         let sender = lock(&self.server.blocked.waiting).remove(&client.cast_unsigned());
         Ok(Reply::number(sender.is_some_and(|sender| sender.send(reply).is_ok())))

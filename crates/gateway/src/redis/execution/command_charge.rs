@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use jumpgate_commands::edit::{Context, Edit, State};
-use jumpgate_requests::retry::MEMORY_IN_USE;
+use jumpgate_types::api::cause::Cause;
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 
@@ -114,7 +114,7 @@ impl From<Refusal> for Failure {
             Refusal::TooLarge { bytes_max } => Self::generic(format!(
                 "this would build more than {bytes_max} bytes of values and answers; do less at once"
             )),
-            Refusal::InUse { .. } => Self::new(ErrorCode::Unavailable, MEMORY_IN_USE),
+            Refusal::InUse { .. } => Self::new(ErrorCode::Unavailable, Cause::MemoryInUse.message()),
         }
     }
 }

@@ -12,6 +12,7 @@ use jumpgate_commands::level::needs_upgrade;
 use jumpgate_commands::loaded_scripts::Request;
 use jumpgate_lua::{LuaInterpreter, digest};
 use jumpgate_requests::lane::TIMEOUT;
+use jumpgate_types::api::cause::needs_write_role;
 use jumpgate_types::base::{Blob, Level};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Script};
 use tokio::task::spawn_blocking;
@@ -189,11 +190,7 @@ impl Executor {
     /// Only a client that may write every key may change libraries, because a function runs with its caller's token.
     fn check_may_change(&self) -> Result<(), Failure> {
         let may = self.access.may_write && self.access.reaches(b"");
-        if may {
-            Ok(())
-        } else {
-            Err(Failure::new(ErrorCode::NoPerm, "this needs a token with the role write, and without prefixes"))
-        }
+        if may { Ok(()) } else { Err(Failure::new(ErrorCode::NoPerm, needs_write_role(", and without prefixes"))) }
     }
 
     async fn load_libraries(&mut self, shared: &Shared, codes: Vec<Blob>) -> Result<Vec<Library>, Failure> {

@@ -11,6 +11,7 @@
 //! |---|---|
 //! | `messages-N.txt` | the plane, a message of level N in hexadecimal, and its meaning |
 //! | `values.txt` | the type of a value that nodes put into records, commands or replies, its bytes, and its meaning |
+//! | `causes.txt` | an error's type, its bytes, and its cause; `crates/types/src/api/cause.rs` checks these |
 //! | `log-*.txt` | an entry's index, its command in hexadecimal or `-`, and from 0.2.0 on the XXH3 of the state after it |
 //! | | or `snapshot`, and the state at that point in hexadecimal |
 //!

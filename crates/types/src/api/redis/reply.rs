@@ -7,6 +7,7 @@ use bincode::de::Decoder;
 use bincode::error::DecodeError;
 use bincode::{Decode, Encode};
 
+use crate::api::cause::ReplyCause;
 use crate::api::{self, Outcome};
 use crate::base::Blob;
 
@@ -263,6 +264,14 @@ impl Failure {
     /// The error for too many or too few arguments. Libraries compare its text.
     pub fn wrong_arity(command: &str) -> Self {
         Self::generic(format!("wrong number of arguments for '{command}' command"))
+    }
+}
+
+impl ReplyCause {
+    /// The cause of an error reply from a node of any release, if it has one.
+    #[must_use]
+    pub fn of(failure: &Failure) -> Option<Self> {
+        Self::in_detail(&failure.detail, failure.code == ErrorCode::NoPerm)
     }
 }
 

@@ -1,9 +1,10 @@
-//! Why a step has failed on this path.
+//! Why the gateway couldn't execute a step.
 
-use jumpgate_commands::level::REQUEST_ABOVE_LEVEL;
+use jumpgate_types::api::Error;
+use jumpgate_types::api::cause::Cause;
 use jumpgate_types::redis::Failure;
 
-/// Each has the reply for a client that has no other way.
+/// Each variant has the reply for the client, unless the caller has a better one.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::redis::execution) enum StepError {
     /// Only a primary at the cluster's level can execute the step.
@@ -12,10 +13,29 @@ pub(in crate::redis::execution) enum StepError {
     Failed(Failure),
 }
 
+impl StepError {
+    /// The error for a read that has failed.
+    pub(super) fn of_read(error: Error) -> Self {
+        Self::of(error, Failure::of_read)
+    }
+
+    /// The error for a write that has failed.
+    pub(super) fn of_write(error: Error) -> Self {
+        Self::of(error, Failure::from)
+    }
+
+    fn of(error: Error, to_failure: fn(Error) -> Failure) -> Self {
+        match Cause::of(&error) {
+            // The refusing node hasn't learned the cluster's level yet.
+            Some(Cause::AboveLevel) => Self::Unsupported(to_failure(error)),
+            _ => Self::Failed(to_failure(error)),
+        }
+    }
+}
+
 impl From<Failure> for StepError {
-    /// A node that lags behind the cluster's level says so only by its text.
     fn from(failure: Failure) -> Self {
-        if failure.detail == REQUEST_ABOVE_LEVEL { Self::Unsupported(failure) } else { Self::Failed(failure) }
+        Self::Failed(failure)
     }
 }
 
@@ -28,15 +48,13 @@ impl From<StepError> for Failure {
 
 #[cfg(test)]
 mod tests {
-    use jumpgate_types::api::Error;
-
     use super::*;
 
     #[test]
-    fn the_refusal_of_a_released_node_is_recognized() {
-        let refusal = |text: &str| Failure::of_read(Error::BadRequest(text.to_owned()));
-        let released = refusal("this works only after the cluster's upgrade is finished (jumpgate upgrade --finish)");
-        assert_eq!(StepError::from(released.clone()), StepError::Unsupported(released));
-        assert_eq!(StepError::from(refusal("no")), StepError::Failed(refusal("no")));
+    fn a_request_above_a_nodes_level_is_unsupported() {
+        let refusal = Cause::AboveLevel.error();
+        assert_eq!(StepError::of_read(refusal.clone()), StepError::Unsupported(refusal.into()));
+        let other = Error::BadRequest("no".to_owned());
+        assert_eq!(StepError::of_read(other.clone()), StepError::Failed(other.into()));
     }
 }

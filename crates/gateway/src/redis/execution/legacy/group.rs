@@ -15,6 +15,7 @@ use jumpgate_commands::edit::Edit;
 use jumpgate_commands::flags::CommandFlags;
 use jumpgate_commands::table::{self, Handler};
 use jumpgate_requests::lane::TIMEOUT;
+use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{Key, Request};
 use jumpgate_types::redis::{Failure, Reply};
 use rustc_hash::FxHashMap;
@@ -252,6 +253,7 @@ impl Group {
         match &mut self.results[task] {
             TaskResult::Replies(replies) => std::mem::replace(&mut replies[nth], Reply::Null),
             TaskResult::Failed(failure) => failure.clone().into(),
+            TaskResult::AboveLevel => Failure::from(Cause::AboveLevel.error()).into(),
             // A group has no watched keys.
             TaskResult::Changed => Reply::Null,
         }

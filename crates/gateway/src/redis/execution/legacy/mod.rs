@@ -25,6 +25,7 @@ use jumpgate_commands::flags::CommandFlags;
 use jumpgate_commands::keys::Transfer;
 use jumpgate_commands::table::Handler;
 use jumpgate_requests::lane::TIMEOUT;
+use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{Consistency, Key, KeySpace, Operation, Response};
 use jumpgate_types::base::Level;
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Seen, Step, Watch};
@@ -58,7 +59,7 @@ pub(super) async fn execute(shared: &Shared, executor: &mut Executor, step: &Ste
         Step::Watch(keys) => {
             let mut replies = Vec::new();
             for key in keys {
-                let found = shared.submit(read(key), TIMEOUT).await.map_err(Failure::of_read)?;
+                let found = shared.submit(read(key), TIMEOUT).await.map_err(StepError::of_read)?;
                 replies.push(
                     if let Response::Value(it) = found { Seen::Version(it.version) } else { Seen::MISSING }.to_reply(),
                 );
@@ -76,7 +77,7 @@ pub(super) async fn execute(shared: &Shared, executor: &mut Executor, step: &Ste
             Ok(Reply::List(replies))
         }
         Step::Exec { watches, .. } => match on_one_key(watches, &commands) {
-            Some(task) => Ok(exec_task(shared, executor, task, &commands).await?),
+            Some(task) => exec_task(shared, executor, task, &commands).await,
             None => transaction::execute(shared, executor, step, &commands).await,
         },
     }
@@ -96,7 +97,7 @@ async fn execute_alone(shared: &Shared, executor: &mut Executor, command: &DataC
             }
         }
         None if command.spec.has(CommandFlags::COPIES) => {
-            Ok(copy(shared, executor, Transfer::parse(command.args())?).await?)
+            copy(shared, executor, Transfer::parse(command.args())?).await
         }
         None => {
             let step = Step::Call(command.call.clone());
@@ -122,7 +123,7 @@ async fn exec_task(
     executor: &mut Executor,
     task: Task,
     commands: &[DataCommand],
-) -> Result<Reply, Failure> {
+) -> Result<Reply, StepError> {
     let Some(replies) = run_task(shared, executor, task).await? else { return Ok(Reply::NullList) };
     let mut replies = replies.into_iter();
     let reply = |command: &DataCommand| match command.spec.handler {
@@ -133,7 +134,7 @@ async fn exec_task(
 }
 
 /// The replies of `task`; `None` if its watched key has changed.
-async fn run_task(shared: &Shared, executor: &mut Executor, task: Task) -> Result<Option<Vec<Reply>>, Failure> {
+async fn run_task(shared: &Shared, executor: &mut Executor, task: Task) -> Result<Option<Vec<Reply>>, StepError> {
     let mut tasks = [task];
     group::run(&*shared.core, &mut tasks, executor).await;
     let [mut task] = tasks;
@@ -143,24 +144,27 @@ async fn run_task(shared: &Shared, executor: &mut Executor, task: Task) -> Resul
     }
     match task.end() {
         TaskResult::Changed => Ok(None),
-        TaskResult::Failed(failure) => Err(failure),
+        TaskResult::AboveLevel => Err(StepError::of_write(Cause::AboveLevel.error())),
+        TaskResult::Failed(failure) => Err(failure.into()),
         TaskResult::Replies(replies) => Ok(Some(replies.into_vec())),
     }
 }
 
 /// Copies the current value with its type and expiry. The keys may have different hash slots.
-async fn copy(shared: &Shared, executor: &mut Executor, transfer: Transfer) -> Result<Reply, Failure> {
+async fn copy(shared: &Shared, executor: &mut Executor, transfer: Transfer) -> Result<Reply, StepError> {
     let Transfer { from, to, replaces } = transfer;
     let value = match shared.read(from.clone(), Consistency::Linearizable, TIMEOUT).await {
-        Ok(response) if is_degraded(&response) => return Err(no_quorum().into()),
+        Ok(response) if is_degraded(&response) => return Err(StepError::of_read(no_quorum())),
         Ok(Response::Value(value)) => value,
         Ok(_) => return Ok(Reply::Number(0)),
-        Err(error) => return Err(Failure::of_read(error)),
+        Err(error) => return Err(StepError::of_read(error)),
     };
     let record =
         Record { value: value.bytes, content_type: value.content_type, ttl: value.expires_in_ms.map(Ttl::New) };
     if record.kind().is_some() {
-        return Err(Failure::new(ErrorCode::CrossSlot, "a collection is copied only to a key with the same {tag}"));
+        return Err(
+            Failure::new(ErrorCode::CrossSlot, "a collection is copied only to a key with the same {tag}").into()
+        );
     }
     let condition = if replaces { Condition::Always } else { Condition::Missing };
     let task = Task::new(to, [Edit::Store { record: Box::new(record), condition }]);

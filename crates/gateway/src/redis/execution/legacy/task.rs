@@ -23,6 +23,7 @@ use std::time::Duration;
 use jumpgate_commands::edit::{Condition, Context, Edit, ExpireCondition, Expiry, Record, State, Ttl};
 use jumpgate_commands::strings::{SetReply, StringEdit, reply_to_get};
 use jumpgate_requests::retry::{self, Attempts, Decision, PAUSE, Policy};
+use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{
     Change, Consistency, Done, Error, Idempotency, Key, Match, Operation, Precondition, PutMode, Response, Retry,
     Returns, Value,
@@ -100,6 +101,8 @@ pub(super) enum TaskResult {
     Replies(Replies),
     /// The watched key has changed, and nothing was done.
     Changed,
+    /// A node has refused a request as above the level that the node knows, and nothing was done.
+    AboveLevel,
     /// All commands failed.
     Failed(Failure),
 }
@@ -343,6 +346,7 @@ impl Task {
                 pause = env.random.duration((YIELD_MAX / 64 * 2_u32.pow(self.conflicts.min(6))).min(YIELD_MAX));
                 if self.watched.is_some() { Stage::Done(TaskResult::Changed) } else { Stage::Read }
             }
+            (_, Err(error)) if Cause::of(&error) == Some(Cause::AboveLevel) => Stage::Done(TaskResult::AboveLevel),
             (_, Err(error)) => Stage::Done(TaskResult::Failed(error.into())),
             (_, Ok(response)) => {
                 tracing::error!(target: LOG_TARGET, ?response, "the core gave an answer that doesn't fit the request");
@@ -471,8 +475,8 @@ impl Task {
         match charge.check() {
             Ok(()) => self.charge = charge.if_counted(),
             Err(refusal @ Refusal::TooLarge { .. }) => return Stage::Done(TaskResult::Failed(refusal.into())),
-            Err(refusal @ Refusal::InUse { .. }) => {
-                self.transient_error = Some(Box::new(Error::Busy(Failure::from(refusal).detail.into_owned())));
+            Err(Refusal::InUse { .. }) => {
+                self.transient_error = Some(Box::new(Cause::MemoryInUse.error()));
                 charge.set(0);
                 self.charge = Some(Box::new(charge));
                 return Stage::Read;

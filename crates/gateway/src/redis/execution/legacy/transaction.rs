@@ -122,7 +122,7 @@ async fn read_and_write(
             // Another node doesn't know yet that the upgrade is finished.
             Err(Error::BadRequest(_)) if needs > Level::SECOND => level_max = Level::SECOND,
             Err(Error::ValueTooLarge { bytes_max, .. }) => return Err(too_large(bytes_max).into()),
-            Err(error) => return Err(Failure::from(error).into()),
+            Err(error) => return Err(StepError::of_write(error)),
             Ok(_) => return Err(Failure::generic("internal error").into()),
         }
     }
@@ -185,7 +185,7 @@ async fn read(
     is_read: bool,
     ends: Instant,
     charge: &mut CommandCharge,
-) -> Result<States, Failure> {
+) -> Result<States, StepError> {
     let get = |key: &&Key| Operation::Get { key: (*key).clone(), consistency: Consistency::Linearizable };
     let (mut states, mut bytes, keys) = (States::new(), 0, keys.iter().copied().collect::<Vec<_>>());
     for keys in keys.chunks(READS_AT_ONCE) {
@@ -195,20 +195,22 @@ async fn read(
         for (key, answer) in keys.iter().zip(shared.core.submit_batch(requests)) {
             let answer = wait(&*shared.core, answer, ends + GRACE, left).await;
             let found = match long_strings::complete(&*shared.core, &shared.pool, key, answer, left).await {
-                Ok(response) if is_degraded(&response) && !is_read => return Err(no_quorum().into()),
+                Ok(response) if is_degraded(&response) && !is_read => return Err(StepError::of_read(no_quorum())),
                 Ok(Response::Value(value)) => {
                     bytes += value.bytes.len();
-                    charge.add(own_bytes(&value.bytes))?;
+                    charge.add(own_bytes(&value.bytes)).map_err(Failure::from)?;
                     (Some(value.version), State::of(Some(value.into())))
                 }
                 Ok(_) => (None, State::default()),
-                Err(error) => return Err(Failure::of_read(error)),
+                Err(error) => return Err(StepError::of_read(error)),
             };
             states.insert((*key).clone(), found);
         }
         if bytes > VALUES_BYTES_MAX {
             let most = VALUES_BYTES_MAX;
-            return Err(Failure::generic(format!("the values of these keys have more than {most} bytes together")));
+            return Err(
+                Failure::generic(format!("the values of these keys have more than {most} bytes together")).into()
+            );
         }
     }
     Ok(states)
