@@ -77,7 +77,7 @@ mod tests {
     fn todays_modules_exist() {
         let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/gateway/src");
         for (_, today) in MODULES {
-            let path = sources.join(today.replace("frozen", "legacy").replace("::", "/"));
+            let path = sources.join(today.replace("frozen", "gateway_execution").replace("::", "/"));
             assert!(path.is_dir() || path.with_extension("rs").is_file(), "{today} has moved");
         }
     }

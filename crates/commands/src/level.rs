@@ -60,7 +60,9 @@ mod tests {
             renamenx scan set setex setnx setrange strlen substr touch ttl type unlink";
         assert_eq!(early.join(" "), released);
         assert!(
-            table::all().iter().all(|spec| spec.is_legacy() || (Level::THIRD..=Level::NEWEST).contains(&spec.level))
+            table::all()
+                .iter()
+                .all(|spec| spec.exists_at_every_level() || (Level::THIRD..=Level::NEWEST).contains(&spec.level))
         );
     }
 

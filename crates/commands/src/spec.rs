@@ -140,7 +140,7 @@ impl Spec {
     }
 
     /// Whether the command exists at every level, so that a gateway can execute it without a primary's help.
-    pub const fn is_legacy(&self) -> bool {
+    pub const fn exists_at_every_level(&self) -> bool {
         self.level.0 == Level::FIRST.0
     }
 

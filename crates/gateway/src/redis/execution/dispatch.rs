@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 use super::executor::Executor;
 use super::local_draft::{self, Drafted};
 use super::pipeline::{Pipeline, route_of};
-use super::{cluster, config, describe, info, legacy, listing, no_quorum, persistence};
+use super::{cluster, config, describe, gateway_execution, info, listing, no_quorum, persistence};
 use crate::redis::sentinel::Master;
 use crate::redis::{Port, Role, inspection, own_slots, pubsub};
 use crate::shared::clock::micros_now;
@@ -61,7 +61,7 @@ impl Executor {
         if command.keys.len() > 1 {
             match check_slots(self.require_cluster(shared).await?, &command.keys) {
                 Err(_) if command.spec.has(CommandFlags::COPIES) => {
-                    return Ok(legacy::execute(shared, self, &queued.step).await?);
+                    return Ok(gateway_execution::execute(shared, self, &queued.step).await?);
                 }
                 checked => checked?,
             }
@@ -76,7 +76,7 @@ impl Executor {
 
     /// Refuses a command on these keys unless the cluster has its level.
     pub(crate) async fn require_command(&mut self, shared: &Shared, spec: &Spec, keys: &[Key]) -> Result<(), Failure> {
-        if spec.is_legacy() {
+        if spec.exists_at_every_level() {
             return Ok(());
         }
         // A node that has just started doesn't know the level yet.
@@ -105,7 +105,7 @@ impl Executor {
         queued: Queued,
     ) -> Result<Reply, Failure> {
         if shared.core.level() < Level::THIRD {
-            return Ok(legacy::execute(shared, self, &queued.step).await?);
+            return Ok(gateway_execution::execute(shared, self, &queued.step).await?);
         }
         if key.is_none() && space == KeySpace::Main {
             // The first key that a script uses says where it belongs. Until then it has changed nothing.

@@ -17,7 +17,7 @@ use super::cluster::{self, Redirects};
 use super::command_charge::CommandCharge;
 use super::cursors::Cursors;
 use super::functions::{KnownLibraries, Libraries};
-use super::legacy::IdempotencyKeys;
+use super::gateway_execution::IdempotencyKeys;
 use super::long_work::LongWork;
 use super::patience::ClientPatience;
 use super::scripts::Scripts;

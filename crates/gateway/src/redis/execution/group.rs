@@ -1,4 +1,5 @@
-//! Commands on keys that have arrived together, executed on the path of the cluster's level.
+//! Commands on keys that have arrived together. They go to the primaries as a [`Pipeline`], unless the node knows no cluster yet or
+//! the cluster is below level 3: then [`gateway_execution`] takes them.
 
 use std::collections::VecDeque;
 
@@ -11,7 +12,7 @@ use jumpgate_types::redis::{Digest, Reply};
 
 use super::cluster::has_hash_slots;
 use super::executor::Executor;
-use super::legacy;
+use super::gateway_execution;
 use super::pipeline::{Pipeline, has_one_lane};
 use crate::service::Core;
 use crate::shared::Shared;
@@ -21,11 +22,11 @@ pub(crate) const GROUP_PARTS_MAX: usize = 1000;
 const GROUP_BYTES_MAX: usize = 1 << 20;
 const GROUP_ANNOUNCED_BYTES_MAX: usize = 16 << 20;
 
-/// Commands and their progress. Only one of its two halves has any.
+/// Commands and their progress. Only one of `pipeline` and `in_gateway` has commands.
 #[derive(Default)]
 pub(crate) struct Group {
     pipeline: Pipeline,
-    legacy: legacy::Group,
+    in_gateway: gateway_execution::Group,
     /// Chosen with the first command.
     path: Option<ExecutionPath>,
     /// What is known of each command without an answer.
@@ -37,7 +38,7 @@ pub(crate) struct Group {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ExecutionPath {
     Pipeline { has_slots: bool, level: Level },
-    Legacy,
+    Gateway,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -61,27 +62,27 @@ impl Group {
         self.notes.is_empty()
     }
 
-    /// Whether the gateway executes its commands, as below level 3.
-    pub(crate) fn is_legacy(&self) -> bool {
-        self.path == Some(ExecutionPath::Legacy)
+    /// Whether the gateway executes the commands itself, because the node knows no cluster yet, or one below level 3.
+    pub(crate) fn is_executed_in_gateway(&self) -> bool {
+        self.path == Some(ExecutionPath::Gateway)
     }
 
     /// The number of commands and parts.
     pub(crate) fn len(&self) -> usize {
-        self.pipeline.len() + self.legacy.len()
+        self.pipeline.len() + self.in_gateway.len()
     }
 
     /// Whether it must be executed before another command is added.
     pub(crate) fn is_full(&self) -> bool {
         self.len() >= GROUP_PARTS_MAX
             || self.bytes >= GROUP_BYTES_MAX
-            || self.legacy.announced_bytes() >= GROUP_ANNOUNCED_BYTES_MAX
+            || self.in_gateway.announced_bytes() >= GROUP_ANNOUNCED_BYTES_MAX
     }
 
     fn path(&mut self, core: &dyn Core) -> ExecutionPath {
         *self.path.get_or_insert_with(|| match (has_hash_slots(core), core.level()) {
             (Some(has_slots), level) if level >= Level::THIRD => ExecutionPath::Pipeline { has_slots, level },
-            _ => ExecutionPath::Legacy,
+            _ => ExecutionPath::Gateway,
         })
     }
 
@@ -89,7 +90,7 @@ impl Group {
     pub(crate) fn may_go_with(&self, command: &DataCommand) -> bool {
         match self.path {
             Some(ExecutionPath::Pipeline { has_slots, .. }) => self.pipeline.may_go_with(command, has_slots),
-            Some(ExecutionPath::Legacy) => self.legacy.may_go_with(command),
+            Some(ExecutionPath::Gateway) => self.in_gateway.may_go_with(command),
             None => true,
         }
     }
@@ -104,7 +105,7 @@ impl Group {
         self.notes.push_back(Note::default());
         match self.path(core) {
             ExecutionPath::Pipeline { .. } => self.pipeline.add_reply(reply),
-            ExecutionPath::Legacy => self.legacy.add_reply(reply),
+            ExecutionPath::Gateway => self.in_gateway.add_reply(reply),
         }
     }
 
@@ -118,10 +119,10 @@ impl Group {
         let mut note = Note { spec: Some(command.spec), is_write: !command.is_read(), unproven: None };
         let bytes = command.call.words.bytes().len();
         match (self.path(core), command.spec.handler) {
-            (ExecutionPath::Legacy, Handler::Edit(_) | Handler::Each(..))
-                if command.space == KeySpace::Main && command.spec.is_legacy() =>
+            (ExecutionPath::Gateway, Handler::Edit(_) | Handler::Each(..))
+                if command.space == KeySpace::Main && command.spec.exists_at_every_level() =>
             {
-                self.legacy.add(&command);
+                self.in_gateway.add(&command);
             }
             (ExecutionPath::Pipeline { has_slots, level }, handler) if command.spec.level <= level => {
                 let can_join = match handler {
@@ -143,8 +144,8 @@ impl Group {
 
     /// The answer to the next command, if it is ready.
     pub(crate) fn next_reply(&mut self, executor: &Executor) -> Option<Answered> {
-        let reply = if self.path == Some(ExecutionPath::Legacy) {
-            self.legacy.next_reply()
+        let reply = if self.path == Some(ExecutionPath::Gateway) {
+            self.in_gateway.next_reply()
         } else {
             self.pipeline.next_reply()
         }?;
@@ -156,7 +157,7 @@ impl Group {
     /// Executes the next commands.
     pub(crate) async fn proceed(&mut self, shared: &Shared, executor: &mut Executor) {
         match self.path {
-            Some(ExecutionPath::Legacy) => self.legacy.proceed(&*shared.core, executor).await,
+            Some(ExecutionPath::Gateway) => self.in_gateway.proceed(&*shared.core, executor).await,
             _ => self.pipeline.proceed(shared, executor).await,
         }
     }
@@ -164,7 +165,7 @@ impl Group {
     /// Passes on to `executor` what later commands depend on, and is empty then.
     pub(crate) fn finish(&mut self, shared: &Shared, executor: &mut Executor) {
         match self.path.take() {
-            Some(ExecutionPath::Legacy) => self.legacy.finish(shared, executor),
+            Some(ExecutionPath::Gateway) => self.in_gateway.finish(shared, executor),
             Some(ExecutionPath::Pipeline { .. }) => self.pipeline.finish(shared, executor),
             None => {}
         }

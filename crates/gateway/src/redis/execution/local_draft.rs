@@ -1,4 +1,4 @@
-//! Executes a step in the gateway, on copies of its keys: for the [`legacy`] path, and for scripts that name no key.
+//! Executes a step in the gateway, on copies of its keys: for [`gateway_execution`], and for scripts that name no key.
 //!
 //! Lua can't ask for memory while it allocates. So a script gets a part of the pool beforehand, and one that needs more runs
 //! again with a larger part.
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::command_charge::CommandCharge;
 use super::executor::Executor;
-use super::legacy;
+use super::gateway_execution;
 use super::pipeline::route_of;
 use crate::shared::Shared;
 use crate::shared::clock::micros_now;
@@ -44,8 +44,9 @@ struct Copies {
     charge: CommandCharge,
     /// The first key that it lacks.
     needed: Option<Key>,
-    /// False while a script only looks for its first key, and with it for its primary.
-    is_legacy: bool,
+    /// Whether the gateway executes the step in a primary's place, so that only the commands of level 1 are allowed. False while a
+    /// script runs only to find its first key, which chooses its primary.
+    replaces_primary: bool,
     /// The error for a command that only a primary can execute.
     refused: Option<Failure>,
     /// When its scripts must end.
@@ -81,8 +82,9 @@ pub(super) async fn execute(
         room: MemoryQuota::ANY,
     };
     let has_runs = environment.level >= Level::THIRD;
-    let is_legacy = !has_runs || !records.is_empty();
-    let mut copies = Copies { records, charge: executor.charge.take(), needed: None, is_legacy, refused: None, ends };
+    let replaces_primary = !has_runs || !records.is_empty();
+    let mut copies =
+        Copies { records, charge: executor.charge.take(), needed: None, replaces_primary, refused: None, ends };
     let result;
     if has_script {
         let work = move |lua: &mut _| (copies.with_script(&run, environment, lua), copies);
@@ -143,7 +145,8 @@ impl DraftSource for Copies {
     }
 
     fn check_command(&mut self, name: &str, needed: Level) -> Result<(), Failure> {
-        let checked = if self.is_legacy { check_command(name, needed, legacy::LEVEL) } else { Ok(()) };
+        let checked =
+            if self.replaces_primary { check_command(name, needed, gateway_execution::LEVEL) } else { Ok(()) };
         checked.inspect_err(|failure| self.refused = Some(failure.clone()))
     }
 

@@ -1,32 +1,32 @@
-//! Runs parsed commands, and returns their replies. It knows no socket or session.
+//! Runs parsed commands, and returns their replies. This module knows no socket or session.
 //!
 //! ```text
-//! commands of one read ─▶ group ─┬─▶ pipeline ─▶ a lane for each tag or database ─▶ runs at the primaries
-//! any other ─▶ dispatch, multi ──┴─▶ legacy, below level 3 ─▶ reads and conditional writes
+//! commands of one read ─▶ group ─┬─▶ pipeline ─▶ a lane for each hash slot or database ─▶ runs at the primaries
+//! any other ─▶ dispatch, multi ──┴─▶ gateway_execution, if no primary can run them ─▶ reads and conditional writes
 //! ```
 //!
 //! | file | job |
 //! |---|---|
-//! | `executor` | what the commands of a client, and those of all clients, share |
+//! | `executor` | the state that commands use: of one client, and of all clients |
 //! | `group` | takes the commands that have arrived together, and chooses their path |
-//! | `pipeline` | runs them in lanes |
-//! | `patience` | how long they wait for the cluster |
-//! | `legacy` | the path of clusters at levels 1 and 2 |
+//! | `pipeline` | sorts these commands into lanes, and sends their requests |
+//! | `patience` | how long commands wait for the cluster |
+//! | `gateway_execution` | executes in the gateway what no primary can run, such as `COPY` between hash slots |
 //! | `dispatch` | commands outside of groups; answers `PING`, `TIME`, `WAIT` and the like itself |
 //! | `blocking` | the requests of blocking commands, and `CLIENT UNBLOCK` |
 //! | `settlements` | confirms held jobs, or puts them back |
 //! | `multi` | `WATCH`, and whether and how `EXEC` is atomic |
 //! | `scripts`, `local_draft` | known scripts and `SCRIPT`; steps that the gateway executes itself |
 //! | `functions` | `FUNCTION`, and the libraries for `FCALL` |
-//! | `listing`, `cursors` | commands on all keys of the main key space, and where their listings continue |
+//! | `listing`, `cursors` | commands on all keys of the main key space, and the cursors of `SCAN` |
 //! | `persistence` | the commands about the journal |
 //! | `info`, `config`, `describe` | `INFO`, `CONFIG` and `COMMAND` |
 //! | `statistics` | the counters of `INFO`, since `CONFIG RESETSTAT` |
 //! | `cluster` | the map of hash slots for clients of Redis Cluster, and redirections |
-//! | `command_charge` | the memory for what commands build |
-//! | `unread_replies` | the memory for replies that have arrived |
+//! | `command_charge` | the memory of the values and answers that commands build |
+//! | `unread_replies` | the memory of replies that the client hasn't read yet |
 //! | `time_slice` | shares a worker thread among pipelines |
-//! | `long_work` | takes commands and replies with very many parts off that thread |
+//! | `long_work` | moves commands and replies with very many parts off the worker thread |
 
 mod blocking;
 mod cluster;
@@ -37,9 +37,9 @@ mod describe;
 mod dispatch;
 mod executor;
 mod functions;
+mod gateway_execution;
 mod group;
 mod info;
-mod legacy;
 mod listing;
 mod local_draft;
 mod long_work;
@@ -70,12 +70,12 @@ pub(super) use unread_replies::UnreadReplies;
 
 const NOT_TRIED: &str = "the commands before this one got no answer in time";
 
-/// Why a command wasn't begun.
+/// The error for a command that wasn't begun, because those before it have timed out.
 pub(super) fn not_tried() -> Failure {
     Failure::new(ErrorCode::Unavailable, NOT_TRIED)
 }
 
-/// Why a node refuses what it could answer from an old state.
+/// The error of a node without a quorum, for a command that it could only answer from a state that may be old.
 pub(super) fn no_quorum() -> Failure {
     Failure::new(ErrorCode::Unavailable, "this node has no quorum")
 }

@@ -13,7 +13,8 @@ use jumpgate_types::base::{Level, limits};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Seen, Step, Watch};
 
 use super::executor::Executor;
-use super::{legacy, not_tried};
+use super::gateway_execution::legacy;
+use super::not_tried;
 use crate::shared::Shared;
 
 impl Executor {
@@ -63,7 +64,9 @@ impl Executor {
         match together {
             Ok(()) => Ok(level >= Level::THIRD || legacy::is_atomic(&data, has_slots)),
             // No earlier release has taken these here, so no program relies on that.
-            Err(failure) if data.iter().any(|command| command.is_script() || !command.spec.is_legacy()) => Err(failure),
+            Err(failure) if data.iter().any(|command| command.is_script() || !command.spec.exists_at_every_level()) => {
+                Err(failure)
+            }
             Err(_) => {
                 shared.options.traffic.redis.split_transactions.add();
                 Ok(false)

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use super::command_charge::Refusal;
 use super::count_items;
 use super::executor::Executor;
-use super::legacy::{self, StepError};
+use super::gateway_execution::{self, StepError};
 use super::unread_replies::{UnreadReplies, own_reply_bytes};
 use crate::pool::{Pool, Purpose};
 use crate::service::{Answer, Core};
@@ -264,7 +264,7 @@ impl Pipeline {
         for &place in &chosen {
             let lane = &mut self.lanes[place].lane;
             if lane.declined().is_some() {
-                let reply = Box::pin(take_other_way(shared, executor, lane)).await;
+                let reply = Box::pin(execute_declined(shared, executor, lane)).await;
                 lane.answer_next(reply);
             }
             self.largest = self.largest.max(lane.replies().iter().map(Reply::bytes).sum());
@@ -446,7 +446,7 @@ pub(crate) async fn ask_committed(
 }
 
 /// The reply to a step that the primary has declined, and of which it has done nothing.
-async fn take_other_way(shared: &Shared, executor: &mut Executor, lane: &Lane) -> Reply {
+async fn execute_declined(shared: &Shared, executor: &mut Executor, lane: &Lane) -> Reply {
     let (Some(failure), Some(queued)) = (lane.declined(), lane.steps().front()) else { return Reply::Null };
     let space = lane.key().space();
     if let (ErrorCode::TooLarge, Step::Call(call)) = (failure.code, &queued.step)
@@ -459,7 +459,7 @@ async fn take_other_way(shared: &Shared, executor: &mut Executor, lane: &Lane) -
     }
     match space {
         // Earlier releases have answered these, so this one must.
-        KeySpace::Main => match legacy::execute(shared, executor, &queued.step).await {
+        KeySpace::Main => match gateway_execution::execute(shared, executor, &queued.step).await {
             // The primary's limits are the ones in the manual.
             Err(StepError::Unsupported(other) | StepError::Failed(other))
                 if other.code == ErrorCode::Generic && failure.code == ErrorCode::TooLarge =>

@@ -44,7 +44,8 @@ impl Client {
                 };
                 let reply = self.map_unavailable(reply);
                 let verb = if is_write { Verb::Put } else { Verb::Get };
-                let reply = if !is_write && group.is_legacy() { self.reserved_answer(reply) } else { reply };
+                let reply =
+                    if !is_write && group.is_executed_in_gateway() { self.reserved_answer(reply) } else { reply };
                 let status = http_status(&reply);
                 match reply {
                     Reply::List(_) | Reply::Set(_) | Reply::Map(_) | Reply::Pairs(_) => self.write(reply).await?,
@@ -116,7 +117,7 @@ impl Client {
     /// Passes a command that can't join a group to the session or the executor.
     pub(super) async fn answer(&mut self, spec: &Spec, command: Command) -> Reply {
         // Commands on keys and subscriptions are checked where they are executed.
-        if !spec.is_legacy()
+        if !spec.exists_at_every_level()
             && !matches!(command, Command::Data(_) | Command::Session(SessionCommand::Subscriptions(_)))
             && let Err(refusal) = Box::pin(self.executor.require_command(&self.shared, spec, &[])).await
         {

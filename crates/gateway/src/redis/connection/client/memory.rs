@@ -176,7 +176,8 @@ impl Client {
         })
     }
 
-    /// Below level 3: reserves memory for the long values that only an answer holds, or replaces it by an error.
+    /// For reads that the gateway has executed itself: reserves memory for the long values that only `reply` holds. Returns an error
+    /// in its place if there is none.
     pub(super) fn reserved_answer(&self, reply: Reply) -> Reply {
         let reserve = |text: Blob| {
             if text.len() < READ_BYTES || !text.0.is_unique() {

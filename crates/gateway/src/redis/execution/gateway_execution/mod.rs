@@ -1,25 +1,32 @@
-//! The path of release 0.2.0: the gateway reads the keys, applies the commands, and writes if nothing has changed meanwhile.
+//! Executes commands in the gateway instead of at a primary: reads the keys, applies the commands, and writes the result if no key
+//! has changed meanwhile.
 //!
-//! Clusters at levels 1 and 2 have no other. At level 3 it still serves what a primary declines in the main key space: reads
-//! without a quorum, and steps that are too large for one run. **It gets no new commands.**
+//! This is the exception. It works only in the main key space, has only the commands of level 1, and **gets no new ones**. It serves:
+//!
+//! - `COPY` between two hash slots, because a run has only one partition;
+//! - steps that a primary has declined: reads without a quorum, and steps that are too large for one run;
+//! - commands that arrive before the node knows its cluster;
+//! - all commands on keys in clusters at levels 1 and 2, whose primaries execute no runs.
 //!
 //! | file | job |
 //! |---|---|
 //! | `group` | runs the commands of a pipeline side by side |
+//! | `edits` | splits a command into an edit for each key |
 //! | `task` | translates commands on one key into requests |
 //! | `transaction` | reads several keys, and writes them as one atomic batch |
 //! | `expiry` | chooses the write that keeps a key's expiry |
-//! | `error` | tells what this path can't do from what has failed |
+//! | `error` | tells steps that the gateway can't execute from those that have failed |
+//! | `legacy` | rules that only levels 1 and 2 need |
 
+mod edits;
 mod error;
 mod expiry;
 mod group;
+pub(super) mod legacy;
 mod task;
 mod transaction;
 
-use std::collections::BTreeSet;
-
-use jumpgate_commands::command::{DataCommand, check_slots};
+use jumpgate_commands::command::DataCommand;
 use jumpgate_commands::edit::{Condition, Edit, Record, Ttl};
 use jumpgate_commands::flags::CommandFlags;
 use jumpgate_commands::keys::Transfer;
@@ -30,6 +37,7 @@ use jumpgate_types::api::{Consistency, Key, KeySpace, Operation, Response};
 use jumpgate_types::base::Level;
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Seen, Step, Watch};
 
+use self::edits::edits_of;
 pub(super) use self::error::StepError;
 pub(super) use self::group::Group;
 pub(super) use self::task::IdempotencyKeys;
@@ -37,17 +45,8 @@ use self::task::{Task, TaskResult};
 use super::executor::Executor;
 use crate::shared::{Shared, is_degraded, no_quorum};
 
-/// This path has the commands of this level.
+/// The gateway executes only the commands of this level.
 pub(super) const LEVEL: Level = Level::FIRST;
-
-/// Whether the commands of a transaction without watches are done together. Otherwise the caller runs them one by one, and
-/// only consecutive commands on one key are atomic.
-pub(super) fn is_atomic(commands: &[&DataCommand], has_slots: bool) -> bool {
-    let keys: BTreeSet<&Key> = commands.iter().flat_map(|command| &command.keys).collect();
-    let are_edits = commands.iter().all(|command| group::edits_of(command).is_some());
-    let are_reads = are_edits && commands.iter().all(|command| command.is_read());
-    !(are_reads || are_edits && keys.len() <= 1) && check_slots(has_slots, keys).is_ok()
-}
 
 /// Executes a step in the main key space.
 pub(super) async fn execute(shared: &Shared, executor: &mut Executor, step: &Step) -> Result<Reply, StepError> {
@@ -61,14 +60,15 @@ pub(super) async fn execute(shared: &Shared, executor: &mut Executor, step: &Ste
             for key in keys {
                 let found = shared.submit(read(key), TIMEOUT).await.map_err(StepError::of_read)?;
                 replies.push(
-                    if let Response::Value(it) = found { Seen::Version(it.version) } else { Seen::MISSING }.to_reply(),
+                    if let Response::Value(value) = found { Seen::Version(value.version) } else { Seen::MISSING }
+                        .to_reply(),
                 );
             }
             Ok(Reply::List(replies))
         }
         Step::Call(_) => execute_alone(shared, executor, commands.first().ok_or_else(Failure::syntax)?).await,
         Step::Exec { watches, .. }
-            if watches.is_empty() && commands.iter().all(|it| it.is_read() && !it.is_script()) =>
+            if watches.is_empty() && commands.iter().all(|command| command.is_read() && !command.is_script()) =>
         {
             let mut replies = Vec::new();
             for command in &commands {
@@ -84,7 +84,7 @@ pub(super) async fn execute(shared: &Shared, executor: &mut Executor, step: &Ste
 }
 
 async fn execute_alone(shared: &Shared, executor: &mut Executor, command: &DataCommand) -> Result<Reply, StepError> {
-    match group::edits_of(command) {
+    match edits_of(command) {
         Some(_) => {
             let mut group = Group::default();
             group.add(command);
@@ -110,7 +110,7 @@ async fn execute_alone(shared: &Shared, executor: &mut Executor, command: &DataC
 fn on_one_key(watches: &[Watch], commands: &[DataCommand]) -> Option<Task> {
     let mut keys = watches.iter().map(|watch| &watch.key).chain(commands.iter().flat_map(|command| &command.keys));
     let key = keys.next().filter(|first| keys.all(|key| key == *first))?.clone();
-    let parts: Vec<_> = commands.iter().map(|command| group::edits_of(command)?.ok()).collect::<Option<_>>()?;
+    let parts: Vec<_> = commands.iter().map(|command| edits_of(command)?.ok()).collect::<Option<_>>()?;
     let edits: Vec<Edit> = parts.into_iter().flatten().map(|(_, edit)| edit).collect();
     Some(match watches.first() {
         Some(watch) => Task::watching(key, edits, watch.seen.version()),

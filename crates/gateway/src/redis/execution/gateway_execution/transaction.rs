@@ -21,7 +21,8 @@ use jumpgate_types::redis::{ErrorCode, Failure, Reply, Step, Watch};
 use tokio::time::Instant;
 
 use super::error::StepError;
-use super::expiry::{ReadTimes, WriteContext};
+use super::expiry::WriteContext;
+use super::legacy::ReadTimes;
 use super::task::Environment;
 use crate::pool::Purpose;
 use crate::redis::execution::command_charge::{CommandCharge, Refusal, own_bytes};

@@ -32,7 +32,8 @@ use jumpgate_types::base::{Instant, Level, Rng, Version};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use smallvec::SmallVec;
 
-use super::expiry::{ReadTimes, WriteContext};
+use super::expiry::WriteContext;
+use super::legacy::ReadTimes;
 use crate::pool::Pool;
 use crate::redis::execution::command_charge::{CommandCharge, Refusal, own_bytes};
 use crate::redis::execution::executor::Executor;

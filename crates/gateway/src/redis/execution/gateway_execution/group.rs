@@ -12,8 +12,7 @@ use std::time::Duration;
 
 use jumpgate_commands::command::{ANSWER_BYTES_MAX, DataCommand, Fold};
 use jumpgate_commands::edit::Edit;
-use jumpgate_commands::flags::CommandFlags;
-use jumpgate_commands::table::{self, Handler};
+use jumpgate_commands::table::Handler;
 use jumpgate_requests::lane::TIMEOUT;
 use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{Key, Request};
@@ -21,6 +20,7 @@ use jumpgate_types::redis::{Failure, Reply};
 use rustc_hash::FxHashMap;
 use tokio::time::Instant as Moment;
 
+use super::edits::edits_of;
 use super::task::{Environment, Next, Task, TaskResult};
 use crate::redis::execution::command_charge::{CommandCharge, Refusal};
 use crate::redis::execution::executor::Executor;
@@ -257,23 +257,6 @@ impl Group {
             // A group has no watched keys.
             TaskResult::Changed => Reply::Null,
         }
-    }
-}
-
-/// The edits of a command on its keys; `None` if it doesn't treat each key alone.
-pub(super) fn edits_of(command: &DataCommand) -> Option<Result<Vec<(Key, Edit)>, Failure>> {
-    let (args, keys) = (command.args(), command.keys.iter().cloned());
-    match command.spec.handler {
-        Handler::Edit(parse) => Some(parse(args).map(|edit| keys.zip([edit]).collect())),
-        Handler::Each(_, parse) => {
-            Some(command.spec.key_positions(args).map(|places| keys.zip(places.map(|nth| parse(args, nth))).collect()))
-        }
-        // Level 1 has no batches.
-        _ if command.spec.has(CommandFlags::SETNX_FOR_ONE_KEY) && args.count() == 3 => {
-            let Some(Handler::Edit(parse)) = table::find(b"setnx").map(|spec| spec.handler) else { return None };
-            Some(parse(args).map(|edit| keys.zip([edit]).collect()))
-        }
-        _ => None,
     }
 }
 
