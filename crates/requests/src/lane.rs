@@ -1,23 +1,26 @@
 //! A lane: the commands of one connection that must take effect in order, and how a gateway has them executed once.
 //!
-//! A lane has one request under way. The caller sends it, and passes in the answer.
+//! A lane has at most one request under way. The caller sends the request, and passes the answer back in.
 //!
 //! ```text
 //! steps ─▶ request ─┬─ replies for the first steps ─▶ the next request, with the others
-//!            ▲      ├─ too large, or a read without a quorum ─▶ declined: the caller may have another way
+//!            ▲      ├─ too large, or a read without a quorum ─▶ declined: the gateway may execute the step itself
 //!            │      ├─ any other error, or the time is over ─▶ all remaining steps fail
 //!            └──────┴─ unknown outcome, or a transient error
 //! ```
 //!
-//! A repeat has the idempotency key of the first attempt. The primary stores the replies with the changes, so whichever copy
-//! is primary then gives the first answer.
+//! A repeat has the idempotency key of the first attempt. The primary stores a run's replies with its changes, so
+//! whichever copy is primary by then answers the repeat with the stored replies.
 //!
-//! With [`Patience`] each attempt has the usual time, and they go on for longer. Only an unknown outcome keeps its idempotency key
-//! then, because an open run makes its partition store the replies of all later ones.
+//! A client with [`Patience`] gets more attempts, each with the usual time limit. Such an attempt keeps the idempotency
+//! key only after an unknown outcome, because a run that stays open makes its partition keep the replies of all later
+//! runs.
 //!
-//! An attempt is *excused* if its primary was at work: on the run itself, or on a script or a large change before it. Its time
-//! doesn't count, up to [`PATIENCE_MAX`] in all. Otherwise one slow script would end every worker. So is one that has found no
-//! memory. But clients may hold that for long, so nothing is excused once a request has been refused for ten seconds.
+//! A failed attempt is *uncounted*, which means that its time doesn't count against the deadline, if the primary was
+//! working on the run itself, was busy with an earlier script or large change, or had no free memory for the run.
+//! Otherwise one slow script would make the commands of all other clients fail. A lane gets about [`PATIENCE_MAX`] of
+//! uncounted time in all. Other clients may hold memory for long, so every attempt counts once a request has been
+//! refused for [`REFUSED_FOR_MAX`].
 
 mod numbering;
 
@@ -41,28 +44,30 @@ pub(crate) use self::numbering::patient_gateway;
 pub use self::numbering::{Numbering, OpenRuns, is_patient};
 use crate::retry::{self, PAUSE};
 
-/// The time for all attempts of a request. Its answer comes within two seconds, before libraries give up and resend the
-/// command.
+/// The time for all attempts of a request. The client gets its answer within two seconds, before libraries give up and
+/// resend the command.
 pub const TIMEOUT: Duration = Duration::from_millis(1500);
-/// How much longer the answer may take each time that a primary says that the run is long: for its execution, and for hundreds
-/// of megabytes between nodes.
+/// How much longer the gateway waits each time a primary reports that the run is long. The time covers the execution,
+/// and sending hundreds of megabytes between nodes.
 pub const EXTENSION: Duration = Duration::from_secs(15);
-/// A request of more than [`HUGE_BYTES`] has this time to reach its primary. Copies don't remember an attempt for so long, so
-/// it isn't repeated after an unknown outcome.
+/// The time for a request of more than [`HUGE_BYTES`] to reach its primary. Copies don't remember an attempt for so
+/// long unless the client has [`Patience`], so without that such a write isn't repeated after an unknown outcome.
 const HUGE_TIMEOUT: Duration = Duration::from_secs(10);
 const HUGE_BYTES: usize = limits::FRAME_BYTES_MAX;
-/// The longest time for all attempts of a patient client's request. Copies remember them twice as long.
+/// The longest time for all attempts of a patient client's request. Copies remember these attempts twice as long.
 pub const PATIENCE_MAX: Duration = Duration::from_secs(60);
 /// The pause between attempts after [`TIMEOUT`]. Thousands of clients may be waiting by then.
 const LONG_PAUSE: Duration = Duration::from_millis(100);
-/// The pause after an attempt that has found no memory. Each one works until it has filled what is free.
+/// The pause after an attempt that has found no memory. Such attempts are costly: each works until it has filled the
+/// free memory.
 const MEMORY_PAUSE: Duration = Duration::from_millis(250);
-/// A request isn't repeated after it has used up so many turns. It may never fit into one, and other writers wait meanwhile.
+/// A request isn't repeated after this many of its turns have expired. It may never fit into a turn, and other writers
+/// wait during each.
 const LOST_TURNS_MAX: u8 = 3;
-/// A request that is refused this long after its first refusal is excused no more. That counts attempts which have found no
-/// memory, or which a primary has worked on in vain.
+/// Once a request has been refused for this long, all its attempts count against the deadline. A refusal is an attempt
+/// that has found no memory, or that the primary has worked on without success.
 const REFUSED_FOR_MAX: Duration = Duration::from_secs(10);
-/// A request takes further steps up to this size, and this number.
+/// A request takes further steps until it has this many bytes, or [`STEPS_MAX`] steps.
 const BYTES_ENOUGH: usize = 1 << 20;
 const STEPS_MAX: usize = 1024;
 
@@ -71,40 +76,43 @@ const STEPS_MAX: usize = 1024;
 pub struct Queued {
     /// The step.
     pub step: Step,
-    /// Whether it can't change a key.
+    /// Whether the step only reads.
     pub is_read: bool,
-    /// Whether it has a script that this gateway has never seen end. If the primary dies, that may be the reason.
+    /// Whether the step has a script that this gateway has never seen end. If the primary dies, that script may be the
+    /// reason.
     pub is_unproven: bool,
 }
 
 /// The client of a lane.
 #[derive(Clone, Copy, Debug)]
 pub struct Client<'a> {
-    /// Its permissions.
+    /// The client's permissions.
     pub access: &'a Access,
-    /// Its protocol.
+    /// The client's version of RESP.
     pub protocol: Protocol,
-    /// Needs level 4.
+    /// Set if the client may wait longer than [`TIMEOUT`], which needs level 4.
     pub patience: Option<Patience>,
-    /// Whether it still waits for the answer. Otherwise no attempt is excused.
+    /// Whether the client still waits for the answer. If not, no request gets its uncounted time back.
     pub is_there: bool,
 }
 
-/// A client may wait longer than [`TIMEOUT`]. The caller gives that with each request, for as long as the client is there.
+/// Lets a client wait longer than [`TIMEOUT`]. The caller passes this with each request, for as long as the client is
+/// connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Patience {
-    /// Until when. No request waits longer than [`PATIENCE_MAX`].
+    /// When the client stops waiting. No request waits longer than [`PATIENCE_MAX`].
     pub until: Instant,
     /// The partition of the lane's key.
     pub place: Place,
 }
 
-/// A partition in one history of a cluster. Another history may have a run's changes without its stored replies.
+/// A partition in one generation of one cluster. After a recovery or a new founding, the partition may have a run's
+/// changes without its stored replies, so a repeat could be executed twice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Place {
     /// The cluster.
     pub cluster: ClusterId,
-    /// Its generation.
+    /// The cluster's generation.
     pub generation: Generation,
     /// The partition.
     pub partition: PartitionId,
@@ -117,29 +125,32 @@ pub struct Lane {
     steps: VecDeque<Queued>,
     replies: VecDeque<Reply>,
     sent: Option<Sent>,
-    /// How many steps the next request takes. It follows the number that primaries have executed at once.
+    /// The most steps that the next request takes. This follows the number of steps that the primary has executed in
+    /// one run.
     window: usize,
     /// Whether a lone `SET` may travel as [`Operation::Put`].
     may_put: bool,
-    /// Whether a lone `GET` may travel as [`Operation::Get`]. That brings only the head of a long string.
+    /// Whether a lone `GET` may travel as [`Operation::Get`]. False once the value has turned out to be a long string,
+    /// of which a get returns only the head.
     may_get: bool,
+    /// Why the next step can't be executed as a run.
     declined: Option<Failure>,
-    /// The time of its excused attempts.
-    excused: Duration,
-    /// What its requests have done.
+    /// The total time of the uncounted attempts.
+    uncounted: Duration,
+    /// What the lane's requests have done.
     pub tally: Tally,
 }
 
 /// What the requests of a lane have done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// The number of nodes that have its last write.
+    /// The number of nodes that have the lane's last write.
     pub copies: Option<u8>,
     /// Reads that have found their key.
     pub hits: u32,
-    /// Reads that haven't.
+    /// Reads that haven't found their key.
     pub misses: u32,
-    /// Whether it has failed because the time was over.
+    /// Whether the lane has failed because its time was over.
     pub has_timed_out: bool,
 }
 
@@ -148,18 +159,19 @@ pub struct Tally {
 struct Sent {
     operation: Operation,
     idempotency: Option<Idempotency>,
-    /// The number of its steps.
+    /// The number of steps in the request.
     count: usize,
     deadline: Instant,
-    /// Whether it is a write that has [`HUGE_TIMEOUT`].
+    /// Whether the request is a huge write that can't be repeated after an unknown outcome: see [`HUGE_TIMEOUT`].
     is_sent_once: bool,
     /// The first error with an unknown outcome, or else the last one.
     error: Option<Box<Error>>,
     patient: Option<Box<Patient>>,
     setbacks: Setbacks,
-    /// When the last attempt was sent, and whether it is excused.
+    /// When the last attempt was sent.
     sent_at: Instant,
-    is_excused: bool,
+    /// Whether the last attempt doesn't count against the deadline.
+    is_uncounted: bool,
 }
 
 /// What has gone wrong with a request, apart from waiting for others.
@@ -167,17 +179,18 @@ struct Sent {
 struct Setbacks {
     lost_turns: u8,
     first_refused_at: Option<Instant>,
-    /// From the first refusal to the last one.
+    /// The time from the first refusal to the last one.
     refused_for: Duration,
 }
 
 /// The attempts of a patient client's request.
 #[derive(Clone, Copy, Debug)]
 struct Patient {
+    /// When the first attempt was made.
     since: Instant,
     /// The end of all attempts.
     until: Instant,
-    /// The time for one.
+    /// The time limit of one attempt.
     timeout: Duration,
     place: Place,
 }
@@ -188,7 +201,7 @@ impl Sent {
         self.idempotency.is_some() && self.error.as_ref().is_some_and(|error| error.outcome() == Outcome::Unknown)
     }
 
-    /// The pause between `error` and another attempt; `None` if there is no time for one.
+    /// The pause between `error` and the next attempt; `None` if no time is left for another attempt.
     fn pause(&self, now: Instant, error: &Error) -> Option<Duration> {
         let (pause, until) = match self.patient.as_deref() {
             Some(Patient { since, until, .. }) if now.since(*since) >= TIMEOUT => (LONG_PAUSE, *until),
@@ -204,7 +217,8 @@ impl Sent {
 }
 
 impl Setbacks {
-    /// Notes the error of an attempt, and whether its primary `was_at_work` on it. Returns whether it may be excused.
+    /// Notes the error of an attempt, and whether the primary `was_at_work` on the attempt. Returns whether the attempt
+    /// may be uncounted.
     fn note(&mut self, now: Instant, error: &Error, was_at_work: bool) -> bool {
         if error.outcome() == Outcome::Unknown {
             return was_at_work;
@@ -228,22 +242,33 @@ impl Lane {
     /// An empty lane for the partition of `key`.
     #[must_use]
     pub fn new(key: Key) -> Self {
-        // A database may take more writes than a partition remembers without `Run::settled`.
+        // A database may take more puts than its partition can remember. With runs, `Run::settled` lets the partition
+        // forget sooner.
         let may_put = key.space() == KeySpace::Main;
-        let (steps, replies, tally) = Default::default();
-        let (window, excused) = (STEPS_MAX, Duration::ZERO);
-        Self { key, steps, replies, sent: None, window, may_put, may_get: true, declined: None, excused, tally }
+        Self {
+            key,
+            steps: VecDeque::new(),
+            replies: VecDeque::new(),
+            sent: None,
+            window: STEPS_MAX,
+            may_put,
+            may_get: true,
+            declined: None,
+            uncounted: Duration::ZERO,
+            tally: Tally::default(),
+        }
     }
 
-    /// Begins anew for `key`, with the memory that it has.
+    /// Empties the lane for `key`, and keeps its allocations.
     pub fn reset(&mut self, key: Key) {
         self.steps.clear();
         self.replies.clear();
-        let (steps, replies) = (std::mem::take(&mut self.steps), std::mem::take(&mut self.replies));
+        let steps = std::mem::take(&mut self.steps);
+        let replies = std::mem::take(&mut self.replies);
         *self = Self { steps, replies, ..Self::new(key) };
     }
 
-    /// The key that it was made for.
+    /// The key that chooses the lane's partition.
     #[must_use]
     pub const fn key(&self) -> &Key {
         &self.key
@@ -270,21 +295,23 @@ impl Lane {
         &self.replies
     }
 
-    /// Whether it has changed a key, may have, or still may.
+    /// Whether the lane has changed a key, may have, or still may.
     #[must_use]
     pub fn may_write(&self) -> bool {
         let is_unknown = |reply: &Reply| matches!(reply, Reply::Error(failure) if failure.code == ErrorCode::Unknown);
-        self.tally.copies.is_some() || self.steps.iter().any(|it| !it.is_read) || self.replies.iter().any(is_unknown)
+        self.tally.copies.is_some()
+            || self.steps.iter().any(|queued| !queued.is_read)
+            || self.replies.iter().any(is_unknown)
     }
 
-    /// Whether its next request is another attempt.
+    /// Whether the next request repeats a failed attempt.
     #[must_use]
     pub fn is_repeating(&self) -> bool {
         self.sent.as_ref().is_some_and(|sent| sent.error.is_some())
     }
 
-    /// Whether its next step is a write that may take longer than [`TIMEOUT`]. Only with [`Patience`] can its outcome be found
-    /// out after that.
+    /// Whether the next step is a write that may take longer than [`TIMEOUT`]. After that time, only a request with
+    /// [`Patience`] can find out the write's outcome.
     #[must_use]
     pub fn may_be_long(&self) -> bool {
         self.steps.front().is_some_and(|Queued { step, is_read, .. }| {
@@ -304,7 +331,7 @@ impl Lane {
         &self.steps
     }
 
-    /// Why the primary doesn't execute the next step. The caller must answer it with [`Self::answer_next`].
+    /// Why the next step can't be executed as a run. The caller must answer the step with [`Self::answer_next`].
     #[must_use]
     pub const fn declined(&self) -> Option<&Failure> {
         self.declined.as_ref()
@@ -316,11 +343,12 @@ impl Lane {
         self.replies.extend(self.steps.pop_front().map(|_| reply));
     }
 
-    /// The key, if the only step left is its `GET`. The caller may read it and call [`Self::on_value`].
+    /// The lane's key, if the only step left is a `GET` of that key. The caller may read the key itself and call
+    /// [`Self::on_value`].
     #[must_use]
     pub fn lone_read(&self) -> Option<&Key> {
         let args = self.lone_call().filter(|_| self.sent.is_none() && self.may_get)?;
-        // A step has only its words, and every `GET` would pay for a second search of the table.
+        // Compares the name directly, because a second search of the command table would slow down every `GET`.
         (args.count() == 2 && args.is(0, "get")).then_some(&self.key)
     }
 
@@ -340,8 +368,8 @@ impl Lane {
         client: Client<'_>,
         numbering: &mut impl Numbering,
     ) -> Option<Request> {
-        let is_excused = self.sent.as_mut().is_some_and(|sent| std::mem::take(&mut sent.is_excused));
-        if is_excused && client.is_there && self.sent.as_ref().is_some_and(|sent| !sent.is_in_doubt()) {
+        let is_uncounted = self.sent.as_mut().is_some_and(|sent| std::mem::take(&mut sent.is_uncounted));
+        if is_uncounted && client.is_there && self.sent.as_ref().is_some_and(|sent| !sent.is_in_doubt()) {
             let (setbacks, error) = self.close(numbering).map(|sent| (sent.setbacks, sent.error)).unwrap_or_default();
             self.sent = self.begin_anew(now, client, numbering).map(|sent| Sent { error, setbacks, ..sent });
         } else if self.is_repeating() {
@@ -364,10 +392,11 @@ impl Lane {
         })
     }
 
-    /// Notes that the primary needs more time for the request. Its reply then stays stored, if the client has [`Patience`].
+    /// Notes that the primary needs more time for the request. If the client has [`Patience`], the run stays open, so
+    /// its reply stays stored.
     pub fn on_extended(&mut self, numbering: &mut impl Numbering) {
         let Some(sent) = &mut self.sent else { return };
-        sent.is_excused = true;
+        sent.is_uncounted = true;
         if let Some((patient, idempotency)) = sent.patient.as_deref().zip(sent.idempotency) {
             numbering.renew(idempotency, patient.since + PATIENCE_MAX);
         }
@@ -433,7 +462,9 @@ impl Lane {
 
     /// The arguments of the only step left, if that is a command on the lane's own key.
     fn lone_call(&self) -> Option<Args<'_>> {
-        let Some(Step::Call(Call { words, script: None })) = self.steps.front().map(|it| &it.step) else { return None };
+        let Some(Step::Call(Call { words, script: None })) = self.steps.front().map(|queued| &queued.step) else {
+            return None;
+        };
         Some(Args::of(words, self.key.space())).filter(|args| self.steps.len() == 1 && args.get(1) == self.key.name())
     }
 
@@ -460,7 +491,7 @@ impl Lane {
         let Some(sent) = &mut self.sent else { return };
         let Some(Patient { since, until, timeout, place }) = sent.patient.as_deref().copied() else { return };
         match (client.patience, sent.idempotency.filter(|_| sent.is_in_doubt())) {
-            // It may have sent the command again.
+            // The client has left, and may have sent the command again on another connection.
             (None, _) => sent.deadline = sent.deadline.min(since + timeout),
             (Some(patience), Some(idempotency)) => {
                 let deadline = until.min(now + timeout);
@@ -475,9 +506,9 @@ impl Lane {
         }
     }
 
-    /// Makes a request of the next steps, with all of its time.
+    /// Makes a request of the next steps with a fresh time limit. The client's patience grows by the uncounted time.
     fn begin_anew(&mut self, now: Instant, client: Client<'_>, numbering: &mut impl Numbering) -> Option<Sent> {
-        let patience = client.patience.map(|patience| Patience { until: patience.until + self.excused, ..patience });
+        let patience = client.patience.map(|patience| Patience { until: patience.until + self.uncounted, ..patience });
         self.begin(now, now, Client { patience, ..client }, numbering)
     }
 
@@ -506,7 +537,7 @@ impl Lane {
             patient,
             setbacks: Setbacks::default(),
             sent_at: now,
-            is_excused: false,
+            is_uncounted: false,
         };
         if self.lone_read().is_some() {
             let read = Operation::Get { key: self.key.clone(), consistency: Consistency::Linearizable };
@@ -557,7 +588,7 @@ impl Lane {
         }
         for reply in Arc::unwrap_or_clone(replies).into_iter().take(sent.count) {
             match reply {
-                // A run that only reads may have longer replies.
+                // Sends the read alone, because a run that only reads may have longer replies.
                 Reply::Error(failure) if failure.code == ErrorCode::TooLarge && self.is_read_in(sent.idempotency) => {
                     return self.window = 1;
                 }
@@ -576,14 +607,14 @@ impl Lane {
         let Some(sent) = &mut self.sent else { return Duration::ZERO };
         let was_unknown = sent.error.as_ref().is_some_and(|error| error.outcome() == Outcome::Unknown);
         let is_unproven =
-            forbids(Rule::UnprovenScriptsRunOnce, self.steps.range(..sent.count).any(|it| it.is_unproven));
+            forbids(Rule::UnprovenScriptsRunOnce, self.steps.range(..sent.count).any(|queued| queued.is_unproven));
         match (&mut sent.operation, &error) {
             (Operation::Run(Attempt::Read, _), Error::NoQuorum(_)) if self.key.space() == KeySpace::Main => {
                 self.close(numbering);
                 self.declined = Some(error.into());
                 return Duration::ZERO;
             }
-            // The partition may remember as many puts as it can. A run needs no such memory.
+            // The partition may have no room to remember another put. A run doesn't need that room.
             (Operation::Put { .. }, Error::Busy(_)) if !was_unknown && self.may_put => {
                 (self.sent, self.may_put) = (None, false);
                 return Duration::ZERO;
@@ -604,15 +635,17 @@ impl Lane {
         if !was_unknown {
             sent.error = Some(Box::new(error.clone()));
         }
-        sent.is_excused = sent.setbacks.note(now, &error, sent.is_excused);
+        sent.is_uncounted = sent.setbacks.note(now, &error, sent.is_uncounted);
         let may_repeat =
             (!sent.is_sent_once || error.outcome() != Outcome::Unknown) && sent.setbacks.lost_turns < LOST_TURNS_MAX;
-        sent.is_excused &= self.excused < PATIENCE_MAX && (sent.patient.is_some() || !sent.is_in_doubt());
-        if sent.is_excused && retry::is_transient(&error) && may_repeat {
+        sent.is_uncounted &= self.uncounted < PATIENCE_MAX && (sent.patient.is_some() || !sent.is_in_doubt());
+        if sent.is_uncounted && retry::is_transient(&error) && may_repeat {
             let pause = if lacks_memory(&error) { MEMORY_PAUSE } else { PAUSE };
             let waited = now.since(sent.sent_at) + pause;
-            self.excused += waited;
-            sent.patient.iter_mut().for_each(|it| it.until = (it.until + waited).min(it.since + PATIENCE_MAX));
+            self.uncounted += waited;
+            if let Some(patient) = &mut sent.patient {
+                patient.until = (patient.until + waited).min(patient.since + PATIENCE_MAX);
+            }
             return pause;
         }
         if let Some(pause) = sent.pause(now, &error).filter(|_| retry::is_transient(&error) && may_repeat) {

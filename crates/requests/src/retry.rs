@@ -20,16 +20,17 @@ use jumpgate_types::base::Instant;
 
 /// The pause before a failed request is repeated. A failover takes a few of them.
 pub const PAUSE: Duration = Duration::from_millis(20);
-/// Partitions remember a gateway's own idempotency keys for longer than this. So a refusal within it proves that no earlier
-/// attempt has run.
+/// Partitions remember a gateway's own idempotency keys for longer than this. So a refusal within this time proves that
+/// no earlier attempt has been executed.
 const SURELY_REMEMBERED_FOR: Duration = Duration::from_secs(1);
 /// The time limit of one attempt of a write that the store may refuse. A failover is faster, and leaves time for another
 /// attempt within [`SURELY_REMEMBERED_FOR`].
 const REFUSABLE_FOR: Duration = Duration::from_millis(400);
-/// Larger values have no limit but that of the request, because they may need longer.
+/// Writes of larger values have only the time limit of the whole request, because they may need longer than
+/// [`REFUSABLE_FOR`].
 const REFUSABLE_BYTES_MAX: usize = 1 << 20;
 
-/// The choices in which the protocols differ. Their clients can see both.
+/// The two choices in which the gateway's protocols differ. Both are visible to clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     /// Whether a write that certainly didn't happen is repeated, too. Otherwise the client decides.
@@ -53,13 +54,13 @@ impl Policy {
 /// arrive after the key is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AfterUnknown {
-    /// Accept it once no earlier attempt can succeed any more: ask again when their time limits are over, because no node
-    /// begins a write after its time limit. [`Response::NotFound`] is a refusal, too. Each attempt must keep to
-    /// [`Attempts::time_limit`].
+    /// Accept the refusal once no earlier attempt can succeed any more: ask again when their time limits are over,
+    /// because no node begins a write after its time limit. [`Response::NotFound`] is a refusal, too. Each attempt must
+    /// keep to [`Attempts::time_limit`].
     Verify,
     /// Repeat the write after any error, until it succeeds or the time is up.
     Repeat,
-    /// Accept it at once.
+    /// Accept the refusal at once.
     Accept,
 }
 
@@ -74,7 +75,8 @@ pub enum Decision {
     Unknown(Box<Error>),
 }
 
-/// The attempts of one write. After [`Decision::Accept`] of a refusal it may serve for the write that replaces it.
+/// The attempts of one write. After [`Decision::Accept`] of a refusal, the caller may reuse this value for the write
+/// that replaces the refused one.
 #[derive(Debug)]
 pub struct Attempts {
     policy: Policy,
@@ -87,18 +89,18 @@ pub struct Attempts {
 /// Attempts that may have been executed, or still may be.
 #[derive(Debug)]
 struct Unknown {
-    /// When the first one was sent.
+    /// When the first of these attempts was sent.
     since: Instant,
-    /// When the time limit of the last one has surely ended. No node begins it later.
+    /// When the time limit of the last attempt has surely ended. No node begins that attempt later.
     until: Instant,
-    /// The error of the first one.
+    /// The error of the first attempt.
     error: Error,
 }
 
 /// Whether the same request may succeed in a moment. Repeating it is harmless for a read, or with an idempotency key.
 #[must_use]
 pub fn is_transient(error: &Error) -> bool {
-    // Memory becomes free only if other data is deleted. The client should know now.
+    // A full store stays full until other data is deleted, so the client should learn of it at once.
     error.retry() != Retry::Never && !matches!(error, Error::MemoryFull { .. })
 }
 
@@ -126,8 +128,8 @@ impl Attempts {
         if answer.is_ok() && self.unknown.is_none() { Decision::Accept } else { self.decide(write, answer, now) }
     }
 
-    /// The error to report if the caller makes no further attempt, and an outcome is unknown. It takes precedence over the
-    /// caller's reason.
+    /// The error to report if the caller makes no further attempt, and an outcome is unknown. This error takes
+    /// precedence over the caller's own reason to stop.
     pub fn take_unknown(&mut self) -> Option<Error> {
         self.unknown.take().map(|unknown| unknown.error)
     }
@@ -154,7 +156,8 @@ impl Attempts {
         }
     }
 
-    /// Accepts a refusal if no earlier attempt was or can still be executed. Repeats the write if that could prove it.
+    /// Accepts a refusal if no earlier attempt was executed, and none still can be. Repeats the write if a later
+    /// refusal could prove that.
     fn verify_refusal(&mut self, write: &Operation, now: Instant) -> Decision {
         let is_remembered = |unknown: &&Unknown| now.since(unknown.since) < SURELY_REMEMBERED_FOR;
         let Some(&Unknown { until, .. }) = self.unknown.as_deref().filter(is_remembered) else { return self.give_up() };
@@ -307,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_never_comes_back() {
+    fn the_refusal_of_a_write_that_requires_a_version_is_accepted_at_once() {
         let precondition = Precondition { if_match: Some(Match::Versions(vec![Version(4)])), if_none_match: None };
         let (mut attempts, write) = (Attempts::new(Policy::REDIS, Instant::FAR), put(1, PutMode::Upsert, precondition));
         attempts.on_answer(&write, &lost("first"), at(0));

@@ -1,16 +1,17 @@
-//! The memory of what waits for subscribers, or for monitors.
+//! The memory of messages that subscribers or monitors haven't read yet.
 //!
-//! No publisher waits for a reader, and no message may be skipped. So a backlog takes its bytes from the pool without asking,
-//! and its owner disconnects the readers that lag most for as long as it [is too large](Backlog::is_too_large).
+//! No publisher waits for a reader, and no message may be skipped. So a backlog charges the pool even if the pool is
+//! full. While the backlog [is too large](Backlog::is_too_large), its owner disconnects the readers that lag most.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::pool::{Charge, Pool, Purpose};
 
-/// A backlog may have this part of the pool whatever others use. Readers that keep up aren't to blame for those.
+/// A backlog may always use this fraction of the pool, so that readers who keep up aren't disconnected because others
+/// fill the pool.
 const ASSURED_PART: usize = 20;
 
-/// One charge for all that waits.
+/// One charge for all unread messages.
 pub(super) struct Backlog(Mutex<Charge>);
 
 /// The bytes of one message, however many readers share it. They count until this is dropped.
@@ -31,12 +32,12 @@ impl Backlog {
         Share { backlog: Arc::clone(self), bytes }
     }
 
-    /// Whether it has more than its assured part.
+    /// Whether the backlog uses more than its assured part of the pool.
     pub(super) fn is_large(&self) -> bool {
         is_large(&self.lock())
     }
 
-    /// Whether it is large, and the pool has room only for small charges.
+    /// Whether the backlog is large, and the pool has room only for small charges.
     pub(super) fn is_too_large(&self) -> bool {
         let charge = self.lock();
         is_large(&charge) && !charge.pool().has_room(Purpose::Unread, charge.pool().small_bytes() + 1)

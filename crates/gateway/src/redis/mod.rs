@@ -19,12 +19,13 @@
 //!
 //! # Invariants
 //!
-//! - A command is executed once or not at all. If the outcome is unknown, the client gets an error within two seconds or
-//!   its patience, and no library resends the command because of it.
-//! - Answers leave in the order of the commands. Those of one hash slot or database run in their order; below level 3,
-//!   those on one key.
-//! - What commands build counts against the node's pool before it is allocated. A refusal changes nothing.
-//! - A client without a token gets no share of the pool, but for its connection.
+//! - A command is executed once or not at all. If the outcome is unknown, the client gets an error within two seconds, or
+//!   within `[redis] patience`. That error has a code after which no library resends the command.
+//! - Answers leave in the order of the commands. Commands on one hash slot or database are executed in their order.
+//!   Below level 3 that holds only for commands on one key.
+//! - The values and answers that commands build are charged to the node's memory pool before they are allocated. If the pool
+//!   refuses, nothing changes.
+//! - A client without a token gets no memory from the pool, except for the connection itself.
 //! - Web pages can't send commands: an HTTP request closes the connection before its body is parsed.
 
 mod backlog;

@@ -1,7 +1,9 @@
-//! `[redis] own_slots_only`: at the cluster port a node lists, counts and announces only its own keys, as one of Redis Cluster does.
+//! `[redis] own_slots_only`: at the cluster port a node lists, counts and announces only its own keys, as a node of
+//! Redis Cluster does.
 //!
-//! Cluster clients ask every node and add up the answers, while plain clients ask one. A connection doesn't tell which it belongs
-//! to, because a cluster client asks for the map on only one of its connections. So a setting decides.
+//! Cluster clients ask every node and add up the answers, while plain clients ask one node. A node can't tell which
+//! kind of client a connection belongs to, because a cluster client asks for the map on only one of its connections. So
+//! a setting decides.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 

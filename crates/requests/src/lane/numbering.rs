@@ -1,7 +1,9 @@
 //! The idempotency keys of a gateway's writes, and which of its runs it may still repeat.
 //!
-//! A run tells its partition below which number all runs are *settled*, so that their stored replies can go. The runs of patient
-//! clients have a gateway's id of their own, and are settled for each partition: one that waits holds back no other partition.
+//! A run is *settled* once its gateway will never repeat it. Each run carries the number below which all runs are
+//! settled, so the partition can drop their stored replies. The runs of patient clients use a second gateway id, and
+//! are numbered and settled for each partition separately. So a run that waits for one partition doesn't make the
+//! others keep replies.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -12,13 +14,13 @@ use jumpgate_types::base::{Instant, PartitionId};
 
 use super::TIMEOUT;
 
-/// A run that takes longer waits for more than a failover.
+/// A run that takes longer than this is waiting for something other than an ordinary failover.
 const SLOW_AFTER: Duration = Duration::from_millis(250);
-/// A patient run stays open for this long after another one has found it overdue. So one whose connection has vanished ends by itself,
-/// and none because the whole process was paused.
+/// An overdue patient run stays open for this long after a later run has noticed it. So a run whose connection has
+/// vanished is settled in the end, but a pause of the whole process settles no run that is still wanted.
 const RENEWED_WITHIN: Duration = Duration::from_secs(1);
-/// These bits are set in the id under which a gateway sends patient runs. Earlier releases draw such an id now and then, which
-/// only keeps their last replies longer.
+/// These bits are set in the id under which a gateway sends patient runs. Earlier releases sometimes draw such an id by
+/// chance. Partitions then merely keep that gateway's last replies longer.
 const PATIENT: u64 = 0xff << 56;
 /// The number of a patient run has its partition above this bit.
 const PARTITION_SHIFT: u32 = 48;
@@ -42,7 +44,7 @@ pub trait Numbering {
     /// The idempotency key of a run that is repeated until `deadline` at most, and the value of its `settled`.
     fn open(&mut self, now: Instant, deadline: Instant) -> (Idempotency, u64);
 
-    /// The same for a run that can be [renewed](Self::renew), and whose client has waited `since` then.
+    /// Like [`Self::open`], for a run that can be [renewed](Self::renew). Its client began to wait at `since`.
     fn open_patient(
         &mut self,
         now: Instant,
@@ -51,23 +53,24 @@ pub trait Numbering {
         partition: PartitionId,
     ) -> (Idempotency, u64);
 
-    /// Moves the deadline of a patient run. Returns false if it is settled by now.
+    /// Moves the deadline of a patient run. Returns false if the run is settled already.
     fn renew(&mut self, idempotency: Idempotency, deadline: Instant) -> bool;
 
-    /// The run won't be sent again.
+    /// Notes that the run won't be sent again.
     fn close(&mut self, idempotency: Idempotency);
 }
 
-/// The runs of one gateway's process that it may still repeat.
+/// The runs that one gateway process may still repeat.
 #[derive(Debug)]
 pub struct OpenRuns {
     gateway: u64,
-    /// The number of the oldest of them.
+    /// The number of the oldest run in `deadlines`.
     first: u64,
-    /// From that one on, until when each may be repeated. So a run whose connection has vanished ends by itself.
+    /// Until when each run may be repeated, in the order of their numbers. So a run whose connection has vanished is
+    /// settled by its deadline.
     deadlines: VecDeque<Instant>,
     blind: u64,
-    /// By their numbers.
+    /// The open patient runs, by their numbers.
     patient: BTreeMap<u64, PatientRun>,
     patient_count: u64,
 }
@@ -75,7 +78,7 @@ pub struct OpenRuns {
 #[derive(Clone, Copy, Debug)]
 struct PatientRun {
     since: Instant,
-    /// That of its last attempt.
+    /// The deadline of the run's last attempt.
     deadline: Instant,
     found_overdue_at: Option<Instant>,
 }
@@ -94,7 +97,7 @@ impl OpenRuns {
         Self { gateway, first: 0, deadlines: VecDeque::new(), blind: 0, patient: BTreeMap::new(), patient_count: 0 }
     }
 
-    /// Whether one of them has been unanswered for long.
+    /// Whether an open run has been unanswered for [`SLOW_AFTER`].
     #[must_use]
     pub fn has_slow_run(&self, now: Instant) -> bool {
         let oldest = self.deadlines.iter().find(|deadline| now < **deadline);

@@ -82,7 +82,7 @@ impl Sender {
 }
 
 #[test]
-fn a_repeat_is_the_same_run_and_the_steps_that_are_left_make_a_new_one() {
+fn a_repeat_is_the_same_run_and_remaining_steps_get_a_new_run() {
     let mut sender = Sender::new(&["INCR a", "INCR b", "INCR c"], false);
     let (attempt, run, once) = sender.next().expect("a request");
     assert_eq!((attempt, run.steps.len(), run.settled), (Attempt::First, 3, 0));
@@ -131,7 +131,7 @@ fn a_huge_write_has_more_time_and_is_repeated_only_if_it_was_not_executed() {
 }
 
 #[test]
-fn a_new_script_is_only_looked_up_at_the_next_primary() {
+fn an_unproven_script_is_looked_up_but_not_repeated_after_an_unknown_outcome() {
     let mut sender = Sender::new(&["EVAL x 0"], true);
     sender.next();
     sender.fail(Error::OutcomeUnknown);
@@ -168,12 +168,12 @@ fn a_patient_client_waits_until_its_time_is_over_and_keeps_the_key_of_an_unknown
 }
 
 #[test]
-fn patience_ends_with_the_client_and_an_unknown_outcome_with_its_history() {
+fn attempts_end_when_the_client_leaves_or_an_unknown_outcome_meets_a_new_generation() {
     let other = Place { generation: Generation(1), ..Place::default() };
     let endings: [&dyn Fn(&mut Sender); 3] = [
         &|sender| sender.patience = None,
         &|sender| sender.patience = sender.patience.map(|patience| Patience { place: other, ..patience }),
-        // Its task has stood still while others went on, and they have settled it.
+        // The lane's task has stood still while other runs went on, and these have settled its run.
         &|sender| (0..2).for_each(|_| sender.pause_until_another_run()),
     ];
     for end in endings {
@@ -259,7 +259,7 @@ impl Sender {
 }
 
 #[test]
-fn a_long_run_that_is_refused_again_and_again_is_tried_for_ten_seconds_more_than_others() {
+fn a_long_run_that_is_refused_again_and_again_gets_ten_extra_seconds() {
     let refuse = |sender: &mut Sender| _ = sender.fail_after(480, true, Error::Busy);
     assert_eq!(Sender::new(&["EVAL x 0"], false).outlast(refuse).0, 11);
     assert_eq!(Sender::patient("EVAL x 0", 20).outlast(refuse).0, 29);

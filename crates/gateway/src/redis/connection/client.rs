@@ -70,9 +70,10 @@ use crate::shared::tls::Socket;
 use crate::telemetry::redis::CommandResult;
 use crate::telemetry::traffic::Verb;
 
-/// The longest command that a client without a token may begin. Its buffer then needs no reservation.
+/// The longest command that a client without a token may begin. A buffer of this size needs no reservation.
 const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
-/// A pipeline of this length may arrive in pieces, with such pauses between them.
+/// A pipeline of at least this many bytes may arrive in pieces, with pauses of up to [`PIPELINE_PAUSE_MAX`] between
+/// them.
 const PACKET_BYTES: usize = 1000;
 const PIPELINE_PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -86,36 +87,38 @@ pub(super) struct Client {
     buffer: BytesMut,
     /// The memory reserved for a long `buffer`.
     reserved: Charge,
-    /// Why the command that is arriving has no memory. Its bytes are dropped, and this is its answer.
+    /// Set while the bytes of a refused command are dropped as they arrive. The failure is that command's answer.
     skipping: Option<Failure>,
     /// The memory reserved for the commands of a transaction.
     queued: Charge,
     outgoing: Outgoing,
-    /// Since when a command is incomplete.
+    /// Since when the connection has waited for the rest of a command.
     begun: Option<Instant>,
     /// An empty group, kept for its memory.
     group: Group,
-    /// All commands that the client has sent are read.
+    /// Whether all commands that the client has sent are read.
     is_idle: bool,
-    /// The bytes that it has sent since it was last idle.
+    /// The bytes that the client has sent since the connection was last idle.
     burst_bytes: usize,
-    /// Until then, what arrives may be the rest of a pipeline.
+    /// Bytes that arrive before this time may be the rest of the last pipeline.
     may_go_on_until: Option<Instant>,
-    /// It was told that this node can't serve it, and should connect anew.
+    /// Whether the client was told that this node can't serve it. The connection then closes, so that the client
+    /// connects anew.
     is_sent_away: bool,
-    /// It was told that nothing of its pipeline is executed, so the further writes of that are refused.
+    /// Whether the client was told that nothing of its pipeline was executed. The further writes of that pipeline are
+    /// then refused.
     is_refused: bool,
     time_slice: TimeSlice,
     subscriber: Option<Box<Subscriber>>,
     tracker: Option<Box<Tracker>>,
     receipts: Option<Box<Receipts>>,
     monitor: Option<Monitor>,
-    /// The commands under way, and those of a transaction, for `SLOWLOG`.
+    /// For `SLOWLOG`: the commands under way, and those queued in a transaction.
     untimed: Batch,
     untimed_queued: Batch,
-    /// How long they have waited for the client to read, or for a blocking command's turn. That doesn't make them slow.
+    /// How long commands have waited for the client to read, or have blocked. `SLOWLOG` doesn't count this time.
     waited: Duration,
-    /// Its own `CLIENT KILL` has named it.
+    /// Whether the client has named itself in a `CLIENT KILL`.
     has_killed_itself: bool,
 }
 
@@ -233,7 +236,7 @@ impl Client {
         if self.skipping.is_some() && !self.skip().map_err(Disconnect::Protocol)? {
             return Ok(KeepOpen::Yes);
         }
-        // A long command that is still arriving is no work yet.
+        // A long command that is still arriving causes no work yet, so it doesn't wait for a round.
         if self.parser.awaited() <= self.buffer.len() {
             self.executor.join_round(self.buffer.len()).await;
         }
@@ -294,7 +297,8 @@ impl Client {
         if self.burst_bytes >= PACKET_BYTES {
             self.may_go_on_until = Some(read_at + PIPELINE_PAUSE_MAX);
         }
-        // The end of so long a pipeline can't be told from a pause.
+        // In so long a pipeline a pause looks like the end, after which the rest would be executed. So close the
+        // connection.
         self.is_sent_away |= self.is_refused && self.burst_bytes >= READ_BYTES;
         Ok(if self.is_sent_away { KeepOpen::No } else { KeepOpen::Yes })
     }
@@ -310,7 +314,7 @@ impl Client {
         Ok(())
     }
 
-    /// Adds a command of `length` bytes to `group`. Returns it if it must be executed by itself.
+    /// Adds a command of `length` bytes to `group`. Returns the command if it must be executed by itself.
     fn join(&mut self, group: &mut Group, admission: Admission, length: usize) -> Option<(&'static Spec, Command)> {
         self.executor.gave_up |= self.is_refused && admission.may_write();
         self.track(&admission);
@@ -321,8 +325,8 @@ impl Client {
                 reply
             }
             Admission::Execute(_, Command::Data(_)) if self.executor.gave_up => not_tried().into(),
-            Admission::Execute(spec, Command::Data(it))
-                if it.is_read() && self.executor.refuses_reads(&self.shared) =>
+            Admission::Execute(spec, Command::Data(command))
+                if command.is_read() && self.executor.refuses_reads(&self.shared) =>
             {
                 self.count_command(Some(spec), CommandResult::Rejected, Duration::ZERO, 1);
                 no_quorum().into()
@@ -342,7 +346,7 @@ impl Client {
                     None => {
                         return group
                             .add(&*self.shared.core, &self.executor, command)
-                            .map(|it| (spec, Command::Data(it)));
+                            .map(|command| (spec, Command::Data(command)));
                     }
                 }
             }
@@ -358,7 +362,8 @@ impl Client {
             self.buffer = BytesMut::from(&self.buffer[length..]);
             return Some(Admission::Reply(None, self.session.refuse(refusal.into())));
         }
-        // A long value keeps this buffer. The rest moves to a new one.
+        // A long command takes the buffer with it, so that its values aren't copied. The bytes after it move to a new
+        // buffer.
         let whole = (length >= READ_BYTES).then(|| self.buffer.split_to(length).freeze());
         let (bytes, args) = match &whole {
             Some(whole) => (&whole[..], self.parser.shared_args(whole)),

@@ -3,8 +3,9 @@
 //! | file | job |
 //! |---|---|
 //! | `client` | the loop that reads commands and writes their answers in order |
-//! | `receipts` | popped jobs, until the client's side has acknowledged them |
+//! | `receipts` | popped jobs, until the client's TCP stack has acknowledged their replies |
 //! | `session` | the client's token, names, watched keys and queued commands |
+//! | `acl` | `ACL`, which describes the tokens |
 //! | `outgoing` | answers that wait until the client reads them |
 
 mod acl;

@@ -1,7 +1,8 @@
 //! Answers on their way to a client.
 //!
-//! Many libraries send a whole pipeline before they read the first answer. A node that waited for them to read would wait for
-//! ever. So it executes further commands while answers wait, as long as there is memory for them.
+//! Many libraries send a whole pipeline before they read the first answer. A node that waited for such a client to read
+//! would wait for ever. So the node executes further commands while answers wait, as long as there is memory for the
+//! answers.
 
 use std::io;
 use std::pin::Pin;
@@ -18,7 +19,7 @@ use crate::redis::protocol::Output;
 /// Answers are sent before the following ones are ready once they have so many bytes, or this fraction of the pool.
 const BURST_BYTES_MAX: usize = 256 << 10;
 const BURST_PART_MAX: usize = 1024;
-/// The most that wait for one client.
+/// The most bytes of answers that may wait for one client.
 const BYTES_MAX: usize = 64 << 20;
 /// The client must accept this many bytes within the write time-out.
 const ACCEPTED_BYTES_MIN: usize = 64 << 10;
@@ -29,18 +30,18 @@ pub(super) const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
 pub(super) struct Outgoing {
     /// New answers.
     pub(super) output: Output,
-    /// Those that are being sent.
+    /// The answers that are being sent.
     leaving: Output,
     /// Whether TLS may still buffer written bytes, which need a flush.
     is_held_back: bool,
-    /// For answers that the socket hasn't taken.
+    /// The pool's memory for answers that the socket hasn't taken.
     charge: Charge,
-    /// So many bytes may wait whatever the pool says.
+    /// This many bytes may wait even if the pool is full.
     burst_bytes: usize,
-    /// Whether other clients use the memory that it needs.
+    /// Whether more answers must wait because other clients use the pool's memory.
     is_short: bool,
     waits: Option<Waits>,
-    /// What the socket has taken, and nobody has counted yet.
+    /// Bytes that the socket has taken, and that the metrics haven't counted yet.
     pub(super) sent_bytes: usize,
 }
 
@@ -48,10 +49,10 @@ pub(super) struct Outgoing {
 #[derive(Clone, Copy)]
 struct Waits {
     since: Instant,
-    /// The bytes that the client has accepted since then; `received` counts those it has sent.
+    /// The bytes of answers that the client has accepted in this period; `received` counts the bytes that it has sent.
     accepted: usize,
     received: u64,
-    /// When it last sent some.
+    /// When the client last sent bytes.
     received_at: Instant,
 }
 
@@ -151,7 +152,8 @@ impl Outgoing {
         Some(at_this_pace.min(waits.received_at + write_timeout))
     }
 
-    /// Whether it waits for memory that other clients use. Nothing wakes it when they give that back.
+    /// Whether the connection waits for memory that other clients use. Nothing wakes the connection when they free it,
+    /// so the caller must poll.
     pub(super) const fn is_short(&self) -> bool {
         self.is_short
     }
@@ -165,7 +167,8 @@ impl Outgoing {
             return true;
         }
         let may_grow = is_known && bytes <= BYTES_MAX;
-        // The other half is for replies that are on their way to clients that read.
+        // Answers that wait here may use half of the memory for unread replies. The other half is for replies on their
+        // way to clients that do read.
         let (pool, more) = (self.charge.pool(), bytes.saturating_sub(self.charge.bytes()));
         let fits = more == 0 || pool.has_room(Purpose::Unread, more + pool.charge_bytes_max(Purpose::Unread) / 2);
         self.is_short = may_grow && !fits;

@@ -1,5 +1,6 @@
-//! Replies with held jobs, until the client's TCP stack has acknowledged them. If it never does, the jobs go back, and the
-//! connection ends. [`Unconfirmed`] decides about the jobs that it has acknowledged.
+//! Tracks replies that carry a popped job until the client's TCP stack has acknowledged them. If the acknowledgement
+//! never comes, the jobs are put back and the connection ends. Once it has come, [`Unconfirmed`] decides when a job is
+//! confirmed.
 
 use std::collections::VecDeque;
 use std::io;
@@ -35,9 +36,10 @@ const LAST_AWAITED_FOR: Duration = Duration::from_millis(500);
 /// The held jobs of one connection.
 pub(super) struct Receipts {
     settlements: Settlements,
-    /// Those that aren't acknowledged, in the order of their replies.
+    /// The jobs whose replies aren't acknowledged, in the order of the replies.
     open: VecDeque<Receipt>,
-    /// The replies of so many are among the outgoing answers or beyond, and those of `sent` in the socket.
+    /// How many jobs of `open` have their replies written to the outgoing answers, and how many of these replies the
+    /// socket has taken.
     written: usize,
     sent: usize,
     /// The acknowledged and the unacknowledged bytes, and since when there have been so many.
@@ -54,7 +56,8 @@ pub(super) struct Receipts {
 struct Receipt {
     settlement: Settlement,
     popped_at: Instant,
-    /// It is delivered when so many bytes are acknowledged. Those of later replies may never be.
+    /// The job is delivered once this many bytes of the connection are acknowledged. The bytes of later replies may
+    /// never be.
     mark: Option<u64>,
 }
 
@@ -88,7 +91,7 @@ impl Receipts {
         self.unconfirmed.on_blocking_command().for_each(|settlement| self.settlements.send(settlement));
     }
 
-    /// Adds the hold of a reply that is written next. One without a reply ends at once.
+    /// Adds the hold of a job whose reply is written next. A hold without a reply is settled at once.
     pub(super) fn expect(&mut self, settlement: Settlement) {
         if settlement.delivered.is_none() {
             return self.settlements.send(settlement);
@@ -152,7 +155,7 @@ impl Receipts {
         Err(io::Error::new(io::ErrorKind::TimedOut, "the client doesn't acknowledge the reply with its job"))
     }
 
-    /// Waits a moment for the last acknowledgement. Acknowledged jobs wait for their fate without the connection.
+    /// Waits a moment for the last acknowledgement. Acknowledged jobs are then confirmed or put back in the background.
     pub(super) async fn finish(mut self, socket: &Socket) {
         let ends = now() + LAST_AWAITED_FOR;
         while self.sent > 0 && self.check(socket) && now() < ends {

@@ -40,23 +40,24 @@ const NAME_BYTES_MAX: usize = 256;
 /// The state of a client.
 pub(super) struct Session {
     guard: Arc<Guard>,
-    /// Its entry in the node's list of clients, which also has its names.
+    /// The client's entry in the node's list of clients, which also has the client's names.
     pub(super) listed: Arc<Listed>,
-    /// The name of its last command.
+    /// The name of the client's last command.
     last_command: &'static str,
     port: Port,
     role: redis::Role,
-    /// The key space of its commands.
+    /// The key space of the client's commands.
     pub(super) space: KeySpace,
     grant: Option<Grant>,
     pub(super) protocol: Protocol,
     multi: Option<MultiState>,
     /// The most bytes of commands between `MULTI` and `EXEC`.
     multi_bytes_max: usize,
-    /// Whether its last `SELECT` was refused. Some libraries ignore that, and believe that they use another database.
+    /// Whether the last `SELECT` was refused. Some libraries ignore the refusal, and believe that they use another
+    /// database.
     has_other_database: bool,
     pub(super) watched: Vec<Watch>,
-    /// Whether it has asked for the nodes of hash slots, as only clients of Redis Cluster do.
+    /// Whether the client has asked for the nodes of hash slots, as only clients of Redis Cluster do.
     pub(super) understands_redirects: bool,
     /// Whether keys have hash slots, as of its last `HELLO` or `WATCH`.
     pub(super) has_hash_slots: bool,
@@ -72,9 +73,9 @@ pub(super) struct Session {
 pub(super) enum ReplyMode {
     On,
     Off,
-    /// All but that of the next command.
+    /// All answers except that of the next command.
     SkipNext,
-    /// All but that of the current one.
+    /// All answers except that of the current command.
     Skip,
 }
 
@@ -82,12 +83,12 @@ pub(super) enum ReplyMode {
 #[derive(Debug, Default)]
 struct MultiState {
     commands: Vec<Command>,
-    /// Their rows.
+    /// Each command's row in the command table.
     specs: Vec<&'static Spec>,
     bytes: usize,
     /// Whether a command was refused.
     is_broken: bool,
-    /// Whether it has a `SELECT 0`.
+    /// Whether the transaction has a `SELECT 0`.
     selects: bool,
 }
 
@@ -103,7 +104,7 @@ pub(super) enum Admission {
 }
 
 impl Admission {
-    /// Whether it is executed now, and may change a key.
+    /// Whether the command is executed now, and may change a key.
     pub(super) fn may_write(&self) -> bool {
         match self {
             Self::Execute(_, Command::Data(command)) => !command.is_read(),
@@ -160,12 +161,12 @@ impl Session {
         self.grant.as_ref().is_some_and(is_admin)
     }
 
-    /// Whether it has begun a transaction in which no command was refused.
+    /// Whether the client has begun a transaction in which no command was refused.
     pub(super) fn can_exec(&self) -> bool {
         self.multi.as_ref().is_some_and(|transaction| !transaction.is_broken)
     }
 
-    /// Brings its entry in the list of clients up to date. `active` is the time of its last command.
+    /// Updates the client's entry in the list of clients. `active` is the time of its last command.
     pub(super) fn describe(&self, active: Instant) {
         self.listed.description().activity = Activity {
             last: Some((self.last_command, active)),
@@ -177,7 +178,8 @@ impl Session {
         };
     }
 
-    /// Whether it may only change its subscriptions. In RESP2 it couldn't tell other answers from messages.
+    /// Whether the client may only change its subscriptions. In RESP2 a subscriber couldn't tell other answers from
+    /// messages.
     pub(super) fn is_in_subscribed_mode(&self) -> bool {
         self.protocol == Protocol::Resp2 && self.subscriptions != [0; 3]
     }
@@ -267,7 +269,7 @@ impl Session {
             Command::Session(SessionCommand::Client(args)) if args[0].eq_ignore_ascii_case(b"reply") => {
                 return Err(Failure::generic("CLIENT REPLY inside MULTI is not allowed"));
             }
-            // The keys would be read before it.
+            // The transaction's keys would be read before the tracking begins.
             Command::Session(SessionCommand::Client(args))
                 if args[0].eq_ignore_ascii_case(b"tracking")
                     && args.get(1).is_some_and(|it| it.eq_ignore_ascii_case(b"on")) =>
@@ -303,7 +305,7 @@ impl Session {
         Ok(())
     }
 
-    /// A script may run at a replica, and fails at its first write.
+    /// Refuses writes at the replica port. A script may run there, and fails at its first write.
     fn check_role(&self, command: &Command) -> Result<(), Failure> {
         let writes = || match command {
             Command::Data(command) => !command.is_read() && !command.is_script(),
@@ -426,7 +428,7 @@ impl Session {
         self.grant.clone().unwrap_or_else(Grant::none)
     }
 
-    /// The same, for the primaries.
+    /// The client's permissions in the form that a run carries to its primary.
     pub(super) fn access(&self) -> Access {
         let access = self.grant.as_ref().map_or_else(|| Grant::none().to_access(), Grant::to_access);
         if self.role == redis::Role::Replica { Access { may_write: false, may_flush: false, ..access } } else { access }
@@ -554,7 +556,7 @@ fn asks_for_map(command: &Command) -> bool {
 
 /// Whether the command can be done together with a check of the watched keys.
 fn goes_with(command: &DataCommand, watched: &[Watch], has_hash_slots: bool) -> Result<(), Failure> {
-    // They can all change together, so the first stands for the others.
+    // All watched keys can change together, so the first stands for the others.
     let Some(watched) = watched.first() else { return Ok(()) };
     if command.on_keyspace().is_some() {
         return Err(Failure::new(ErrorCode::CrossSlot, "after WATCH, a transaction can't have commands on all keys"));
@@ -579,7 +581,7 @@ fn allowed(grant: &Grant, command: &Command) -> Result<(), Denied> {
         }
         Command::Session(SessionCommand::Subscriptions(change)) if change.subscribes => {
             change.names.iter().try_for_each(|name| match change.kind {
-                // It gets the events of the keys that it reaches.
+                // A subscriber gets only the events of the keys that its token reaches.
                 kind if names_key_events(kind, name) => grant.may(Role::Read),
                 TopicKind::Pattern => grant.may_below(Role::Read, &literal_prefix(name)),
                 _ => grant.may_key(Role::Read, name),

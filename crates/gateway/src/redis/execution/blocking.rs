@@ -1,4 +1,4 @@
-//! What a node's blocked clients share, and their requests. The decisions are those of [`jumpgate_requests::blocking`].
+//! Registers a node's blocked clients, and sends their requests. [`jumpgate_requests::blocking`] makes the decisions.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,7 +29,7 @@ use crate::shared::{GRACE, Shared, wait};
 pub(super) struct BlockedClients {
     gateway: u64,
     tickets: AtomicU64,
-    /// By the numbers of their clients: how to end their waits.
+    /// For each blocked client's number, the channel that ends its wait.
     waiting: Mutex<FxHashMap<u64, oneshot::Sender<Reply>>>,
     /// The keys that they wait for, and how often each is named: by all commands, and by `XREADGROUP`.
     keys: Mutex<[HashMap<Key, usize>; 2]>,
@@ -82,7 +82,7 @@ impl Drop for Registration {
     }
 }
 
-/// Submits a request, and waits for its answer. Also returns whether that came in the call.
+/// Submits a request, and waits for its answer. Also returns whether this node answered at once.
 pub(crate) async fn submit(shared: &Shared, request: Request) -> (Result<Response, Error>, bool) {
     let (time_limit, answer) = (Duration::from_millis(request.timeout_ms.into()), shared.core.submit(request));
     let is_local = matches!(answer, Answer::Now(_));
@@ -109,7 +109,7 @@ impl Executor {
         waiter.poll(now(), gateway, &mut &self.server.runs)
     }
 
-    /// Returns the pause before its next request.
+    /// Gives `waiter` the answer to its request. Returns the pause before the next request.
     pub(crate) fn answer_waiter(&self, waiter: &mut Waiter, answer: Result<Response, Error>) -> Duration {
         waiter.on_answer(now(), answer, &mut &self.server.runs)
     }

@@ -1,10 +1,11 @@
 //! The memory for what commands build: values, answers, and the states of scripts.
 //!
 //! A short command can build much: `SETRANGE k 8388607 x` makes 8 MiB. So commands that are executed together have a
-//! [`CommandCharge`], which takes each piece from the node's [`Pool`] before it is allocated. A piece counts until the commands
-//! end, even if a later one replaces it. So the pool also limits how long they copy.
+//! [`CommandCharge`], which charges each allocation to the node's [`Pool`] beforehand. An allocation stays charged
+//! until the commands end, even if a later one replaces it. So the pool also limits how long the commands spend
+//! copying.
 //!
-//! Commands are applied to copies of their keys. After a refusal the caller drops those, so nothing has changed.
+//! Commands are applied to copies of their keys. After a refusal the caller drops the copies, so nothing has changed.
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ pub(crate) struct CommandCharge {
     /// All of `bytes` but the first [`FREE_BYTES`].
     counted: Charge,
     bytes: usize,
-    /// After a refusal it grants nothing more.
+    /// The first refusal. The charge grants nothing after it.
     refusal: Option<Refusal>,
 }
 
@@ -42,7 +43,7 @@ impl CommandCharge {
         self.bytes
     }
 
-    /// Itself, if it holds a part of the pool.
+    /// This charge, if it holds a part of the pool.
     pub(super) fn if_counted(self) -> Option<Box<Self>> {
         (self.bytes > FREE_BYTES).then(|| Box::new(self))
     }

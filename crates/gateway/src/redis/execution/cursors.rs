@@ -3,8 +3,8 @@
 //! The store continues a listing after a key, but Redis' cursors are numbers. So each node remembers the key of each
 //! cursor. All its connections share them, because pools alternate between connections.
 //!
-//! No client says when it abandons a listing, so a node must forget cursors. A listing of any length has one open cursor. If
-//! there are too many, the connection with the most loses its oldest.
+//! No client says when it abandons a listing, so a node must forget cursors. A listing of any length has one open
+//! cursor. If the node has too many cursors, the connection with the most loses its oldest.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};

@@ -1,4 +1,4 @@
-//! Commands that can't join a group: finds what runs them, and answers the simplest itself.
+//! Commands that can't join a group: passes each to the module that executes it, and answers the simplest directly.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,8 @@ impl Executor {
         }
         let resolved = if command.is_script() { self.resolve(shared, &mut command).await } else { Ok(None) };
         let unproven = match resolved {
-            // The client sends the script's text then, which may still read an old copy.
+            // Answers `NOSCRIPT`. The client then sends the script's text, and the script can still read a surviving
+            // copy.
             Err(_)
                 if command.spec.has(CommandFlags::BY_DIGEST)
                     && command.space == KeySpace::Main
@@ -81,7 +82,7 @@ impl Executor {
         }
         // A node that has just started doesn't know the level yet.
         let has_slots = self.require_cluster(shared).await?;
-        // A mistake that no upgrade mends is told first.
+        // Keys of different hash slots are reported first, because no upgrade mends that mistake.
         spec.check_level(shared.core.level()).or_else(|refusal| check_slots(has_slots, keys).and(Err(refusal)))
     }
 
@@ -96,7 +97,7 @@ impl Executor {
         Ok(())
     }
 
-    /// Executes a step whose keys can change together. `key` is one of those that it names.
+    /// Executes a step whose keys can change together. `key` is one of the step's keys, if it names any.
     pub(super) async fn execute_step(
         &mut self,
         shared: &Shared,
@@ -108,7 +109,8 @@ impl Executor {
             return Ok(gateway_execution::execute(shared, self, &queued.step).await?);
         }
         if key.is_none() && space == KeySpace::Main {
-            // The first key that a script uses says where it belongs. Until then it has changed nothing.
+            // The step names no key, so run it here until it uses one: that key chooses the primary. Nothing has
+            // changed up to that point.
             match local_draft::execute(shared, self, &queued.step, BTreeMap::new(), Instant::now() + TIMEOUT).await? {
                 Drafted::Done(reply, _) => return Ok(reply),
                 Drafted::Needs(needed) => key = Some(needed),
@@ -133,7 +135,8 @@ impl Executor {
     pub(crate) async fn execute_locally(&mut self, shared: &Shared, command: LocalCommand) -> Result<Reply, Failure> {
         let is_standalone = self.port == Port::Standalone;
         if matches!(command, LocalCommand::Ping(_)) && is_standalone {
-            // Libraries check their connections with it, in the middle of their work.
+            // Libraries check their connections with `PING` in the middle of their work, so it waits as other commands
+            // do.
             self.await_quorum(shared).await;
         }
         match command {

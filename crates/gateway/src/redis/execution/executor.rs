@@ -1,4 +1,4 @@
-//! What the commands of one client share, and what those of all clients do.
+//! The state that commands use: an [`Executor`] for each client, and one [`ServerState`] for all clients of a node.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -67,7 +67,8 @@ impl ServerState {
             hub: Arc::default(),
             blocked: BlockedClients::new(rand::random()),
             holds: SharedHolds::new(),
-            // Behind a balancer, `CLIENT TRACKING … REDIRECT` may name a client of another node. That must not be one of this.
+            // Starts at random: behind a balancer, `CLIENT TRACKING … REDIRECT` may name a client of another node, and
+            // that number must not match a client of this node.
             last_client: AtomicU64::new(rand::random::<u64>() >> 34),
             clients: ClientList::default(),
             slow_log: SlowLog::default(),
@@ -125,19 +126,19 @@ pub(crate) struct Executor {
     /// The port that the client has connected to.
     pub(crate) port: Port,
     pub(super) role: Role,
-    /// The address that it has connected from.
+    /// The address that the client has connected from.
     pub(super) peer: IpAddr,
     /// The client's number on this node.
     pub(crate) client: u64,
-    /// What the current command has built, unless it belongs to a group.
+    /// The memory of the current command's values and answers, unless the command belongs to a group.
     pub(crate) charge: CommandCharge,
     pub(super) random: Rng,
     pub(super) value_bytes_max: usize,
     /// When the connection last had nothing to read, and then got more. All commands since may have been sent together.
     pub(crate) arrival: Arrival,
-    /// A command got no answer in time. Those that arrived with it aren't tried.
+    /// Whether a command got no answer in time. The commands that arrived with it then aren't tried.
     pub(crate) gave_up: bool,
-    /// One of the commands that have arrived together has changed something.
+    /// Whether one of the commands that have arrived together has changed a key, or may have.
     pub(crate) has_written: bool,
     /// The client's permissions and protocol, as of the current commands.
     pub(crate) access: Access,
@@ -148,7 +149,7 @@ pub(crate) struct Executor {
     pub(crate) long_work: LongWork,
     /// The libraries of functions, if they were looked up since the current commands have arrived.
     pub(crate) libraries: Option<Arc<Libraries>>,
-    /// The number that the key events of its writes carry, if it tracks keys with `NOLOOP`.
+    /// The number that the key events of the client's writes carry, if the client tracks keys with `NOLOOP`.
     pub(crate) author: Option<u64>,
 }
 
@@ -234,8 +235,8 @@ impl Executor {
         !shared.options.redis_reads_without_quorum && self.port == Port::Cluster && shared.core.is_degraded()
     }
 
-    /// Whether keys have hash slots; `None` if this node knows no cluster yet. Commands that have arrived together wait
-    /// for one only once.
+    /// Whether keys have hash slots; `None` if this node knows no cluster yet. Of the commands that have arrived
+    /// together, only the first waits for a cluster.
     pub(crate) async fn has_hash_slots(&mut self, core: &dyn Core) -> Option<bool> {
         let known = if self.gave_up { cluster::has_hash_slots(core) } else { cluster::awaited_hash_slots(core).await };
         self.gave_up |= known.is_none();

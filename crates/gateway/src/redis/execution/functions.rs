@@ -1,7 +1,8 @@
 //! `FUNCTION`, and the libraries for `FCALL`.
 //!
-//! A library that is loaded or replaced counts at once at every node: before the calls that have arrived together, a client's node asks
-//! the [hidden database](jumpgate_commands::functions) whether its copy is current.
+//! A library that is loaded or replaced takes effect at once at every node: before a node executes the calls that have
+//! arrived together, it asks the [hidden database](jumpgate_commands::functions) whether its copy of the libraries is
+//! current.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};

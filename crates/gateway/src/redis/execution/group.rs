@@ -45,14 +45,14 @@ enum ExecutionPath {
 struct Note {
     spec: Option<&'static Spec>,
     is_write: bool,
-    /// Its script, if that has never ended at this gateway.
+    /// The command's script, if this gateway has never seen that script end.
     unproven: Option<Digest>,
 }
 
 /// An answer, and the command that it is for.
 pub(crate) struct Answered {
     pub(crate) reply: Reply,
-    /// `None` if it was answered before it was added.
+    /// `None` if the command had its answer before it joined the group.
     pub(crate) spec: Option<&'static Spec>,
     pub(crate) is_write: bool,
 }
@@ -72,7 +72,7 @@ impl Group {
         self.pipeline.len() + self.in_gateway.len()
     }
 
-    /// Whether it must be executed before another command is added.
+    /// Whether the group must be executed before another command is added.
     pub(crate) fn is_full(&self) -> bool {
         self.len() >= GROUP_PARTS_MAX
             || self.bytes >= GROUP_BYTES_MAX
@@ -109,7 +109,7 @@ impl Group {
         }
     }
 
-    /// Adds a command. Returns it if it must be executed by itself, after these.
+    /// Adds a command. Returns the command if it must be executed by itself, after the group.
     pub(crate) fn add(
         &mut self,
         core: &dyn Core,
@@ -162,7 +162,7 @@ impl Group {
         }
     }
 
-    /// Passes on to `executor` what later commands depend on, and is empty then.
+    /// Tells `executor` the results that later commands depend on, and empties the group.
     pub(crate) fn finish(&mut self, shared: &Shared, executor: &mut Executor) {
         match self.path.take() {
             Some(ExecutionPath::Gateway) => self.in_gateway.finish(shared, executor),

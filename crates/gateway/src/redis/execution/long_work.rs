@@ -15,7 +15,8 @@ use tokio::sync::{Notify, Semaphore};
 
 /// More arguments or items are long work.
 const PARTS_MAX: usize = 10_000;
-/// `CLIENT KILL` wakes the connection's own task, and not the other thread. So that looks by itself.
+/// `CLIENT KILL` wakes the connection's own task, and not the other thread. So that thread polls the connection this
+/// often.
 const POLLED_EVERY: Duration = Duration::from_millis(50);
 /// More threads would only take processor time from the workers.
 static THREADS: Semaphore = Semaphore::const_new(4);
@@ -25,7 +26,7 @@ static THREADS: Semaphore = Semaphore::const_new(4);
 pub(crate) struct LongWork(Arc<AtomicBool>);
 
 impl LongWork {
-    /// Goes on on another thread if there are too many `parts`, until [`Self::end`].
+    /// Moves the connection to another thread until [`Self::end`], if there are too many `parts`.
     pub(crate) async fn begin_for(&self, parts: usize) {
         if parts > PARTS_MAX && !self.0.swap(true, Ordering::Relaxed) {
             tokio::task::yield_now().await;

@@ -1,7 +1,7 @@
 //! `WATCH` and `EXEC`.
 //!
-//! The commands of an `EXEC` are one step if their keys can change together. Otherwise those of release 0.2.0 run one by one,
-//! as they did there.
+//! The commands of an `EXEC` are one atomic step if their keys can change together. Otherwise they run one by one if
+//! release 0.2.0 ran them that way, and are refused if not.
 
 use jumpgate_commands::command::{Command, DataCommand, check_slots};
 use jumpgate_commands::connection::LocalCommand;
@@ -50,7 +50,7 @@ impl Executor {
         let has_slots = self.require_cluster(shared).await?;
         let level = shared.core.level();
         data.iter().try_for_each(|command| command.spec.check_level(level))?;
-        // Messages without keys keep the order of their channels.
+        // A transaction that only publishes is one step if all its channels have one hash slot.
         if let Some(channels) = data.iter().map(|command| command.channel_key()).collect::<Option<Vec<Key>>>() {
             return Ok(check_slots(has_slots, &channels).is_ok());
         }
@@ -63,7 +63,7 @@ impl Executor {
         };
         match together {
             Ok(()) => Ok(level >= Level::THIRD || legacy::is_atomic(&data, has_slots)),
-            // No earlier release has taken these here, so no program relies on that.
+            // No earlier release ran such a transaction one by one, so no program relies on that.
             Err(failure) if data.iter().any(|command| command.is_script() || !command.spec.exists_at_every_level()) => {
                 Err(failure)
             }

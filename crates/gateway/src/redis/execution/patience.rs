@@ -1,6 +1,7 @@
 //! How long a client's commands wait for the cluster: `[redis] patience`.
 //!
-//! They wait only while the client is there. One that has closed its connection may have sent its command again.
+//! Commands wait only while their client is connected. A client that has closed its connection may have sent its
+//! command again.
 
 use std::os::fd::{AsRawFd as _, RawFd};
 use std::sync::Arc;
@@ -20,11 +21,11 @@ use crate::tcp_state::{TcpState, stream_of};
 /// The patience of one client.
 #[derive(Default)]
 pub(crate) struct ClientPatience {
-    /// Its setting, and when that has run out for the current commands.
+    /// The client's setting, and when the patience runs out for the current commands.
     set: Option<(Duration, Instant)>,
-    /// When it runs out for blocking commands that have timed out, one after the other, at a node without a quorum.
+    /// When the patience runs out for a series of blocking commands that each time out at a node without a quorum.
     idle_until: Option<Instant>,
-    /// Its socket, which lives as long as this, and its entry in the list of clients.
+    /// The client's socket, which lives as long as this value, and the client's entry in the list of clients.
     client: Option<(RawFd, Arc<Listed>)>,
 }
 
@@ -33,17 +34,17 @@ impl ClientPatience {
         self.client = Some((stream_of(socket).as_raw_fd(), Arc::clone(listed)));
     }
 
-    /// The next commands begin, with this setting.
+    /// Starts the patience for the next commands. `time` is the client's setting.
     pub(crate) fn begin(&mut self, time: Option<Duration>) {
         self.set = time.map(|time| (time, now() + time));
     }
 
-    /// The time that a blocking command has waited for its turn doesn't count.
+    /// Starts the patience again, because the time that a command has spent blocked doesn't count.
     pub(crate) fn begin_again(&mut self) {
         self.begin(self.set.map(|(time, _)| time));
     }
 
-    /// The current command waits for `most` at most.
+    /// Lets the current command wait no longer than `most`.
     pub(crate) fn limit(&mut self, most: Duration) {
         self.set = self.set.map(|(time, until)| (time, until.min(now() + most.min(time))));
     }
@@ -57,28 +58,31 @@ impl ClientPatience {
         self.set.map_or(TIMEOUT, |(time, _)| time)
     }
 
-    /// For the next request to the partition of `key`. The socket is asked only if that `is_repeat`.
+    /// The patience for the next request to the partition of `key`. Checks that the client is still connected only if
+    /// the request `is_repeat`.
     pub(super) fn for_lane(&self, shared: &Shared, key: &Key, is_repeat: bool) -> Option<Patience> {
         let (_, until) = self.set.filter(|(time, _)| *time > TIMEOUT && shared.core.level() >= Level::FOURTH)?;
         let place = shared.core.place(key)?;
         (!is_repeat || self.is_awaited(shared)).then_some(Patience { until, place })
     }
 
-    /// The same for a write that may be long. Without a setting it has the usual time, but its outcome can still be found out
-    /// after that, as for a patient client.
+    /// Like [`Self::for_lane`], for a long write of a client without patience. The write has the usual time limit, but
+    /// is numbered like a patient one, so that its outcome can still be found out afterwards.
     pub(super) fn for_long_write(&self, shared: &Shared, key: &Key, is_repeat: bool) -> Option<Patience> {
         let place = shared.core.place(key).filter(|_| shared.core.level() >= Level::FOURTH)?;
         (!is_repeat || self.is_awaited(shared)).then_some(Patience { until: Instant::ZERO, place })
     }
 
-    /// Whether a write may go on although this node was paused: even if it has waited since the pause began, its client is still patient.
+    /// Whether a write may go on although this node was paused. It may if the client would still be patient even had
+    /// the write arrived when the pause began.
     pub(super) fn outlasts_pause(&self, shared: &Shared) -> bool {
         let is_within = |(time, until): (Duration, Instant)| now() < until && shared.core.since_pause_began() < time;
         self.set.is_some_and(is_within) && shared.core.level() >= Level::FOURTH && self.is_awaited(shared)
     }
 
-    /// Notes the end of a blocking command that has `waited` so long, and whether it `is_in_vain`: it timed out without a quorum.
-    /// Returns whether the patience has run out. Otherwise a worker whose timeout is shorter would never look for another node.
+    /// Notes the end of a blocking command that has `waited` this long. `is_in_vain` means that it timed out while the
+    /// node had no quorum. Returns whether such commands in a row have used up the patience. Without this, a worker
+    /// whose timeout is shorter than the patience would never look for another node.
     pub(crate) fn on_wait_ended(&mut self, waited: Duration, is_in_vain: bool) -> bool {
         let first = self.set.map(|(time, _)| now() + time.saturating_sub(waited));
         self.idle_until = self.idle_until.or(first).filter(|_| is_in_vain);

@@ -1,4 +1,4 @@
-//! Redis' commands about its files, answered by the state of the journals.
+//! Redis' commands about persistence, answered from the state of the journals.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Commands on keys that have arrived together, from level 3 on.
+//! Has the primaries execute the commands on keys that have arrived together. Needs level 3.
 //!
 //! The commands of one hash slot or database form one [`Lane`] and keep their order. Lanes run side by side. Answers leave in
 //! the order of the commands, as soon as possible: so a long pipeline of large values never needs memory for all of them.
@@ -34,26 +34,28 @@ use crate::shared::{GRACE, Shared, wait_and_tell};
 const LANES_AT_ONCE: usize = 250;
 /// How many lanes that may return values run at once at first. Later the number follows from the largest answer so far.
 const READS_AT_FIRST: usize = 32;
-/// Memory for the answers of simultaneous requests, and for those that wait for earlier ones: so much, and at most
-/// this fraction of the pool.
+/// The memory for the answers of simultaneous requests, and for answers that wait for earlier ones: this many bytes,
+/// and at most 1 / [`READ_PART_MAX`] of the pool.
 const READ_BYTES: usize = 8 << 20;
 const READ_PART_MAX: usize = 32;
-/// A pipeline for the next commands keeps the memory for this many parts.
+/// A finished pipeline keeps its allocations for the next commands, unless they have room for more than this many
+/// parts.
 const PARTS_KEPT: usize = 64;
 
 /// Commands and their progress.
 #[derive(Default)]
 pub(crate) struct Pipeline {
     lanes: Vec<Track>,
-    /// The lanes after the first.
+    /// The index in `lanes` of each lane but the first.
     by_id: FxHashMap<LaneId, usize>,
     /// An empty lane, kept for its memory.
     spare: Option<Lane>,
     /// The commands without an answer.
     commands: VecDeque<Pending>,
-    /// The lane of each of their parts whose reply isn't taken yet.
+    /// For each part of these commands whose reply isn't taken yet: the index of its lane.
     parts: VecDeque<usize>,
-    /// The replies to the first parts of the next command, the memory that only they hold, and their share of `unread`.
+    /// The replies that have arrived for the parts of the next command. `folding_bytes` is the memory that only these
+    /// replies hold, and `folding_share` their share of `unread`.
     folding: Vec<Reply>,
     folding_bytes: usize,
     folding_share: usize,
@@ -69,12 +71,13 @@ pub(crate) struct Pipeline {
     gave_up: bool,
 }
 
+/// A lane, and what the pipeline knows about it.
 struct Track {
     id: LaneId,
     lane: Lane,
-    /// Its share of [`Pipeline::unread`].
+    /// The lane's share of [`Pipeline::unread`].
     bytes: usize,
-    /// Whether its replies may have values.
+    /// Whether the lane's replies may have values.
     returns_values: bool,
 }
 
@@ -237,14 +240,14 @@ impl Pipeline {
         Some(reply)
     }
 
-    /// Passes on to `executor` what later commands depend on, and is empty then.
+    /// Tells `executor` the results that later commands depend on, and empties the pipeline.
     pub(super) fn finish(&mut self, shared: &Shared, executor: &mut Executor) {
         let tallies = || self.lanes.iter().map(|track| track.lane.tally);
         executor.copies = tallies().filter_map(|tally| tally.copies).min().or(executor.copies);
         executor.has_written |= tallies().any(|tally| tally.copies.is_some());
         executor.gave_up |= self.gave_up;
         let (hits, misses) =
-            tallies().fold((0, 0), |sum, it| (sum.0 + u64::from(it.hits), sum.1 + u64::from(it.misses)));
+            tallies().fold((0, 0), |sum, tally| (sum.0 + u64::from(tally.hits), sum.1 + u64::from(tally.misses)));
         shared.options.traffic.redis.on_lookups(hits, misses);
         if self.parts.capacity().max(self.commands.capacity()) > PARTS_KEPT {
             *self = Self::default();
@@ -288,7 +291,8 @@ impl Pipeline {
             let detail = format!("the values have more than {ANSWER_BYTES_MAX} bytes; ask for fewer at once");
             self.give_up(executor, &Error::BadRequest(detail));
         } else if is_short && self.folding_share >= pool.small_bytes() && !pool.has_room(Purpose::Request, next_bytes) {
-            // The parts that have arrived stay until the last one does, so waiting would free nothing of them.
+            // The replies to a command's parts are kept until the last one arrives, so waiting would free none of their
+            // memory.
             let failure = Failure::from(Refusal::InUse { bytes: self.folding_bytes });
             for Track { lane, .. } in &mut self.lanes {
                 lane.give_up_with(&failure, &mut &executor.server.runs);
@@ -317,7 +321,7 @@ impl Pipeline {
         chosen
     }
 
-    /// Reads the keys for which this node needs no request.
+    /// Answers the lone `GET`s that this node can read without a request.
     fn read_at_once(&mut self, core: &dyn Core, chosen: &[usize]) {
         let lone = |place: &usize| Some((*place, self.lanes[*place].lane.lone_read()?));
         let (places, keys): (Vec<usize>, Vec<&Key>) = chosen.iter().filter_map(lone).unzip();
@@ -389,7 +393,8 @@ impl Pipeline {
             pause = pause.max(track.lane.on_answer(at, answer, numbering));
         }
         self.unread.settle();
-        // The replies of other lanes wait for that of the first, and make room once it has come.
+        // The first lane's reply was dropped for lack of memory. The other lanes' replies can't leave before it, so
+        // reserve room for it.
         if has_dropped_first && !pause.is_zero() {
             Box::pin(self.unread.reserve(Some(ends - GRACE - 2 * pause))).await;
             return Duration::ZERO;
@@ -405,7 +410,7 @@ impl Pipeline {
         }
     }
 
-    /// Executes its only command.
+    /// Executes the pipeline's only command, and returns the reply.
     pub(super) async fn reply(mut self, shared: &Shared, executor: &mut Executor) -> Reply {
         loop {
             let bytes = self.unread.bytes();
@@ -445,7 +450,8 @@ pub(crate) async fn ask_committed(
     Some(committed)
 }
 
-/// The reply to a step that the primary has declined, and of which it has done nothing.
+/// Executes a step that the primary has declined, and of which it has done nothing: key by key if the command is too
+/// large and can be split, or else in the gateway.
 async fn execute_declined(shared: &Shared, executor: &mut Executor, lane: &Lane) -> Reply {
     let (Some(failure), Some(queued)) = (lane.declined(), lane.steps().front()) else { return Reply::Null };
     let space = lane.key().space();
@@ -458,9 +464,9 @@ async fn execute_declined(shared: &Shared, executor: &mut Executor, lane: &Lane)
         return pipeline.reply(shared, executor).await;
     }
     match space {
-        // Earlier releases have answered these, so this one must.
+        // Earlier releases executed such steps in the gateway, and their clients may rely on that.
         KeySpace::Main => match gateway_execution::execute(shared, executor, &queued.step).await {
-            // The primary's limits are the ones in the manual.
+            // Reports the primary's limit rather than the gateway's, because the manual names the primary's.
             Err(StepError::Unsupported(other) | StepError::Failed(other))
                 if other.code == ErrorCode::Generic && failure.code == ErrorCode::TooLarge =>
             {

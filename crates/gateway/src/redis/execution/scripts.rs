@@ -1,7 +1,8 @@
 //! The scripts that a node knows by their digests, and `SCRIPT`.
 //!
-//! From level 3 on, what `SCRIPT LOAD` loads also goes into the [hidden database](jumpgate_commands::loaded_scripts). A node
-//! looks there for a digest that it doesn't know, and once a second for a `SCRIPT FLUSH` at another node.
+//! From level 3 on, `SCRIPT LOAD` also stores the script in the [hidden database](jumpgate_commands::loaded_scripts). A
+//! node looks there for a digest that it doesn't know, and checks once a second whether another node has had a `SCRIPT
+//! FLUSH`.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt::Write as _;
@@ -40,7 +41,7 @@ pub(super) struct Scripts {
     interpreters: Arc<Mutex<Vec<LuaInterpreter>>>,
 }
 
-/// How a script became known. It pushes out only scripts of the same origin.
+/// How a script became known. A new script evicts only scripts of the same origin.
 #[derive(Clone, Copy)]
 enum Origin {
     Loaded,
@@ -54,7 +55,7 @@ enum Origin {
 struct Known {
     /// By their [`Origin`].
     shelves: [Shelf; 3],
-    /// That of the hidden database, and when it was last asked for.
+    /// The generation of the hidden database's scripts, and when this node last asked for it.
     generation: i64,
     checked_at: Option<Instant>,
 }

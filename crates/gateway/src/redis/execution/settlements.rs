@@ -1,5 +1,5 @@
-//! Ends the holds of a node's clients: gathers what speaks against their jobs, and sends confirmations and put-backs. The
-//! decisions are those of [`Unconfirmed`] and [`Settler`].
+//! Confirms the jobs that a node's clients have popped, or puts them back. This module collects the signs that a worker
+//! may have dropped a job, and sends the requests. [`Unconfirmed`] and [`Settler`] make the decisions.
 
 use std::hash::BuildHasher as _;
 use std::net::IpAddr;
@@ -21,14 +21,15 @@ use crate::shared::clock::now;
 
 /// How long a node that stops goes on settling holds.
 const SETTLES_AT_STOP_FOR: Duration = Duration::from_secs(1);
-/// Addresses share so many places for their last refusal. Sharing one can only cost a duplicate.
+/// The size of the hash table with each client address's last refusal. A collision can only cause a job to be delivered
+/// twice.
 const REFUSAL_PLACES: usize = 4096;
 
 /// What the holds of all clients of a node share.
 pub(super) struct SharedHolds {
-    /// By their routes. Each has a task.
+    /// The settlers, by the key that routes their holds. Each has a task.
     settlers: Mutex<FxHashMap<Key, Settler>>,
-    /// Times of the gateway's clock; 0 is never.
+    /// When an address last got a refusal, by the gateway's clock; 0 means never.
     refusals: Box<[AtomicU64]>,
 }
 
@@ -47,7 +48,8 @@ impl Executor {
         Settlements { shared: Arc::clone(shared), server: Arc::clone(&self.server), peer: self.peer }
     }
 
-    /// Notes an error that the client gets. It may be the answer to a worker's note of its job.
+    /// Notes an error that the client gets. The failed command may be a worker's record of a popped job, and then the
+    /// worker drops the job.
     pub(crate) fn note_error(&self, code: ErrorCode) {
         if is_refusal(code) {
             self.server.holds.refused_at(self.peer).store(now().0.max(1), Ordering::Relaxed);

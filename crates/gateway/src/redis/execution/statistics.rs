@@ -1,4 +1,5 @@
-//! The counters of `INFO`. `CONFIG RESETSTAT` only notes where they stand, because `/metrics` must never go back.
+//! The counters of `INFO`. `CONFIG RESETSTAT` only notes their current values as a baseline, because the counters of
+//! `/metrics` must never decrease.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

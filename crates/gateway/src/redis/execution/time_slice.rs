@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 const SLICE_MAX: Duration = Duration::from_millis(2);
 /// The bytes of pipelines that a worker begins before it looks at its sockets and timers again: some tens of milliseconds.
 const ROUND_BYTES: usize = 256 << 10;
-/// Fewer bytes don't wait for a round, and more count no further.
+/// A shorter pipeline doesn't wait for a round, and a longer one counts as [`PIPELINE_BYTES_MAX`].
 const PIPELINE_BYTES_MIN: usize = 2 << 10;
 const PIPELINE_BYTES_MAX: usize = 64 << 10;
 

@@ -1,4 +1,4 @@
-//! The memory of replies that have arrived, until their client has room for them.
+//! Charges the pool for replies that have arrived from primaries, until their connection has written them.
 
 use std::sync::Arc;
 
@@ -30,7 +30,8 @@ impl UnreadReplies {
         self.dropped.is_some()
     }
 
-    /// Counts `answer`, or replaces it by an error. One that `is_local` may share its values with the store.
+    /// Charges `answer`, or replaces it by an error if the pool has no room. An answer that `is_local` may share its
+    /// values with the store, and those aren't charged.
     pub(crate) fn admit(
         &mut self,
         pool: &Arc<Pool>,
@@ -75,8 +76,8 @@ impl UnreadReplies {
 
     /// Waits until there is room for the answer that was dropped, or `deadline` has come, and keeps that room.
     ///
-    /// A write is stored only for seconds, and its reply may be the only copy of a job. So it waits for half of the time, and then
-    /// exceeds the pool.
+    /// A write's reply is stored only for seconds, and may be the only copy of a popped job. So for a write this waits
+    /// only half of the time, and then exceeds the pool if the pool allows it.
     pub(crate) async fn reserve(&mut self, deadline: Option<Instant>) {
         self.settle();
         let Some((dropped, charge)) = self.dropped.take().zip(self.charge.as_mut()) else { return };

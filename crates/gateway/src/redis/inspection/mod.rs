@@ -3,9 +3,9 @@
 //! | file | job |
 //! |---|---|
 //! | `client_list` | the open connections: `CLIENT INFO`, `LIST` and `KILL` |
-//! | `slow_log` | `SLOWLOG`, and the commands that wait for their time |
+//! | `slow_log` | `SLOWLOG`, and the commands whose duration isn't known yet |
 //! | `monitor` | the lines of `MONITOR` |
-//! | `excerpt` | a command as the last two show it: shortened, and without passwords |
+//! | `excerpt` | a command as `SLOWLOG` and `MONITOR` show it: shortened, and without passwords |
 
 mod client_list;
 mod excerpt;

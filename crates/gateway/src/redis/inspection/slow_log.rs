@@ -1,7 +1,7 @@
 //! `SLOWLOG`: the last commands that took long at this node.
 //!
-//! A command's time is known only after its words have been passed on, so each connection keeps a copy in a [`Batch`]. That is
-//! parsed again only for the log.
+//! A command's duration is known only after its words have been passed on, so each connection keeps a copy of them in a
+//! [`Batch`]. The copy is parsed again only if the command turns out to be slow.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -24,8 +24,8 @@ const WORDS_MAX: usize = 32;
 const WORD_BYTES_MAX: usize = 128;
 /// A command up to this length is quicker to copy than to shorten.
 const COPIED_BYTES_MAX: usize = 2 << 10;
-/// A batch keeps so many commands, which is a whole group. The later ones of a longer transaction aren't logged.
-const KEPT_MAX: usize = 1024;
+/// A batch keeps this many commands, enough for a whole group. Later commands of a longer transaction aren't logged.
+const PENDING_MAX: usize = 1024;
 /// An empty batch keeps the memory for so many commands and bytes.
 const IDLE_COMMANDS: usize = 16;
 const IDLE_BYTES: usize = 2 << 10;
@@ -66,17 +66,20 @@ struct Entry {
     name: String,
 }
 
-/// Commands of one connection that wait for their time.
+/// The commands of one connection whose duration isn't known yet.
 #[derive(Default)]
 pub(crate) struct Batch {
     copies: Vec<u8>,
-    kept: VecDeque<Kept>,
-    /// With those that weren't kept.
+    pending: VecDeque<PendingCommand>,
+    /// The number of commands, including those beyond [`PENDING_MAX`].
     count: usize,
 }
 
-enum Kept {
-    Copy(Range<usize>),
+/// A command whose duration isn't known yet.
+enum PendingCommand {
+    /// The range of its bytes in [`Batch::copies`].
+    Raw(Range<usize>),
+    /// The shortened words of a long command.
     Excerpt(Vec<Vec<u8>>),
 }
 
@@ -176,44 +179,44 @@ impl Batch {
     #[inline]
     pub(crate) fn push(&mut self, bytes: &[u8], args: Args<'_>) {
         self.count += 1;
-        if self.kept.len() == KEPT_MAX {
+        if self.pending.len() == PENDING_MAX {
             return;
         }
-        self.kept.push_back(if bytes.len() <= COPIED_BYTES_MAX {
+        self.pending.push_back(if bytes.len() <= COPIED_BYTES_MAX {
             self.copies.extend_from_slice(bytes);
-            Kept::Copy(self.copies.len() - bytes.len()..self.copies.len())
+            PendingCommand::Raw(self.copies.len() - bytes.len()..self.copies.len())
         } else {
-            Kept::Excerpt(excerpt(args, WORDS_MAX, WORD_BYTES_MAX))
+            PendingCommand::Excerpt(excerpt(args, WORDS_MAX, WORD_BYTES_MAX))
         });
     }
 
-    /// Removes the first `count` commands, which took `took` together. Logs them if an equal share of that is slow.
+    /// Removes the first `count` commands, which took `took` together. Logs them if their average duration is slow.
     pub(crate) fn finish(&mut self, count: usize, took: Duration, log: &SlowLog, client: &Listed) {
         let all_micros = took.as_secs().saturating_mul(1_000_000).saturating_add(took.subsec_micros().into());
         let Some(micros) = all_micros.checked_div(count as u64) else { return };
-        let kept = count.min(self.kept.len());
+        let finished = count.min(self.pending.len());
         if u64::try_from(log.setting(SlowLogSetting::SlowerThan)).is_ok_and(|least| micros >= least) {
-            self.kept.range(..kept).for_each(|command| log.add(self.words(command), micros, client));
+            self.pending.range(..finished).for_each(|command| log.add(self.words(command), micros, client));
         }
         self.count -= count;
-        if self.count == 0 { self.clear() } else { drop(self.kept.drain(..kept)) }
+        if self.count == 0 { self.clear() } else { drop(self.pending.drain(..finished)) }
     }
 
     pub(crate) fn clear(&mut self) {
         self.count = 0;
-        self.kept.clear();
-        self.kept.shrink_to(IDLE_COMMANDS);
+        self.pending.clear();
+        self.pending.shrink_to(IDLE_COMMANDS);
         self.copies.clear();
         self.copies.shrink_to(IDLE_BYTES);
     }
 
     #[cold]
-    fn words(&self, command: &Kept) -> Vec<Vec<u8>> {
+    fn words(&self, command: &PendingCommand) -> Vec<Vec<u8>> {
         match command {
-            Kept::Excerpt(words) => words.clone(),
-            Kept::Copy(range) => {
+            PendingCommand::Excerpt(words) => words.clone(),
+            PendingCommand::Raw(range) => {
                 let (mut parser, bytes) = (Parser::new(usize::MAX), &self.copies[range.clone()]);
-                // It has been parsed before.
+                // This can't fail, because the same bytes were parsed before.
                 let _ = parser.next(bytes);
                 excerpt(parser.args(bytes), WORDS_MAX, WORD_BYTES_MAX)
             }

@@ -1,6 +1,7 @@
-//! The one task that takes publications from the core's queue and has the hub post them, each before the next.
+//! The one task that takes publications from the core's queue and has the hub post them, strictly in order.
 //!
-//! It holds the hub's lock for one page of patterns or one subscribed name at a time, and never while it matches.
+//! The task holds the hub's lock for one page of patterns or one subscribed name at a time, and never while it matches
+//! patterns.
 
 use std::sync::Arc;
 use std::time::Duration;

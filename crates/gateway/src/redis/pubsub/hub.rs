@@ -1,7 +1,7 @@
 //! All subscriptions of a node's clients. It puts each publication into the mailboxes of its subscribers.
 //!
-//! A subscription gets the publications that reach the node after its start. A client waits for the hub to catch up before it
-//! ends one.
+//! A subscription gets the publications that reach the node after the subscription began. Before a client unsubscribes,
+//! it waits for the hub to catch up.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,4 @@
-//! The messages that wait for one subscriber. The hub never waits for a mailbox: one that is full is closed.
+//! The messages that wait for one subscriber. The hub never waits for room: a full mailbox is closed.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! The channels and patterns of one client. They end when this is dropped.
+//! The channels and patterns of one client. Dropping its [`Subscriber`] ends these subscriptions.
 
 use std::sync::Arc;
 use std::task::Waker;

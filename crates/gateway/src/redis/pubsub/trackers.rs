@@ -1,4 +1,4 @@
-//! The clients of a node that cache keys. Key events tell them what to drop.
+//! The clients of a node that cache keys. Key events become invalidations, which tell these clients which keys to drop.
 //!
 //! ```text
 //! a read ─▶ Tracker::on_command ─▶ TrackingTable ◀─ key events
@@ -8,8 +8,9 @@
 //! Invariant: a key is in the table before it is read, and invalidations are written between answers. So a client that has read a value
 //! hears of its next change afterwards, or its connection ends. When memory is short, it is told to drop everything.
 //!
-//! A client's replies leave once its commands are [confirmed](jumpgate_commands::tracking): this node has posted the events of their
-//! partitions up to them. So the invalidations of its own writes leave with the replies, and later events are newer than its reads.
+//! A client's replies are sent once its commands are [confirmed](jumpgate_commands::tracking): this node has posted all
+//! key events of the commands' partitions up to those commands. So the invalidations of the client's own writes are
+//! sent with the replies, and any later event is newer than the client's reads.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};

@@ -1,4 +1,5 @@
-//! A connection with a blocking command. While that waits, earlier answers leave, and the socket is watched for its end.
+//! A connection with a blocking command. While the command waits, earlier answers are sent, and the socket is watched
+//! for a close.
 
 use std::future::pending;
 use std::io;
@@ -71,8 +72,8 @@ impl Client {
         self.session.listed.description().is_blocked = false;
         if let Some((settlement, receipts)) = self.executor.end_waiter(&self.shared, waiter).zip(self.receipts.as_mut())
         {
-            // Linux delays the acknowledgement of one small segment by 40 ms, and a reset meanwhile drops it. Two it acknowledges
-            // as soon as the client has read them.
+            // Linux delays the acknowledgement of one small segment by 40 ms, and a reset meanwhile drops it. Two
+            // segments are acknowledged as soon as the client has read them, so the reply is sent in two.
             if settlement.delivered.is_some() {
                 self.outgoing.output.send_next_list_head_apart();
             }
@@ -188,7 +189,7 @@ impl Client {
         pin!(self.socket.read_buf(&mut self.buffer)).poll(context)
     }
 
-    /// Learns the fate of the last jobs, before the connection is closed.
+    /// Waits for the acknowledgement of the last popped jobs, before the connection is closed.
     pub(super) async fn settle_receipts(&mut self) {
         if let Some(receipts) = self.receipts.take() {
             receipts.finish(&self.socket).await;

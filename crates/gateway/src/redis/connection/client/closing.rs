@@ -21,14 +21,15 @@ impl Client {
         if Instant::now() >= until {
             Ok(None)
         } else if self.buffer.is_empty() {
-            // A task that has used up its turn would read nothing.
+            // A task that has used up its tokio budget would read nothing.
             tokio::task::coop::unconstrained(self.read()).now_or_never().transpose()
         } else {
             timeout_at(until.min(Instant::now() + PAUSE_MAX), self.read()).await.ok().transpose()
         }
     }
 
-    /// Like [`Self::close`], but doesn't wait for a client that has all its answers. Those in a pool would never close.
+    /// Like [`Self::close`], but doesn't wait for a client that has all its answers. An idle connection in a client's
+    /// pool would never close.
     pub(super) async fn close_for_shutdown(&mut self) -> io::Result<()> {
         self.wait(Goal::Sent).await?;
         if self.are_answers_under_way() || !self.buffer.is_empty() {
@@ -44,7 +45,7 @@ impl Client {
         self.wait(Goal::Sent).await?;
         self.settle_receipts().await;
         self.socket.shutdown().await?;
-        // Messages that a client hasn't read are no reason to wait: the end tells it that it misses some.
+        // Unread messages are no reason to wait: the end of the connection tells the client that it has missed some.
         let gets_messages = self.subscriber.is_some() || self.monitor.is_some();
         let until = Instant::now() + if gets_messages { CLOSE_TIMEOUT } else { self.shared.options.write_timeout };
         while timeout(CLOSE_TIMEOUT, self.discard_input()).await.is_err()

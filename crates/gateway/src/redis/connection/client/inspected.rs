@@ -1,4 +1,4 @@
-//! What a connection does for operators: it times its commands for `SLOWLOG`, and may be a monitor.
+//! Times a connection's commands for `SLOWLOG`, and serves `MONITOR`.
 
 use std::io;
 use std::time::Duration;

@@ -19,7 +19,8 @@ use crate::redis::protocol::{ARGUMENTS_MAX, ProtocolError};
 const IDLE_BYTES: usize = 4 << 10;
 /// Bytes read at once from a pipeline. A longer command gets a larger buffer.
 pub(super) const READ_BYTES: usize = 64 << 10;
-/// The largest allocation for an announced length of which little has arrived: so much, and at most this fraction of the pool.
+/// The largest buffer for a command that has announced its length and sent little of it: this many bytes, and at most 1
+/// / [`UNPROVEN_PART_MAX`] of the pool.
 const UNPROVEN_BYTES_MAX: usize = 1 << 20;
 const UNPROVEN_PART_MAX: usize = 256;
 /// Buffers grow ahead of their bytes only while requests use less than this fraction of the pool.
@@ -53,7 +54,8 @@ impl Client {
         let awaited = self.parser.awaited();
         let wanted = if awaited > capacity {
             let unproven = UNPROVEN_BYTES_MAX.min(self.shared.pool.bytes_max() / UNPROVEN_PART_MAX);
-            // In a busy pool it waits for all of it instead, or the beginnings of many would leave no room to end one.
+            // In a busy pool, reserve the whole command at once. Otherwise the beginnings of many commands would leave
+            // no room to finish any.
             let is_stepwise = length < unproven && self.has_spare_memory();
             let proven = if is_stepwise { unproven.max(2 * length) } else { awaited };
             awaited.min(proven).max(READ_BYTES)
@@ -70,7 +72,8 @@ impl Client {
             // Send the answers first: getting the memory may take long, and nothing is sent meanwhile.
             self.wait(Goal::Sent).await?;
             let ends = Instant::now() + self.shared.options.body_timeout;
-            // Only its bytes stay while it waits. The rest may let another command end.
+            // While waiting, keep only the reservation for the buffer itself. The memory that this frees may let
+            // another command finish.
             self.reserved.set(self.reserved.bytes().min(capacity));
             reserved = self.reserved.resize_by(COPIES * wanted, ends).await;
         }
@@ -162,7 +165,8 @@ impl Client {
         self.queued.set(watched_bytes(&self.session.watched));
     }
 
-    /// The charge for parsing the next command, if that has many arguments. They take much more memory then than as bytes.
+    /// The charge for parsing the next command, if the command has many arguments. Parsed arguments take much more
+    /// memory than their bytes.
     pub(super) fn charge_parts(&self) -> Option<CommandCharge> {
         (self.parser.count() > GROUP_PARTS_MAX && self.session.is_authenticated()).then(|| {
             let mut charge = self.executor.new_charge();
@@ -170,7 +174,7 @@ impl Client {
             let keys = table::find(args.get(0)).and_then(|spec| spec.key_positions(args).ok());
             let bytes_each =
                 if keys.is_some_and(|keys| keys.take(2).count() == 1) { ARGUMENT_BYTES } else { PART_BYTES };
-            // The charge keeps a refusal.
+            // The charge remembers a refusal, and the caller checks it.
             let _ = charge.add(self.parser.count() * bytes_each);
             charge
         })

@@ -16,7 +16,8 @@ use crate::redis::execution::{count_items, is_cut_off};
 use crate::telemetry::traffic::Verb;
 
 impl Client {
-    /// Writes and counts the answer to a command outside of a group, and releases what that has built.
+    /// Writes and counts the answer to a command outside of a group, and releases the memory that the command has
+    /// charged.
     pub(super) async fn write_counted(
         &mut self,
         spec: Option<&'static Spec>,
@@ -106,10 +107,11 @@ impl Client {
         Ok(())
     }
 
-    /// Turns the refusal of a node without a quorum, or of one that the others have left behind, into the error after which
-    /// libraries try again. At the standalone port the connection closes then, so they may reach another node, and a client with
-    /// patience gets the same for every refusal. Some libraries resend a whole pipeline, so all this happens only if none of it may
-    /// be executed.
+    /// Turns `UNAVAILABLE` into an error after which libraries try again, if this node has no quorum or the other nodes
+    /// have left it behind. The standalone port answers `LOADING` and closes the connection, so that the client may
+    /// reach another node; for a client with patience it does so after every `UNAVAILABLE`. The cluster port answers
+    /// `CLUSTERDOWN`. Some libraries then resend a whole pipeline, so the reply is changed only if no write of the
+    /// pipeline may have been executed.
     pub(super) fn map_unavailable(&mut self, reply: Reply) -> Reply {
         let Reply::Error(failure) = &reply else { return reply };
         self.executor.has_written |= failure.code == ErrorCode::Unknown;
@@ -126,7 +128,7 @@ impl Client {
             Port::Cluster if is_left_out && core.key_hash() != Some(KeyHash::Xxh3) => ErrorCode::ClusterDown,
             _ => return reply,
         };
-        // The rest must stay undone, also if the quorum returns.
+        // The rest of the pipeline must not be executed, even if the quorum returns.
         (self.is_refused, self.executor.gave_up) = (true, true);
         Failure::new(code, failure.detail.clone()).into()
     }

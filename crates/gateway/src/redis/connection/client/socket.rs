@@ -25,13 +25,13 @@ use crate::tcp_state::stream_of;
 pub(super) enum Goal {
     /// The client has sent more.
     Received,
-    /// The same while a command waits, for which no time limit of later ones counts.
+    /// The client has sent more while a blocking command waits. The time limit for an incomplete command doesn't run.
     ReceivedWhileBlocked,
     /// There is memory for more answers.
     Room,
     /// All answers have left.
     Sent,
-    /// Nothing: messages are sent until the caller stops waiting.
+    /// The goal is never reached: messages are sent until the caller stops waiting.
     Never,
 }
 
@@ -118,7 +118,7 @@ impl Client {
             if !(has_more && is_sent) {
                 break is_sent;
             }
-            // In a crowd the next turn is far away, so a subscriber uses all of this one.
+            // With many clients this task isn't polled again soon, so a subscriber uses its whole time slice.
             if slice.get_or_insert_with(TimeSlice::begin).is_used_up() {
                 context.waker().wake_by_ref();
                 break true;
@@ -154,11 +154,12 @@ impl Client {
         Ok(())
     }
 
-    /// Reads, and notes the arrival of commands that follow no others.
+    /// Reads from the socket. If the connection was idle, the bytes begin a new pipeline, and their time of arrival is
+    /// noted.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         let read = pin!(self.socket.read_buf(&mut self.buffer)).poll(context);
         if read.is_pending() {
-            // A task that has used up its turn reads nothing, even if more has arrived.
+            // A task that has used up its tokio budget reads nothing, even if more has arrived.
             self.is_idle |=
                 self.buffer.is_empty() && self.skipping.is_none() && tokio::task::coop::has_budget_remaining();
         } else if std::mem::take(&mut self.is_idle) {

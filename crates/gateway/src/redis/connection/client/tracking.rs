@@ -1,4 +1,5 @@
-//! A connection whose client caches keys, or that gets the invalidations of another. They are written between answers.
+//! A connection whose client caches keys, or that gets another client's invalidations. Invalidations are written
+//! between answers.
 
 use std::io;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Commands on keys that are executed together.
+//! Executes a group of commands on keys in the gateway.
 //!
 //! Commands on the same key form one [`Task`] and keep their order. Tasks run side by side. Answers leave in the order
 //! of the commands, as soon as possible: so a long pipeline of large values never needs memory for all of them.
@@ -102,7 +102,7 @@ impl Group {
         self.memory.announced_bytes
     }
 
-    /// Passes on to `executor` what later commands depend on, and is empty then.
+    /// Tells `executor` the results that later commands depend on, and empties the group.
     pub(crate) fn finish(&mut self, shared: &Shared, executor: &mut Executor) {
         let (hits, misses) = std::mem::take(&mut self.lookups);
         shared.options.traffic.redis.on_lookups(hits, misses);

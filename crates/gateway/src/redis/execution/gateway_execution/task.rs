@@ -217,7 +217,7 @@ impl Task {
         self.value_bytes
     }
 
-    /// The memory of its answers. Keep it as long as them.
+    /// The charge for the task's answers. The caller keeps it for as long as it keeps the answers.
     pub(super) fn take_charge(&mut self) -> Option<Box<CommandCharge>> {
         self.charge.take()
     }
@@ -241,7 +241,8 @@ impl Task {
         if let Stage::Begin = self.stage {
             self.stage = self.begin(env);
         }
-        // The tasks beside it may have held it up. Later attempts are the same as the first.
+        // Other tasks of the group may have delayed this write, so subtract that time from the estimate. Repeats send
+        // the same value.
         if let Some(estimated_at) = self.estimated_at.take()
             && let Stage::Write(write, _) = &mut self.stage
             && let Operation::Put { ttl_ms: Some(ttl_ms), .. } = &mut write.operation
@@ -357,7 +358,8 @@ impl Task {
         pause
     }
 
-    /// Releases what its stage doesn't hold. Returns a pause if other commands use the memory that it needs.
+    /// Releases the memory that the current stage doesn't need. Returns a pause if other commands use the memory that
+    /// the task needs.
     fn release_memory(&mut self) -> Option<Duration> {
         match (&self.stage, &mut self.charge) {
             (Stage::Done(TaskResult::Replies(replies)), Some(charge)) => charge.keep_for(replies),
