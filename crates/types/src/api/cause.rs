@@ -176,11 +176,18 @@ mod tests {
         let failures = [
             Failure::generic(script_not_compiled("user_script:1: unexpected symbol near '?'")),
             Failure::generic(library_exists("lib")),
-            Failure::new(ErrorCode::NoPerm, needs_write_role("")),
+            Failure::new(ErrorCode::Custom, format!("NOPERM {}", needs_write_role(""))),
         ];
         for failure in failures {
             assert_is_recorded("Reply", &Reply::Error(failure));
         }
+    }
+
+    #[test]
+    fn only_a_denial_needs_the_write_role() {
+        let cause_with = |code| ReplyCause::of(&Failure::new(code, needs_write_role("; this one has read")));
+        assert_eq!(cause_with(ErrorCode::NoPerm), Some(ReplyCause::NeedsWriteRole));
+        assert_eq!(cause_with(ErrorCode::Generic), None);
     }
 
     #[test]
