@@ -21,7 +21,7 @@ pub(crate) const KNOWN_CIRCLES: &[KnownCircle] = &[
         "the primary's state has a part from each file, and each file has methods that use that state"),
     ("crates/gateway/src/redis", "connection execution inspection pubsub sentinel",
         "the executor owns the other parts' state, and they use its time slices and the connections' listener"),
-    ("crates/gateway/src/redis/execution", "blocking executor functions legacy local_draft pipeline scripts settlements",
+    ("crates/gateway/src/redis/execution", "blocking executor functions gateway_execution local_draft pipeline scripts settlements",
         "`Executor` has a field from most of these files, and each of them executes through it"),
     ("crates/gateway/src/redis/pubsub", "dispatcher hub subscriber trackers",
         "the hub starts its dispatcher and owns the trackers, and both call the hub"),
