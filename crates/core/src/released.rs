@@ -6,6 +6,7 @@ use jumpgate_types::base::{Instant, Level, RequestId, Timing};
 use crate::control::ControlState;
 use crate::raft::Raft;
 use crate::replica::{Output, Replica};
+use crate::store::{Effect, IdempotentWrite, Table};
 
 #[doc(hidden)]
 impl ControlState {
@@ -56,5 +57,41 @@ impl Replica {
         out: &mut Vec<Output>,
     ) -> Option<u64> {
         self.evict(now, unix_micros, level, key, out)
+    }
+
+    #[deprecated = "use `has_old_dedup_entries`"]
+    pub fn has_old_marks(&self, now: Instant) -> bool {
+        self.has_old_dedup_entries(now)
+    }
+
+    #[deprecated = "use `forget_old_dedup_entries`"]
+    pub fn forget_old_marks(&mut self, now: Instant) {
+        self.forget_old_dedup_entries(now);
+    }
+}
+
+#[doc(hidden)]
+impl Table {
+    #[deprecated = "use `has_old_dedup_entries`"]
+    pub fn has_old_marks(&self, now: Instant) -> bool {
+        self.has_old_dedup_entries(now)
+    }
+
+    #[deprecated = "use `forget_old_dedup_entries`"]
+    pub fn forget_old_marks(&mut self, now: Instant) {
+        self.forget_old_dedup_entries(now);
+    }
+
+    #[deprecated = "use `is_short_of_dedup_entries`"]
+    pub fn is_short_of_marks(&self) -> bool {
+        self.is_short_of_dedup_entries()
+    }
+}
+
+#[doc(hidden)]
+impl Effect {
+    #[deprecated = "use `dedup_entry`"]
+    pub const fn marked(&self) -> Option<IdempotentWrite> {
+        self.dedup_entry()
     }
 }

@@ -115,7 +115,7 @@ pub(crate) use message::level_of;
 pub use message::{AttachId, Check, Finding, Fingerprint, Message, ScannedRecord};
 pub use peer_copies::{CHUNK_COSTS, ScanPermit, ScanWaits};
 use primary::{Ack, Primary, ScanAck};
-use reserve::{Kept, Newer, Reconciliation, Wanted};
+use reserve::{Newer, Reconciliation, ReserveTail, Wanted};
 pub use ring::{Ring, RingEntry, Stamp};
 pub use runs::{FinishedRun, ReadView, Reads, RunClock};
 use tail::Tail;
@@ -294,8 +294,8 @@ pub struct Replica {
     following: Following,
     /// The version of the last effect that was applied in order.
     applied_version: Version,
-    /// What it had besides its table when it left the in-sync set. Kept until it is in sync again.
-    kept: Option<Box<Kept>>,
+    /// What it had besides its table when it left the in-sync set. ReserveTail until it is in sync again.
+    kept: Option<Box<ReserveTail>>,
     /// Set while a copy of the reserve is about to become primary.
     reconciliation: Option<Box<Reconciliation>>,
     /// Idempotency keys of writes whose outcome no copy knows, each with the time when this copy became primary.
@@ -516,7 +516,7 @@ impl Replica {
             self.go_on_recounting(now, out);
         }
         if self.table.replies_old_at() <= now {
-            self.table.forget_old_marks(now);
+            self.table.forget_old_dedup_entries(now);
         }
         match self.unapplied.as_deref().copied().filter(|unapplied| unapplied.at <= now) {
             Some(_) if self.primary.is_some() => self.go_on_applying(now, out),
@@ -625,7 +625,7 @@ impl Replica {
     }
 
     fn bytes(&self) -> usize {
-        self.table.bytes() + self.table.fill_mark_bytes() + self.tail.bytes()
+        self.table.bytes() + self.table.fill_bytes() + self.tail.bytes()
     }
 
     fn counters(&self) -> Counters {
@@ -862,7 +862,7 @@ impl ReplicaOptions {
     }
 
     /// The most remembered writes of gateways in one message.
-    fn marks_max(&self, level: Level) -> usize {
+    fn dedup_entries_max(&self, level: Level) -> usize {
         if level >= Level::THIRD { 2 * self.step_records } else { usize::MAX }
     }
 

@@ -195,7 +195,7 @@ impl Filling {
     }
 
     /// The remembered writes of a chunk that has no more records, and its end unless it is the last one.
-    fn read_marks(
+    fn read_dedup_entries(
         &mut self,
         context: StreamContext<'_>,
         table: &Table,
@@ -204,7 +204,7 @@ impl Filling {
         if after.and_then(Key::gateway_write).is_none() {
             self.records_ended_at = context.now;
         }
-        let count_max = context.options.marks_max(context.level);
+        let count_max = context.options.dedup_entries_max(context.level);
         table.recent().map(|it| it.page(context.now, after, self.records_ended_at, count_max)).unwrap_or_default()
     }
 }
@@ -437,7 +437,7 @@ impl PeerCopy {
             return;
         }
         let (recent, through) = match last {
-            true => filling.read_marks(context, table, after.as_ref()),
+            true => filling.read_dedup_entries(context, table, after.as_ref()),
             false => (Vec::new(), records.last().map(|record| record.key.clone())),
         };
         let last = through.is_none();

@@ -66,7 +66,7 @@ pub(super) struct Primary {
     /// The last uncommitted effect of each key.
     pub(super) pending: FxHashMap<Key, Seq>,
     /// The uncommitted effects with an idempotency key.
-    pub(super) pending_marks: FxHashMap<IdempotencyKey, Seq>,
+    pub(super) pending_dedup: FxHashMap<IdempotencyKey, Seq>,
     pub(super) pending_rows: PendingRows,
     /// Set while it looks for collections that have lost rows.
     pub(super) salvage: Option<Box<Salvage>>,
@@ -259,7 +259,7 @@ impl Replica {
         (self.following.nudge_at, self.following.owes_ack) = (Instant::FAR, false);
         let entries = || self.uncommitted_entries();
         let pending = entries().filter_map(|(seq, entry)| Some((entry.effect.key()?.clone(), seq))).collect();
-        let pending_marks = entries().filter_map(|(seq, entry)| Some((entry.effect.idempotency_key()?, seq))).collect();
+        let pending_dedup = entries().filter_map(|(seq, entry)| Some((entry.effect.idempotency_key()?, seq))).collect();
         self.version_max = self.version_max.next();
         let has_leftovers = self.uncommitted() > 0;
         let effect = Arc::new(Effect::EpochStart { version: self.version_max });
@@ -276,7 +276,7 @@ impl Replica {
             handback: Handback::new(now),
             proposed_under: self.record.change,
             pending,
-            pending_marks,
+            pending_dedup,
             pending_rows: PendingRows::default(),
             salvage: self.begin_salvage(now),
             waiting: VecDeque::new(),
@@ -441,14 +441,14 @@ impl Replica {
                 primary.pending.remove(key);
             }
             if let Some(key) = entry.effect.idempotency_key() {
-                primary.pending_marks.remove(&key);
+                primary.pending_dedup.remove(&key);
             }
             let stamp =
                 (entry.epoch == self.epoch).then(|| Stamp { by: self.options.me, version: entry.effect.version() });
             self.ring.push(seq, stamp, Arc::clone(&entry.effect));
         }
         if primary.pending.is_empty() && primary.pending.capacity() > PENDING_KEPT_MAX {
-            (primary.pending, primary.pending_marks) = Default::default();
+            (primary.pending, primary.pending_dedup) = Default::default();
         }
         let copies = primary.max_in_sync(&self.record).union(self.record.counting).len() as u8;
         while primary.waiting.front().is_some_and(|waiting| waiting.seq <= point)
@@ -551,7 +551,7 @@ impl Replica {
         let seq = self.tail.push(Entry { epoch: self.epoch, received, effect: Arc::new(effect) }).seq;
         if let Some(primary) = &mut self.primary {
             primary.pending.extend(key.map(|key| (key, seq)));
-            primary.pending_marks.extend(mark.map(|mark| (mark, seq)));
+            primary.pending_dedup.extend(mark.map(|mark| (mark, seq)));
         }
     }
 

@@ -191,7 +191,7 @@ impl Replica {
         );
         Table::prefetch(&tables);
         if let Some(recent) = self.table.recent() {
-            recent.prefetch(effects().filter_map(|effect| Some(effect.marked()?.once)));
+            recent.prefetch(effects().filter_map(|effect| Some(effect.dedup_entry()?.once)));
         }
     }
 }

@@ -39,7 +39,7 @@ const STEPS_PER_MESSAGE: usize = 8;
 
 /// What a copy has besides its table.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Kept {
+pub(super) struct ReserveTail {
     /// It has every acknowledged effect up to this version.
     through: Version,
     /// The newest history that it followed before its present one.
@@ -70,11 +70,11 @@ pub(super) struct Reconciliation {
     history: History,
     comparison: Comparison,
     /// The copies that have more data.
-    sources: Vec<Source>,
+    sources: Vec<SourceData>,
     /// The copies that have sent everything.
     heard: Vec<NodeId>,
     /// What they have sent, as far as it isn't in the table yet, and when the next part of it is merged.
-    unmerged: VecDeque<Source>,
+    unmerged: VecDeque<SourceData>,
     merge_at: Instant,
     /// The keys of this copy's uncommitted effects.
     own_keys: BTreeSet<Key>,
@@ -85,7 +85,7 @@ pub(super) struct Reconciliation {
 /// Another copy, and what it has sent so far. That counts only once it is complete: with a part of it, a batch could be
 /// torn if the partition goes on without this copy.
 #[derive(Clone, Debug, Default)]
-struct Source {
+struct SourceData {
     node: NodeId,
     /// The last key received.
     after: Option<Key>,
@@ -167,7 +167,7 @@ impl Replica {
         let is_filled = std::mem::take(&mut self.following.is_filled);
         let kept = self.kept.get_or_insert_default();
         if was_in_sync {
-            **kept = Kept { through: self.applied_version, history, in_sync: uncommitted, learnt: Vec::new() };
+            **kept = ReserveTail { through: self.applied_version, history, in_sync: uncommitted, learnt: Vec::new() };
             return;
         }
         if is_filled {
@@ -219,7 +219,7 @@ impl Replica {
         let mut known = std::mem::take(&mut reconciliation.sources);
         let source = |node| match known.iter().position(|source| source.node == node) {
             Some(place) => known.swap_remove(place),
-            None => Source { node, ..Source::default() },
+            None => SourceData { node, ..SourceData::default() },
         };
         reconciliation.sources = wanted.filter(|node| !reconciliation.heard.contains(node)).map(source).collect();
         self.discard_sources(known);
@@ -281,7 +281,7 @@ impl Replica {
         }
     }
 
-    fn discard_sources(&mut self, sources: Vec<Source>) {
+    fn discard_sources(&mut self, sources: Vec<SourceData>) {
         let records = sources.iter().flat_map(|source| &source.records).map(Vec::len);
         let deleted = sources.iter().flat_map(|source| &source.deleted).map(Vec::len);
         self.table.discard(records.chain(deleted).sum(), 0, sources);
@@ -427,7 +427,7 @@ impl Replica {
             }
         }
         let (recent, reached) =
-            if reached.is_none() { self.marks(now, after.as_ref(), &entries) } else { (Vec::new(), reached) };
+            if reached.is_none() { self.dedup_page(now, after.as_ref(), &entries) } else { (Vec::new(), reached) };
         Message::Newer { epoch: self.epoch, after: after.into(), records, deleted, reached: reached.into(), recent }
     }
 
@@ -476,12 +476,12 @@ impl Replica {
     }
 
     /// The next page of recent writes with idempotency keys, and its end if more follow. The last has those in `entries`.
-    fn marks(&self, now: Instant, after: Option<&Key>, entries: &[Entry]) -> (Vec<Aged>, Option<Key>) {
-        let count_max = self.options.marks_max(self.level);
+    fn dedup_page(&self, now: Instant, after: Option<&Key>, entries: &[Entry]) -> (Vec<Aged>, Option<Key>) {
+        let count_max = self.options.dedup_entries_max(self.level);
         let page = self.table.recent().map(|recent| recent.page(now, after, Instant::FAR, count_max));
         let (mut page, reached) = page.unwrap_or_default();
         let of = |entry: &Entry| {
-            let done = Remembered { marked: entry.effect.marked()?, version: entry.effect.version() };
+            let done = Remembered { marked: entry.effect.dedup_entry()?, version: entry.effect.version() };
             Some(Aged { done, age_ms: now.since(entry.received).as_millis() as u64 })
         };
         if reached.is_none() {
@@ -497,7 +497,7 @@ impl Replica {
     pub(super) fn on_newer(&mut self, now: Instant, from: NodeId, message: Newer, out: &mut Vec<Output>) {
         let Newer { epoch, after, records, deleted, reached, recent } = message;
         let Some(reconciliation) = self.reconciliation.as_mut().filter(|_| epoch == self.epoch) else { return };
-        let is_asked = |source: &Source| source.node == from && source.after == after;
+        let is_asked = |source: &SourceData| source.node == from && source.after == after;
         let Some(place) = reconciliation.sources.iter().position(is_asked) else { return };
         let source = &mut reconciliation.sources[place];
         source.records.extend((!records.is_empty()).then_some(records));
@@ -507,7 +507,7 @@ impl Replica {
             source.after.clone_from(&reached);
             return self.ask(from, reached, out);
         }
-        let source = Source { ended_at: now, ..reconciliation.sources.remove(place) };
+        let source = SourceData { ended_at: now, ..reconciliation.sources.remove(place) };
         reconciliation.unmerged.push_back(source);
         reconciliation.heard.push(from);
         self.merge_step(now, out);
@@ -602,7 +602,7 @@ impl Replica {
         let is_named = self.is_named_primary();
         let is_complete = |it: &mut Box<Reconciliation>| is_named && it.sources.is_empty() && it.unmerged.is_empty();
         let Some(reconciliation) = self.reconciliation.take_if(is_complete) else { return };
-        let Kept { in_sync, learnt, .. } = self.kept.take().map(|kept| *kept).unwrap_or_default();
+        let ReserveTail { in_sync, learnt, .. } = self.kept.take().map(|kept| *kept).unwrap_or_default();
         let is_kept = |it: &Uncommitted| !it.is_dropped_by(&reconciliation.history);
         let (superseded, own) = self.sort_out(&reconciliation, in_sync.into_iter().filter(is_kept).collect());
         // If a change of a run is superseded, it is unknown whether its replies were ever true.
@@ -627,7 +627,7 @@ impl Replica {
             self.version_max = self.version_max.max(entry.effect.version());
             self.table.merge(entry.received, &entry.effect);
         }
-        for marked in superseded.iter().filter_map(|it| it.entry.effect.marked()) {
+        for marked in superseded.iter().filter_map(|it| it.entry.effect.dedup_entry()) {
             // The key has a later write, so it is unknown whether this one took effect before it.
             if self.table.recent().is_none_or(|recent| recent.find(&marked.once).is_none()) {
                 self.unsure.get_or_insert_default().0.push((now, marked.once.key));

@@ -344,7 +344,7 @@ impl Replica {
     #[must_use]
     pub fn is_ready_for(&self, idempotency: &Idempotency) -> bool {
         let is_pending =
-            self.primary.as_ref().is_some_and(|primary| primary.pending_marks.contains_key(&idempotency.key));
+            self.primary.as_ref().is_some_and(|primary| primary.pending_dedup.contains_key(&idempotency.key));
         let is_new = !is_pending && self.unsure.is_none() && self.table.recall(idempotency).is_none();
         is_new && self.table.reply_bytes() < REPLY_BYTES_MAX && self.check_writable().is_ok()
     }
@@ -358,7 +358,7 @@ impl Replica {
         run: &Run,
         out: &mut Vec<Output>,
     ) -> bool {
-        let seq = self.primary.as_ref().and_then(|primary| primary.pending_marks.get(&idempotency.key));
+        let seq = self.primary.as_ref().and_then(|primary| primary.pending_dedup.get(&idempotency.key));
         if let Some(Effect::Run { run, .. }) = seq.and_then(|seq| self.tail.entry(*seq)).map(|entry| &*entry.effect) {
             let replies = RunReplies { replies: Arc::clone(&run.replies), ..RunReplies::default() };
             self.answer_once_committed(self.tail.last().seq, request, Answer::Run(replies));

@@ -111,16 +111,16 @@ impl Replica {
             return;
         }
         let version = self.next_version(unix_micros);
-        let mark = |done| idempotency.map(|idempotency| IdempotentWrite { once: idempotency, done });
+        let dedup_entry = |done| idempotency.map(|idempotency| IdempotentWrite { once: idempotency, done });
         let (Decided { effect, since }, answer) = match operation {
             Operation::Put { key, value, content_type, ttl_ms, .. } => {
                 let created = found.version.is_none();
-                let marked = mark(if created { Done::Created } else { Done::Replaced });
+                let marked = dedup_entry(if created { Done::Created } else { Done::Replaced });
                 let effect = Effect::Put { key, value, content_type, version, ttl_ms, marked };
                 (Decided { effect, since: now }, Answer::Written { version, created })
             }
             Operation::Delete { key, .. } => {
-                let marked = mark(Done::Deleted);
+                let marked = dedup_entry(Done::Deleted);
                 let effect = Effect::Delete { key, version, expired: false, marked };
                 (Decided { effect, since: now }, Answer::Deleted { version })
             }
@@ -432,14 +432,14 @@ impl Replica {
 
     /// Whether some remembered writes are too old.
     #[must_use]
-    pub fn has_old_marks(&self, now: Instant) -> bool {
+    pub fn has_old_dedup_entries(&self, now: Instant) -> bool {
         let is_over = |(since, _): &(Instant, IdempotencyKey)| now.since(*since) >= UNSURE_FOR;
-        self.table.has_old_marks(now) || self.unsure.iter().flat_map(|unsure| &unsure.0).any(is_over)
+        self.table.has_old_dedup_entries(now) || self.unsure.iter().flat_map(|unsure| &unsure.0).any(is_over)
     }
 
     /// Forgets writes that are too old, by this replica's own clock.
-    pub fn forget_old_marks(&mut self, now: Instant) {
-        self.table.forget_old_marks(now);
+    pub fn forget_old_dedup_entries(&mut self, now: Instant) {
+        self.table.forget_old_dedup_entries(now);
         if let Some(unsure) = &mut self.unsure {
             unsure.0.retain(|(since, _)| now.since(*since) < UNSURE_FOR);
         }
@@ -450,7 +450,7 @@ impl Replica {
     /// a run instead.
     fn check_idempotency(&self, idempotency: Option<Idempotency>) -> Result<(), Error> {
         let is_of_gateway = || idempotency.is_some_and(|idempotency| idempotency.gateway_and_number().is_some());
-        if self.table.is_short_of_marks() && self.level >= Level::THIRD && is_of_gateway() {
+        if self.table.is_short_of_dedup_entries() && self.level >= Level::THIRD && is_of_gateway() {
             return Err(Error::Busy(format!("{} remembers too many writes", self.partition)));
         }
         Ok(())
@@ -495,8 +495,8 @@ impl Replica {
         if let Some(known) = self.table.recent().and_then(|recent| recent.find(idempotency)) {
             return Some((known, false));
         }
-        let effect = &self.tail.entry(*self.primary.as_ref()?.pending_marks.get(&idempotency.key)?)?.effect;
-        effect.marked().map(|marked| (Remembered { marked, version: effect.version() }, true))
+        let effect = &self.tail.entry(*self.primary.as_ref()?.pending_dedup.get(&idempotency.key)?)?.effect;
+        effect.dedup_entry().map(|marked| (Remembered { marked, version: effect.version() }, true))
     }
 }
 

@@ -24,7 +24,7 @@ const COLLECTION_BYTES: usize = 384;
 /// Invariants ([`Collections::check_invariants`]): no collection is empty; the sums are those over all rows.
 #[derive(Clone, Debug)]
 pub(super) struct Collections {
-    by_id: BTreeMap<CollectionId, Held>,
+    by_id: BTreeMap<CollectionId, CollectionRows>,
     pub rows: usize,
     pub bytes: usize,
     /// The sums of the rows' hashes. All rows of a collection are in one bucket, so a drop reads none of them.
@@ -33,7 +33,7 @@ pub(super) struct Collections {
 }
 
 #[derive(Clone, Debug)]
-struct Held {
+struct CollectionRows {
     rows: Rows,
     /// The sum of their hashes as records.
     sum: u64,
@@ -46,7 +46,7 @@ struct Held {
 struct Recount {
     id: CollectionId,
     /// The rows, with the sums that were kept less those of the rows that are counted.
-    held: Held,
+    collection: CollectionRows,
     row_sum: u64,
     counted: usize,
 }
@@ -57,7 +57,7 @@ impl Default for Collections {
     }
 }
 
-impl Held {
+impl CollectionRows {
     /// Stores or deletes a row unless one is here that is at least as new. Returns whether it did.
     fn write(&mut self, id: CollectionId, address: &[u8], version: Version, row: Option<(Item<'_>, RowHash)>) -> bool {
         if version <= self.version_max && self.rows.get(address).is_some_and(|row| row.stamp().version >= version) {
@@ -82,14 +82,14 @@ impl Collections {
 
     /// Applies an effect.
     pub(super) fn apply(&mut self, id: CollectionId, version: Version, changes: &RowChanges) {
-        self.change(id, version, |held| {
+        self.change(id, version, |collection| {
             let mut rest = changes.iter();
             for nth in 0.. {
                 if nth % FETCHED_AT_ONCE == 0 && changes.count() > nth + 1 {
-                    held.rows.prefetch(rest.clone().take(FETCHED_AT_ONCE));
+                    collection.rows.prefetch(rest.clone().take(FETCHED_AT_ONCE));
                 }
                 let Some((address, value)) = rest.next() else { break };
-                held.write(id, address, version, value.map(|value| (value, RowHash::of(address, &value))));
+                collection.write(id, address, version, value.map(|value| (value, RowHash::of(address, &value))));
             }
         });
     }
@@ -102,26 +102,28 @@ impl Collections {
         version: Version,
         hash: RecordHash,
     ) -> bool {
-        self.change(id, version, |held| held.write(id, address, version, Some((value, hash.to_row(id, version)))))
+        self.change(id, version, |collection| {
+            collection.write(id, address, version, Some((value, hash.to_row(id, version))))
+        })
     }
 
     /// Removes a row, whatever its version.
     pub(super) fn remove(&mut self, (id, address): (CollectionId, &[u8])) {
-        self.change(id, Version::ZERO, |held| held.write(id, address, Version(u64::MAX), None));
+        self.change(id, Version::ZERO, |collection| collection.write(id, address, Version(u64::MAX), None));
     }
 
     /// Takes all rows of a collection without reading them.
     pub(super) fn take(&mut self, id: CollectionId) -> Option<Rows> {
-        let held = self.by_id.remove(&id)?;
-        self.account(id, Share::of(&held), Share::default());
-        Some(held.rows)
+        let collection = self.by_id.remove(&id)?;
+        self.account(id, Share::of(&collection), Share::default());
+        Some(collection.rows)
     }
 
     /// The collections that were written after `version`. A flush leaves none, so each is wholly newer or wholly older.
     pub(super) fn newer_than(&self, version: Version) -> Self {
         let mut newer = Self::default();
-        for (id, held) in self.by_id.iter().filter(|(_, held)| held.version_max > version) {
-            newer.change(*id, held.version_max, |place| place.clone_from(held));
+        for (id, collection) in self.by_id.iter().filter(|(_, collection)| collection.version_max > version) {
+            newer.change(*id, collection.version_max, |place| place.clone_from(collection));
         }
         newer
     }
@@ -139,19 +141,19 @@ impl Collections {
     pub(super) fn go_on_recounting(&mut self, rows_max: usize) -> bool {
         let (mut left, mut was_wrong) = (rows_max.max(1), false);
         while let Some(mut recount) = self.recount.take_if(|_| left > 0) {
-            let Recount { id, held, row_sum, counted } = &mut recount;
-            for stamp in held.rows.range(*counted..counted.saturating_add(left)).map(|row| row.stamp()) {
-                held.sum = held.sum.wrapping_sub(RecordHash::of_row(*id, stamp).0);
+            let Recount { id, collection, row_sum, counted } = &mut recount;
+            for stamp in collection.rows.range(*counted..counted.saturating_add(left)).map(|row| row.stamp()) {
+                collection.sum = collection.sum.wrapping_sub(RecordHash::of_row(*id, stamp).0);
                 (*row_sum, *counted, left) = (row_sum.wrapping_sub(stamp.hash.0), *counted + 1, left - 1);
             }
-            if *counted < held.rows.len() {
+            if *counted < collection.rows.len() {
                 self.recount = Some(recount);
                 break;
             }
-            if (held.sum, *row_sum) != (0, 0) {
+            if (collection.sum, *row_sum) != (0, 0) {
                 was_wrong = true;
                 self.change(*id, Version::ZERO, |now| {
-                    now.sum = now.sum.wrapping_sub(held.sum);
+                    now.sum = now.sum.wrapping_sub(collection.sum);
                     now.rows.correct_sum(*row_sum);
                 });
             }
@@ -163,31 +165,31 @@ impl Collections {
     /// Panics if the rows contradict their sums. It reads all.
     pub(super) fn check_invariants(&self) {
         let mut counted = Self::default();
-        for (id, held) in &self.by_id {
-            held.rows.check_invariants();
+        for (id, collection) in &self.by_id {
+            collection.rows.check_invariants();
             let mut sum = 0u64;
-            for stamp in held.rows.range(0..usize::MAX).map(|row| row.stamp()) {
-                assert!(stamp.version <= held.version_max, "a row of {id:?} is too new");
+            for stamp in collection.rows.range(0..usize::MAX).map(|row| row.stamp()) {
+                assert!(stamp.version <= collection.version_max, "a row of {id:?} is too new");
                 sum = sum.wrapping_add(RecordHash::of_row(*id, stamp).0);
             }
-            assert!(!held.rows.is_empty() && sum == held.sum, "{id:?} is empty, or has a wrong sum");
-            counted.account(*id, Share::default(), Share::of(held));
+            assert!(!collection.rows.is_empty() && sum == collection.sum, "{id:?} is empty, or has a wrong sum");
+            counted.account(*id, Share::default(), Share::of(collection));
         }
         assert!((self.rows, self.bytes, self.buckets) == (counted.rows, counted.bytes, counted.buckets), "wrong sums");
     }
 
     fn recount_after(&self, start: Bound<CollectionId>) -> Option<Recount> {
-        let (id, held) = self.by_id.range((start, Bound::Unbounded)).next()?;
-        Some(Recount { id: *id, held: held.clone(), row_sum: held.rows.sum(), counted: 0 })
+        let (id, collection) = self.by_id.range((start, Bound::Unbounded)).next()?;
+        Some(Recount { id: *id, collection: collection.clone(), row_sum: collection.rows.sum(), counted: 0 })
     }
 
     /// Lets `change` write rows of `version`, and keeps the sums.
-    fn change<T>(&mut self, id: CollectionId, version: Version, change: impl FnOnce(&mut Held) -> T) -> T {
-        let empty = || Held { rows: Rows::new(id.kind), sum: 0, version_max: Version::ZERO };
-        let held = self.by_id.entry(id).or_insert_with(empty);
-        let (before, result) = (Share::of(held), change(held));
-        held.version_max = held.version_max.max(version);
-        let after = Share::of(held);
+    fn change<T>(&mut self, id: CollectionId, version: Version, change: impl FnOnce(&mut CollectionRows) -> T) -> T {
+        let empty = || CollectionRows { rows: Rows::new(id.kind), sum: 0, version_max: Version::ZERO };
+        let collection = self.by_id.entry(id).or_insert_with(empty);
+        let (before, result) = (Share::of(collection), change(collection));
+        collection.version_max = collection.version_max.max(version);
+        let after = Share::of(collection);
         if after.rows == 0 {
             self.by_id.remove(&id);
         }
@@ -209,7 +211,7 @@ impl Collections {
         let is_past = start.is_none() && after.is_some_and(|after| !after.is_storable());
         let collections =
             self.by_id.range((start.map_or(Bound::Unbounded, |(id, _)| Bound::Included(id)), Bound::Unbounded));
-        collections.take_while(move |_| !is_past).flat_map(move |(id, Held { rows, .. })| {
+        collections.take_while(move |_| !is_past).flat_map(move |(id, CollectionRows { rows, .. })| {
             let passed = start.filter(|(first, _)| first == id).map(|(_, address)| address);
             let rank = passed.map_or(0, |address| rows.rank(address) + usize::from(rows.get(address).is_some()));
             rows.range(rank..usize::MAX).map(|row| as_record(*id, row))
@@ -226,7 +228,7 @@ struct Share {
 }
 
 impl Share {
-    fn of(Held { rows, sum, .. }: &Held) -> Self {
+    fn of(CollectionRows { rows, sum, .. }: &CollectionRows) -> Self {
         if rows.is_empty() {
             Self::default()
         } else {
@@ -245,7 +247,7 @@ impl Table {
     /// The rows of a collection, if it has any.
     #[must_use]
     pub fn rows(&self, id: CollectionId) -> Option<&Rows> {
-        self.records_in(id.space)?.collections.as_ref()?.by_id.get(&id).map(|held| &held.rows)
+        self.records_in(id.space)?.collections.as_ref()?.by_id.get(&id).map(|collection| &collection.rows)
     }
 
     /// The collections that have rows, in order.
@@ -268,7 +270,11 @@ impl Table {
 
     /// No row has a higher version.
     pub(crate) fn rows_version_max(&self) -> Version {
-        self.collections().flat_map(|it| it.by_id.values()).map(|held| held.version_max).max().unwrap_or_default()
+        self.collections()
+            .flat_map(|it| it.by_id.values())
+            .map(|collection| collection.version_max)
+            .max()
+            .unwrap_or_default()
     }
 
     /// A row in the form of a record.

@@ -193,7 +193,7 @@ impl Effect {
 
     /// What to remember of it.
     #[must_use]
-    pub const fn marked(&self) -> Option<IdempotentWrite> {
+    pub const fn dedup_entry(&self) -> Option<IdempotentWrite> {
         match self {
             Self::Put { marked, .. } | Self::Delete { marked, .. } => *marked,
             Self::EpochStart { .. }
@@ -208,7 +208,7 @@ impl Effect {
     /// The idempotency key of its write or run.
     #[must_use]
     pub fn idempotency_key(&self) -> Option<IdempotencyKey> {
-        if let Self::Run { run, .. } = self { Some(run.once().key) } else { self.marked().map(|it| it.once.key) }
+        if let Self::Run { run, .. } = self { Some(run.once().key) } else { self.dedup_entry().map(|it| it.once.key) }
     }
 
     /// Whether it is a *drop*: the delete of [all rows](Key::all_rows_of) of a collection. A drop belongs to the effect before

@@ -7,12 +7,12 @@
 //! A new leaf shifts those after it. So leaves lie in *blocks* of up to [`BLOCK_MAX`], which are split, joined and found in
 //! the same way. With thousands of partitions, most tables have a single block, and then there is no level above it.
 //!
-//! A handle has 16 bytes and points to the key, which is rarely in a cache. So each leaf also has *marks*: 16 bits of a
-//! hash of each key, in one or two cache lines. A search for an existing key compares marks and follows hardly any
+//! A handle has 16 bytes and points to the key, which is rarely in a cache. So each leaf also has *short hashes*: 16 bits of a
+//! hash of each key, in one or two cache lines. A search for an existing key compares short hashes and follows hardly any
 //! wrong handle. Only the insertion of a new key needs its place, and reads about ten keys.
 //!
 //! Invariants ([`Index::check_invariants`]): no leaf or block is empty or too long; keys rise strictly; each
-//! record has its key's mark.
+//! record has its key's short hash.
 
 use std::hint::black_box;
 use std::ops::{Bound, Range};
@@ -33,16 +33,16 @@ const JOIN_MAX: usize = LEAF_MAX / 2;
 const BLOCK_MAX: usize = if cfg!(test) { 8 } else { 512 };
 /// Keys that a search for a place reads at once.
 const KEYS_AT_ONCE: usize = 7;
-/// Marks that are compared at once.
-const MARKS_AT_ONCE: usize = 8;
+/// Short hashes that are compared at once.
+const SHORT_HASHES_AT_ONCE: usize = 8;
 /// A full leaf grows by this many handles. Doubling would leave a quarter unused.
 const GROWTH: usize = 8;
 
-/// A short hash of a key, so that many fit into a cache line. One in a thousand leaves has two keys with the same mark.
+/// A short hash of a key, so that many fit into a cache line. One in a thousand leaves has two keys with the same short hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Mark(u16);
+struct ShortHash(u16);
 
-impl Mark {
+impl ShortHash {
     /// The keys of a table share the upper bits of this hash, because they belong to one partition. So take the lower
     /// ones.
     #[inline]
@@ -51,39 +51,41 @@ impl Mark {
     }
 }
 
-/// Records in key order, and their marks at the same places.
+/// Records in key order, and their short hashes at the same places.
 #[derive(Clone, Debug, Default)]
 struct Leaf {
-    marks: Vec<Mark>,
+    short_hashes: Vec<ShortHash>,
     records: Vec<Stored>,
 }
 
 impl Leaf {
-    fn of(mark: Mark, stored: Stored) -> Self {
-        Self { marks: vec![mark], records: vec![stored] }
+    fn of(short_hash: ShortHash, stored: Stored) -> Self {
+        Self { short_hashes: vec![short_hash], records: vec![stored] }
     }
 
     /// The place of the record of `key`.
     #[inline]
-    fn find(&self, mark: Mark, key: &[u8]) -> Option<usize> {
-        let (groups, others) = self.marks.as_chunks::<MARKS_AT_ONCE>();
-        // The processor compares all marks of a group at once, but tells only whether one is the same.
-        let is_in = |group: &[Mark; MARKS_AT_ONCE]| group.iter().fold(false, |is_in, known| is_in | (*known == mark));
-        let find = |first: usize, marks: &[Mark]| {
-            let marked = (first..).zip(marks).filter(|(_, known)| **known == mark);
-            marked.map(|(place, _)| place).find(|&place| self.records[place].key_bytes() == key)
+    fn find(&self, short_hash: ShortHash, key: &[u8]) -> Option<usize> {
+        let (groups, others) = self.short_hashes.as_chunks::<SHORT_HASHES_AT_ONCE>();
+        // The processor compares all short hashes of a group at once, but tells only whether one is the same.
+        let is_in = |group: &[ShortHash; SHORT_HASHES_AT_ONCE]| {
+            group.iter().fold(false, |is_in, known| is_in | (*known == short_hash))
+        };
+        let find = |first: usize, short_hashes: &[ShortHash]| {
+            let matching = (first..).zip(short_hashes).filter(|(_, known)| **known == short_hash);
+            matching.map(|(place, _)| place).find(|&place| self.records[place].key_bytes() == key)
         };
         for (nth, group) in groups.iter().enumerate().filter(|(_, group)| is_in(group)) {
-            if let Some(place) = find(nth * MARKS_AT_ONCE, group) {
+            if let Some(place) = find(nth * SHORT_HASHES_AT_ONCE, group) {
                 return Some(place);
             }
         }
-        find(groups.len() * MARKS_AT_ONCE, others)
+        find(groups.len() * SHORT_HASHES_AT_ONCE, others)
     }
 
-    /// The first record with this mark. Most often it is the right one.
-    fn marked(&self, mark: Mark) -> Option<&Stored> {
-        self.marks.iter().position(|known| *known == mark).map(|place| &self.records[place])
+    /// The first record with this short hash. Most often it is the right one.
+    fn candidate(&self, short_hash: ShortHash) -> Option<&Stored> {
+        self.short_hashes.iter().position(|known| *known == short_hash).map(|place| &self.records[place])
     }
 
     /// The place of the first record whose key is not below `key`. A binary search would wait for one key after the other to
@@ -109,24 +111,27 @@ impl Leaf {
         low
     }
 
-    fn insert(&mut self, place: usize, mark: Mark, stored: Stored) {
+    fn insert(&mut self, place: usize, short_hash: ShortHash, stored: Stored) {
         if self.records.len() == self.records.capacity() {
             self.records.reserve_exact(GROWTH);
-            self.marks.reserve_exact(GROWTH);
+            self.short_hashes.reserve_exact(GROWTH);
         }
         self.records.insert(place, stored);
-        self.marks.insert(place, mark);
+        self.short_hashes.insert(place, short_hash);
     }
 
     fn remove(&mut self, place: usize) -> Stored {
-        self.marks.remove(place);
+        self.short_hashes.remove(place);
         self.records.remove(place)
     }
 
     /// Keeps the lower half and returns the upper one.
     fn split(&mut self) -> Self {
-        let upper = Self { marks: self.marks.split_off(LEAF_MAX / 2), records: self.records.split_off(LEAF_MAX / 2) };
-        self.marks.shrink_to(LEAF_MAX / 2 + GROWTH);
+        let upper = Self {
+            short_hashes: self.short_hashes.split_off(LEAF_MAX / 2),
+            records: self.records.split_off(LEAF_MAX / 2),
+        };
+        self.short_hashes.shrink_to(LEAF_MAX / 2 + GROWTH);
         self.records.shrink_to(LEAF_MAX / 2 + GROWTH);
         upper
     }
@@ -144,7 +149,7 @@ impl Child for Leaf {
     }
 
     fn append(&mut self, upper: Self) {
-        self.marks.extend(upper.marks);
+        self.short_hashes.extend(upper.short_hashes);
         self.records.extend(upper.records);
     }
 }
@@ -253,15 +258,15 @@ impl Block {
 
     fn replace(&mut self, stored: Stored) -> Option<Stored> {
         let key = stored.key_bytes();
-        let (at, mark) = (self.place_of(key), Mark::of(key));
+        let (at, short_hash) = (self.place_of(key), ShortHash::of(key));
         let Some(leaf) = self.children.get_mut(at) else {
-            self.children.push(Leaf::of(mark, stored));
+            self.children.push(Leaf::of(short_hash, stored));
             return None;
         };
-        if let Some(place) = leaf.find(mark, key) {
+        if let Some(place) = leaf.find(short_hash, key) {
             return Some(std::mem::replace(&mut leaf.records[place], stored));
         }
-        leaf.insert(leaf.place_of(key), mark, stored);
+        leaf.insert(leaf.place_of(key), short_hash, stored);
         if leaf.len() == LEAF_MAX {
             let upper = leaf.split();
             self.insert_after(at, upper);
@@ -273,7 +278,7 @@ impl Block {
     fn take(&mut self, key: &[u8]) -> Option<(Stored, bool)> {
         let at = self.place_of(key);
         let leaf = self.children.get_mut(at)?;
-        let place = leaf.find(Mark::of(key), key)?;
+        let place = leaf.find(ShortHash::of(key), key)?;
         let taken = leaf.remove(place);
         self.on_shrunk(at, place == 0);
         Some((taken, (at, place) == (0, 0)))
@@ -352,7 +357,7 @@ impl Index {
     /// The record of `key`.
     pub(super) fn find(&self, key: &[u8]) -> Option<&Stored> {
         let leaf = self.leaf_of(key)?;
-        leaf.find(Mark::of(key), key).map(|place| &leaf.records[place])
+        leaf.find(ShortHash::of(key), key).map(|place| &leaf.records[place])
     }
 
     /// The same, to be changed. Its key must stay.
@@ -366,7 +371,7 @@ impl Index {
         };
         let at = block.place_of(key);
         let leaf = block.children.get_mut(at)?;
-        leaf.find(Mark::of(key), key).map(|place| &mut leaf.records[place])
+        leaf.find(ShortHash::of(key), key).map(|place| &mut leaf.records[place])
     }
 
     /// Up to `count` records at even distances, from the leaves up to the key `end` but not those that lie within `skipped`.
@@ -428,7 +433,7 @@ impl Index {
     pub(super) fn place_after(&self, key: &[u8]) -> Place {
         let blocks = self.blocks_from(key);
         let leaf = blocks[0].place_of(key);
-        let record = blocks[0].children.get(leaf).and_then(|leaf| leaf.find(Mark::of(key), key));
+        let record = blocks[0].children.get(leaf).and_then(|leaf| leaf.find(ShortHash::of(key), key));
         Place { block: self.blocks().len() - blocks.len(), leaf, record: record.map_or(0, |record| record + 1) }
     }
 
@@ -448,7 +453,7 @@ impl Index {
             Root::One(block) => block,
             Root::Several(blocks) => &mut blocks.parent.children[place.block],
         };
-        block.children[place.leaf].insert(place.record, Mark::of(stored.key_bytes()), stored);
+        block.children[place.leaf].insert(place.record, ShortHash::of(stored.key_bytes()), stored);
         place.record += 1;
         self.len += 1;
     }
@@ -504,7 +509,7 @@ impl Index {
 
     /// The records of several keys, each with its index.
     pub(super) fn find_all<'a>(searches: &[(&'a Self, &[u8])]) -> Vec<Option<&'a Stored>> {
-        let mut found = Self::marked(searches);
+        let mut found = Self::candidates(searches);
         for (found, (index, key)) in found.iter_mut().zip(searches) {
             if found.is_some_and(|stored| stored.key_bytes() != *key) {
                 *found = index.find(key);
@@ -515,20 +520,23 @@ impl Index {
 
     /// Brings the records of several keys into the processor's cache, each with its index.
     pub(super) fn prefetch(searches: &[(&Self, &[u8])]) {
-        Self::marked(searches);
+        Self::candidates(searches);
     }
 
-    /// For each key the first record with its mark, which is most often the right one. One search after the other would wait
+    /// For each key the first record with its short hash, which is most often the right one. One search after the other would wait
     /// for memory four times each. Here each loop only loads, so all of them wait together.
-    fn marked<'a>(searches: &[(&'a Self, &[u8])]) -> Vec<Option<&'a Stored>> {
+    fn candidates<'a>(searches: &[(&'a Self, &[u8])]) -> Vec<Option<&'a Stored>> {
         black_box(searches.iter().fold(0, |sum, (index, _)| sum ^ index.blocks()[0].len()));
-        let leaf = |(index, key): &(&'a Self, &[u8])| (index.leaf_of(key), Mark::of(key));
-        let leaves: Vec<(Option<&Leaf>, Mark)> = searches.iter().map(leaf).collect();
+        let leaf = |(index, key): &(&'a Self, &[u8])| (index.leaf_of(key), ShortHash::of(key));
+        let leaves: Vec<(Option<&Leaf>, ShortHash)> = searches.iter().map(leaf).collect();
         let known = || leaves.iter().filter_map(|(leaf, _)| *leaf);
-        black_box(known().fold(0, |sum, leaf| sum ^ leaf.marks.len()));
-        black_box(known().fold(0, |sum, leaf| sum ^ leaf.marks[0].0 ^ leaf.marks[leaf.marks.len() - 1].0));
+        black_box(known().fold(0, |sum, leaf| sum ^ leaf.short_hashes.len()));
+        black_box(
+            known()
+                .fold(0, |sum, leaf| sum ^ leaf.short_hashes[0].0 ^ leaf.short_hashes[leaf.short_hashes.len() - 1].0),
+        );
         let records: Vec<Option<&Stored>> =
-            leaves.iter().map(|(leaf, mark)| leaf.and_then(|leaf| leaf.marked(*mark))).collect();
+            leaves.iter().map(|(leaf, short_hash)| leaf.and_then(|leaf| leaf.candidate(*short_hash))).collect();
         records.iter().flatten().for_each(|stored| stored.touch());
         records
     }
@@ -559,8 +567,8 @@ impl Index {
             }
         }
         for leaf in self.leaves() {
-            let marks = leaf.records.iter().map(|stored| Mark::of(stored.key_bytes()));
-            assert!(marks.eq(leaf.marks.iter().copied()), "a record has another key's mark");
+            let short_hashes = leaf.records.iter().map(|stored| ShortHash::of(stored.key_bytes()));
+            assert!(short_hashes.eq(leaf.short_hashes.iter().copied()), "a record has another key's short hash");
         }
     }
 
@@ -810,17 +818,18 @@ mod tests {
         }
     }
 
-    /// With marks of 16 bits, a few hundred of 20,000 keys share one with another key of their leaf.
+    /// With short hashes of 16 bits, a few hundred of 20,000 keys share one with another key of their leaf.
     #[test]
-    fn keys_with_one_mark_are_told_apart() {
+    fn keys_with_one_short_hash_are_told_apart() {
         let name = |nth: u64| format!("key {nth}");
         let mut index = Index::default();
         for nth in 0..20_000 {
             assert!(index.replace(stored(&name(nth), nth)).is_none(), "{nth} was taken for another");
         }
         index.check_invariants();
-        let shares_mark = |leaf: &Leaf| (1..leaf.len()).any(|place| leaf.marks[..place].contains(&leaf.marks[place]));
-        assert!(index.leaves().filter(|leaf| shares_mark(leaf)).count() > 2, "no two keys shared a mark");
+        let shares_short_hash =
+            |leaf: &Leaf| (1..leaf.len()).any(|place| leaf.short_hashes[..place].contains(&leaf.short_hashes[place]));
+        assert!(index.leaves().filter(|leaf| shares_short_hash(leaf)).count() > 2, "no two keys shared a short hash");
         for nth in 0..20_000 {
             assert_eq!(index.find(name(nth).as_bytes()).map(|stored| stored.version().0), Some(nth));
         }

@@ -60,8 +60,8 @@ impl Aged {
 /// Invariants: `order` names exactly the keys of `by_key`, oldest first. `sums` has those that added to a counter.
 #[derive(Clone, Debug, Default)]
 pub struct Recent {
-    by_key: FxHashMap<IdempotencyKey, Kept>,
-    /// The new numbers of counters. In [`Kept`] they would more than double the size of all other writes.
+    by_key: FxHashMap<IdempotencyKey, DedupEntry>,
+    /// The new numbers of counters. In [`DedupEntry`] they would more than double the size of all other writes.
     sums: FxHashMap<IdempotencyKey, Decimal>,
     order: Order,
     pub(super) share: Share,
@@ -89,7 +89,7 @@ impl Default for Share {
 /// What is kept of a write beside its key.
 #[derive(Clone, Copy, Debug)]
 #[repr(Rust, packed)]
-struct Kept {
+struct DedupEntry {
     request: Fingerprint,
     version: Version,
     kind: Kind,
@@ -114,7 +114,7 @@ impl Recent {
     }
 
     fn of_client(&self, key: IdempotencyKey) -> Option<Remembered> {
-        let Kept { request, version, kind } = *self.by_key.get(&key)?;
+        let DedupEntry { request, version, kind } = *self.by_key.get(&key)?;
         let done = match kind {
             Kind::Created => Done::Created,
             Kind::Replaced => Done::Replaced,
@@ -198,12 +198,12 @@ impl Recent {
             Done::Deleted => Kind::Deleted,
             Done::Added(_) => Kind::Added,
         };
-        let kept = Kept { request, version, kind };
+        let entry = DedupEntry { request, version, kind };
         let order = &mut self.order;
         match self.by_key.entry(key) {
-            Entry::Vacant(place) => drop(place.insert(kept)),
+            Entry::Vacant(place) => drop(place.insert(entry)),
             Entry::Occupied(mut known) if { known.get().version } < version => {
-                known.insert(kept);
+                known.insert(entry);
                 self.sums.remove(&key);
                 order.retain(|(_, other)| *other != key);
             }
@@ -231,7 +231,7 @@ impl Recent {
         while self.is_first_old(now)
             && let Some((_, key)) = self.order.pop_front()
         {
-            if self.by_key.remove(&key).is_some_and(|kept| kept.kind == Kind::Added) {
+            if self.by_key.remove(&key).is_some_and(|entry| entry.kind == Kind::Added) {
                 self.sums.remove(&key);
             }
         }
@@ -266,7 +266,7 @@ impl Recent {
         assert!(self.order.iter().is_sorted_by_key(|(at, _)| *at), "writes are remembered out of order");
         assert_eq!(self.order.len(), self.by_key.len(), "the order and the map of remembered writes differ");
         assert!(self.order.iter().all(|(_, key)| self.by_key.contains_key(key)), "the order names an unknown write");
-        let added = self.by_key.values().filter(|kept| kept.kind == Kind::Added).count();
+        let added = self.by_key.values().filter(|entry| entry.kind == Kind::Added).count();
         assert_eq!(added, self.sums.len(), "the writes to counters and their numbers differ");
     }
 }

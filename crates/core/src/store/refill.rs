@@ -12,7 +12,7 @@ use jumpgate_types::base::Version;
 use jumpgate_types::base::rule::{Rule, is_enforced};
 
 use super::chunk::find;
-use super::tombstones::MARK_BYTES;
+use super::tombstones::KEY_OVERHEAD_BYTES;
 use super::walk::Step;
 use super::{RecordHash, Stored, Table};
 
@@ -30,7 +30,7 @@ pub(super) struct Refill {
 impl Refill {
     /// The accounted size of the named keys. Their own bytes count with their records or tombstones.
     pub(super) fn bytes(&self) -> usize {
-        self.named.len() * MARK_BYTES
+        self.named.len() * KEY_OVERHEAD_BYTES
     }
 
     fn is_old(&self, key: &Key) -> bool {

@@ -48,7 +48,7 @@ const _: () = assert!(ContentType::WELL_KNOWN < 126);
 
 /// About what the allocator needs for each allocation, including rounding.
 const PIECE_BYTES: usize = 16;
-/// A place in the table's index: 16 bytes and a mark in runs that are nine tenths full, and the run's own overhead.
+/// A place in the table's index: 16 bytes and a short hash in leaves that are nine tenths full, and the leaf's overhead.
 const PLACE_BYTES: usize = 24;
 /// A place in the expiry index: the deadline and a handle, in nodes that are two thirds full, and the allocation of the
 /// key.

@@ -67,11 +67,11 @@ struct Gateway {
     /// The arrival and the version of its last run.
     heard: Instant,
     version: Version,
-    runs: VecDeque<Kept>,
+    runs: VecDeque<ReplyEntry>,
 }
 
 #[derive(Clone, Debug)]
-struct Kept {
+struct ReplyEntry {
     number: u64,
     arrived: Instant,
     version: Version,
@@ -125,7 +125,7 @@ impl StoredReplies {
             && (gateway.settled..SETTLED).contains(&run.number)
         {
             let replies = Arc::clone(&run.replies);
-            gateway.runs.insert(place, Kept { number: run.number, arrived, version, replies, bytes });
+            gateway.runs.insert(place, ReplyEntry { number: run.number, arrived, version, replies, bytes });
             self.bytes += bytes;
         }
     }

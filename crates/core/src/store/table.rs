@@ -160,7 +160,7 @@ impl Table {
     }
 
     /// The accounted size of the keys that it remembers while it is being filled.
-    pub(crate) fn fill_mark_bytes(&self) -> usize {
+    pub(crate) fn fill_bytes(&self) -> usize {
         self.tombstones.as_deref().map_or(0, Tombstones::bytes) + self.refill.as_deref().map_or(0, Refill::bytes)
     }
 
@@ -212,7 +212,7 @@ impl Table {
         self.recent().map_or(0, |recent| recent.replies.bytes())
     }
 
-    /// When [`Self::forget_old_marks`] will free large replies; [`Instant::FAR`] if there are none.
+    /// When [`Self::forget_old_dedup_entries`] will free large replies; [`Instant::FAR`] if there are none.
     #[must_use]
     pub fn replies_old_at(&self) -> Instant {
         self.recent().map_or(Instant::FAR, |recent| recent.replies.old_at())
@@ -228,7 +228,7 @@ impl Table {
 
     /// Whether it can't remember many more writes whose idempotency keys a gateway made.
     #[must_use]
-    pub fn is_short_of_marks(&self) -> bool {
+    pub fn is_short_of_dedup_entries(&self) -> bool {
         self.recent().is_some_and(|recent| recent.of_gateways.is_nearly_full())
     }
 
@@ -240,12 +240,12 @@ impl Table {
 
     /// Whether some remembered writes are too old `now`.
     #[must_use]
-    pub fn has_old_marks(&self, now: Instant) -> bool {
+    pub fn has_old_dedup_entries(&self, now: Instant) -> bool {
         self.recent().is_some_and(|recent| recent.has_old(now))
     }
 
     /// Forgets writes that are too old.
-    pub fn forget_old_marks(&mut self, now: Instant) {
+    pub fn forget_old_dedup_entries(&mut self, now: Instant) {
         if let Some(recent) = &mut self.recent {
             recent.forget_old(now);
             if recent.is_empty() {
@@ -268,7 +268,7 @@ impl Table {
     /// The delete of [`Key::all_of`] a database is a *flush*: it removes the database's records without reading them.
     /// That includes newer ones from a scan, because their effects are still to come.
     pub fn apply(&mut self, received: Instant, effect: &Effect) {
-        if let Some(marked) = effect.marked() {
+        if let Some(marked) = effect.dedup_entry() {
             self.remember(received, Remembered { marked, version: effect.version() });
         }
         if self.refill.is_some()

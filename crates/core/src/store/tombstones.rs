@@ -7,7 +7,7 @@ use jumpgate_types::api::Key;
 use jumpgate_types::base::Version;
 
 /// The accounted size of a key that a fill remembers, besides its bytes.
-pub(super) const MARK_BYTES: usize = 96;
+pub(super) const KEY_OVERHEAD_BYTES: usize = 96;
 
 /// Deleted keys, each with the version of its delete.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +32,7 @@ impl Tombstones {
 
     /// Their accounted size.
     pub(super) fn bytes(&self) -> usize {
-        self.key_bytes + self.versions.len() * MARK_BYTES
+        self.key_bytes + self.versions.len() * KEY_OVERHEAD_BYTES
     }
 }
 

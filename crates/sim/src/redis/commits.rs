@@ -95,6 +95,8 @@ pub(super) fn apply(versions: &mut Versions, effect: &Effect) {
 fn remembers(table: &Table, effect: &Effect) -> bool {
     match effect {
         Effect::Run { run, .. } => table.recall(&run.once()) == Some(Recalled::Replies(Arc::clone(&run.replies))),
-        _ => effect.marked().is_some_and(|it| table.recent().is_some_and(|recent| recent.find(&it.once).is_some())),
+        _ => {
+            effect.dedup_entry().is_some_and(|it| table.recent().is_some_and(|recent| recent.find(&it.once).is_some()))
+        }
     }
 }

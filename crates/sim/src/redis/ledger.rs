@@ -236,7 +236,7 @@ impl Ledger {
         }
         let first = batch.iter().find_map(|effect| Some((effect, effect.key().filter(|key| is_redis_key(key))?)));
         let Some((effect, key)) = first else { return Ok(()) };
-        let by_number = effect.marked().and_then(|marked| self.runs.get(&marked.once.gateway_and_number()?));
+        let by_number = effect.dedup_entry().and_then(|entry| self.runs.get(&entry.once.gateway_and_number()?));
         let request = match (by_number, effect.value()) {
             (Some(request), _) => *request,
             (None, Some(value)) => *self.puts.get(value).ok_or("no client has sent this put")?,

@@ -330,8 +330,8 @@ impl ShardCore {
                     digests.entry(backup).or_default().push(PartitionDigest { partition, epoch, seq, digest });
                 }
             }
-            if self.replicas[index].has_old_marks(now) {
-                self.with_replica(now, partition, |replica, _| replica.forget_old_marks(now));
+            if self.replicas[index].has_old_dedup_entries(now) {
+                self.with_replica(now, partition, |replica, _| replica.forget_old_dedup_entries(now));
             }
         }
         digests

@@ -232,18 +232,18 @@ fn a_copy_of_the_reserve_that_is_interrupted_keeps_all_newer_data() {
 impl Net {
     /// Lets two gateways write through `slot`, and returns their idempotency keys.
     fn write_idempotent(&mut self, slot: usize, numbers: std::ops::Range<u64>) -> Vec<Idempotency> {
-        let marks: Vec<Idempotency> = numbers.map(|number| Idempotency::of_gateway(9 - number % 2, number)).collect();
-        for once in marks.iter().copied().map(Some) {
+        let written: Vec<Idempotency> = numbers.map(|number| Idempotency::of_gateway(9 - number % 2, number)).collect();
+        for once in written.iter().copied().map(Some) {
             self.run(slot, |replica, now, out| {
-                replica.handle_idempotent_write(now, CLOCK, RequestId(0), once, put("k000", "marked"), out);
+                replica.handle_idempotent_write(now, CLOCK, RequestId(0), once, put("k000", "idempotent"), out);
             });
             self.deliver_if(|to, _| slot == 0 || to != LATE);
         }
-        marks
+        written
     }
 
     /// Delivers all messages but those to `absent`. Returns the most remembered writes in one, and checks their level.
-    fn deliver_marks(&mut self, level: Level, absent: u8) -> usize {
+    fn deliver_dedup_entries(&mut self, level: Level, absent: u8) -> usize {
         let most = std::cell::Cell::new(0);
         self.deliver_if(|to, message| {
             if let Message::ScanChunk { recent, .. } | Message::Newer { recent, .. } = message {
@@ -255,8 +255,8 @@ impl Net {
         most.get()
     }
 
-    fn remembers_all(&self, slot: usize, marks: &[Idempotency]) -> bool {
-        marks.iter().all(|once| self.replicas[slot].table.recent().is_some_and(|recent| recent.find(once).is_some()))
+    fn remembers_all(&self, slot: usize, written: &[Idempotency]) -> bool {
+        written.iter().all(|once| self.replicas[slot].table.recent().is_some_and(|recent| recent.find(once).is_some()))
     }
 }
 
@@ -265,22 +265,22 @@ fn remembered_writes_come_in_pages_from_level_3_on() {
     for (level, most) in [(Level::SECOND, 30), (Level::THIRD, 2 * STEP)] {
         let mut net = Net::large();
         net.replicas.iter_mut().for_each(|replica| replica.set_level(level));
-        let marks = net.write_idempotent(0, 0..30);
+        let written = net.write_idempotent(0, 0..30);
         net.add_learner();
-        assert_eq!((net.deliver_marks(level, 3), net.proposals.len()), (most, 1));
-        assert!(net.remembers_all(2, &marks));
+        assert_eq!((net.deliver_dedup_entries(level, 3), net.proposals.len()), (most, 1));
+        assert!(net.remembers_all(2, &written));
 
         let mut net = Net::large();
         net.replicas.iter_mut().for_each(|replica| replica.set_level(level));
         net.fail_over(LEARNER);
         net.deliver_if(|to, _| to != LATE);
-        let marks = net.write_idempotent(usize::from(SUCCESSOR), 0..30);
+        let written = net.write_idempotent(usize::from(SUCCESSOR), 0..30);
         net.decide_call_back();
         net.tell(usize::from(LEARNER));
         net.tell(usize::from(LATE));
-        assert!((most..=most + 1).contains(&net.deliver_marks(level, SUCCESSOR)));
+        assert!((most..=most + 1).contains(&net.deliver_dedup_entries(level, SUCCESSOR)));
         (0..30).for_each(|_| net.pass(Duration::from_millis(1)));
-        assert!(net.replicas[0].is_primary() && net.remembers_all(0, &marks));
+        assert!(net.replicas[0].is_primary() && net.remembers_all(0, &written));
     }
 }
 
@@ -288,14 +288,14 @@ fn remembered_writes_come_in_pages_from_level_3_on() {
 fn a_scan_ends_though_gateways_write_faster_than_their_writes_are_sent() {
     let mut net = Net::large();
     net.replicas.iter_mut().for_each(|replica| replica.set_level(Level::THIRD));
-    let mut marks = net.write_idempotent(0, 0..30);
+    let mut written = net.write_idempotent(0, 0..30);
     net.add_learner();
     while net.replicas[2].following.filling.is_some() {
         if net.replicas[2].table.len() == KEYS {
-            let (chunks, count) = (std::mem::take(&mut net.wire), marks.len() as u64);
+            let (chunks, count) = (std::mem::take(&mut net.wire), written.len() as u64);
             assert!(count < 300, "it doesn't end");
             net.now = net.now + Duration::from_micros(1);
-            marks.extend(net.write_idempotent(0, count..count + 20));
+            written.extend(net.write_idempotent(0, count..count + 20));
             net.wire = chunks;
         }
         (0..2).for_each(|_| net.deliver_one());
@@ -303,5 +303,5 @@ fn a_scan_ends_though_gateways_write_faster_than_their_writes_are_sent() {
     net.settle_until_proposed();
     net.pass(Duration::from_millis(5));
     net.deliver();
-    assert!(net.remembers_all(2, &marks));
+    assert!(net.remembers_all(2, &written));
 }
