@@ -10,6 +10,7 @@ use std::path::Path;
 use source::Source;
 
 mod circles;
+mod core_defaults;
 mod deployment;
 mod links;
 mod packages;

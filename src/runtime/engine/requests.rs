@@ -57,6 +57,7 @@ impl Engine {
     }
 }
 
+#[deny(clippy::missing_trait_methods, reason = "the defaults are for users' cores, and are wrong for a real node")]
 impl Core for Engine {
     fn submit(&self, request: Request) -> Answer {
         let shard = self.shard_of(&request);

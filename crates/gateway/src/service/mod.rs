@@ -37,6 +37,10 @@ pub use subscribers::{FeedEnd, FeedItem, FeedSender, FeedSubscription};
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// One node, as its gateways see it.
+///
+/// Most methods have defaults, so that implementations for an earlier release keep compiling. The defaults describe a
+/// node without the feature: level 1, no journal, no subscribers. Jumpgate's own nodes must not fall back on them, so
+/// their implementations deny `clippy::missing_trait_methods`.
 pub trait Core: Send + Sync + 'static {
     /// Submits a request. It is always answered by its deadline plus a short grace period.
     fn submit(&self, request: Request) -> Answer;
@@ -46,8 +50,8 @@ pub trait Core: Send + Sync + 'static {
         requests.into_iter().map(|request| self.submit(request)).collect()
     }
 
-    /// The same for a caller that repeats requests which get no answer in time. A follower asks their primaries itself,
-    /// and the leader only after that has failed.
+    /// Like [`Core::submit_batch`], for a caller that repeats requests which get no answer in time. A follower sends
+    /// the requests straight to their primaries, and goes through the leader only after that has failed.
     fn submit_direct(&self, requests: Vec<Request>) -> Vec<Answer> {
         self.submit_batch(requests)
     }
@@ -68,7 +72,7 @@ pub trait Core: Send + Sync + 'static {
         false
     }
 
-    /// How long ago the last such pause began.
+    /// How long ago the last pause of this process began; [`Duration::MAX`] if there was none.
     fn since_pause_began(&self) -> Duration {
         Duration::MAX
     }
@@ -101,7 +105,7 @@ pub trait Core: Send + Sync + 'static {
         Box::pin(async { None })
     }
 
-    /// The same for the keys of the main key space whose hash slots the nodes in `servers` have.
+    /// Like [`Core::census`], for the keys of the main key space whose hash slots the nodes in `servers` serve.
     fn census_of(&self, _servers: SlotSet, _wait: Duration) -> BoxFuture<'_, Option<ClusterCensus>> {
         Box::pin(async { None })
     }
