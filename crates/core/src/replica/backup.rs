@@ -1,4 +1,8 @@
-//! Backups and learners: fencing, appending, following the commit point, and being filled.
+//! Backups and learners: the copies that follow a primary.
+//!
+//! A backup appends the effects of each `Prepare` to its tail and acks them. It applies them when a later message says
+//! that they are committed. Once it has heard of a new epoch, it rejects the messages of all earlier ones (*fencing*),
+//! so a deposed primary can commit nothing more. A learner does the same, and also gets a scan of the primary's table.
 
 use std::sync::Arc;
 
@@ -12,67 +16,6 @@ use super::tail::Entry;
 use super::{COUNTER_SANE_MAX, History, Output, Replica, ReplicaRole};
 use crate::store::{Aged, Effect, RecordHash};
 
-/// What a replica knows about its primary.
-#[derive(Clone, Debug)]
-pub(super) struct Following {
-    /// The primary of this replica's epoch, if known.
-    pub primary: Option<NodeId>,
-    /// Up to here, this replica has the same effects as the primary. Its tail may have more, from earlier epochs, which
-    /// the primary hasn't confirmed.
-    pub matched: Seq,
-    /// The last filling that has begun here, by epoch and number. Late messages of earlier ones are refused.
-    pub attach: (Epoch, AttachId),
-    /// Whether this replica's data comes from that filling, in the present epoch.
-    pub attached: bool,
-    /// The scan, while it is under way.
-    pub filling: Option<Box<Scanning>>,
-    /// Whether its last scan has ended, and it has followed the stream since.
-    pub is_filled: bool,
-    /// Its last effect when it entered the in-sync set. Until that is applied, its table may have later records from the scan.
-    pub filled_through: Seq,
-    /// Whether the primary waits for an ack of what this replica has received: see [`Replica::flush`].
-    pub owes_ack: bool,
-    /// When to remind the primary that effects wait for a commit point. This is needed only if messages got lost.
-    pub nudge_at: Instant,
-}
-
-impl Default for Following {
-    fn default() -> Self {
-        Self {
-            primary: None,
-            matched: Seq::ZERO,
-            attach: (Epoch::ZERO, AttachId::default()),
-            attached: false,
-            filling: None,
-            is_filled: false,
-            filled_through: Seq::ZERO,
-            owes_ack: false,
-            nudge_at: Instant::FAR,
-        }
-    }
-}
-
-impl Following {
-    /// Enters a new epoch. Its primary certainly has everything that was ever committed.
-    pub(super) fn fence(&mut self, applied: Seq) {
-        self.primary = None;
-        self.detach(applied);
-    }
-
-    /// Forgets what the primary has sent, except for effects that are known to be committed, up to `applied`.
-    pub(super) fn detach(&mut self, applied: Seq) {
-        self.matched = applied;
-        self.attached = false;
-        self.owes_ack = false;
-        self.nudge_at = Instant::FAR;
-    }
-
-    /// The filling number for this replica's answers.
-    pub(super) fn answers_under(&self) -> AttachId {
-        if self.attached { self.attach.1 } else { AttachId::default() }
-    }
-}
-
 /// The fields of [`Message::Prepare`].
 pub(super) struct Prepare {
     pub(super) epoch: Epoch,
@@ -85,39 +28,38 @@ impl Replica {
     /// The record makes this replica an in-sync backup.
     pub(super) fn become_backup(&mut self) {
         self.enter_in_sync_set();
-        self.kept = None;
-        if self.following.filling.is_none() {
+        self.reserve.drop_tail();
+        if !self.following.is_scanning() {
             self.table.end_scan();
         }
     }
 
     fn enter_in_sync_set(&mut self) {
         if std::mem::replace(&mut self.role, ReplicaRole::Backup) != ReplicaRole::Backup {
-            self.following.filled_through = self.tail.last().seq;
+            self.following.note_in_sync(self.log.last().seq);
         }
     }
 
     /// A primary has begun an epoch in which this replica is in sync. The record may come later.
     pub(super) fn on_new_epoch(&mut self, from: NodeId, epoch: Epoch, change: ChangeNumber, out: &mut Vec<Output>) {
         if epoch < self.epoch {
-            self.reject(from, out);
+            self.following.reject(from, self.epoch, out);
             return;
         }
         // In a known epoch, only its primary may do this, and only if the newest record has this replica in sync.
-        let is_known = self.record.epoch == epoch || (self.epoch == epoch && self.following.primary.is_some());
         let is_member = self.role == ReplicaRole::Backup || change > self.heard;
-        let is_complete = self.following.filling.is_none();
-        if (is_known && self.following.primary != Some(from)) || !is_member || !is_complete {
+        let is_complete = !self.following.is_scanning();
+        if self.knows_other_primary(from, epoch) || !is_member || !is_complete {
             return;
         }
         if epoch > self.epoch {
             self.fence(epoch, out);
         }
         self.heard = self.heard.max(change);
-        self.following.primary = Some(from);
+        self.following.set_primary(Some(from));
         self.enter_in_sync_set();
-        self.leads_since = None;
-        let message = Message::NewEpochAck { epoch, applied: self.applied, runs: self.tail.runs() };
+        self.reserve.note_following();
+        let message = Message::NewEpochAck { epoch, applied: self.log.applied(), runs: self.log.tail().runs() };
         out.push(Output::Send { to: from, message });
     }
 
@@ -129,36 +71,35 @@ impl Replica {
         }
         let matches = requires(
             Rule::EffectsMatchTheHistory,
-            previous.seq < self.applied.seq || self.tail.epoch_at(previous.seq) == Some(previous.epoch),
+            previous.seq < self.log.applied().seq || self.log.tail().epoch_at(previous.seq) == Some(previous.epoch),
         );
         if !matches {
-            self.reject(from, out);
+            self.following.reject(from, self.epoch, out);
             return;
         }
         let end = Seq(previous.seq.0 + effects.len() as u64);
         // Effects that this primary has confirmed, or any primary has committed, are never replaced.
-        let settled = self.following.matched;
+        let settled = self.following.matched();
         // Take all effects or none, so that no partial batch stays here. Committed effects leave the tail at once, so
         // they don't count towards its limit.
-        let uncommitted_from = self.tail.base().seq.max(commit.min(settled));
-        let is_full = end.0.saturating_sub(uncommitted_from.0) > self.tail_entries_max() as u64;
+        let uncommitted_from = self.log.tail().base().seq.max(commit.min(settled));
+        let is_full = end.0.saturating_sub(uncommitted_from.0) > self.options.tail_entries_max() as u64;
         for (offset, (ordered_in, effect)) in effects.into_iter().enumerate() {
             let seq = Seq(previous.seq.0 + 1 + offset as u64);
-            if seq < self.applied.seq || self.tail.epoch_at(seq) == Some(ordered_in) {
+            if seq < self.log.applied().seq || self.log.tail().epoch_at(seq) == Some(ordered_in) {
                 continue;
             }
             if seq <= settled || is_full {
                 return;
             }
-            if seq <= self.tail.last().seq {
-                self.tail.truncate_after(Seq(seq.0 - 1));
+            if seq <= self.log.last().seq {
+                self.log.truncate_after(Seq(seq.0 - 1));
             }
             self.version_max = self.version_max.max(effect.version());
-            self.tail.push(Entry { epoch: ordered_in, received: now, effect });
+            self.log.push(Entry { epoch: ordered_in, received: now, effect });
         }
-        self.following.matched = settled.max(end);
+        self.following.note_appended(end);
         self.follow_commit(now, commit, false, out);
-        self.following.owes_ack = true;
     }
 
     /// Learns the commit point when there are no new effects.
@@ -167,26 +108,30 @@ impl Replica {
             return;
         }
         self.follow_commit(now, seq, false, out);
-        if seq > self.following.matched {
-            self.reject(from, out);
+        if seq > self.following.matched() {
+            self.following.reject(from, self.epoch, out);
         }
     }
 
     /// Reminds the primary if the message about a commit, or an effect before it, must have got lost.
     pub(super) fn maybe_nudge(&mut self, now: Instant, out: &mut Vec<Output>) {
-        if self.following.nudge_at > now {
+        if self.following.nudge_at() > now {
             return;
         }
-        self.rest_nudge(now);
-        if let Some(primary) = self.following.primary {
-            self.acknowledge(primary, out);
-        }
+        self.following.reset_nudge(now, &self.log, &self.options);
+        self.following.acknowledge(self.epoch, self.log.applied().seq, out);
+    }
+
+    /// Whether the record or an earlier message says who leads `epoch`, and that isn't `from`.
+    pub(super) fn knows_other_primary(&self, from: NodeId, epoch: Epoch) -> bool {
+        let is_known = self.record.epoch == epoch || (self.epoch == epoch && self.following.primary().is_some());
+        is_known && self.following.primary() != Some(from)
     }
 
     /// Whether `from` is the primary that this replica follows in `epoch`. An outdated primary is told so.
     pub(super) fn follows(&mut self, from: NodeId, epoch: Epoch, out: &mut Vec<Output>) -> bool {
         if forbids(Rule::NewestEpochCounts, epoch < self.epoch) {
-            self.reject(from, out);
+            self.following.reject(from, self.epoch, out);
         } else if epoch > self.epoch {
             // The message that began this epoch was lost or is late. Fence earlier epochs, and let the primary send
             // again.
@@ -194,97 +139,49 @@ impl Replica {
         } else {
             let has_begun = match self.role {
                 ReplicaRole::Backup => true,
-                ReplicaRole::Learner => self.following.attached,
+                ReplicaRole::Learner => self.following.is_attached(),
                 ReplicaRole::None | ReplicaRole::Primary | ReplicaRole::Reserve => false,
             };
-            if self.following.primary == Some(from) && !has_begun {
-                self.maybe_tell_detached(from, out);
+            if self.following.primary() == Some(from) && !has_begun {
+                self.following.maybe_tell_detached(from, self.role, self.epoch, out);
             }
-            return has_begun && requires(Rule::NewestEpochCounts, self.following.primary == Some(from));
+            return has_begun && requires(Rule::NewestEpochCounts, self.following.primary() == Some(from));
         }
         false
-    }
-
-    /// Tells the primary how far this replica is.
-    pub(super) fn acknowledge(&self, to: NodeId, out: &mut Vec<Output>) {
-        let message = Message::Ack {
-            epoch: self.epoch,
-            attach: self.following.answers_under(),
-            seq: self.following.matched,
-            commit: self.applied.seq,
-        };
-        out.push(Output::Send { to, message });
-    }
-
-    /// Tells the sender that its epoch is over, or that effects before the sent ones are missing.
-    pub(super) fn reject(&self, to: NodeId, out: &mut Vec<Output>) {
-        let message =
-            Message::Reject { epoch: self.epoch, attach: self.following.answers_under(), seq: self.following.matched };
-        out.push(Output::Send { to, message });
     }
 
     /// Applies effects that are committed and known to equal the primary's. Between two slices it only notes them, unless the
     /// next one `is_due`.
     pub(super) fn follow_commit(&mut self, now: Instant, commit: Seq, is_due: bool, out: &mut Vec<Output>) {
-        let point = commit.min(self.following.matched);
+        let point = commit.min(self.following.matched());
         // A late copy may have applied the leftovers of earlier epochs before. A part of them would undo the others.
-        let is_among_leftovers = self.tail.epoch_at(point).is_some_and(|epoch| epoch < self.epoch);
-        if forbids(Rule::LateCopiesRepeatAllOrNothing, is_among_leftovers && self.kept.is_some()) {
-            return self.rest_nudge(now);
+        let is_among_leftovers = self.log.tail().epoch_at(point).is_some_and(|epoch| epoch < self.epoch);
+        if forbids(Rule::LateCopiesRepeatAllOrNothing, is_among_leftovers && self.reserve.has_tail()) {
+            return self.following.reset_nudge(now, &self.log, &self.options);
         }
         // Messages come by the hundred, and a slice for each would hold the worker until the whole commit is applied. Only a
         // copy that falls ever further behind works at once, which slows its primary down.
-        let may_wait = !is_due && self.tail.bytes() <= limits::PACKED_RUN_BYTES_MAX + self.options.tail_bytes_max;
-        if let Some(unapplied) = self.unapplied.as_mut().filter(|_| may_wait) {
-            unapplied.through = unapplied.through.max(point);
-            return self.rest_nudge(now);
+        let may_wait = !is_due && self.log.tail().bytes() <= limits::PACKED_RUN_BYTES_MAX + self.options.tail_bytes_max;
+        if may_wait && self.log.extend_slices(point) {
+            return self.following.reset_nudge(now, &self.log, &self.options);
         }
-        let point = self.slice_through(now, point);
+        let point = self.log.slice_through(now, point, self.primary.is_some(), self.epoch, self.options.step_records);
         // Comparisons wait for particular effects. Do them on the way.
         while let Some(seq) = self.verifying.waits_for().filter(|seq| *seq <= point) {
             self.apply_through(seq);
             self.look_here(now, out);
         }
         self.apply_through(point);
-        self.rest_nudge(now);
+        self.following.reset_nudge(now, &self.log, &self.options);
     }
 
     /// Applies effects up to `point` and moves them from the tail to the ring.
     fn apply_through(&mut self, point: Seq) {
-        self.prefetch_through(point);
-        while self.applied.seq < point {
-            let entry = self.tail.take_first();
-            if entry.epoch != self.applied.epoch {
-                self.history.end_at(self.applied);
-            }
-            self.applied = self.tail.base();
+        self.log.prefetch_through(&self.table, point);
+        self.log.apply_as_backup(point, self.epoch, self.following.primary(), |position, entry| {
             self.table.apply(entry.received, &entry.effect);
-            if let Some(tap) = &mut self.tap {
-                tap.note(self.applied, entry.received, &entry.effect);
-            }
-            self.applied_version = entry.effect.version();
-            if !is_enforced(Rule::EveryCopyHasRing) {
-                self.ring.reset(self.applied.seq, None);
-                continue;
-            }
-            // An earlier primary may not have shown this effect to its viewers, so it has no stamp.
-            let is_own = entry.epoch == self.epoch;
-            let by = self.following.primary.filter(|_| is_own);
-            let stamp = by.map(|by| Stamp { by, version: entry.effect.version() });
-            self.ring.push(self.applied.seq, stamp, entry.effect);
-        }
-    }
-
-    fn rest_nudge(&mut self, now: Instant) {
-        let waits = self.tail.last().seq > self.applied.seq && self.following.primary.is_some();
-        // Four times the time after which the primary repeats a message by itself.
-        self.following.nudge_at = if waits { now + self.options.resend_after * 4 } else { Instant::FAR };
-    }
-
-    /// The limit of a tail: a primary's uncommitted effects, and one start for each epoch. A peer that sends more is
-    /// faulty.
-    fn tail_entries_max(&self) -> usize {
-        self.options.tail_effects_max.saturating_mul(2).saturating_add(1024 + 8 * limits::RUN_KEYS_MAX)
+            self.tap.note(position, entry.received, &entry.effect);
+        });
     }
 }
 
@@ -303,23 +200,6 @@ fn is_sane(epoch: Epoch, previous: Position, effects: &[(Epoch, Arc<Effect>)]) -
 // ---- learners -------------------------------------------------------------------------------------------------------
 // How a learner is filled, at the learner: new effects from some point on, and a scan of the primary's table for the
 // older ones.
-
-/// The progress of a scan. The learner asks for the records after the last key that it has reached. So a chunk that
-/// arrives twice, or was read again with newer records, does no harm.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Scanning {
-    reached: Option<Key>,
-    /// The highest version when the scan began. Once it has ended, everything up to this version is in the table or
-    /// the tail.
-    begun_at: Version,
-}
-
-impl Scanning {
-    /// Whether a part of the table has arrived.
-    pub(super) const fn has_begun(&self) -> bool {
-        self.reached.is_some()
-    }
-}
 
 /// The fields of [`Message::AttachLearner`], with those that [`Message::AttachWithHistory`] adds.
 pub(super) struct AttachLearner {
@@ -348,11 +228,11 @@ impl Replica {
         self.role = ReplicaRole::Learner;
         let counts = self.record.reserve.slots().contains(self.options.me.slot);
         let keeps = counts && is_enforced(Rule::LateCopiesAreKept);
-        if !self.following.attached && self.record.primary.is_some() && !keeps {
+        if !self.following.is_attached() && self.record.primary.is_some() && !keeps {
             // The old data is useless. Without a primary it is kept, because it may have the newest writes and no node
             // would fill this learner.
             self.table.clear();
-            self.kept = None;
+            self.reserve.drop_tail();
             self.begin_filling(Position::ZERO, History::default());
         }
     }
@@ -361,29 +241,28 @@ impl Replica {
     pub(super) fn on_attach_learner(&mut self, from: NodeId, message: AttachLearner, out: &mut Vec<Output>) {
         let AttachLearner { epoch, change, attach, previous, version_max, history, may_be_partial } = message;
         if epoch < self.epoch {
-            self.reject(from, out);
+            self.following.reject(from, self.epoch, out);
             return;
         }
-        if epoch == self.epoch && self.following.attached && self.following.attach == (epoch, attach) {
-            if self.following.primary == Some(from) {
+        if epoch == self.epoch && self.following.is_attached() && self.following.attach() == (epoch, attach) {
+            if self.following.primary() == Some(from) {
                 self.heard = self.heard.max(change);
-                self.tell_scan(from, out);
+                self.following.tell_scan(from, self.heard, out);
             }
             return;
         }
         // If a record as new as this message has this replica in sync, its data counts and must stay.
-        let is_known = self.record.epoch == epoch || (self.epoch == epoch && self.following.primary.is_some());
         let is_learner = self.role == ReplicaRole::Learner || change > self.heard;
-        let is_new = (epoch, attach) > self.following.attach;
+        let is_new = (epoch, attach) > self.following.attach();
         let is_sane = previous.epoch <= epoch
             && previous.seq.0 < COUNTER_SANE_MAX
             && version_max.0 < COUNTER_SANE_MAX
             && attach != AttachId::default();
-        if (is_known && self.following.primary != Some(from)) || !is_learner || !is_sane {
+        if self.knows_other_primary(from, epoch) || !is_learner || !is_sane {
             return;
         }
         if !is_new {
-            self.maybe_tell_detached(from, out);
+            self.following.maybe_tell_detached(from, self.role, self.epoch, out);
             return;
         }
         if epoch > self.epoch {
@@ -398,26 +277,22 @@ impl Replica {
         let highest = if keeps { self.version_max.max(version_max) } else { version_max };
         if keeps {
             // This copy may still become primary while it is being filled.
-            self.keep_uncommitted();
-            self.note_refilled();
+            self.reserve.keep_uncommitted(self.role, &mut self.log, &mut self.following);
+            self.reserve.note_refilled(&self.table);
             self.table.begin_refill();
         } else {
             self.table.clear();
-            self.kept = None;
+            self.reserve.drop_tail();
         }
         self.role = ReplicaRole::Learner;
         self.begin_filling(previous, history);
         self.version_max = highest;
         self.may_be_partial = forbids(Rule::LearnersInheritTheSalvage, may_be_partial);
-        if let Some(scanning) = &mut self.following.filling {
-            scanning.begun_at = version_max;
-        }
+
         // Viewers that have seen everything from this primary up to here have seen the changes in its table.
-        self.ring.reset(previous.seq, Some(Stamp { by: from, version: version_max }));
-        self.following.primary = Some(from);
-        self.following.attach = (epoch, attach);
-        self.following.attached = true;
-        self.tell_scan(from, out);
+        self.log.restart_ring(Stamp { by: from, version: version_max });
+        self.following.attach_to(from, (epoch, attach), version_max);
+        self.following.tell_scan(from, self.heard, out);
     }
 
     /// Handles a part of the primary's table.
@@ -426,7 +301,7 @@ impl Replica {
         if !self.follows(from, epoch, out) || self.following.answers_under() != attach {
             return;
         }
-        if let Some(scanning) = self.following.filling.as_mut().filter(|scanning| scanning.reached == after) {
+        if self.following.scan_is_at(after.as_ref()) {
             // The chunk's last key; `None` at the end of the scan.
             let end = recent.last().and_then(Aged::place).max(records.last().map(|record| record.key.clone()));
             let mut through = end.filter(|_| !last);
@@ -444,12 +319,9 @@ impl Replica {
                 records.retain(|record| record.key <= limit);
                 (through, recent) = (Some(limit), Vec::new());
             }
-            scanning.reached.clone_from(&through);
-            if through.is_none() {
+            if let Some(complete_through) = self.following.advance_scan(through.as_ref()) {
                 // Keep the deletes until this copy is in sync. Before that it may have to report them to another copy.
-                self.applied_version = self.applied_version.max(scanning.begun_at);
-                self.following.filling = None;
-                self.following.is_filled = true;
+                self.log.set_applied_version(self.log.applied_version().max(complete_through));
             }
             self.insert_scanned(now, after.as_ref(), through.as_ref(), records, out);
             if is_enforced(Rule::LearnersGetIdempotencyKeys) {
@@ -457,7 +329,7 @@ impl Replica {
                 self.table.remember_page(now, &recent);
             }
         }
-        self.tell_scan(from, out);
+        self.following.tell_scan(from, self.heard, out);
     }
 
     /// Puts the primary's records between two keys into the table.
@@ -482,51 +354,20 @@ impl Replica {
             (scanned.key, record, if is_sound { hash } else { scanned.hash })
         });
         self.table.insert_chunk(after, through, records.collect());
-        let is_stored = |key, version| self.table.find(key).is_some_and(|it| it.version() == version && !it.is_sound());
+        let is_stored =
+            |key, version| self.table.find(key).is_some_and(|stored| stored.version() == version && !stored.is_sound());
         let rotten = rotten.iter().filter(|(key, version)| is_stored(key, *version)).cloned().collect();
         self.handle_rotten(rotten, out);
     }
 
-    /// Tells the primary that this replica has lost its data. This happens if the replica was removed and added again
-    /// between two records that the primary knows:
-    ///
-    /// 1. Record 5: n4 is a learner, and filling 3 begins.
-    /// 2. Record 6: n4 isn't a copy any more and drops everything.
-    /// 3. Record 7: n4 is a learner again. The primary jumps from record 5 to 7 by a snapshot, and takes filling 3 for
-    ///    valid.
-    ///
-    /// Without this message n4 would never be filled. The primary also asks after each change whether a filling is
-    /// still valid. Otherwise it would propose an empty replica for the in-sync set.
-    fn maybe_tell_detached(&self, to: NodeId, out: &mut Vec<Output>) {
-        let (epoch, attach) = self.following.attach;
-        if self.role == ReplicaRole::Learner && !self.following.attached && epoch == self.epoch {
-            out.push(Output::Send { to, message: Message::Detached { epoch, attach } });
-        }
-    }
-
-    /// Tells the primary how far the scan is, and that the filling is still valid.
-    fn tell_scan(&self, to: NodeId, out: &mut Vec<Output>) {
-        let (epoch, attach) = self.following.attach;
-        let (done, after) = match &self.following.filling {
-            Some(scanning) => (false, scanning.reached.clone()),
-            None => (true, None),
-        };
-        let message = Message::ScanAck { epoch, attach, heard: self.heard, after, done };
-        out.push(Output::Send { to, message });
-    }
-
     fn begin_filling(&mut self, previous: Position, mut history: History) {
-        self.break_tap();
+        self.tap.break_off();
         history.end_at(previous);
-        (self.history, self.leads_since, self.unapplied) = (history, None, None);
+        self.log.clear(previous, history);
+        self.reserve.note_following();
         self.verifying.clear();
         self.table.begin_scan();
-        self.applied = previous;
-        (self.version_max, self.applied_version) = (Version::ZERO, Version::ZERO);
-        self.tail.reset(previous);
-        self.ring.reset(previous.seq, None);
-        self.following.matched = previous.seq;
-        self.following.nudge_at = Instant::FAR;
-        (self.following.filling, self.following.is_filled) = (Some(Box::default()), false);
+        self.version_max = Version::ZERO;
+        self.following.begin_scan(previous.seq);
     }
 }

@@ -21,7 +21,7 @@ impl Replica {
     /// The cursor with which an image begins now.
     #[must_use]
     pub fn begin_image(&self, reader: u64) -> Cursor {
-        Cursor { primary: self.options.me, epoch: self.epoch, reader, seq: self.applied.seq, reached: None }
+        Cursor { primary: self.options.me, epoch: self.epoch, reader, seq: self.log.applied().seq, reached: None }
     }
 
     /// The part after `cursor`, at a primary that serves. Its table is between two writes then.
@@ -29,10 +29,10 @@ impl Replica {
     /// # Errors
     /// If one of its records is damaged.
     pub fn image_part(&self, now: Instant, mut cursor: Cursor) -> Result<Progress, NotServing> {
-        if (cursor.primary, cursor.epoch) != (self.options.me, self.epoch) || cursor.seq > self.applied.seq {
+        if (cursor.primary, cursor.epoch) != (self.options.me, self.epoch) || cursor.seq > self.log.applied().seq {
             return Ok(Progress::OtherPrimary);
         }
-        let Some(mut entries) = self.ring.after(cursor.seq) else { return Ok(Progress::Overrun) };
+        let Some(mut entries) = self.log.ring().after(cursor.seq) else { return Ok(Progress::Overrun) };
         let (mut changes, mut scanned, mut work) = (Vec::new(), Vec::new(), 0);
         while changes.len() < CHANGES_BYTES_ENOUGH
             && work < CHANGES_PER_RECORD * self.options.step_records
@@ -54,7 +54,7 @@ impl Replica {
             (cursor.seq, work) = (entry.seq, work + more_work);
         }
         let mut is_whole = false;
-        if cursor.seq == self.applied.seq {
+        if cursor.seq == self.log.applied().seq {
             // The scan keeps pace with the changes, or hot keys would fill every part. It always looks at one record: a step that
             // wasn't asked would seem to have reached the end.
             let (after, enough) = (cursor.reached.clone(), changes.len() + changes.len().max(PART_BYTES));

@@ -7,7 +7,8 @@ use jumpgate_types::api::{ContentType, FeedEvent, Key, collection_length};
 use jumpgate_types::base::{Blob, limits};
 
 use super::Replica;
-use super::writes::Current;
+use super::ordered::Current;
+use super::pending::newest_rows;
 
 impl Replica {
     /// The string that has this `head` at `key`. `None` if it is too long, or its pieces have changed since.
@@ -15,11 +16,11 @@ impl Replica {
     pub fn whole_string(&self, key: &Key, head: &Blob) -> Option<Blob> {
         let (id, _) = Head::rows_of(key.space(), Some(&ContentType::LONG_STRING), head)?;
         let bytes_max = self.options.value_bytes_max.max(limits::VALUE_BYTES_DEFAULT);
-        if collection_length(head) > bytes_max as u64 || self.has_rotten_rows(id) {
+        if collection_length(head) > bytes_max as u64 || self.verifying.has_rotten_rows(&self.table, id) {
             return None;
         }
         let long = LongString::read(head, self.table.rows(id).cloned())
-            .or_else(|| LongString::read(head, Some(self.newest_rows(id))))?;
+            .or_else(|| LongString::read(head, Some(newest_rows(&self.table, &self.log, id))))?;
         Some(long.part(0..long.len()).into())
     }
 

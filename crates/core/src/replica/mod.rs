@@ -57,31 +57,42 @@
 //!
 //! | file | has |
 //! |---|---|
-//! | `writes` | how a write becomes an effect: conditions, batches, idempotency keys, expiry, eviction |
-//! | `runs`, `watches` | what a draft reads, and how it becomes effects; what `WATCH` needs |
-//! | `packed_runs`, `long_strings` | runs with very many changes; strings that lie in pieces |
+//! | `writes` | how a write or an atomic batch becomes effects |
+//! | `dedup` | dedup entries, by which a retried write is done only once |
+//! | `expiry`, `eviction` | the deletes that a primary orders by itself |
+//! | `runs`, `pins`, `watches` | what a draft reads, and how it becomes effects; keys that it holds; what `WATCH` needs |
+//! | `collections`, `packed_runs`, `long_strings` | rows and drops; runs with very many changes; strings in pieces |
+//! | `ordered`, `pending` | the partition with its uncommitted effects, as a write sees it; the indexes for that |
 //! | `primary` | taking over, sending, the commit, changes of the in-sync set |
-//! | `backup` | fencing, appending, following the commit point; how a learner is filled |
+//! | `peer_copies`, `scan_window` | what a primary knows about one other copy; the chunks under way to a learner |
+//! | `backup`, `following` | fencing, appending, being filled; what such a copy knows about its primary |
+//! | `effect_log` | the effects of a copy, and how far they are applied |
+//! | `tail`, `ring`, `history` | its parts: uncommitted effects; the last committed ones; where each epoch has ended |
 //! | `reads` | reads on primaries, backups and survivors |
 //! | `reserve` | copies that left the in-sync set and still count, and how one of them becomes primary |
-//! | `history` | where each epoch has ended, which tells the reserve what was kept |
+//! | `salvage` | mending collections after writes were lost |
 //! | `verify` | anti-entropy: comparing copies and repairing damage |
 //! | `message` | [`Message`] |
-//! | `peer_copies` | what a primary knows about one other copy |
-//! | `scan_window` | the chunks under way to a learner |
-//! | `tail`, `ring` | effects that aren't committed yet; the last committed ones, for the feed |
-//! | `image` | what a backup gets: a scan, and the changes behind it |
+//! | `image` | what `jumpgate backup` gets: a scan, and the changes behind it |
 //! | `tap` | what the journal gets: whole writes, and scans |
 //! | `simulation` | for tests: the copies of one partition under faults from a seed |
 
 mod backup;
 mod collections;
+mod dedup;
+mod effect_log;
+mod eviction;
+mod expiry;
+mod following;
 mod history;
 mod image;
 mod long_strings;
 mod message;
+mod ordered;
 mod packed_runs;
 mod peer_copies;
+mod pending;
+mod pins;
 mod primary;
 mod reads;
 mod reserve;
@@ -102,29 +113,31 @@ mod writes;
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup::{AttachLearner, Following, Prepare, ScanChunk};
-use collections::Unapplied;
+use backup::{AttachLearner, Prepare, ScanChunk};
+use dedup::InDoubtWrites;
+use effect_log::{EffectLog, Unapplied};
+use following::Following;
 pub use history::History;
 use jumpgate_types::api::{Error, Idempotency, Operation, Response};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{
     ChangeNumber, Epoch, EvictInDatabases, InSyncChange, Instant, Level, NodeId, PartitionId, PartitionRecord,
-    Position, RequestId, Seq, SlotSet, Version,
+    Position, RequestId, Seq, Version, limits,
 };
 pub(crate) use message::level_of;
 pub use message::{AttachId, Check, Finding, Fingerprint, Message, ScannedRecord};
+use ordered::Ordered;
 pub use peer_copies::{CHUNK_COSTS, ScanPermit, ScanWaits};
 use primary::{Ack, Primary, ScanAck};
-use reserve::{Newer, Reconciliation, ReserveTail, Wanted};
+use reserve::{Newer, Reconciliation, Reserve, Wanted};
 pub use ring::{Ring, RingEntry, Stamp};
 pub use runs::{FinishedRun, ReadView, Reads, RunClock};
-use tail::Tail;
+
 use tap::Tap;
 pub use tap::{Change, ImagePart};
 use thiserror::Error;
 use verify::Verifying;
 pub use verify::{Damage, Fault};
-use writes::InDoubtWrites;
 
 use crate::store::{Garbage, Table};
 
@@ -259,7 +272,7 @@ struct Counters {
 /// One copy of one partition.
 ///
 /// Invariants ([`Replica::check_invariants`]):
-/// - `base ≤ applied ≤ last` in the tail. Only a primary keeps applied effects there.
+/// - Only a primary keeps applied effects in its tail.
 /// - No effect has a higher epoch than the replica.
 /// - No known version is higher than `version_max`.
 #[derive(Clone, Debug)]
@@ -274,32 +287,17 @@ pub struct Replica {
     epoch: Epoch,
     role: ReplicaRole,
     table: Table,
-    /// The last applied effect. It is certainly committed.
-    applied: Position,
-    /// Set while it applies a large commit in slices. `applied` may be inside of a run then.
-    unapplied: Option<Box<Unapplied>>,
-    /// The last effect of a packed run that it had committed as primary, and not applied when it stepped down.
-    committed_own: Position,
-    /// The epochs before that of `applied`.
-    history: History,
-    /// The first epoch in which it was primary since it last followed another one.
-    leads_since: Option<Epoch>,
-    tail: Tail,
-    ring: Ring,
-    /// Set while a journal follows it.
-    tap: Option<Box<Tap>>,
+    log: EffectLog,
+    tap: Tap,
+    /// The highest version that this replica has seen or given.
     version_max: Version,
     /// Set exactly while the role is primary.
     primary: Option<Box<Primary>>,
     following: Following,
-    /// The version of the last effect that was applied in order.
-    applied_version: Version,
-    /// What it had besides its table when it left the in-sync set. ReserveTail until it is in sync again.
-    kept: Option<Box<ReserveTail>>,
+    reserve: Reserve,
     /// Set while a copy of the reserve is about to become primary.
     reconciliation: Option<Box<Reconciliation>>,
-    /// Idempotency keys of writes whose outcome no copy knows, each with the time when this copy became primary.
-    unsure: Option<Box<InDoubtWrites>>,
+    in_doubt: InDoubtWrites,
     verifying: Verifying,
     /// Writes may have been lost, and no primary has found its collections whole since.
     may_be_partial: bool,
@@ -321,22 +319,15 @@ impl Replica {
             epoch: Epoch::ZERO,
             role: ReplicaRole::None,
             table: Table::default(),
-            unapplied: None,
-            committed_own: Position::ZERO,
-            may_be_partial: false,
-            applied: Position::ZERO,
-            history: History::default(),
-            leads_since: None,
-            tail: Tail::default(),
-            ring: Ring::default(),
-            tap: None,
+            log: EffectLog::default(),
+            tap: Tap::default(),
             version_max: Version::ZERO,
             primary: None,
             following: Following::default(),
-            applied_version: Version::ZERO,
-            kept: None,
+            reserve: Reserve::default(),
             reconciliation: None,
-            unsure: None,
+            in_doubt: InDoubtWrites::default(),
+            may_be_partial: false,
             verifying: Verifying::default(),
             scan_permit: ScanPermit { may_send: true, is_hurried: true, ..ScanPermit::default() },
             level: Level::FIRST,
@@ -376,7 +367,7 @@ impl Replica {
         self.record = *record;
         let registered = |slot: jumpgate_types::base::Slot| nodes.get(slot.index()).copied().flatten();
         let me = self.options.me;
-        self.following.primary = record.primary.and_then(registered);
+        self.following.set_primary(record.primary.and_then(registered));
         // It was called back, and declared down before it was known to serve. It will have to ask the others again.
         let is_recalled = record.reserve.is_called_back && record.in_sync.contains(me.slot);
         let role = if registered(me.slot) != Some(me) {
@@ -400,7 +391,7 @@ impl Replica {
         } else if forbids(Rule::ReserveCatchesUp, record.reserve.is_called_back && self.primary.is_none()) {
             self.reconcile(now, nodes, out);
             return;
-        } else if self.following.filling.is_some() && record.in_sync.len() == 1 {
+        } else if self.following.is_scanning() && record.in_sync.len() == 1 {
             // A lost partition restarts empty, so this copy drops its incomplete data.
             self.become_none();
         }
@@ -411,7 +402,7 @@ impl Replica {
             && role != self.role
             && (is_recalled || record.reserve.slots().contains(me.slot))
         {
-            self.keep_uncommitted();
+            self.reserve.keep_uncommitted(self.role, &mut self.log, &mut self.following);
         }
         match role {
             ReplicaRole::None => self.become_none(),
@@ -464,7 +455,7 @@ impl Replica {
             Message::AskHistory { epoch } => self.on_ask_history(from, epoch, out),
             Message::History { epoch, history } => self.on_history(now, from, epoch, *history, out),
             Message::AskNewer { epoch, above, after } => {
-                let wanted = Wanted { above, after, history: self.newest_history() };
+                let wanted = Wanted { above, after, history: self.reserve.newest_history(&self.log) };
                 self.on_ask_newer(now, from, epoch, wanted, out);
             }
             Message::AskNewerIn { epoch, above, after, history } => {
@@ -513,12 +504,12 @@ impl Replica {
     /// Handles the time of [`Replica::next_deadline`].
     pub fn handle_timeout(&mut self, now: Instant, unix_micros: u64, out: &mut Vec<Output>) {
         if self.verifying.recount_at() <= now {
-            self.go_on_recounting(now, out);
+            self.verifying.go_on_recounting(now, &mut self.table, &self.options, out);
         }
         if self.table.replies_old_at() <= now {
             self.table.forget_old_dedup_entries(now);
         }
-        match self.unapplied.as_deref().copied().filter(|unapplied| unapplied.at <= now) {
+        match self.log.unapplied().copied().filter(|unapplied| unapplied.at <= now) {
             Some(_) if self.primary.is_some() => self.go_on_applying(now, out),
             Some(Unapplied { through, .. }) => self.follow_commit(now, through, true, out),
             None => {}
@@ -532,16 +523,21 @@ impl Replica {
         }
     }
 
-    /// Expels copies on nodes that were unresponsive for too long in another partition and haven't been heard since.
-    pub fn handle_unresponsive(&mut self, now: Instant, unresponsive: SlotSet, out: &mut Vec<Output>) {
-        self.expel_unresponsive(now, unresponsive, out);
-    }
-
     /// When [`Replica::handle_timeout`] is due next; [`Instant::FAR`] if nothing is.
     #[must_use]
     pub fn next_deadline(&self) -> Instant {
-        let own = self.primary_deadline().unwrap_or_else(|| self.following.nudge_at.min(self.merge_at()));
-        let own = self.unapplied.as_ref().map_or(own, |unapplied| own.min(unapplied.at));
+        let of_role = match &self.primary {
+            Some(primary) => {
+                let expiry = self.table.next_deadline();
+                let expiry = if expiry != Instant::FAR && self.may_expire() { expiry } else { Instant::FAR };
+                primary.deadline().min(expiry).min(self.salvage_at())
+            }
+            None => {
+                let merge_at = self.reconciliation.as_deref().map_or(Instant::FAR, Reconciliation::merge_at);
+                self.following.nudge_at().min(merge_at)
+            }
+        };
+        let own = self.log.unapplied().map_or(of_role, |unapplied| of_role.min(unapplied.at));
         own.min(self.verifying.recount_at()).min(self.table.replies_old_at())
     }
 
@@ -549,8 +545,9 @@ impl Replica {
     #[must_use]
     pub fn is_serving(&self) -> bool {
         let has_begun =
-            |primary: &Primary| requires(Rule::ServeAfterEpochStart, primary.epoch_start <= self.applied.seq);
-        self.primary.as_deref().is_some_and(has_begun) && requires(Rule::SlicesAreNotServed, self.unapplied.is_none())
+            |primary: &Primary| requires(Rule::ServeAfterEpochStart, primary.epoch_start() <= self.log.applied().seq);
+        self.primary.as_deref().is_some_and(has_begun)
+            && requires(Rule::SlicesAreNotServed, self.log.unapplied().is_none())
     }
 
     /// Whether this replica proposes no change of its in-sync set.
@@ -562,13 +559,13 @@ impl Replica {
     /// The first effect of the epoch, if this replica is its primary.
     #[must_use]
     pub fn epoch_start(&self) -> Option<Seq> {
-        self.primary.as_ref().map(|primary| primary.epoch_start)
+        self.primary.as_ref().map(|primary| primary.epoch_start())
     }
 
     /// Whether this copy has every acknowledged write, because it is in sync by the last record.
     #[must_use]
     pub const fn holds_all(&self) -> bool {
-        matches!(self.role, ReplicaRole::Primary | ReplicaRole::Backup) && self.following.filling.is_none()
+        matches!(self.role, ReplicaRole::Primary | ReplicaRole::Backup) && !self.following.is_scanning()
     }
 
     /// The partition.
@@ -586,31 +583,31 @@ impl Replica {
     /// Whether its history has the effect at `position`. Of applied effects it remembers only the last one's epoch.
     #[must_use]
     pub fn holds(&self, position: Position) -> bool {
-        let is_settled = position.seq < self.applied.seq || position == self.applied;
-        is_settled || self.tail.epoch_at(position.seq) == Some(position.epoch)
+        let is_settled = position.seq < self.log.applied().seq || position == self.log.applied();
+        is_settled || self.log.tail().epoch_at(position.seq) == Some(position.epoch)
     }
 
     /// Its effects that aren't known to be committed, for tests.
     #[cfg(any(test, feature = "sim"))]
     pub fn uncommitted_effects(&self) -> impl Iterator<Item = (Seq, &Arc<crate::store::Effect>)> {
-        self.uncommitted_entries().map(|(seq, entry)| (seq, &entry.effect))
+        self.log.uncommitted_entries().map(|(seq, entry)| (seq, &entry.effect))
     }
 
     /// The last effect that it knows to be committed. It may still be applying those before.
     #[must_use]
     pub fn committed(&self) -> Position {
-        self.unapplied.as_ref().map_or(self.applied, |unapplied| self.tail.position(unapplied.through))
+        self.log.unapplied().map_or(self.log.applied(), |unapplied| self.log.tail().position(unapplied.through))
     }
 
     /// Its last committed effects.
     #[must_use]
     pub const fn ring(&self) -> &Ring {
-        &self.ring
+        self.log.ring()
     }
 
     /// Drops the oldest effect of its ring, and returns the freed bytes.
     pub fn evict_from_ring(&mut self) -> usize {
-        self.ring.evict().unwrap_or(0)
+        self.log.evict_from_ring()
     }
 
     /// From now on it leaves large data that it drops to [`Replica::take_garbage`].
@@ -624,20 +621,25 @@ impl Replica {
         self.table.take_garbage()
     }
 
+    /// The partition as a new write sees it.
+    fn ordered(&self) -> Ordered<'_> {
+        Ordered::new(&self.table, self.log.tail(), self.primary.as_deref().map(|primary| &primary.pending))
+    }
+
     fn bytes(&self) -> usize {
-        self.table.bytes() + self.table.fill_bytes() + self.tail.bytes()
+        self.table.bytes() + self.table.fill_bytes() + self.log.tail().bytes()
     }
 
     fn counters(&self) -> Counters {
         Counters {
             records: self.table.len(),
             bytes: self.bytes(),
-            ring_bytes: self.ring.bytes(),
-            ring_held: self.ring.held(),
-            ring_pushed: self.ring.pushed(),
-            ring_expired: self.ring.expired(),
-            ring_rows: self.ring.rows(),
-            ring_last: self.ring.last(),
+            ring_bytes: self.log.ring().bytes(),
+            ring_held: self.log.ring().held(),
+            ring_pushed: self.log.ring().pushed(),
+            ring_expired: self.log.ring().expired(),
+            ring_rows: self.log.ring().rows(),
+            ring_last: self.log.ring().last(),
             scan_bytes: self.scans_under_way(),
             rotten: self.verifying.rotten(),
             role: self.role,
@@ -688,15 +690,15 @@ impl Replica {
     /// When it became primary, if it is one.
     #[must_use]
     pub fn primary_since(&self) -> Option<Instant> {
-        self.primary.as_ref().map(|primary| primary.since)
+        self.primary.as_ref().map(|primary| primary.since())
     }
 
     /// The lowest version of its own epoch that isn't committed yet, if this replica is the primary.
     #[must_use]
     pub fn first_uncommitted(&self) -> Option<Version> {
         let primary = self.primary.as_ref()?;
-        let first = primary.epoch_start.max(self.applied.seq.next());
-        self.tail.entry(first).map(|entry| entry.effect.first_version())
+        let first = primary.epoch_start().max(self.log.applied().seq.next());
+        self.log.tail().entry(first).map(|entry| entry.effect.first_version())
     }
 
     /// The replica's state.
@@ -706,8 +708,8 @@ impl Replica {
             role: self.role,
             serving: self.is_serving(),
             epoch: self.epoch,
-            applied: self.applied,
-            last: self.tail.last(),
+            applied: self.log.applied(),
+            last: self.log.last(),
             records: self.table.len(),
             bytes: self.bytes(),
             rotten: self.verifying.rotten(),
@@ -717,12 +719,8 @@ impl Replica {
     /// Panics if the replica contradicts itself. This visits all records.
     pub fn check_invariants(&self) {
         self.table.check_invariants();
-        self.tail.check_invariants();
-        self.ring.check_invariants();
-        assert_eq!(self.ring.last(), self.applied.seq, "the ring doesn't end with what is applied");
-        let (base, applied, last) = (self.tail.base(), self.applied, self.tail.last());
-        assert!(base.seq <= applied.seq && applied.seq <= last.seq, "{base} ≤ {applied} ≤ {last} doesn't hold");
-        assert_eq!(self.tail.epoch_at(applied.seq), Some(applied.epoch), "what is applied is not in the tail");
+        self.log.check_invariants();
+        let last = self.log.last();
         assert!(last.epoch <= self.epoch, "an effect of {last} in epoch {}", self.epoch);
         assert_eq!(
             self.role == ReplicaRole::Primary,
@@ -730,15 +728,19 @@ impl Replica {
             "{:?} and its state as primary differ",
             self.role
         );
-        let newest = self.tail.range(Seq::ZERO..=last.seq).map(|(_, entry)| entry.effect.version()).max();
+        let newest = self.log.tail().range(Seq::ZERO..=last.seq).map(|(_, entry)| entry.effect.version()).max();
         assert!(newest.unwrap_or_default() <= self.version_max, "{newest:?} is above {}", self.version_max);
         assert!(self.table.rows_version_max() <= self.version_max, "a row is above {}", self.version_max);
         for stored in self.table.scan(&[], None) {
             assert!(stored.version() <= self.version_max, "{stored:?} has a version above {}", self.version_max);
         }
         match &self.primary {
-            Some(primary) => primary.check_invariants(&self.tail, applied.seq),
-            None => assert_eq!(base, applied, "a replica that isn't primary retains what is applied"),
+            Some(primary) => primary.check_invariants(&self.log),
+            None => assert_eq!(
+                self.log.tail().base(),
+                self.log.applied(),
+                "a replica that isn't primary retains what is applied"
+            ),
         }
     }
 
@@ -748,47 +750,42 @@ impl Replica {
         self.step_down(out);
         self.interrupt_reconciliation(true, out);
         self.may_be_partial |= epoch.is_forced_after(self.epoch);
-        if epoch.is_forced_after(self.epoch) && self.following.filling.take().is_some() {
+        if epoch.is_forced_after(self.epoch) && self.following.abandon_scan() {
             // No in-sync copy has survived, so this learner may become primary with what it has. No node will fill it
             // further.
             self.table.end_scan();
         }
-        (self.epoch, self.unapplied) = (epoch, None);
-        self.following.fence(self.applied.seq);
+        self.epoch = epoch;
+        self.log.cancel_slices();
+        self.following.fence(self.log.applied().seq);
         self.verifying.end_round();
     }
 
     /// Whether the new record makes this replica the only copy of a lost partition, and it is empty.
     fn is_begun_anew(&self) -> bool {
-        let holds_nothing = self.primary.is_none() && self.tail.last() == Position::ZERO;
+        let holds_nothing = self.primary.is_none() && self.log.last() == Position::ZERO;
         holds_nothing && self.record.in_sync.len() == 1 && self.record.change > ChangeNumber::ZERO.next()
     }
 
     /// Starts a new history after `base`.
     fn number_from(&mut self, base: Position) {
-        self.break_tap();
-        (self.applied, self.history) = (base, History::default());
-        self.tail.reset(base);
-        self.ring.reset(base.seq, None);
+        self.tap.break_off();
+        self.log.restart_after(base, History::default());
         self.following.detach(base.seq);
     }
 
     /// Drops everything, because this replica isn't a copy any more.
     fn become_none(&mut self) {
         self.role = ReplicaRole::None;
-        self.break_tap();
+        self.tap.break_off();
         self.table.clear();
         self.verifying.clear();
-        (self.applied, self.history, self.leads_since) = (Position::ZERO, History::default(), None);
-        (self.version_max, self.unapplied, self.committed_own) = (Version::ZERO, None, Position::ZERO);
-        self.tail.reset(Position::ZERO);
-        self.ring.reset(Seq::ZERO, None);
-        (self.following.filling, self.following.is_filled) = (None, false);
-        self.applied_version = Version::ZERO;
-        (self.kept, self.reconciliation) = (None, None);
-        self.unsure = None;
-        // Remember the primary, whose first message may be faster than the record that makes this replica a copy.
-        self.following.detach(Seq::ZERO);
+        self.log.clear(Position::ZERO, History::default());
+        self.version_max = Version::ZERO;
+        self.following.clear();
+        self.reserve = Reserve::default();
+        self.reconciliation = None;
+        self.in_doubt = InDoubtWrites::default();
     }
 }
 
@@ -866,6 +863,12 @@ impl ReplicaOptions {
         if level >= Level::THIRD { 2 * self.step_records } else { usize::MAX }
     }
 
+    /// The limit of a tail: a primary's uncommitted effects, and one start for each epoch. A peer that sends more is
+    /// faulty.
+    fn tail_entries_max(&self) -> usize {
+        self.tail_effects_max.saturating_mul(2).saturating_add(1024 + 8 * limits::RUN_KEYS_MAX)
+    }
+
     fn is_large(&self, table: &Table) -> bool {
         table.bytes() >= self.large_table_bytes
     }
@@ -889,7 +892,7 @@ impl Replica {
     /// The last effect, committed or not; `None` without a copy.
     #[must_use]
     pub fn last_held(&self) -> Option<Position> {
-        (self.role != ReplicaRole::None).then(|| self.tail.last())
+        (self.role != ReplicaRole::None).then(|| self.log.last())
     }
 
     /// Takes the copy. It includes effects that aren't known to be committed, because they may have been, and no node
@@ -897,7 +900,7 @@ impl Replica {
     pub fn take_copy(&mut self) -> Option<KeptCopy> {
         let last = self.last_held()?;
         self.interrupt_reconciliation(false, &mut Vec::new());
-        for (_, entry) in self.tail.range(self.applied.seq.next()..=last.seq) {
+        for (_, entry) in self.log.tail().range(self.log.applied().seq.next()..=last.seq) {
             if is_enforced(Rule::KeptCopiesHaveAckedWrites) {
                 self.table.apply(entry.received, &entry.effect);
             }

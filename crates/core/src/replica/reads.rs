@@ -2,17 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
-use std::sync::Arc;
 
 use jumpgate_types::api::{Key, Value};
+use jumpgate_types::base::Instant;
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
-use jumpgate_types::base::{Instant, Seq, touch};
 
 use super::{NotServing, Replica, ReplicaRole};
-use crate::store::{Effect, Record, Stored, Table};
-
-/// A backup with more uncommitted effects refuses reads instead of searching all of them.
-const PENDING_LOOKED_AT_MAX: usize = 16;
+use crate::store::{Record, Stored, Table};
 
 impl Replica {
     /// The committed value of `key`. This is linearizable if the caller has a lease for the partition.
@@ -33,7 +29,7 @@ impl Replica {
 
     /// The answer to a read that has found `record`.
     fn tell(&self, now: Instant, key: &Key, record: Option<&Stored>) -> Result<Option<Value>, NotServing> {
-        if !self.is_serving() || self.is_rotten(key) {
+        if !self.is_serving() || self.verifying.is_rotten(&self.table, key) {
             return Err(NotServing);
         }
         match record {
@@ -50,12 +46,14 @@ impl Replica {
     /// If this isn't a complete backup, or an effect on the key may be uncommitted. Also if only the primary can
     /// decide: whether a record has expired, and what a damaged one should be.
     pub fn read_backup(&self, now: Instant, key: &Key) -> Result<Option<Value>, NotServing> {
-        let is_whole = self.role == ReplicaRole::Backup && self.following.filling.is_none();
+        let is_whole = self.role == ReplicaRole::Backup && !self.following.is_scanning();
         let is_newest = self.record.change == self.heard && self.record.epoch == self.epoch;
         if forbids(Rule::LeaderReadsInSync, !is_whole) || !is_newest {
             return Err(NotServing);
         }
-        if forbids(Rule::LeaderReadsCommitted, self.may_be_pending(key)) || self.is_rotten(key) {
+        if forbids(Rule::LeaderReadsCommitted, self.log.may_be_pending(key))
+            || self.verifying.is_rotten(&self.table, key)
+        {
             return Err(NotServing);
         }
         match self.table.read(key) {
@@ -64,11 +62,6 @@ impl Replica {
             Some(_) => Ok(self.read_applied(now, key, false)),
             None => Ok(None),
         }
-    }
-
-    /// Whether an effect on `key` may be uncommitted.
-    fn may_be_pending(&self, key: &Key) -> bool {
-        self.uncommitted() > PENDING_LOOKED_AT_MAX || self.last_uncommitted(key).is_some()
     }
 
     /// A committed value of `key`, marked as stale. It may have been replaced since.
@@ -82,7 +75,7 @@ impl Replica {
             let read = self.read_degraded(now, key)?;
             return Ok(read.map(|value| Value { degraded: false, ..value }));
         }
-        if self.holds_all() && !self.is_rotten(key) && !self.may_be_pending(key) {
+        if self.holds_all() && !self.verifying.is_rotten(&self.table, key) && !self.log.may_be_pending(key) {
             Ok(self.read_applied(now, key, true))
         } else {
             Err(NotServing)
@@ -99,12 +92,12 @@ impl Replica {
             return Err(NotServing);
         }
         let mut newest = Table::default();
-        let table = match self.last_uncommitted(key) {
+        let table = match self.log.last_uncommitted(key) {
             Some((received, effect)) => {
                 newest.apply(received, &effect);
                 &newest
             }
-            None if self.is_rotten(key) => return Err(NotServing),
+            None if self.verifying.is_rotten(&self.table, key) => return Err(NotServing),
             None => &self.table,
         };
         let record = table.read(key).filter(|record| !record.is_expired(now));
@@ -116,7 +109,7 @@ impl Replica {
     #[must_use]
     pub fn uncommitted_records(&self, now: Instant) -> BTreeMap<Key, Option<Stored>> {
         let mut records = BTreeMap::new();
-        for (_, entry) in self.uncommitted_entries() {
+        for (_, entry) in self.log.uncommitted_entries() {
             for effect in entry.effect.unpacked().iter().chain([&*entry.effect]) {
                 let Some(key) = effect.key() else { continue };
                 if key.whole_database().is_some() {
@@ -157,8 +150,6 @@ impl Replica {
 
 /// How many uncommitted effects are prefetched before a message is handled. A commit of more prefetches its own.
 const FIRST_EFFECTS: usize = 2;
-/// With fewer effects there is little to gain, and more don't fit into the cache.
-const EFFECTS_TOGETHER: std::ops::Range<u64> = 4..512;
 
 impl Replica {
     /// Prefetches the records of several keys, each with its replica.
@@ -171,27 +162,7 @@ impl Replica {
 
     /// The keys of the first uncommitted effects.
     pub fn first_uncommitted_keys(&self) -> impl Iterator<Item = &Key> {
-        let entries = self.uncommitted_entries().take(FIRST_EFFECTS);
+        let entries = self.log.uncommitted_entries().take(FIRST_EFFECTS);
         entries.filter_map(|(_, entry)| entry.effect.key())
-    }
-
-    /// Prefetches for the effects up to `point`, which are about to be applied.
-    pub(super) fn prefetch_through(&self, point: Seq) {
-        let count = point.0.saturating_sub(self.applied.seq.0);
-        if count < EFFECTS_TOGETHER.start {
-            return;
-        }
-        let last = Seq(self.applied.seq.0 + count.min(EFFECTS_TOGETHER.end));
-        let effects = || self.tail.range(self.applied.seq.next()..=last).map(|(_, entry)| &*entry.effect);
-        let tables: Vec<(&Table, &Key)> = effects().filter_map(|effect| Some((&self.table, effect.key()?))).collect();
-        // Load the values, and the effects that they will push out of the ring: another thread wrote most of them.
-        black_box(effects().filter_map(Effect::value).fold(0, |sum, value| sum ^ touch(value)));
-        black_box(
-            self.ring.oldest(tables.len()).fold(0, |sum, effect| sum ^ effect.bytes() ^ Arc::strong_count(effect)),
-        );
-        Table::prefetch(&tables);
-        if let Some(recent) = self.table.recent() {
-            recent.prefetch(effects().filter_map(|effect| Some(effect.dedup_entry()?.once)));
-        }
     }
 }

@@ -19,10 +19,12 @@ use jumpgate_types::api::{Database, Error, Idempotency, Key, KeySpace, Response}
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, RequestId, Version, limits};
 use jumpgate_types::redis::{Attempt, Run, RunReplies};
-use rustc_hash::FxHashSet;
 
+use super::collections::plan_rows;
+use super::ordered::{Current, Decided};
+use super::packed_runs::plan_pieces;
+use super::pending::newest_rows;
 use super::primary::Answer;
-use super::writes::{Current, Decided};
 use super::{NotServing, Output, Replica};
 use crate::store::{Effect, Recalled, Record, StoredRun};
 
@@ -30,8 +32,6 @@ use crate::store::{Effect, Recalled, Record, StoredRun};
 const REPLY_BYTES_MAX: usize = 128 << 20;
 /// A run that meets more expired keys only deletes these, and is sent again.
 const EXPIRED_MAX: usize = 2048;
-/// A flush ends so many holds, the oldest of each gateway first. Further ones are those of pops that are being answered.
-const FLUSHED_HOLDS_MAX: usize = 256;
 /// Without a quorum, a collection with more uncommitted rows can't be read.
 const DEGRADED_ROWS_MAX: usize = 8192;
 /// A page of keys ends after this many bytes.
@@ -97,45 +97,6 @@ impl Reads {
     }
 }
 
-/// Keys that neither expire nor are evicted, because an unfinished draft has read them.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Pins {
-    /// A run has the partition's turn, and pins what it reads.
-    pub(super) is_turn: bool,
-    keys: FxHashSet<Key>,
-    has_all: bool,
-    /// An expired key was passed over.
-    has_held_back: bool,
-}
-
-impl Pins {
-    pub(super) const fn has_all(&self) -> bool {
-        self.has_all
-    }
-
-    pub(super) fn has(&self, key: &[u8]) -> bool {
-        self.has_all || !self.keys.is_empty() && self.keys.contains(key)
-    }
-
-    /// Whether the expired `key` must stay for now.
-    pub(super) fn hold_back(&mut self, key: &Key) -> bool {
-        let is_pinned = self.has(key.as_bytes());
-        self.has_held_back |= is_pinned;
-        is_pinned
-    }
-
-    /// Pins `key`, or all keys.
-    fn add(&mut self, key: Option<&Key>) {
-        if !is_enforced(Rule::TurnsPinTheirKeys) {
-            return;
-        }
-        match key.filter(|_| self.keys.len() < limits::RUN_KEYS_MAX) {
-            Some(key) => drop(self.keys.insert(key.clone())),
-            None => self.has_all = true,
-        }
-    }
-}
-
 // ---- reading --------------------------------------------------------------------------------------------------------
 
 impl Replica {
@@ -149,8 +110,8 @@ impl Replica {
             _ if reads.view == ReadView::Degraded => self.query_degraded(query, reads)?,
             Query::Read(key) => {
                 let found = self.look_up(key, reads);
-                let is_stored = reads.view != ReadView::Ordered || self.last_ordered(key).is_none();
-                if found.is_some() && is_stored && self.is_rotten(key) {
+                let is_stored = reads.view != ReadView::Ordered || self.ordered().last_on(key).is_none();
+                if found.is_some() && is_stored && self.verifying.is_rotten(&self.table, key) {
                     return Err(NotServing);
                 }
                 let ttl = |at: Instant| Ttl::Read(at.0.saturating_sub(reads.clock.base().0).div_ceil(1_000_000));
@@ -160,11 +121,12 @@ impl Replica {
                     ttl: expires_at.map(ttl),
                 }))
             }
-            Query::Rows(id) if self.has_rotten_rows(*id) => return Err(NotServing),
+            Query::Rows(id) if self.verifying.has_rotten_rows(&self.table, *id) => return Err(NotServing),
             Query::Rows(id) => {
                 // Its head has changed with them, so the draft knows if they are uncommitted.
-                let pending = self.pending_rows(*id).filter(|_| reads.view == ReadView::Ordered);
-                Found::Rows(pending.or_else(|| self.table.rows(*id)).cloned())
+                let rows =
+                    if reads.view == ReadView::Ordered { self.ordered().rows(*id) } else { self.table.rows(*id) };
+                Found::Rows(rows.cloned())
             }
             Query::Size(key) => {
                 let found = self.look_up(key, reads);
@@ -173,7 +135,7 @@ impl Replica {
             Query::IdleMicros(key) => {
                 // To ask for the last use is no use.
                 reads.keys.retain(|used| used != key);
-                let stored = self.table.read(key).filter(|_| self.last_ordered(key).is_none());
+                let stored = self.table.read(key).filter(|_| self.ordered().last_on(key).is_none());
                 let now = reads.clock.unix_micros;
                 Found::Number(stored.map_or(0, |stored| now.saturating_sub(stored.used().unix_micros_near(now))))
             }
@@ -201,10 +163,12 @@ impl Replica {
             Query::Version(key) => {
                 Ok(Found::Number(self.read_degraded(reads.clock.now, key)?.map_or(0, |value| value.version.0)))
             }
-            Query::Rows(id) if !self.has_rotten_rows(*id) => {
+            Query::Rows(id) if !self.verifying.has_rotten_rows(&self.table, *id) => {
                 // Each read applies them again.
-                match self.uncommitted_rows(*id).iter().map(|changes| changes.count()).sum::<usize>() {
-                    count if count <= DEGRADED_ROWS_MAX => Ok(Found::Rows(Some(self.newest_rows(*id)))),
+                match self.log.uncommitted_rows(*id).iter().map(|changes| changes.count()).sum::<usize>() {
+                    count if count <= DEGRADED_ROWS_MAX => {
+                        Ok(Found::Rows(Some(newest_rows(&self.table, &self.log, *id))))
+                    }
                     _ => Err(NotServing),
                 }
             }
@@ -214,7 +178,7 @@ impl Replica {
 
     /// The value of `key`, unless it has expired.
     fn look_up(&mut self, key: &Key, reads: &mut Reads) -> Option<Current> {
-        let ordered = self.last_ordered(key).filter(|_| reads.view == ReadView::Ordered);
+        let ordered = self.ordered().last_on(key).filter(|_| reads.view == ReadView::Ordered);
         reads.is_pending |= ordered.is_some();
         let found = match ordered {
             Some(entry) => Current::of_record(Record::of(entry.received, &entry.effect)?),
@@ -240,7 +204,7 @@ impl Replica {
 
     fn pin_for_turn(&mut self, key: Option<&Key>, reads: &Reads) {
         if let Some(primary) =
-            self.primary.as_mut().filter(|primary| primary.pins.is_turn && reads.view == ReadView::Ordered)
+            self.primary.as_mut().filter(|primary| primary.pins.is_turn() && reads.view == ReadView::Ordered)
         {
             primary.pins.add(key);
         }
@@ -253,9 +217,9 @@ impl Replica {
         };
         let prefix = database.prefix();
         let keys: Vec<&Key> = primary.pending.keys().filter(|key| key.as_bytes().starts_with(&prefix)).collect();
-        let is_flushed = primary.pending.contains_key(&Key::all_of(database));
+        let is_flushed = primary.pending.has_flush(database);
         reads.is_pending |= is_flushed || !keys.is_empty();
-        reads.work += primary.pending.len() / 16;
+        reads.work += primary.pending.keys().len() / 16;
         (keys, is_flushed)
     }
 
@@ -265,7 +229,7 @@ impl Replica {
         self.pin_for_turn(None, reads);
         let (pending, is_flushed) = self.pending_in(database, reads);
         reads.work += pending.len();
-        let ordered = pending.iter().filter(|key| self.held_version(key).is_some()).count() as u64;
+        let ordered = pending.iter().filter(|key| self.ordered().held_version(key).is_some()).count() as u64;
         if is_flushed {
             return ordered;
         }
@@ -284,7 +248,7 @@ impl Replica {
         while let Some(stored) = records.next_if(|_| visited < count.max(1) && bytes < PAGE_BYTES_MAX) {
             let key = reached.insert(stored.key());
             (visited, bytes) = (visited + 1, bytes + key.as_bytes().len());
-            match pending.is_empty() || self.last_ordered(key).is_none() {
+            match pending.is_empty() || self.ordered().last_on(key).is_none() {
                 true if stored.is_expired(now) => self.note_expired(key, reads),
                 true => keys.push(key.clone()),
                 false => {}
@@ -297,7 +261,7 @@ impl Replica {
             is_between && key.as_bytes().starts_with(prefix.as_bytes())
         };
         for key in pending.into_iter().filter(is_covered) {
-            let found = self.find(now, key);
+            let found = self.ordered().find(now, key);
             keys.extend(found.version.map(|_| key.clone()));
             if found.has_run_out {
                 self.note_expired(key, reads);
@@ -316,7 +280,7 @@ impl Replica {
 impl Replica {
     /// From now on, what a draft reads neither expires nor is evicted. The shard lets no other write in.
     pub fn begin_turn(&mut self) {
-        self.primary.iter_mut().for_each(|primary| primary.pins.is_turn = true);
+        self.primary.iter_mut().for_each(|primary| primary.pins.begin_turn());
     }
 
     /// The same for what a finished draft has read. Keys that it has only listed or counted stay too, if it `fits` without
@@ -331,7 +295,7 @@ impl Replica {
 
     /// Ends [`Self::begin_turn`] and [`Self::pin`].
     pub fn unpin(&mut self) {
-        if self.primary.as_mut().is_some_and(|primary| std::mem::take(&mut primary.pins).has_held_back) {
+        if self.primary.as_mut().is_some_and(|primary| primary.pins.release()) {
             self.table.rearm_expiry();
         }
     }
@@ -343,9 +307,11 @@ impl Replica {
     /// Whether a run that may write can be executed without [`Self::answer_repeat`]. This is the usual case.
     #[must_use]
     pub fn is_ready_for(&self, idempotency: &Idempotency) -> bool {
-        let is_pending =
-            self.primary.as_ref().is_some_and(|primary| primary.pending_dedup.contains_key(&idempotency.key));
-        let is_new = !is_pending && self.unsure.is_none() && self.table.recall(idempotency).is_none();
+        let is_pending = self
+            .primary
+            .as_ref()
+            .is_some_and(|primary| primary.pending.with_idempotency_key(&idempotency.key).is_some());
+        let is_new = !is_pending && self.in_doubt.is_empty() && self.table.recall(idempotency).is_none();
         is_new && self.table.reply_bytes() < REPLY_BYTES_MAX && self.check_writable().is_ok()
     }
 
@@ -358,10 +324,10 @@ impl Replica {
         run: &Run,
         out: &mut Vec<Output>,
     ) -> bool {
-        let seq = self.primary.as_ref().and_then(|primary| primary.pending_dedup.get(&idempotency.key));
-        if let Some(Effect::Run { run, .. }) = seq.and_then(|seq| self.tail.entry(*seq)).map(|entry| &*entry.effect) {
+        let pending = self.ordered().with_idempotency_key(&idempotency.key);
+        if let Some(Effect::Run { run, .. }) = pending.map(|entry| &*entry.effect) {
             let replies = RunReplies { replies: Arc::clone(&run.replies), ..RunReplies::default() };
-            self.answer_once_committed(self.tail.last().seq, request, Answer::Run(replies));
+            self.answer_once_committed(self.log.last().seq, request, Answer::Run(replies));
             return true;
         }
         let result = match self.table.recall(idempotency) {
@@ -373,7 +339,7 @@ impl Replica {
             Some(Recalled::Settled) if is_enforced(Rule::SettledRunsAreRefused) => {
                 Err(Error::OutcomeUnknown("its gateway doesn't wait for this attempt any more".to_owned()))
             }
-            _ if self.maybe_admit_doubt(request, idempotency, out) => return true,
+            _ if self.in_doubt.maybe_answer(request, idempotency, out) => return true,
             _ => match self.check_writable().and_then(|()| self.check_reply_bytes(now, idempotency, run)) {
                 Ok(()) => return false,
                 Err(error) => Err(error),
@@ -401,7 +367,7 @@ impl Replica {
         let replies = RunReplies { replies: Arc::new(replies), hits, misses, ..RunReplies::default() };
         let has_met_too_many = reads.expired.len() > EXPIRED_MAX;
         for key in std::mem::take(&mut reads.expired) {
-            if self.find(now, &key).has_run_out && (!has_met_too_many || self.check_writable().is_ok()) {
+            if self.ordered().find(now, &key).has_run_out && (!has_met_too_many || self.check_writable().is_ok()) {
                 self.order_expiry(now, key, unix_micros);
             }
             reads.is_pending = true;
@@ -416,8 +382,8 @@ impl Replica {
         let is_repeat = forbids(Rule::RepeatsAreRemembered, matches!(attempt, Attempt::Repeat | Attempt::LookUp));
         let flushed = run.key.space().database().filter(|_| is_flushed);
         let is_packed = !pieces.is_empty();
-        let mut effects = self.plan_run(now, reads.clock, flushed, Self::plan_rows(now, &rows), changes);
-        effects.extend(Self::plan_pieces(reads.clock, pieces));
+        let mut effects = self.plan_run(now, reads.clock, flushed, plan_rows(now, &rows), changes);
+        effects.extend(plan_pieces(reads.clock, pieces));
         let stored = idempotency.filter(|_| is_repeat || !effects.is_empty() || !published.is_empty());
         let stored_run = |once: Idempotency| match attempt {
             // It has removed expired fields, under a key of the primary's. Nobody will repeat that.
@@ -426,27 +392,36 @@ impl Replica {
         };
         match stored.and_then(stored_run) {
             Some(run) => {
-                let (mut version, bytes_before) = (self.next_version(unix_micros), self.tail.bytes());
+                let (mut version, bytes_before) = (self.next_version(unix_micros), self.log.tail().bytes());
                 // A flush removes the rows of its database by itself, and a packed run has its drops.
                 let finds_drops = flushed.is_none() && !is_packed;
-                let dropped = self.dropped_by(effects.iter().map(|it| &it.effect).filter(|_| finds_drops));
-                let before_rows =
-                    Version(version.0 + effects.iter().take_while(|it| it.effect.row_count() == 0).count() as u64);
+                let dropped =
+                    self.ordered().dropped_by(effects.iter().map(|decided| &decided.effect).filter(|_| finds_drops));
+                let before_rows = Version(
+                    version.0 + effects.iter().take_while(|decided| decided.effect.row_count() == 0).count() as u64,
+                );
                 self.append_alone(now, Effect::Run { version, count: effects.len() as u16, run, published });
                 for Decided { mut effect, since } in effects {
                     version = effect.number_after(version);
                     self.append_alone(since, effect);
                 }
                 self.append_drops(now, dropped);
-                self.note_pending_rows(before_rows, rows);
-                if is_packed {
-                    self.note_packed_run();
+                if let Some(primary) = &mut self.primary {
+                    let step_records = self.options.step_records;
+                    primary.pending.keep_rows(
+                        before_rows,
+                        rows,
+                        &self.log,
+                        &mut self.table,
+                        &self.verifying,
+                        step_records,
+                    );
+                    if is_packed {
+                        primary.note_packed_run(self.log.last().seq, self.version_max);
+                    }
+                    primary.note_run_size(self.log.last().seq, self.log.tail().bytes() - bytes_before);
                 }
-                let bytes = self.tail.bytes() - bytes_before;
-                if let Some(primary) = self.primary.as_mut().filter(|_| bytes > limits::LONG_BYTES) {
-                    primary.long_run = (self.tail.last().seq, bytes);
-                }
-                self.answer_once_committed(self.tail.last().seq, request, Answer::Run(replies));
+                self.answer_once_committed(self.log.last().seq, request, Answer::Run(replies));
             }
             None => {
                 let is_pending = forbids(Rule::RepliesAwaitWhatTheySaw, reads.is_pending && self.uncommitted() > 0);
@@ -454,17 +429,6 @@ impl Replica {
             }
         }
         self.stream_soon(now, out);
-    }
-
-    /// The keys of the holds whose jobs would go back into `database`.
-    fn holds_of(&self, database: Database) -> Vec<Key> {
-        let prefix = Key::holds_of(KeySpace::Database(database));
-        let pending = self.primary.iter().flat_map(|primary| primary.pending.keys());
-        let mut keys: Vec<Key> = pending.filter(|key| key.as_bytes().starts_with(&prefix)).cloned().collect();
-        keys.extend(self.table.scan(&prefix, None).take(FLUSHED_HOLDS_MAX).map(|stored| stored.key()));
-        keys.sort_unstable();
-        keys.dedup();
-        keys.into_iter().filter(|key| self.held_version(key).is_some()).take(FLUSHED_HOLDS_MAX).collect()
     }
 
     /// The effects of a draft, still without their versions.
@@ -482,7 +446,7 @@ impl Replica {
         let mut effects = Vec::with_capacity(changes.len());
         effects.extend(flushed.map(|database| delete(Key::all_of(database))));
         if let Some(database) = flushed {
-            effects.extend(self.holds_of(database).into_iter().map(delete));
+            effects.extend(self.ordered().holds_of(database).into_iter().map(delete));
         }
         effects.extend(rows);
         for (key, state) in changes {
@@ -491,7 +455,7 @@ impl Replica {
                     let expires_at = ttl.map(|ttl| clock.base() + Duration::from_millis(ttl.ms()));
                     effects.push(Current { bytes: value, content_type, expires_at, version }.to_effect(now, key, None));
                 }
-                None if flushed.is_none() && self.held_version(&key).is_some() => effects.push(delete(key)),
+                None if flushed.is_none() && self.ordered().held_version(&key).is_some() => effects.push(delete(key)),
                 None => self.note_passing(&key),
             }
         }

@@ -16,10 +16,9 @@ use jumpgate_types::api::{CollectionId, ContentType, Key};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, Level};
 
-use super::collections::rows_named_by;
-use super::writes::{Current, Decided};
+use super::ordered::{Current, Decided, Ordered, rows_named_by};
 use super::{Damage, Fault, Output, Replica};
-use crate::store::{Effect, Step, Stored};
+use crate::store::{Effect, Step, Stored, Table};
 
 /// The pause between two steps.
 const STEP_EVERY: Duration = Duration::from_millis(1);
@@ -45,9 +44,31 @@ pub(super) struct Salvage {
 impl Salvage {
     /// Notes an ordered effect. It may rename a head to a key that was read already.
     pub(super) fn note(&mut self, effect: &Effect) {
-        let Some(id) = rows_named_by(effect) else { return effect.unpacked().iter().for_each(|it| self.note(it)) };
+        let Some(id) = rows_named_by(effect) else {
+            return effect.unpacked().iter().for_each(|change| self.note(change));
+        };
         self.headless.iter_mut().for_each(|headless| _ = headless.remove(&id));
         self.written.extend(effect.key().filter(|_| is_enforced(Rule::SalvageFollowsMovedHeads)).cloned());
+    }
+
+    /// Reads the next records. Returns the keys whose heads may not fit their rows.
+    fn find_suspects(&mut self, table: &Table, step_records: usize) -> BTreeSet<Key> {
+        let after = self.after.take();
+        let mut suspects = std::mem::take(&mut self.written);
+        let mut step = Step::of(table.scan(&[], after.as_ref()), step_records);
+        for stored in step.by_ref().filter(|stored: &&Stored| stored.content_type().is_some()) {
+            let (Some(headless), Some((id, named))) = (&mut self.headless, stored.rows()) else { continue };
+            if !stored.is_sound() {
+                // It may name any rows once it is repaired.
+                headless.clear();
+            } else if table.rows(id).map(Rows::sum) != Some(named.sum) {
+                suspects.insert(stored.key());
+            }
+            headless.remove(&id);
+            self.twins.extend(self.heads.insert(id, stored.key()).map(|other| [other, stored.key()]));
+        }
+        self.after = step.reached();
+        suspects
     }
 }
 
@@ -74,21 +95,23 @@ impl Replica {
     /// Does the next step, if it is due.
     pub(super) fn maybe_salvage(&mut self, now: Instant, unix_micros: u64, out: &mut Vec<Output>) {
         let is_due = self.salvage_at() <= now;
-        let Some(mut salvage) = self.primary.as_mut().and_then(|it| it.salvage.take_if(|_| is_due)) else { return };
+        let Some(mut salvage) = self.primary.as_mut().and_then(|primary| primary.salvage.take_if(|_| is_due)) else {
+            return;
+        };
         if salvage.headless.is_none() {
             salvage.headless = Some(self.table.collection_ids().collect());
-            self.uncommitted_entries().for_each(|(_, entry)| salvage.note(&entry.effect));
+            self.log.uncommitted_entries().for_each(|(_, entry)| salvage.note(&entry.effect));
         }
-        let suspects = self.find_suspects(&mut salvage);
+        let suspects = salvage.find_suspects(&self.table, self.options.step_records);
         for twins in std::mem::take(&mut salvage.twins) {
-            let Some((older, newer)) = self.sort_twins(now, twins) else { continue };
+            let Some((older, newer)) = sort_twins(self.ordered(), now, twins) else { continue };
             salvage.heads.values_mut().filter(|key| **key == older).for_each(|key| key.clone_from(&newer));
             let version = self.next_version(unix_micros);
             self.append_alone(now, Effect::Delete { key: older, version, expired: false, marked: None });
             salvage.has_found = true;
         }
         for key in suspects {
-            let Some((head, id)) = self.partial_head(now, &key) else { continue };
+            let Some((head, id)) = partial_head(self.ordered(), now, &key) else { continue };
             self.mend(now, unix_micros, &key, head, id);
             salvage.has_found = true;
             out.push(Output::Damage(Damage { fault: Fault::Partial, key: Some(key), repaired_from: None }));
@@ -98,50 +121,14 @@ impl Replica {
             self.primary.iter_mut().for_each(|primary| primary.salvage = Some(std::mem::take(&mut salvage)));
         } else {
             // Its changes aren't committed yet.
-            self.may_be_partial = salvage.has_found || salvage.headless.as_ref().is_some_and(|it| !it.is_empty());
+            self.may_be_partial =
+                salvage.has_found || salvage.headless.as_ref().is_some_and(|headless| !headless.is_empty());
             for key in salvage.headless.into_iter().flatten().map(Key::all_rows_of) {
                 let version = self.next_version(unix_micros);
                 self.append_alone(now, Effect::Delete { key, version, expired: false, marked: None });
             }
         }
         self.stream_and_commit(now, out);
-    }
-
-    /// Reads the next records. Returns the keys whose heads may not fit their rows.
-    fn find_suspects(&self, salvage: &mut Salvage) -> BTreeSet<Key> {
-        let (after, mut suspects) = (salvage.after.take(), std::mem::take(&mut salvage.written));
-        let mut step = Step::of(self.table.scan(&[], after.as_ref()), self.options.step_records);
-        for stored in step.by_ref().filter(|stored: &&Stored| stored.content_type().is_some()) {
-            let (Some(headless), Some((id, named))) = (&mut salvage.headless, stored.rows()) else { continue };
-            if !stored.is_sound() {
-                // It may name any rows once it is repaired.
-                headless.clear();
-            } else if self.table.rows(id).map(Rows::sum) != Some(named.sum) {
-                suspects.insert(stored.key());
-            }
-            headless.remove(&id);
-            salvage.twins.extend(salvage.heads.insert(id, stored.key()).map(|other| [other, stored.key()]));
-        }
-        salvage.after = step.reached();
-        suspects
-    }
-
-    /// The key of the older head and that of the newer one, if both still name the same rows.
-    fn sort_twins(&self, now: Instant, [one, other]: [Key; 2]) -> Option<(Key, Key)> {
-        let named = |key: &Key| {
-            let head = self.current(now, key)?;
-            Some((Head::rows_of(key.space(), head.content_type.as_ref(), &head.bytes)?.0, head.version))
-        };
-        let ((id, version), (other_id, other_version)) = (named(&one)?, named(&other)?);
-        (id == other_id).then_some(if version < other_version { (one, other) } else { (other, one) })
-    }
-
-    /// The last ordered head of `key` and the id that it names, if it doesn't fit these rows.
-    fn partial_head(&self, now: Instant, key: &Key) -> Option<(Current, CollectionId)> {
-        let head = self.current(now, key)?;
-        let (id, named) = Head::rows_of(key.space(), head.content_type.as_ref(), &head.bytes)?;
-        let rows = self.pending_rows(id).or_else(|| self.table.rows(id));
-        (rows.map(Rows::sum) != Some(named.sum)).then_some((head, id))
     }
 
     /// Orders a head that fits the rows that are left, or the delete of its key if there are none. A string with holes is
@@ -161,4 +148,21 @@ impl Replica {
         };
         self.append_alone(since, effect);
     }
+}
+
+/// The key of the older head and that of the newer one, if both still name the same rows.
+fn sort_twins(ordered: Ordered<'_>, now: Instant, [one, other]: [Key; 2]) -> Option<(Key, Key)> {
+    let named = |key: &Key| {
+        let head = ordered.current(now, key)?;
+        Some((Head::rows_of(key.space(), head.content_type.as_ref(), &head.bytes)?.0, head.version))
+    };
+    let ((id, version), (other_id, other_version)) = (named(&one)?, named(&other)?);
+    (id == other_id).then_some(if version < other_version { (one, other) } else { (other, one) })
+}
+
+/// The last ordered head of `key` and the id that it names, if it doesn't fit these rows.
+fn partial_head(ordered: Ordered<'_>, now: Instant, key: &Key) -> Option<(Current, CollectionId)> {
+    let head = ordered.current(now, key)?;
+    let (id, named) = Head::rows_of(key.space(), head.content_type.as_ref(), &head.bytes)?;
+    (ordered.rows(id).map(Rows::sum) != Some(named.sum)).then_some((head, id))
 }

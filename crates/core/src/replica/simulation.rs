@@ -166,8 +166,8 @@ impl World {
         input(&mut node.replica, self.now + node.clock, self.now.0 / 1000, &mut out);
         node.replica.check_invariants();
         let events = committed_since(&node.replica, before);
-        let (base, last) = (node.replica.tail.base().seq, node.replica.tail.last().seq);
-        let entries: Vec<_> = node.replica.tail.range(base..=last).map(|(_, entry)| entry.clone()).collect();
+        let (base, last) = (node.replica.log.tail().base().seq, node.replica.log.tail().last().seq);
+        let entries: Vec<_> = node.replica.log.tail().range(base..=last).map(|(_, entry)| entry.clone()).collect();
         let serves_latest = node.replica.is_serving() && node.replica.epoch == latest;
         let epoch = node.replica.epoch;
         events.iter().for_each(|event| self.committed(epoch, event));
@@ -528,7 +528,7 @@ impl World {
     fn newest(&self, slot: Slot, key: &Key) -> Option<Version> {
         let replica = &self.nodes[slot.index()].replica;
         let stored = replica.table.read(key).map(Stored::version);
-        let entries = replica.tail.range(replica.tail.base().seq..=replica.tail.last().seq);
+        let entries = replica.log.tail().range(replica.log.tail().base().seq..=replica.log.tail().last().seq);
         let ordered = entries.filter(|(_, entry)| changes(&entry.effect, key)).map(|(_, entry)| entry);
         stored.max(ordered.map(|entry| entry.effect.version()).max())
     }
@@ -536,7 +536,7 @@ impl World {
     /// Checks what must hold after every step.
     fn check(&mut self) {
         for node in self.nodes.iter().filter(|node| node.up) {
-            let Position { epoch, seq } = node.replica.applied;
+            let Position { epoch, seq } = node.replica.log.applied();
             let known = *self.applied.entry(seq).or_insert(epoch);
             assert_eq!(known, epoch, "{} applied {epoch}.{seq}, another {known}.{seq}", node.id);
         }
@@ -593,14 +593,14 @@ impl World {
         record.in_sync == SlotSet::first(self.nodes.len())
             && self.proposals.is_empty()
             && self.nodes.iter().all(|node| {
-                let tail = &node.replica.tail;
+                let tail = node.replica.log.tail();
                 node.up
                     && node.log_seen == self.log.len()
-                    && node.replica.applied == tail.last()
+                    && node.replica.log.applied() == tail.last()
                     && tail.len() == 0
                     && node.replica.next_deadline() == Instant::FAR
             })
-            && self.nodes.iter().all(|node| node.replica.applied == self.nodes[0].replica.applied)
+            && self.nodes.iter().all(|node| node.replica.log.applied() == self.nodes[0].replica.log.applied())
     }
 
     fn describe(&self) -> String {

@@ -48,24 +48,46 @@ pub struct ImagePart {
     pub ends: Option<(Digest, Version)>,
 }
 
+/// The changes of a copy that its journal hasn't taken yet; `None` while no journal follows the copy.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Tap {
+pub(super) struct Tap(Option<Box<Buffer>>);
+
+#[derive(Clone, Debug, Default)]
+struct Buffer {
     changes: Vec<Change>,
-    /// How many of them end with a whole write, and how many effects the write after them still lacks.
+    /// How many of the changes make up whole writes.
     whole: usize,
+    /// How many effects of the write after those are still to come.
     left: u16,
     is_broken: bool,
 }
 
 impl Tap {
+    /// Notes an effect that the copy has applied.
     pub(super) fn note(&mut self, position: Position, received: Instant, effect: &Arc<Effect>) {
-        if self.is_broken {
-            return;
+        let Some(buffer) = self.0.as_mut().filter(|buffer| !buffer.is_broken) else { return };
+        buffer.changes.push(Change::Applied { position, received, effect: Arc::clone(effect) });
+        buffer.left = effect.left_after(buffer.left);
+        if requires(Rule::JournalsHaveWholeWrites, buffer.left == 0) {
+            buffer.whole = buffer.changes.len();
         }
-        self.changes.push(Change::Applied { position, received, effect: Arc::clone(effect) });
-        self.left = effect.left_after(self.left);
-        if requires(Rule::JournalsHaveWholeWrites, self.left == 0) {
-            self.whole = self.changes.len();
+    }
+
+    /// Ends the tap, because the table changes in another way than by the next effect.
+    pub(super) fn break_off(&mut self) {
+        self.0.iter_mut().for_each(|buffer| buffer.is_broken = true);
+    }
+
+    /// Passes on all whole writes. Ends the tap if it is broken, or unless the copy `holds_all` acknowledged writes.
+    fn drain(&mut self, holds_all: bool, mut take: impl FnMut(Change)) {
+        let Some(buffer) = &mut self.0 else { return };
+        buffer.changes.drain(..std::mem::take(&mut buffer.whole)).for_each(&mut take);
+        if buffer.is_broken || !holds_all {
+            self.0 = None;
+            take(Change::Ended);
+        } else if buffer.changes.is_empty() {
+            // A shard has thousands of replicas.
+            buffer.changes.shrink_to(16);
         }
     }
 }
@@ -74,47 +96,33 @@ impl Replica {
     /// Whether its changes go to a journal.
     #[must_use]
     pub const fn is_tapped(&self) -> bool {
-        self.tap.is_some()
+        self.tap.0.is_some()
     }
 
     /// Taps a copy that was just [restored](Self::restore).
     pub fn tap_restored(&mut self) {
-        self.tap = Some(Box::new(Tap { changes: vec![Change::Restored], whole: 1, ..Tap::default() }));
+        self.tap = Tap(Some(Box::new(Buffer { changes: vec![Change::Restored], whole: 1, ..Buffer::default() })));
     }
 
     /// Removes its tap without a word.
     pub fn remove_tap(&mut self) {
-        self.tap = None;
-    }
-
-    /// Ends its tap, because its table changes in another way than by the next effect.
-    pub(super) fn break_tap(&mut self) {
-        self.tap.iter_mut().for_each(|tap| tap.is_broken = true);
+        self.tap = Tap::default();
     }
 
     /// Passes on the changes of a tapped copy. Call it after each input.
-    pub fn take_changes(&mut self, mut take: impl FnMut(Change)) {
-        let holds_all = self.holds_all();
-        let Some(tap) = &mut self.tap else { return };
-        tap.changes.drain(..std::mem::take(&mut tap.whole)).for_each(&mut take);
-        if tap.is_broken || !holds_all {
-            self.tap = None;
-            take(Change::Ended);
-        } else if tap.changes.is_empty() {
-            // A shard has thousands of replicas.
-            tap.changes.shrink_to(16);
-        }
+    pub fn take_changes(&mut self, take: impl FnMut(Change)) {
+        self.tap.drain(self.holds_all(), take);
     }
 
     /// The next part of an image of this in-sync copy, which it taps if the image `begins`. `None` if that isn't possible now,
     /// or its tap has ended.
     pub fn read_image(&mut self, now: Instant, begins: bool, after: Option<&Key>) -> Option<ImagePart> {
         if begins && self.is_at_point_of_history() {
-            self.tap.get_or_insert_default();
+            self.tap.0.get_or_insert_default();
         } else if begins {
             return None;
         }
-        let is_between_writes = self.tap.as_ref()?.changes.is_empty();
+        let is_between_writes = self.tap.0.as_ref()?.changes.is_empty();
         let (mut records, mut bytes) = (Vec::new(), 0);
         let mut step = self.table.step(after, self.options.step_records.div_ceil(STEP_DIVISOR));
         while bytes < self.options.scan_chunk_bytes / 4
@@ -127,7 +135,7 @@ impl Replica {
         let is_last = step.reached().is_none() && is_between_writes;
         let recent = || self.table.recent().map(|recent| recent.aged_of_clients(now)).unwrap_or_default();
         Some(ImagePart {
-            begins: begins.then(|| (self.applied, recent())),
+            begins: begins.then(|| (self.log.applied(), recent())),
             reached: records.last().map(|record| &record.key).or(after).cloned(),
             records,
             ends: is_last.then(|| (self.table.digest(), self.version_max)),
@@ -136,28 +144,28 @@ impl Replica {
 
     /// Whether its table is the partition after a whole write, and its position says after which.
     fn is_at_point_of_history(&self) -> bool {
-        let next = self.tail.entry(self.applied.seq.next());
-        let is_inside_a_write = self.unapplied.is_some()
-            || next.is_some_and(|it| matches!(*it.effect, Effect::Rows { .. } | Effect::Packed { .. }));
+        let next = self.log.tail().entry(self.log.applied().seq.next());
+        let is_inside_a_write = self.log.unapplied().is_some()
+            || next.is_some_and(|entry| matches!(*entry.effect, Effect::Rows { .. } | Effect::Packed { .. }));
         let has_caught_up = match self.role {
             ReplicaRole::Primary => self.is_serving(),
-            _ => requires(Rule::ImagesAwaitTheFill, self.has_applied(self.following.filled_through)),
+            _ => requires(Rule::ImagesAwaitTheFill, self.has_applied(self.following.filled_through())),
         };
         // A primary from the reserve numbers from epoch 0, and would rank below older copies.
-        has_caught_up && !is_inside_a_write && self.applied.epoch > Epoch::ZERO
+        has_caught_up && !is_inside_a_write && self.log.applied().epoch > Epoch::ZERO
     }
 
     /// No later effect can have been acknowledged, if this copy is in sync.
     #[must_use]
     pub fn acknowledged_at_most(&self) -> Seq {
-        let has_begun = self.epoch_start().is_some_and(|start| start <= self.applied.seq);
-        if has_begun { self.applied.seq } else { self.tail.last().seq }
+        let has_begun = self.epoch_start().is_some_and(|start| start <= self.log.applied().seq);
+        if has_begun { self.log.applied().seq } else { self.log.last().seq }
     }
 
     /// Whether it has applied all that it has up to `seq`.
     #[must_use]
     pub fn has_applied(&self, seq: Seq) -> bool {
-        self.applied.seq >= seq.min(self.tail.last().seq)
+        self.log.applied().seq >= seq.min(self.log.last().seq)
     }
 
     /// No version that it knows is higher.

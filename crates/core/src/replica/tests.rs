@@ -24,6 +24,7 @@ use jumpgate_types::base::rule::with_broken;
 use jumpgate_types::base::{Blob, Incarnation, Rng, Slot, SlotSet};
 
 use super::simulation::committed_since;
+use super::tail::Tail;
 use super::*;
 use crate::store::tests::key;
 use crate::store::{Effect, Stored};

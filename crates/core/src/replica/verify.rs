@@ -28,15 +28,16 @@
 //! primary for the record, and a primary asks an in-sync copy. Records with the same version come from the same write,
 //! so no effect number is needed.
 
+mod state;
+
 use std::borrow::Cow;
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
 
-use jumpgate_types::api::{CollectionId, Key};
-use jumpgate_types::base::rule::{Rule, forbids, requires};
+use jumpgate_types::api::Key;
+use jumpgate_types::base::rule::{Rule, requires};
 use jumpgate_types::base::{Epoch, Instant, NodeId, Seq, Version};
 
+pub(super) use self::state::Verifying;
 use super::message::{Check, Finding, Fingerprint, Message, ScannedRecord};
 use super::peer_copies::Stream;
 use super::{COUNTER_SANE_MAX, Output, Replica, ReplicaRole};
@@ -48,19 +49,6 @@ const KEYS_MAX: usize = 512;
 const KEYS_BYTES_MAX: usize = 1 << 20;
 /// Keys that a backup asks for in one message.
 const DIFFERENCES_MAX: usize = 256;
-/// Checks that wait for an effect. The next one replaces the oldest, which ends that comparison.
-const CHECKS_MAX: usize = 8;
-/// Rotten records that are remembered for each partition. Others will be found again.
-const ROTTEN_MAX: usize = 1024;
-/// Rotten records that are asked for at a time.
-const ASKED_AT_ONCE_MAX: usize = 64;
-/// After this many requests without an answer, a learner gets a rotten record as it is, marked by its old hash.
-/// Otherwise its scan would never continue.
-const ASKED_MAX: u32 = 5;
-/// The pause between two steps of a recount.
-const RECOUNT_EVERY: Duration = Duration::from_millis(1);
-/// A comparison without messages for this long has ended.
-const ROUND_ENDS_AFTER: Duration = Duration::from_secs(2);
 
 /// The kinds of damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,72 +78,6 @@ pub struct Damage {
     pub repaired_from: Option<NodeId>,
 }
 
-/// The comparisons and repairs under way. There are nearly always none.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Verifying(Option<Box<Work>>);
-
-#[derive(Clone, Debug, Default)]
-struct Work {
-    /// The version of each rotten record, and how often it was asked for.
-    rotten: BTreeMap<Key, (Version, u32)>,
-    /// Checks that wait for an effect, in order.
-    checks: VecDeque<(Seq, Check)>,
-    /// When the comparison last had a message.
-    round_at: Option<Instant>,
-    /// When the next step of a recount is due.
-    recount_at: Option<Instant>,
-}
-
-impl Verifying {
-    /// The number of known rotten records.
-    pub(super) fn rotten(&self) -> usize {
-        self.0.as_ref().map_or(0, |work| work.rotten.len())
-    }
-
-    /// Whether a learner must wait for this rotten record, because another copy may have it.
-    pub(super) fn is_awaited(&self, key: &Key, version: Version) -> bool {
-        let known = self.0.as_ref().and_then(|work| work.rotten.get(key));
-        known.is_none_or(|(of, asked)| *of != version || *asked < ASKED_MAX)
-    }
-
-    /// Forgets everything, because the table was replaced.
-    pub(super) fn clear(&mut self) {
-        self.0 = None;
-    }
-
-    /// Ends the comparison with an earlier primary. Rotten records are still remembered.
-    pub(super) fn end_round(&mut self) {
-        if let Some(work) = &mut self.0 {
-            work.checks.clear();
-            work.round_at = None;
-        }
-        self.rest();
-    }
-
-    fn has(&self, key: &Key, version: Version) -> bool {
-        self.0.as_ref().and_then(|work| work.rotten.get(key)).is_some_and(|(of, _)| *of == version)
-    }
-
-    fn rest(&mut self) {
-        let is_idle = |work: &Work| {
-            work.rotten.is_empty() && work.checks.is_empty() && work.round_at.or(work.recount_at).is_none()
-        };
-        if self.0.as_deref().is_some_and(is_idle) {
-            self.0 = None;
-        }
-    }
-
-    /// When the next step of a recount is due; [`Instant::FAR`] without one.
-    pub(super) fn recount_at(&self) -> Instant {
-        self.0.as_ref().and_then(|work| work.recount_at).unwrap_or(Instant::FAR)
-    }
-
-    /// The effect that the first check waits for.
-    pub(super) fn waits_for(&self) -> Option<Seq> {
-        self.0.as_ref()?.checks.front().map(|(seq, _)| *seq)
-    }
-}
-
 // ---- the primary ---------------------------------------------------------------------------------------------------
 
 impl Replica {
@@ -164,11 +86,11 @@ impl Replica {
     #[must_use]
     pub fn to_compare(&self) -> Option<(Epoch, Seq, Digest, Vec<NodeId>)> {
         let primary = self.primary.as_ref().filter(|_| self.is_serving())?;
-        let in_sync = primary.members.iter().filter(|(slot, member)| {
+        let in_sync = primary.members().iter().filter(|(slot, member)| {
             self.record.in_sync.contains(*slot) && !member.is_learner() && member.stream != Stream::Greeting
         });
         let backups = in_sync.map(|(_, member)| member.node).collect();
-        Some((self.epoch, self.applied.seq, self.table.digest(), backups))
+        Some((self.epoch, self.log.applied().seq, self.table.digest(), backups))
     }
 
     /// Handles a backup's finding.
@@ -183,35 +105,25 @@ impl Replica {
         if epoch != self.epoch || !self.to_compare().is_some_and(|(_, _, _, backups)| backups.contains(&from)) {
             return;
         }
+        let step_records = self.options.step_records;
         match finding {
             Finding::Differs => {
                 self.recount(now, out);
                 let buckets = self.table.buckets();
                 self.check_at(from, Check::Buckets(Box::new(buckets)), out);
             }
-            Finding::Buckets(buckets) => self.tell_keys(from, buckets, None, out),
+            Finding::Buckets(buckets) => self.check_at(from, list_keys(&self.table, step_records, buckets, None), out),
             Finding::Keys { buckets, keys, reached } => self.tell_records(now, from, buckets, keys, reached, out),
-            Finding::Done { buckets, reached: Some(reached) } => self.tell_keys(from, buckets, Some(&reached), out),
+            Finding::Done { buckets, reached: Some(reached) } => {
+                self.check_at(from, list_keys(&self.table, step_records, buckets, Some(&reached)), out)
+            }
             Finding::Done { reached: None, .. } => {}
         }
     }
 
     fn check_at(&self, to: NodeId, check: Check, out: &mut Vec<Output>) {
-        let message = Message::Check { epoch: self.epoch, seq: self.applied.seq, check: Box::new(check) };
+        let message = Message::Check { epoch: self.epoch, seq: self.log.applied().seq, check: Box::new(check) };
         out.push(Output::Send { to, message });
-    }
-
-    fn tell_keys(&self, to: NodeId, buckets: BucketSet, after: Option<&Key>, out: &mut Vec<Output>) {
-        let (mut step, mut entries, mut bytes) = (self.table.step(after, self.options.step_records), Vec::new(), 0);
-        while entries.len() < KEYS_MAX
-            && bytes < KEYS_BYTES_MAX
-            && let Some(stored) = step.find(|stored| buckets.contains(stored.key_bytes()))
-        {
-            bytes += stored.key_bytes().len();
-            entries.push(Fingerprint { key: stored.key(), version: stored.version(), hash: stored.hash() });
-        }
-        let through = step.reached();
-        self.check_at(to, Check::Keys { buckets, after: after.cloned(), through, entries }, out);
     }
 
     /// Sends a backup the records that differ. If one is rotten here, the backup may have the right one.
@@ -262,24 +174,17 @@ impl Replica {
         check: Check,
         out: &mut Vec<Output>,
     ) {
-        let follows = epoch == self.epoch && self.following.primary == Some(from);
+        let follows = epoch == self.epoch && self.following.primary() == Some(from);
         if !follows || !self.may_be_compared() {
             return;
         }
         let is_repair = matches!(check, Check::Records { .. });
-        let is_in_order = requires(Rule::CompareEqualHistories, seq == self.applied.seq);
+        let is_in_order = requires(Rule::CompareEqualHistories, seq == self.log.applied().seq);
         let is_due = if is_repair { requires(Rule::RepairsKeepOrder, is_in_order) } else { is_in_order };
         if is_due {
             self.look(now, from, check, out);
-        } else if seq > self.applied.seq && seq.0 < COUNTER_SANE_MAX {
-            let checks = &mut self.verifying.0.get_or_insert_default().checks;
-            if checks.back().is_some_and(|(last, _)| *last > seq) {
-                return;
-            }
-            checks.push_back((seq, check));
-            if checks.len() > CHECKS_MAX {
-                checks.pop_front();
-            }
+        } else if seq > self.log.applied().seq && seq.0 < COUNTER_SANE_MAX {
+            self.verifying.queue_check(seq, check);
         }
     }
 
@@ -297,16 +202,14 @@ impl Replica {
 
     /// Whether the table should have everything that is committed up to the applied effect.
     fn may_be_compared(&self) -> bool {
-        self.role == ReplicaRole::Backup && self.following.filling.is_none()
+        self.role == ReplicaRole::Backup && !self.following.is_scanning()
     }
 
     /// Does the checks that wait for the last applied effect.
     pub(super) fn look_here(&mut self, now: Instant, out: &mut Vec<Output>) {
-        let from = self.following.primary.filter(|_| self.may_be_compared());
+        let from = self.following.primary().filter(|_| self.may_be_compared());
         let Some(from) = from else { return self.verifying.end_round() };
-        while self.verifying.waits_for().is_some_and(|seq| seq <= self.applied.seq)
-            && let Some((_, check)) = self.verifying.0.as_mut().and_then(|work| work.checks.pop_front())
-        {
+        while let Some(check) = self.verifying.poll_check(self.log.applied().seq) {
             self.look(now, from, check, out);
         }
         self.verifying.rest();
@@ -320,16 +223,17 @@ impl Replica {
                     self.table.digest() == theirs || (self.recount(now, out) && self.table.digest() == theirs);
                 if is_equal {
                     out.push(Output::Verified);
-                    return self.note_round(None);
+                    return self.verifying.note_round(None);
                 }
-                if self.is_in_round(now) {
+                if self.verifying.is_in_round(now) {
                     return;
                 }
                 Finding::Differs
             }
             Check::Buckets(theirs) => Finding::Buckets(BucketSet::differing(&self.table.buckets(), &theirs)),
             Check::Keys { buckets, after, through, entries } => {
-                let (keys, reached) = self.differing(buckets, after.as_ref(), through, &entries);
+                let (keys, reached) =
+                    differing(&self.table, self.options.step_records, buckets, after.as_ref(), through, &entries);
                 if keys.is_empty() {
                     Finding::Done { buckets, reached }
                 } else {
@@ -342,51 +246,13 @@ impl Replica {
             }
         };
         if finding.is_end() {
-            return self.note_round(None);
+            return self.verifying.note_round(None);
         }
-        self.note_round(Some(now));
+        self.verifying.note_round(Some(now));
         out.push(Output::Send {
             to: from,
             message: Message::Finding { epoch: self.epoch, finding: Box::new(finding) },
         });
-    }
-
-    /// The keys with different records, and the last key that was compared if there are more.
-    fn differing(
-        &self,
-        buckets: BucketSet,
-        after: Option<&Key>,
-        through: Option<Key>,
-        theirs: &[Fingerprint],
-    ) -> (Vec<Key>, Option<Key>) {
-        let is_within =
-            |stored: &Cow<'_, Stored>| through.as_ref().is_none_or(|through| stored.key_bytes() <= through.as_bytes());
-        // This copy may have far more records in that range than the primary.
-        let mut step = Step::of(self.table.walk(after).take_while(is_within), 2 * self.options.step_records);
-        let mine: Vec<Cow<'_, Stored>> = step.by_ref().filter(|stored| buckets.contains(stored.key_bytes())).collect();
-        let through = step.reached().or(through);
-        let is_within = |their: &&Fingerprint| through.as_ref().is_none_or(|through| their.key <= *through);
-        let (mut mine, mut theirs) = (mine.into_iter().peekable(), theirs.iter().take_while(is_within).peekable());
-        let (mut keys, mut bytes): (Vec<Key>, _) = (Vec::new(), 0);
-        while keys.len() < DIFFERENCES_MAX && bytes < KEYS_BYTES_MAX {
-            let order = match (mine.peek(), theirs.peek()) {
-                (None, None) => break,
-                (Some(_), None) => Ordering::Less,
-                (None, Some(_)) => Ordering::Greater,
-                (Some(my), Some(their)) => my.key_bytes().cmp(their.key.as_bytes()),
-            };
-            let my = if order.is_le() { mine.next() } else { None };
-            let my = my.as_deref();
-            let their = if order.is_ge() { theirs.next() } else { None };
-            let is_same = my.map(|my| (my.version(), my.hash())) == their.map(|their| (their.version, their.hash));
-            if let Some(key) = my.map(Stored::key).or_else(|| Some(their?.key.clone())).filter(|_| !is_same) {
-                bytes += key.as_bytes().len();
-                keys.push(key);
-            }
-        }
-        let is_cut = mine.peek().is_some() || theirs.peek().is_some();
-        let reached = if is_cut { keys.last().cloned() } else { through.clone() };
-        (keys, reached)
     }
 
     /// Makes the record of `key` equal to the primary's.
@@ -415,23 +281,9 @@ impl Replica {
         };
         self.version_max = self.version_max.max(record.as_ref().map_or(Version::ZERO, |record| record.version));
         self.table.repair(&key, record);
-        self.break_tap();
-        if let Some(work) = &mut self.verifying.0 {
-            work.rotten.remove(&key);
-        }
+        self.tap.break_off();
+        self.verifying.forget_rotten(&key);
         out.push(Output::Damage(Damage { fault, key: Some(key), repaired_from: Some(from) }));
-    }
-
-    fn is_in_round(&self, now: Instant) -> bool {
-        let heard = self.verifying.0.as_ref().and_then(|work| work.round_at);
-        heard.is_some_and(|at| now.since(at) < ROUND_ENDS_AFTER)
-    }
-
-    fn note_round(&mut self, at: Option<Instant>) {
-        if at.is_some() || self.verifying.0.is_some() {
-            self.verifying.0.get_or_insert_default().round_at = at;
-            self.verifying.rest();
-        }
     }
 
     /// Begins to compute the digest again, unless that is under way. Returns whether the first step has corrected it.
@@ -441,20 +293,8 @@ impl Replica {
         }
         self.table.begin_recount();
         // An image may end with the wrong digest.
-        self.break_tap();
-        self.go_on_recounting(now, out)
-    }
-
-    /// Does the next step of that. Returns whether it has corrected the digest.
-    pub(super) fn go_on_recounting(&mut self, now: Instant, out: &mut Vec<Output>) -> bool {
-        let was_wrong = self.table.go_on_recounting(self.options.step_records);
-        self.verifying.0.get_or_insert_default().recount_at = self.table.is_recounting().then(|| now + RECOUNT_EVERY);
-        self.verifying.rest();
-        if was_wrong {
-            let me = self.options.me;
-            out.push(Output::Damage(Damage { fault: Fault::Sums, key: None, repaired_from: Some(me) }));
-        }
-        was_wrong
+        self.tap.break_off();
+        self.verifying.go_on_recounting(now, &mut self.table, &self.options, out)
     }
 }
 
@@ -470,12 +310,9 @@ impl Replica {
     /// Notes that these records don't match their hashes.
     pub fn handle_rotten(&mut self, rotten: Vec<(Key, Version)>, out: &mut Vec<Output>) {
         for (key, version) in rotten {
-            let work = self.verifying.0.get_or_insert_default();
-            let is_known = work.rotten.get(&key).is_some_and(|(of, _)| *of == version);
-            if is_known || work.rotten.len() >= ROTTEN_MAX {
+            if !self.verifying.note_rotten(&key, version) {
                 continue;
             }
-            work.rotten.insert(key.clone(), (version, 0));
             out.push(Output::Damage(Damage { fault: Fault::Rotten, key: Some(key.clone()), repaired_from: None }));
             self.ask_for(&key, out);
         }
@@ -484,28 +321,8 @@ impl Replica {
 
     /// Asks again for rotten records.
     pub fn chase_rotten(&mut self, out: &mut Vec<Output>) {
-        let Some(work) = &mut self.verifying.0 else { return };
-        let table = &self.table;
-        // Later writes have replaced some of them.
-        work.rotten.retain(|key, (version, _)| table.find(key).is_some_and(|record| record.version() == *version));
-        let keys: Vec<Key> = work.rotten.keys().take(ASKED_AT_ONCE_MAX).cloned().collect();
-        keys.iter().for_each(|key| self.ask_for(key, out));
+        self.verifying.rotten_to_chase(&self.table).iter().for_each(|key| self.ask_for(key, out));
         self.verifying.rest();
-    }
-
-    /// Whether the record of `key` is known to be rotten.
-    pub(super) fn is_rotten(&self, key: &Key) -> bool {
-        forbids(
-            Rule::DamagedRecordsAreHidden,
-            self.verifying.rotten() > 0
-                && self.table.find(key).is_some_and(|stored| self.verifying.has(key, stored.version())),
-        )
-    }
-
-    /// Whether a row of the collection is known to be rotten.
-    pub(super) fn has_rotten_rows(&self, id: CollectionId) -> bool {
-        let mut rotten = self.verifying.0.iter().flat_map(|work| work.rotten.keys());
-        rotten.any(|key| key.row().is_some_and(|(of, _)| of == id) && self.is_rotten(key))
     }
 
     /// The number of known rotten records.
@@ -515,19 +332,15 @@ impl Replica {
     }
 
     fn ask_for(&mut self, key: &Key, out: &mut Vec<Output>) {
-        let members = self.primary.as_ref().map(|primary| &primary.members);
+        let members = self.primary.as_ref().map(|primary| primary.members());
         let in_sync = members.map(|members| {
             let in_sync = members.iter().filter(|(slot, _)| self.record.in_sync.contains(*slot));
             in_sync.map(|(_, member)| member.node).collect::<Vec<_>>()
         });
-        let others = in_sync.unwrap_or_else(|| self.following.primary.into_iter().collect());
-        let Some((version, asked)) = self.verifying.0.as_mut().and_then(|work| work.rotten.get_mut(key)) else {
-            return;
-        };
-        let nth = *asked as usize;
-        *asked = asked.saturating_add(1);
+        let others = in_sync.unwrap_or_else(|| self.following.primary().into_iter().collect());
+        let Some((version, nth)) = self.verifying.count_request(key) else { return };
         if !others.is_empty() {
-            let message = Message::Fetch { epoch: self.epoch, key: key.clone(), version: *version };
+            let message = Message::Fetch { epoch: self.epoch, key: key.clone(), version };
             out.push(Output::Send { to: others[nth % others.len()], message });
         }
     }
@@ -570,10 +383,8 @@ impl Replica {
         let is_same = requires(Rule::RepairsKeepOrder, mine == Some(theirs.version));
         let Some(record) = received(now, &theirs).filter(|_| is_asked_for && is_same) else { return };
         self.table.repair(&theirs.key, Some(record));
-        self.break_tap();
-        if let Some(work) = &mut self.verifying.0 {
-            work.rotten.remove(&theirs.key);
-        }
+        self.tap.break_off();
+        self.verifying.forget_rotten(&theirs.key);
         self.verifying.rest();
         let damage = Damage { fault: Fault::Rotten, key: Some(theirs.key), repaired_from: Some(from) };
         out.push(Output::Damage(damage));
@@ -582,8 +393,7 @@ impl Replica {
     /// Asks for rotten records that stop a scan.
     pub(super) fn note_rotten_scans(&mut self, out: &mut Vec<Output>) {
         let Some(primary) = &mut self.primary else { return };
-        let met = primary.members.iter_mut().filter_map(|(_, member)| member.filling.as_mut()?.met_rotten.take());
-        let met: Vec<(Key, Version)> = met.collect();
+        let met = primary.take_rotten_of_scans();
         if !met.is_empty() {
             self.handle_rotten(met, out);
         }
@@ -592,10 +402,63 @@ impl Replica {
     /// Whether `node` is this backup's primary, or one of this primary's other copies.
     fn is_partner(&self, node: NodeId) -> bool {
         match &self.primary {
-            Some(primary) => primary.members.iter().any(|(_, member)| member.node == node),
-            None => self.following.primary == Some(node),
+            Some(primary) => primary.members().iter().any(|(_, member)| member.node == node),
+            None => self.following.primary() == Some(node),
         }
     }
+}
+
+/// The check that lists the next keys after `after` in `buckets`, with their versions and hashes.
+fn list_keys(table: &Table, step_records: usize, buckets: BucketSet, after: Option<&Key>) -> Check {
+    let (mut step, mut entries, mut bytes) = (table.step(after, step_records), Vec::new(), 0);
+    while entries.len() < KEYS_MAX
+        && bytes < KEYS_BYTES_MAX
+        && let Some(stored) = step.find(|stored| buckets.contains(stored.key_bytes()))
+    {
+        bytes += stored.key_bytes().len();
+        entries.push(Fingerprint { key: stored.key(), version: stored.version(), hash: stored.hash() });
+    }
+    let through = step.reached();
+    Check::Keys { buckets, after: after.cloned(), through, entries }
+}
+
+/// The keys with different records, and the last key that was compared if there are more.
+fn differing(
+    table: &Table,
+    step_records: usize,
+    buckets: BucketSet,
+    after: Option<&Key>,
+    through: Option<Key>,
+    theirs: &[Fingerprint],
+) -> (Vec<Key>, Option<Key>) {
+    let is_within =
+        |stored: &Cow<'_, Stored>| through.as_ref().is_none_or(|through| stored.key_bytes() <= through.as_bytes());
+    // This copy may have far more records in that range than the primary.
+    let mut step = Step::of(table.walk(after).take_while(is_within), 2 * step_records);
+    let mine: Vec<Cow<'_, Stored>> = step.by_ref().filter(|stored| buckets.contains(stored.key_bytes())).collect();
+    let through = step.reached().or(through);
+    let is_within = |their: &&Fingerprint| through.as_ref().is_none_or(|through| their.key <= *through);
+    let (mut mine, mut theirs) = (mine.into_iter().peekable(), theirs.iter().take_while(is_within).peekable());
+    let (mut keys, mut bytes): (Vec<Key>, _) = (Vec::new(), 0);
+    while keys.len() < DIFFERENCES_MAX && bytes < KEYS_BYTES_MAX {
+        let order = match (mine.peek(), theirs.peek()) {
+            (None, None) => break,
+            (Some(_), None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+            (Some(my), Some(their)) => my.key_bytes().cmp(their.key.as_bytes()),
+        };
+        let my = if order.is_le() { mine.next() } else { None };
+        let my = my.as_deref();
+        let their = if order.is_ge() { theirs.next() } else { None };
+        let is_same = my.map(|my| (my.version(), my.hash())) == their.map(|their| (their.version, their.hash));
+        if let Some(key) = my.map(Stored::key).or_else(|| Some(their?.key.clone())).filter(|_| !is_same) {
+            bytes += key.as_bytes().len();
+            keys.push(key);
+        }
+    }
+    let is_cut = mine.peek().is_some() || theirs.peek().is_some();
+    let reached = if is_cut { keys.last().cloned() } else { through.clone() };
+    (keys, reached)
 }
 
 /// A record for another copy, with a new hash of its present content.

@@ -13,7 +13,6 @@ use rustc_hash::FxHashMap;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Replica;
-use crate::store::{Effect, Stored};
 
 const BUCKETS: u64 = 1024;
 
@@ -44,6 +43,11 @@ impl Deletes {
         bucket.version = bucket.version.max(version);
     }
 
+    /// Notes that any key may have been deleted. No value is newer than `newest`.
+    pub(super) const fn note_any(&mut self, newest: Version) {
+        self.flushed = newest;
+    }
+
     /// No deleted value of `key` was newer than this.
     fn newest(&self, key: &Key) -> Version {
         let hash = xxh3_64(key.as_bytes());
@@ -55,7 +59,7 @@ impl Deletes {
 impl Replica {
     /// The state of `key` for `WATCH`.
     pub(super) fn watch(&mut self, now: Instant, key: &Key) -> Seen {
-        self.find(now, key).version.map(Seen::Version).unwrap_or_else(|| {
+        self.ordered().find(now, key).version.map(Seen::Version).unwrap_or_else(|| {
             self.primary.iter_mut().for_each(|primary| _ = primary.deletes.get_or_insert_default());
             Seen::Missing { epoch: self.epoch, after: self.version_max }
         })
@@ -64,11 +68,12 @@ impl Replica {
     /// Whether a watched key is as it was.
     pub(super) fn is_unchanged(&self, now: Instant, watch: &Watch) -> bool {
         let Seen::Missing { epoch, after } = watch.seen else {
-            return self.find(now, &watch.key).version == watch.seen.version();
+            return self.ordered().find(now, &watch.key).version == watch.seen.version();
         };
         let deletes = self.primary.as_ref().and_then(|primary| primary.deletes.as_deref());
         let has_gone = deletes.is_none_or(|deletes| epoch != self.epoch || deletes.newest(&watch.key) > after);
-        let has_come = self.find(now, &watch.key).version.is_some() || self.held_version(&watch.key) > Some(after);
+        let has_come = self.ordered().find(now, &watch.key).version.is_some()
+            || self.ordered().held_version(&watch.key) > Some(after);
         !has_come && !forbids(Rule::WatchesSeeDeletes, has_gone)
     }
 
@@ -77,14 +82,9 @@ impl Replica {
         if self.primary.as_ref().is_none_or(|primary| primary.deletes.is_none()) {
             return;
         }
-        let version = self.held_version(key).unwrap_or(newest);
+        let version = self.ordered().held_version(key).unwrap_or(newest);
         let Some(deletes) = self.primary.as_mut().and_then(|primary| primary.deletes.as_mut()) else { return };
-        if key.whole_database().is_some() { deletes.flushed = newest } else { deletes.note(key, version) }
-    }
-
-    /// Notes that any key may have been deleted. No value is newer than `newest`.
-    pub(super) fn note_any_deleted(&mut self, newest: Version) {
-        self.primary.iter_mut().flat_map(|primary| &mut primary.deletes).for_each(|deletes| deletes.flushed = newest);
+        if key.whole_database().is_some() { deletes.note_any(newest) } else { deletes.note(key, version) }
     }
 
     /// Notes that a value of `key` came and went within one run.
@@ -92,15 +92,6 @@ impl Replica {
         if let Some(deletes) = self.primary.as_mut().and_then(|primary| primary.deletes.as_mut()) {
             self.version_max = self.version_max.next();
             deletes.note(key, self.version_max);
-        }
-    }
-
-    /// The version of the last ordered value of `key`, even if that has expired.
-    pub(super) fn held_version(&self, key: &Key) -> Option<Version> {
-        match self.last_ordered(key).map(|entry| &*entry.effect) {
-            Some(Effect::Put { version, .. }) => Some(*version),
-            Some(_) => None,
-            None => self.table.read(key).map(Stored::version),
         }
     }
 }

@@ -72,7 +72,7 @@ pub trait Core: Send + Sync + 'static {
         false
     }
 
-    /// How long ago the last pause of this process began; [`Duration::MAX`] if there was none.
+    /// How long ago the last pause of this process began.
     fn since_pause_began(&self) -> Duration {
         Duration::MAX
     }

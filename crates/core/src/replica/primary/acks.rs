@@ -72,7 +72,10 @@ impl Replica {
         }
         self.advance_commit(now, out);
         if is_learner && let Some(PrimaryState { primary, context, table, .. }) = self.primary_state(now) {
-            primary.member_mut(from, attach).into_iter().for_each(|it| it.maybe_begin_scan(context, table, out));
+            primary
+                .member_mut(from, attach)
+                .into_iter()
+                .for_each(|member| member.maybe_begin_scan(context, table, out));
             self.note_rotten_scans(out);
         }
         self.release_retained();
@@ -143,7 +146,7 @@ impl Replica {
         let Some(PrimaryState { primary, context, record, applied, version_max, .. }) = self.primary_state(now) else {
             return;
         };
-        if primary.has_proposed(from.slot) {
+        if primary.proposal.added().contains(from.slot) {
             // The learner was confirmed when it was proposed. So there is a newer record, which will decide.
             return;
         }

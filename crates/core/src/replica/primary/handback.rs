@@ -60,6 +60,18 @@ impl Handback {
         self.under_way.as_ref().map_or(Instant::FAR, |under_way| under_way.gives_up_at)
     }
 
+    /// Begins an attempt to give the partition to `to`.
+    fn begin(&mut self, now: Instant, to: Slot) {
+        self.under_way = Some(UnderWay { to, is_proposed: false, gives_up_at: now + GIVES_UP_AFTER });
+    }
+
+    /// The successor to propose, once in each attempt.
+    fn poll_proposal(&mut self) -> Option<Slot> {
+        let under_way = self.under_way.as_mut().filter(|under_way| !under_way.is_proposed)?;
+        under_way.is_proposed = true;
+        Some(under_way.to)
+    }
+
     /// Ends a failed attempt. New writes are accepted again.
     pub(crate) fn give_up(&mut self, now: Instant) {
         let hurried_not_before = now + HURRIED_AGAIN_AFTER;
@@ -107,8 +119,7 @@ impl Replica {
         if forbids(Rule::GiveBackToInSync, !primary.follows(to)) {
             return false;
         }
-        let gives_up_at = now + GIVES_UP_AFTER;
-        primary.handback.under_way = Some(UnderWay { to, is_proposed: false, gives_up_at });
+        primary.handback.begin(now, to);
         self.maybe_propose_handback(now, out);
         true
     }
@@ -118,23 +129,18 @@ impl Replica {
         if !self.is_giving_back() || self.uncommitted() > 0 {
             return;
         }
-        let Some(PrimaryState { primary, context, .. }) = self.primary_state(now) else { return };
-        let (change, epoch) = (primary.proposed_under, context.epoch);
-        let Some(under_way) = primary.handback.under_way.as_mut().filter(|under_way| !under_way.is_proposed) else {
-            return;
-        };
-        under_way.is_proposed = true;
-        let give_to = Some(under_way.to);
+        let Some(PrimaryState { primary, context, partition, .. }) = self.primary_state(now) else { return };
+        let Some(successor) = primary.handback.poll_proposal() else { return };
         // So the new primary stores these effects with the versions of this epoch, and viewers see nothing twice.
         for (_, member) in &mut primary.members {
             member.maybe_tell_commit(context, out);
         }
         out.push(Output::Propose(InSyncChange {
-            partition: self.partition,
-            proposer: self.options.me,
-            epoch,
-            change,
-            give_to,
+            partition,
+            proposer: context.options.me,
+            epoch: context.epoch,
+            change: primary.proposal.change(),
+            give_to: Some(successor),
             ..InSyncChange::default()
         }));
     }

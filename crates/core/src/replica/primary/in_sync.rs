@@ -4,7 +4,7 @@
 //! While a proposal is undecided, commits need the copies of both sets, because either may be in force.
 
 use jumpgate_types::base::rule::{Rule, forbids};
-use jumpgate_types::base::{InSyncChange, Instant, Level, PartitionRecord, Slot, SlotSet};
+use jumpgate_types::base::{Instant, Level, PartitionRecord, Slot, SlotSet};
 
 use super::{Primary, PrimaryState};
 use crate::replica::peer_copies::{Filling, PeerCopy, ScanPermit, ScanWaits, StreamContext};
@@ -13,29 +13,23 @@ use crate::replica::{Output, Replica};
 impl Primary {
     /// Whether this primary proposes no change.
     pub(crate) const fn proposes_nothing(&self) -> bool {
-        self.proposed.is_empty() && self.expelled.is_empty() && !self.dismisses && !self.handback.is_under_way()
+        self.proposal.is_empty() && !self.handback.is_under_way()
     }
 
     /// Proposes to expel the `unresponsive` copies whose acks are needed and missing. Returns whether that is new.
     /// Other unresponsive learners are expelled with them, so that none of them counts next. Otherwise two of them
     /// could replace each other thousands of times a second.
-    pub(crate) fn expel(
-        &mut self,
-        context: StreamContext<'_>,
-        record: &PartitionRecord,
-        unresponsive: SlotSet,
-    ) -> bool {
+    fn expel(&mut self, context: StreamContext<'_>, record: &PartitionRecord, unresponsive: SlotSet) -> bool {
         let last = context.tail.last().seq;
         let needed = record.in_sync.union(record.counting).intersection(unresponsive);
         let late = needed.iter().filter(|slot| self.member(*slot).is_some_and(|member| member.matched < last));
         let late: SlotSet = late.collect();
-        let is_news = !late.is_subset(self.expelled);
+        let is_news = !late.is_subset(self.proposal.expelled());
         if is_news {
             // The next primary may be among them, and without their acks nothing commits now.
             self.handback.give_up(context.now);
-            let useless = record.learners.intersection(unresponsive).difference(self.proposed);
-            self.expelled = self.expelled.union(late).union(useless);
-            self.propose_at = context.now + context.options.propose_after;
+            let useless = record.learners.intersection(unresponsive).difference(self.proposal.added());
+            self.proposal.set_expelled(context, self.proposal.expelled().union(late).union(useless));
         }
         is_news
     }
@@ -54,7 +48,9 @@ impl Replica {
         if !self.is_serving() {
             return;
         }
-        let Some(PrimaryState { primary, context, record, applied, .. }) = self.primary_state(now) else { return };
+        let Some(PrimaryState { primary, context, partition, record, applied, .. }) = self.primary_state(now) else {
+            return;
+        };
         let ready = primary.members.iter().filter(|(_, member)| member.is_caught_up(record, applied.seq));
         let ready: SlotSet = ready.map(|(slot, _)| *slot).collect();
         // An expelled copy doesn't count, and its filling may take minutes. Any change without an expulsion lets it count.
@@ -64,35 +60,26 @@ impl Replica {
             member.is_filled() && is_current && !record.counting.contains(*slot)
         };
         let recounts = forbids(Rule::LateReplacementsReturn, is_short && primary.members.iter().any(answers_again));
-        let dismisses = primary.dismisses || recounts || record.former.is_some() || record.reserve.is_called_back;
-        if ready.is_subset(primary.proposed) && dismisses == primary.dismisses {
-            return;
+        let dismisses = recounts || record.former.is_some() || record.reserve.is_called_back;
+        if primary.proposal.add(context, ready, dismisses) {
+            primary.proposal.send(context, partition, out);
         }
-        primary.dismisses = dismisses;
-        primary.proposed = primary.proposed.union(ready);
-        primary.propose_at = context.now + context.options.propose_after;
-        self.propose(out);
     }
 
     /// Expels copies in `unresponsive` whose acks are needed here. They have left something of another partition
     /// unanswered for too long. Expelling them at once means that the first write to each partition needn't wait for
     /// the same dead stream.
-    pub(in crate::replica) fn expel_unresponsive(
-        &mut self,
-        now: Instant,
-        unresponsive: SlotSet,
-        out: &mut Vec<Output>,
-    ) {
+    pub fn handle_unresponsive(&mut self, now: Instant, unresponsive: SlotSet, out: &mut Vec<Output>) {
         if self.uncommitted() == 0 {
             return;
         }
-        let Some(PrimaryState { primary, context, record, .. }) = self.primary_state(now) else { return };
+        let Some(PrimaryState { primary, context, partition, record, .. }) = self.primary_state(now) else { return };
         // If there are only unresponsive nodes, they would replace each other without end. So each replacement gets
         // some time to respond.
         let is_too_soon = forbids(Rule::ReplacementsGetTime, now < primary.may_expel_unresponsive_at);
         if !is_too_soon && primary.expel(context, record, unresponsive) {
             primary.may_expel_unresponsive_at = now + context.options.resend_after;
-            self.propose(out);
+            primary.proposal.send(context, partition, out);
         }
     }
 
@@ -156,7 +143,7 @@ impl Replica {
 
     /// Continues the next scan, because it has a permit.
     pub fn go_on_scanning(&mut self, now: Instant, out: &mut Vec<Output>) {
-        let Some(PrimaryState { primary, context, table, record, applied, version_max }) = self.primary_state(now)
+        let Some(PrimaryState { primary, context, table, record, applied, version_max, .. }) = self.primary_state(now)
         else {
             return;
         };
@@ -170,22 +157,6 @@ impl Replica {
         }
         if member.begin_filling(context, false, attach, applied) {
             member.greet(context, record.change, version_max, out);
-        }
-    }
-
-    /// Sends the undecided proposal, again if necessary.
-    pub(in crate::replica) fn propose(&self, out: &mut Vec<Output>) {
-        let Some(primary) = &self.primary else { return };
-        if primary.dismisses || !primary.proposed.union(primary.expelled).is_empty() {
-            out.push(Output::Propose(InSyncChange {
-                partition: self.partition,
-                proposer: self.options.me,
-                epoch: self.epoch,
-                change: primary.proposed_under,
-                add: primary.proposed,
-                remove: primary.expelled,
-                give_to: None,
-            }));
         }
     }
 }

@@ -302,11 +302,15 @@ fn a_backup_applies_no_slices_for_messages_and_slices_the_writes_that_have_piled
     pass(&mut net, Duration::from_millis(5));
     net.deliver();
     assert_eq!(net.lists(1)[0], "a: torn");
-    while net.replicas[1].applied != net.replicas[0].applied {
-        let before = net.replicas[1].applied.seq;
+    while net.replicas[1].log.applied() != net.replicas[0].log.applied() {
+        let before = net.replicas[1].log.applied().seq;
         net.pass(SLICE_EVERY);
         let backup = &net.replicas[1];
-        assert!((1..=6).contains(&(backup.applied.seq.0 - before.0)), "from {before} to {}", backup.applied);
+        assert!(
+            (1..=6).contains(&(backup.log.applied().seq.0 - before.0)),
+            "from {before} to {}",
+            backup.log.applied()
+        );
         let [x, y] = ["0:x", "0:y"].map(|name| backup.table.read(&key(name)).map(|stored| stored.to_blob()));
         assert_eq!(x, y, "a run is applied in part");
     }
@@ -492,7 +496,7 @@ impl Net {
             self.deliver_if(|to, _| [primary, learner, LEARNER].contains(&to));
             self.pass(Duration::from_millis(150));
             let [primary, learner] = [primary, learner].map(|slot| &self.replicas[usize::from(slot)]);
-            let is_filled = learner.following.is_filled && learner.applied == primary.tail.last();
+            let is_filled = learner.following.is_filled() && learner.log.applied() == primary.log.tail().last();
             is_filled && learner.table.digest() == primary.table.digest()
         })
     }

@@ -102,10 +102,10 @@ fn a_learner_whose_scan_is_ahead_of_a_flush_gets_the_newer_records_again() {
     net.pass(Duration::from_millis(150));
     net.deliver_if(|_, message| matches!(message, Message::ScanChunk { .. }));
     assert_eq!(held(&net, 2), ["a", "0:b", "1:a"]);
-    assert!(net.replicas[2].applied < net.replicas[0].applied);
+    assert!(net.replicas[2].log.applied() < net.replicas[0].log.applied());
     net.pass(Duration::from_secs(1));
     net.deliver();
-    assert_eq!(net.replicas[2].applied, net.replicas[0].applied);
+    assert_eq!(net.replicas[2].log.applied(), net.replicas[0].log.applied());
     assert_eq!(net.replicas[2].table.digest(), net.replicas[0].table.digest());
 }
 

@@ -105,7 +105,7 @@ fn a_learner_catches_up_with_more_effects_than_its_tail_takes_a_few_at_a_time() 
         assert!(net.wire.iter().map(|(_, _, message)| count(message)).sum::<usize>() <= 16);
         net.deliver_one();
     }
-    assert_eq!(net.replicas[2].following.attach.1, AttachId(1), "it has started over");
+    assert_eq!(net.replicas[2].following.attach().1, AttachId(1), "it has started over");
     assert_eq!((net.replicas[2].table.digest(), net.proposals.len()), (net.replicas[0].table.digest(), 1));
 }
 
@@ -290,7 +290,7 @@ fn a_scan_ends_though_gateways_write_faster_than_their_writes_are_sent() {
     net.replicas.iter_mut().for_each(|replica| replica.set_level(Level::THIRD));
     let mut written = net.write_idempotent(0, 0..30);
     net.add_learner();
-    while net.replicas[2].following.filling.is_some() {
+    while net.replicas[2].following.is_scanning() {
         if net.replicas[2].table.len() == KEYS {
             let (chunks, count) = (std::mem::take(&mut net.wire), written.len() as u64);
             assert!(count < 300, "it doesn't end");

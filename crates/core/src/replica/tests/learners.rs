@@ -185,7 +185,7 @@ fn an_unresponsive_learner_starts_over_instead_of_filling_the_memory() {
         net.write(0, 100 + request, put("k", "v"));
         net.wire.retain(|(_, to, _)| to.slot != Slot(2));
         net.deliver();
-        assert!(net.replicas[0].tail.len() <= 9, "{} effects are kept", net.replicas[0].tail.len());
+        assert!(net.replicas[0].log.tail().len() <= 9, "{} effects are kept", net.replicas[0].log.tail().len());
     }
     net.settle_until_proposed();
     assert_eq!(net.replicas[2].status().records, 4);
@@ -411,7 +411,10 @@ fn a_learner_that_is_not_urgent_is_contacted_when_there_is_room() {
         net.settle();
     }
     let primary = &net.replicas[0];
-    assert_eq!((primary.tail.len(), primary.next_deadline(), net.replicas[2].status().records), (0, Instant::FAR, 0));
+    assert_eq!(
+        (primary.log.tail().len(), primary.next_deadline(), net.replicas[2].status().records),
+        (0, Instant::FAR, 0)
+    );
     set_permit(&mut net, true);
     net.run(0, |replica, now, out| replica.go_on_scanning(now, out));
     assert!(matches!(net.wire.front(), Some((_, _, Message::AttachLearner { .. }))));

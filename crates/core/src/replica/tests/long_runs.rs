@@ -71,5 +71,5 @@ fn one_long_run_neither_restarts_a_learner_nor_keeps_writes_out() {
     deliver_to_backup(&mut net);
     net.write(0, 2, put("k", "v"));
     deliver_to_backup(&mut net);
-    assert_eq!((net.read(0, "k"), net.replicas[0].tail.len()), (Some(b"v".to_vec()), 2));
+    assert_eq!((net.read(0, "k"), net.replicas[0].log.tail().len()), (Some(b"v".to_vec()), 2));
 }

@@ -1,0 +1,134 @@
+//! Eviction: a primary removes values that were not used for long, to make room in memory.
+//!
+//! An eviction is an effect like a client's delete: it has a version, is replicated, and counts once it is committed. Until
+//! then clients can read the value. The shard decides when memory is needed, and how much.
+//!
+//! A value with an uncommitted write stays, because the eviction would remove the new value. Files stay, because their chunks
+//! and manifests need each other. In databases, keys without an expiry stay unless the setting says otherwise: they may be a
+//! queue, and the write that needs the memory may belong to a cache.
+
+use jumpgate_types::api::members::STAGING;
+use jumpgate_types::api::{Database, Key};
+use jumpgate_types::base::rule::{Rule, requires};
+use jumpgate_types::base::{EvictInDatabases, Instant, Level};
+
+use super::{Output, Replica};
+use crate::store::{Effect, LastUse, Stored};
+
+/// The leader answers reads from its own copy, without the primary. It passes one on if the value's last known use is older
+/// than a quarter of the time after which unused values are evicted.
+const REPORTS: u32 = 4;
+
+impl Replica {
+    /// Whether it can order evictions now.
+    #[must_use]
+    pub fn can_evict(&self) -> bool {
+        self.check_writable().is_ok()
+    }
+
+    /// About `count` random records from all over each key space, without those that must stay.
+    pub fn evictable(&self, random: u64, count: usize) -> impl Iterator<Item = &Stored> {
+        let in_databases =
+            self.table.databases().flat_map(move |database| self.table.sample_of(database, random, count));
+        self.table.sample(random, count).chain(in_databases).filter(|stored| self.may_evict(stored))
+    }
+
+    /// The first record that may be evicted, for a table in which a sample finds none. Only uncommitted writes make the
+    /// search longer.
+    #[must_use]
+    pub fn first_evictable(&self) -> Option<&Stored> {
+        let databases = self.table.databases().filter(|database| !self.ordered().is_being_flushed(*database));
+        let in_databases =
+            databases.flat_map(|database| self.table.values_of(database, self.options.evict_in_databases));
+        self.table.values().chain(in_databases).find(|stored| self.may_evict(stored))
+    }
+
+    /// The record of `key`, if it can be evicted now.
+    #[must_use]
+    pub fn read_evictable(&self, key: &Key) -> Option<&Stored> {
+        self.table.read(key).filter(|stored| self.can_evict() && self.may_evict(stored))
+    }
+
+    /// The size of the committed value of `key`, which a write frees if it replaces the value.
+    #[must_use]
+    pub fn value_bytes(&self, key: &Key) -> usize {
+        self.table.read(key).map_or(0, |stored| stored.value().len() + stored.row_bytes())
+    }
+
+    /// Whether a value of a kind that is evicted has an uncommitted effect. Its memory can be freed after the commit.
+    #[must_use]
+    pub fn has_pending_values(&self) -> bool {
+        self.primary.as_ref().is_some_and(|primary| primary.pins.is_turn())
+            || self.has_packed_run()
+            || self.log.uncommitted_entries().any(|(_, entry)| match &*entry.effect {
+                Effect::Put { key, ttl_ms, .. } => {
+                    is_cached(self.options.evict_in_databases, key.as_bytes(), ttl_ms.is_some())
+                }
+                effect if effect.is_drop() => false,
+                Effect::Delete { key, .. } => {
+                    is_cached(self.options.evict_in_databases, key.as_bytes(), key.whole_database().is_some())
+                }
+                other => matches!(other, Effect::Evict { .. }),
+            })
+    }
+
+    fn may_evict(&self, stored: &Stored) -> bool {
+        let key = stored.key_bytes();
+        let is_pending = self.primary.as_ref().is_some_and(|primary| primary.pending.has_key(key))
+            || Database::of_stored(key).is_some_and(|database| self.ordered().is_being_flushed(database));
+        let is_pinned = self.primary.as_ref().is_some_and(|primary| primary.pins.has(key));
+        !is_pinned
+            && is_cached(self.options.evict_in_databases, key, stored.expires_at().is_some())
+            && requires(Rule::PendingValuesStay, !is_pending)
+    }
+
+    /// Orders the eviction of `key`, if that is still possible. Returns the accounted size of its record and rows.
+    pub fn evict(
+        &mut self,
+        now: Instant,
+        unix_micros: u64,
+        level: Level,
+        key: Key,
+        out: &mut Vec<Output>,
+    ) -> Option<u64> {
+        let bytes = self.read_evictable(&key).map(|stored| stored.bytes() + stored.row_bytes())? as u64;
+        if level >= Level::SECOND {
+            let version = self.next_version(unix_micros);
+            self.append(now, Effect::Evict { key, version });
+        } else {
+            self.order_expiry(now, key, unix_micros);
+        }
+        self.stream_and_commit(now, out);
+        Some(bytes)
+    }
+
+    /// Notes that a client read `key`.
+    pub fn note_use(&mut self, key: &Key, now: LastUse) {
+        self.table.note_use(key, now);
+    }
+
+    /// Whether the primary should hear of a read of `key` that this backup can answer. `idle` is how many steps evicted
+    /// values had gone unused. The value's own age is used instead if it is less, or if nothing was evicted yet.
+    ///
+    /// The partition's last version serves as the time, because the clocks of two nodes may differ.
+    pub fn reports_use(&mut self, key: &Key, idle: Option<u32>) -> bool {
+        let now = LastUse::at(self.version_max.0);
+        let Some(stored) = self.table.read(key) else { return false };
+        let age = LastUse::at(stored.version().0).steps_until(now);
+        let reports = stored.used().steps_until(now).saturating_mul(REPORTS) > idle.map_or(age, |idle| idle.min(age));
+        if reports {
+            self.note_use(key, now);
+        }
+        reports
+    }
+}
+/// Whether values are evicted that have this key, with an expiry or without.
+fn is_cached(scope: EvictInDatabases, key: &[u8], expires: bool) -> bool {
+    match Database::of_stored(key) {
+        None => !Key::is_of_file(key),
+        Some(database) if database.is_hidden() => false,
+        // The parts of a restore expire, but the queue that they become may not.
+        Some(_) if matches!(key, [_, _, name @ ..] if name.starts_with(STAGING.as_bytes())) => false,
+        Some(_) => expires || scope == EvictInDatabases::All,
+    }
+}

@@ -1,0 +1,75 @@
+//! Expired records. The primary orders their deletes, and clients are told only after the commit.
+
+use jumpgate_types::api::Key;
+use jumpgate_types::base::Instant;
+use jumpgate_types::base::rule::{Rule, is_enforced};
+
+use super::{Output, Replica};
+use crate::store::Effect;
+
+impl Replica {
+    /// Whether the record of `key` has expired and its delete isn't committed yet.
+    ///
+    /// The next primary may have received the record later, or have a slower clock. A client that was told that the
+    /// value has expired must not see it again there.
+    #[must_use]
+    pub fn has_run_out(&self, now: Instant, key: &Key) -> bool {
+        self.table.read(key).is_some_and(|record| record.is_expired(now)) && !self.tells_of(key)
+    }
+
+    /// Whether this primary may report an expiry by its clock, before the delete is committed. It may if no other copy
+    /// can become primary, or if too few copies are left to commit a delete, so that reads go on.
+    pub(crate) fn tells_by_clock(&self) -> bool {
+        if !is_enforced(Rule::ExpiryIsCommitted) {
+            return !self.is_giving_back();
+        }
+        self.record.members().len() == 1 || self.record.copies() < usize::from(self.options.min_copies)
+    }
+
+    /// The same for a read of `key`. A script that has seen the key alive may still give it more time.
+    pub(super) fn tells_of(&self, key: &Key) -> bool {
+        self.tells_by_clock() && self.primary.as_ref().is_none_or(|primary| !primary.pins.has(key.as_bytes()))
+    }
+
+    /// Whether it accepts writes now.
+    pub(crate) fn may_order(&self) -> bool {
+        self.check_writable().is_ok()
+    }
+
+    /// Whether it can order the deletes of expired records now.
+    pub(super) fn may_expire(&self) -> bool {
+        self.check_writable().is_ok() && self.primary.as_ref().is_some_and(|primary| !primary.pins.stops_expiry())
+    }
+
+    /// Orders the deletes of expired records.
+    pub(super) fn expire(&mut self, now: Instant, unix_micros: u64, out: &mut Vec<Output>) {
+        if self.table.next_deadline() > now || !self.may_expire() {
+            return;
+        }
+        let free = self.options.tail_effects_max.saturating_sub(self.uncommitted());
+        for (key, _) in self.table.poll_expired(now, free.min(self.options.expire_max)) {
+            // A pending effect replaces or deletes the record anyway.
+            if self.ordered().last_on(&key).is_none()
+                && self.primary.as_mut().is_some_and(|primary| !primary.pins.hold_back(&key))
+            {
+                self.order_expiry(now, key, unix_micros);
+            }
+        }
+        self.stream_and_commit(now, out);
+    }
+
+    /// A client asks for `key`, which has expired. Orders its delete now, unless another effect on the key is pending.
+    pub fn delete_expired(&mut self, now: Instant, unix_micros: u64, key: &Key, out: &mut Vec<Output>) {
+        let is_free = self.primary.as_ref().is_some_and(|primary| !primary.pins.has(key.as_bytes()))
+            && self.ordered().last_on(key).is_none();
+        if is_free && self.has_run_out(now, key) && self.check_writable().is_ok() {
+            self.order_expiry(now, key.clone(), unix_micros);
+            self.stream_and_commit(now, out);
+        }
+    }
+
+    pub(super) fn order_expiry(&mut self, now: Instant, key: Key, unix_micros: u64) {
+        let version = self.next_version(unix_micros);
+        self.append(now, Effect::Delete { key, version, expired: true, marked: None });
+    }
+}

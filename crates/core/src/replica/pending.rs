@@ -1,0 +1,184 @@
+//! A primary's indexes of its uncommitted effects: by key, by idempotency key, and by collection.
+//!
+//! A write is decided against all writes that were ordered before it, committed or not. With these indexes the primary
+//! finds those writes without searching its tail.
+
+use std::collections::BTreeMap;
+
+use jumpgate_collections::{ChangedRows, RowChanges, RowHash, Rows, Stamp};
+use jumpgate_types::api::{CollectionId, Database, IdempotencyKey, Key};
+use jumpgate_types::base::rule::{Rule, is_enforced};
+use jumpgate_types::base::{Seq, Version};
+use rustc_hash::FxHashMap;
+
+use super::effect_log::{EffectLog, STEPS_PER_SLICE};
+use super::verify::Verifying;
+use crate::store::{Effect, Table};
+
+/// The most capacity that an idle partition keeps for pending keys, because there are thousands of partitions.
+const PENDING_KEPT_MAX: usize = 16;
+
+/// The indexes.
+///
+/// Invariant ([`Pending::check_invariants`]): `keys` names exactly the last uncommitted effect of each key. The keys
+/// inside of a packed run are left out.
+#[derive(Clone, Debug)]
+pub(super) struct Pending {
+    keys: FxHashMap<Key, Seq>,
+    /// The uncommitted effects that carry a dedup entry, or the replies of a run.
+    dedup: FxHashMap<IdempotencyKey, Seq>,
+    rows: BTreeMap<CollectionId, PendingRows>,
+}
+
+/// The rows of a collection as they will be after its last uncommitted change.
+#[derive(Clone, Debug)]
+struct PendingRows {
+    rows: Rows,
+    /// The version of that change.
+    version: Version,
+    /// How many rows were written since `rows` was cloned from the table. The two trees don't share the leaves of
+    /// these rows.
+    written: usize,
+}
+
+impl Pending {
+    /// Indexes the effects that a new primary finds in its tail.
+    pub(super) fn of(log: &EffectLog) -> Self {
+        let entries = || log.uncommitted_entries();
+        Self {
+            keys: entries().filter_map(|(seq, entry)| Some((entry.effect.key()?.clone(), seq))).collect(),
+            dedup: entries().filter_map(|(seq, entry)| Some((entry.effect.idempotency_key()?, seq))).collect(),
+            rows: BTreeMap::new(),
+        }
+    }
+
+    /// Adds the effect `seq`, which changes `key` and has `idempotency_key`.
+    pub(super) fn insert(&mut self, seq: Seq, key: Option<Key>, idempotency_key: Option<IdempotencyKey>) {
+        self.keys.extend(key.map(|key| (key, seq)));
+        self.dedup.extend(idempotency_key.map(|key| (key, seq)));
+    }
+
+    /// Removes the effect `seq`, which is committed. Call this before `table` applies the effect: while pending rows
+    /// share a tree's nodes, the table would have to copy them instead of changing them in place.
+    pub(super) fn remove(&mut self, seq: Seq, effect: &Effect, table: &mut Table) {
+        if let Effect::Rows { id, version, .. } = effect
+            && self.rows.get(id).is_some_and(|pending| pending.version == *version)
+            && let Some(pending) = self.rows.remove(id)
+        {
+            table.discard(pending.written, 0, pending.rows);
+        }
+        if let Some(key) = effect.key()
+            && self.keys.get(key) == Some(&seq)
+        {
+            self.keys.remove(key);
+        }
+        if let Some(key) = effect.idempotency_key() {
+            self.dedup.remove(&key);
+        }
+    }
+
+    /// Frees the maps if they are large and no key is pending.
+    pub(super) fn shrink(&mut self) {
+        if self.keys.is_empty() && self.keys.capacity() > PENDING_KEPT_MAX {
+            (self.keys, self.dedup) = Default::default();
+        }
+    }
+
+    /// Hands the pending rows to the garbage of `table`, because the primary steps down.
+    pub(super) fn discard_rows(&mut self, log: &EffectLog, table: &mut Table) {
+        table.discard(log.uncommitted(), log.tail().bytes(), std::mem::take(&mut self.rows));
+    }
+
+    /// The last uncommitted effect on `key`, or the flush of its database if that is later.
+    pub(super) fn last_on(&self, key: &Key) -> Option<Seq> {
+        if key.is_text() {
+            return self.keys.get(key).copied();
+        }
+        let database = key.space().database().filter(|_| is_enforced(Rule::PendingFlushesCount));
+        self.keys.get(key).max(database.and_then(|database| self.keys.get(&Key::all_of(database)))).copied()
+    }
+
+    /// Whether an uncommitted effect names `key`. A flush of its database doesn't count.
+    pub(super) fn has_key(&self, key: &[u8]) -> bool {
+        self.keys.contains_key(key)
+    }
+
+    /// Whether an uncommitted effect empties `database`.
+    pub(super) fn has_flush(&self, database: Database) -> bool {
+        self.keys.contains_key(&Key::all_of(database))
+    }
+
+    /// The keys with uncommitted effects, in no particular order.
+    pub(super) fn keys(&self) -> impl ExactSizeIterator<Item = &Key> {
+        self.keys.keys()
+    }
+
+    /// The uncommitted effect of the write or run with this idempotency key.
+    pub(super) fn with_idempotency_key(&self, key: &IdempotencyKey) -> Option<Seq> {
+        self.dedup.get(key).copied()
+    }
+
+    /// Whether any collection has uncommitted rows.
+    pub(super) fn has_rows(&self) -> bool {
+        !self.rows.is_empty()
+    }
+
+    /// The rows of `id` after its last change, if that change is uncommitted.
+    pub(super) fn rows(&self, id: CollectionId) -> Option<&Rows> {
+        self.rows.get(&id).filter(|_| is_enforced(Rule::DraftsSeePendingRows)).map(|pending| &pending.rows)
+    }
+
+    /// Keeps a draft's rows for later drafts. The effects that change them have the versions after `version`, in order.
+    pub(super) fn keep_rows(
+        &mut self,
+        mut version: Version,
+        rows: Vec<(CollectionId, ChangedRows)>,
+        log: &EffectLog,
+        table: &mut Table,
+        verifying: &Verifying,
+        step_records: usize,
+    ) {
+        let slice = STEPS_PER_SLICE * step_records;
+        for (id, ChangedRows { changes, rows, .. }) in rows {
+            let before = self.rows.remove(&id);
+            version = Version(version.0 + changes.len() as u64);
+            let changed: usize = changes.iter().map(RowChanges::count).sum();
+            let written = before.as_ref().map_or(0, |before| before.written) + changed;
+            let mut pending = PendingRows { rows, version, written };
+            // Start again from the table's rows from time to time. Otherwise a collection that always has an uncommitted
+            // change would end up in memory twice.
+            let uncommitted = || log.uncommitted_entries().map(|(_, entry)| entry.effect.row_count()).sum::<usize>();
+            if written >= slice && uncommitted() <= slice / 2 && !verifying.has_rotten_rows(table, id) {
+                let rows = newest_rows(table, log, id);
+                table.discard(written, 0, std::mem::replace(&mut pending, PendingRows { rows, version, written: 0 }));
+            }
+            table.discard(changed, 0, before);
+            self.rows.insert(id, pending);
+        }
+    }
+
+    /// Panics if the index of keys contradicts the tail.
+    pub(super) fn check_invariants(&self, log: &EffectLog) {
+        let uncommitted: BTreeMap<&Key, Seq> =
+            log.uncommitted_entries().filter_map(|(seq, entry)| entry.effect.key().map(|key| (key, seq))).collect();
+        assert!(
+            uncommitted == self.keys.iter().map(|(key, seq)| (key, *seq)).collect(),
+            "the index of pending keys is {:?}, the tail has {uncommitted:?}",
+            self.keys
+        );
+    }
+}
+
+/// The committed rows of `id` with all uncommitted changes.
+pub(super) fn newest_rows(table: &Table, log: &EffectLog, id: CollectionId) -> Rows {
+    let mut rows = table.rows(id).cloned().unwrap_or_else(|| Rows::new(id.kind));
+    for (address, value) in log.uncommitted_rows(id).iter().flat_map(RowChanges::iter) {
+        match value {
+            Some(value) => {
+                rows.put(address, value, Stamp { version: Version::ZERO, hash: RowHash::of(address, &value) })
+            }
+            None => rows.remove(address),
+        };
+    }
+    rows
+}
