@@ -1,4 +1,4 @@
-//! Key → hash → partition.
+//! The partition of a key in clusters without hash slots, from its XXH3 hash.
 
 use jumpgate_types::base::PartitionId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

@@ -14,7 +14,7 @@
 #[must_use]
 pub fn jump(key: u64, buckets: u32) -> u32 {
     assert!(buckets > 0, "a bucket was looked for among 0");
-    // It is less than `buckets`, so it fits. The first jump goes to 0.
+    // The bucket is less than `buckets`, so it fits. The first jump goes to 0.
     jumps(key).take_while(|bucket| *bucket < u64::from(buckets)).last().unwrap_or(0) as u32
 }
 
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_published_values_come_out() {
+    fn jump_hash_gives_the_published_values() {
         let table = [
             (10_863_919_174_838_991, 11, 6),
             (256, 1024, 520),

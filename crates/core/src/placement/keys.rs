@@ -1,4 +1,4 @@
-//! Key → partition, by the cluster's [`KeyHash`].
+//! The partition of each key, by the [`KeyHash`] that the cluster was founded with.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use super::map::{front_slots, owners};
 /// The number of node slots that decide the order of partitions. It must never change, because another order would move
 /// keys.
 const ORDERED_BY: u8 = 64;
-/// In clusters of up to this number of nodes, partitions with the same first backup also lie side by side. It must never
-/// change either. One more would double the ranges of larger clusters.
+/// In clusters of up to this number of nodes, partitions with the same first backup also lie side by side. It must
+/// never change either. A higher number would double the ranges of hash slots in larger clusters.
 const ORDERED_BY_BACKUP: u8 = 5;
 /// The partition of each database, modulo the number of partitions; the last one is [`Database::SCRIPTS`]. It must never
 /// change either. With 3, 4 or 5 nodes, the first 3, 4 or 5 databases have different primaries, and the 16 are spread

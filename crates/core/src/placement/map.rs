@@ -1,4 +1,4 @@
-//! Partition → owners.
+//! The owners of each partition: the slots that should hold its copies, with the target primary first.
 
 use std::fmt;
 use std::sync::Arc;

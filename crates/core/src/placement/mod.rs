@@ -1,8 +1,9 @@
-//! Where a value belongs: key → partition → owners.
+//! Which nodes should hold a key: a hash of the key gives its partition, and a ranking of the slots gives the
+//! partition's owners.
 //!
 //! Every node and every release computes the same answer from the same arguments, so nothing has to be agreed on or
-//! sent. The answer is the *target*. The control log has the current primaries and in-sync sets, and rebalancing moves
-//! them to the target.
+//! sent. The answer is only the *target*. The control log has the actual primaries and in-sync sets, and rebalancing
+//! moves these towards the target.
 //!
 //! ```text
 //! key ──hash──▶ partition ──ranking of all slots──▶ owners: [primary, backup, backup …]
@@ -18,8 +19,9 @@
 //! | `plan` | [`Plan`]: what a change of members moves |
 //! | `set` | [`PartitionSet`] |
 //!
-//! Members are slots. A node that is down keeps its slot and its partitions. Backups serve them until a new process in
-//! the slot has been filled. Only adding, draining or removing a node changes the members.
+//! Placement knows slots (positions in `cluster.toml`), not processes. A node that is down keeps its slot and its
+//! partitions. Backups serve these partitions until a new process in the slot has been filled. Only adding, draining or
+//! removing a node changes the members.
 //!
 //! Left out: racks and weights. All members count the same.
 

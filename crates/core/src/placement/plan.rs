@@ -1,4 +1,4 @@
-//! What a change of members moves.
+//! Which copies and primaries must move when the members of a cluster change.
 
 use jumpgate_types::base::{PartitionId, Slot};
 
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn more_copies_are_further_ones_and_fewer_are_dropped() {
+    fn a_plan_adds_or_drops_copies_when_their_number_changes() {
         let (two, three) = (map(SlotSet::first(5), 2), map(SlotSet::first(5), 3));
         let more = Plan::between(&two, &three);
         assert_eq!((more.moves.len(), more.drops.len(), more.primaries_moved), (4096, 0, 0));
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_those_of_the_partitions_that_move() {
+    fn a_plan_counts_the_bytes_of_the_partitions_that_move() {
         let plan = Plan {
             moves: vec![
                 Move { partition: PartitionId(0), from: None, to: Slot(1) },

@@ -25,7 +25,7 @@ pub(super) struct Prepare {
 }
 
 impl Replica {
-    /// The record makes this replica an in-sync backup.
+    /// Makes this replica an in-sync backup, as the new record says.
     pub(super) fn become_backup(&mut self) {
         self.enter_in_sync_set();
         self.reserve.drop_tail();
@@ -40,13 +40,15 @@ impl Replica {
         }
     }
 
-    /// A primary has begun an epoch in which this replica is in sync. The record may come later.
+    /// Handles a new primary's first message: fences earlier epochs, and reports this copy's tail. The message may
+    /// arrive before the record that names the new primary.
     pub(super) fn on_new_epoch(&mut self, from: NodeId, epoch: Epoch, change: ChangeNumber, out: &mut Vec<Output>) {
         if epoch < self.epoch {
             self.following.reject(from, self.epoch, out);
             return;
         }
-        // In a known epoch, only its primary may do this, and only if the newest record has this replica in sync.
+        // Accept the message only from the epoch's primary, and only if this copy is complete and in sync. A change
+        // number above `heard` shows that a record which is still on its way has this copy in sync.
         let is_member = self.role == ReplicaRole::Backup || change > self.heard;
         let is_complete = !self.following.is_scanning();
         if self.knows_other_primary(from, epoch) || !is_member || !is_complete {
@@ -63,7 +65,8 @@ impl Replica {
         out.push(Output::Send { to: from, message });
     }
 
-    /// Appends the primary's effects, if the one before them matches.
+    /// Appends the effects of a Prepare if this copy has the effect before them, and replaces any different effects of
+    /// earlier epochs. [`Replica::flush`] sends the ack.
     pub(super) fn on_prepare(&mut self, now: Instant, from: NodeId, message: Prepare, out: &mut Vec<Output>) {
         let Prepare { epoch, previous, commit, effects } = message;
         if !self.follows(from, epoch, out) || !is_sane(epoch, previous, &effects) {
@@ -102,7 +105,7 @@ impl Replica {
         self.follow_commit(now, commit, false, out);
     }
 
-    /// Learns the commit point when there are no new effects.
+    /// Handles a commit point that the primary sends without new effects.
     pub(super) fn on_commit(&mut self, now: Instant, from: NodeId, epoch: Epoch, seq: Seq, out: &mut Vec<Output>) {
         if !self.follows(from, epoch, out) {
             return;
@@ -113,7 +116,8 @@ impl Replica {
         }
     }
 
-    /// Reminds the primary if the message about a commit, or an effect before it, must have got lost.
+    /// Repeats the last ack if effects have waited too long for their commit point. A message must have been lost, and
+    /// the ack makes the primary send it again.
     pub(super) fn maybe_nudge(&mut self, now: Instant, out: &mut Vec<Output>) {
         if self.following.nudge_at() > now {
             return;
@@ -128,7 +132,8 @@ impl Replica {
         is_known && self.following.primary() != Some(from)
     }
 
-    /// Whether `from` is the primary that this replica follows in `epoch`. An outdated primary is told so.
+    /// Whether `from` is the primary that this replica follows in `epoch`. The primary of an earlier epoch gets a
+    /// rejection.
     pub(super) fn follows(&mut self, from: NodeId, epoch: Epoch, out: &mut Vec<Output>) -> bool {
         if forbids(Rule::NewestEpochCounts, epoch < self.epoch) {
             self.following.reject(from, self.epoch, out);
@@ -150,23 +155,25 @@ impl Replica {
         false
     }
 
-    /// Applies effects that are committed and known to equal the primary's. Between two slices it only notes them, unless the
-    /// next one `is_due`.
+    /// Applies the effects up to `commit`, as far as they are known to equal the primary's. While a large commit is
+    /// applied in slices, this only notes the new commit point, unless the next slice `is_due`.
     pub(super) fn follow_commit(&mut self, now: Instant, commit: Seq, is_due: bool, out: &mut Vec<Output>) {
         let point = commit.min(self.following.matched());
-        // A late copy may have applied the leftovers of earlier epochs before. A part of them would undo the others.
+        // A copy from the reserve may have applied these effects of earlier epochs before. Applying only the first of
+        // them again would undo the later ones, so wait until the commit point has reached this epoch.
         let is_among_leftovers = self.log.tail().epoch_at(point).is_some_and(|epoch| epoch < self.epoch);
         if forbids(Rule::LateCopiesRepeatAllOrNothing, is_among_leftovers && self.reserve.has_tail()) {
             return self.following.reset_nudge(now, &self.log, &self.options);
         }
-        // Messages come by the hundred, and a slice for each would hold the worker until the whole commit is applied. Only a
-        // copy that falls ever further behind works at once, which slows its primary down.
+        // Messages come by the hundred. If each one applied a slice, the worker would be held until the whole commit is
+        // applied. So slices wait for their timer, unless the tail has grown too large: then applying at once slows the
+        // primary down.
         let may_wait = !is_due && self.log.tail().bytes() <= limits::PACKED_RUN_BYTES_MAX + self.options.tail_bytes_max;
         if may_wait && self.log.extend_slices(point) {
             return self.following.reset_nudge(now, &self.log, &self.options);
         }
         let point = self.log.slice_through(now, point, self.primary.is_some(), self.epoch, self.options.step_records);
-        // Comparisons wait for particular effects. Do them on the way.
+        // A comparison with the primary needs the table exactly after one effect, so stop at each such effect.
         while let Some(seq) = self.verifying.waits_for().filter(|seq| *seq <= point) {
             self.apply_through(seq);
             self.look_here(now, out);
@@ -185,7 +192,7 @@ impl Replica {
     }
 }
 
-/// Whether a correct primary could have sent this: epochs rise, and no number is so high that counting on would
+/// Whether a correct primary could have sent this Prepare: epochs rise, and no number is so high that counting on would
 /// overflow.
 fn is_sane(epoch: Epoch, previous: Position, effects: &[(Epoch, Arc<Effect>)]) -> bool {
     let mut newest = previous.epoch;
@@ -223,21 +230,21 @@ pub(super) struct ScanChunk {
 }
 
 impl Replica {
-    /// The record makes this replica a learner.
+    /// Makes this replica a learner, as the new record says.
     pub(super) fn become_learner(&mut self) {
         self.role = ReplicaRole::Learner;
         let counts = self.record.reserve.slots().contains(self.options.me.slot);
         let keeps = counts && is_enforced(Rule::LateCopiesAreKept);
         if !self.following.is_attached() && self.record.primary.is_some() && !keeps {
-            // The old data is useless. Without a primary it is kept, because it may have the newest writes and no node
-            // would fill this learner.
+            // Drop the old data, which the primary will replace. If there is no primary, the data stays: it may have
+            // the newest writes, and no node would fill this learner.
             self.table.clear();
             self.reserve.drop_tail();
             self.begin_filling(Position::ZERO, History::default());
         }
     }
 
-    /// The primary begins to fill this replica.
+    /// Handles the primary's message that begins a filling, or that asks whether the present filling is still valid.
     pub(super) fn on_attach_learner(&mut self, from: NodeId, message: AttachLearner, out: &mut Vec<Output>) {
         let AttachLearner { epoch, change, attach, previous, version_max, history, may_be_partial } = message;
         if epoch < self.epoch {
@@ -273,7 +280,8 @@ impl Replica {
             Rule::LateCopiesAreKept,
             self.record.in_sync.union(self.record.reserve.slots()).contains(self.options.me.slot),
         );
-        // Without its newest writes, the primary may know only lower versions than the data that stays here.
+        // A primary that lacks this copy's newest writes may know only lower versions than those of the data that stays
+        // here.
         let highest = if keeps { self.version_max.max(version_max) } else { version_max };
         if keeps {
             // This copy may still become primary while it is being filled.
@@ -288,14 +296,13 @@ impl Replica {
         self.begin_filling(previous, history);
         self.version_max = highest;
         self.may_be_partial = forbids(Rule::LearnersInheritTheSalvage, may_be_partial);
-
-        // Viewers that have seen everything from this primary up to here have seen the changes in its table.
+        // A viewer of the feed whose cursor covers this stamp has seen all the changes that the scan will bring.
         self.log.restart_ring(Stamp { by: from, version: version_max });
         self.following.attach_to(from, (epoch, attach), version_max);
         self.following.tell_scan(from, self.heard, out);
     }
 
-    /// Handles a part of the primary's table.
+    /// Handles a chunk of the primary's table, if it begins where the scan is. Always answers with the scan's progress.
     pub(super) fn on_scan_chunk(&mut self, now: Instant, from: NodeId, message: ScanChunk, out: &mut Vec<Output>) {
         let ScanChunk { epoch, attach, after, mut records, last, mut recent } = message;
         if !self.follows(from, epoch, out) || self.following.answers_under() != attach {
@@ -312,15 +319,17 @@ impl Replica {
             if !is_sane {
                 return;
             }
-            // An older copy may have millions of records that the primary has deleted. Then this chunk counts only up to
-            // one of them, and the ack makes the primary go on from there.
+            // An older copy may have millions of records that the primary has deleted. Removing all of them at once
+            // would hold the worker. So this chunk then counts only up to some key, and the ack makes the primary go on
+            // from there.
             let limit = self.table.pass_limit(through.as_ref(), records.len() + self.options.step_records);
             if let Some(limit) = limit.filter(|limit| Some(limit) > after.as_ref()) {
                 records.retain(|record| record.key <= limit);
                 (through, recent) = (Some(limit), Vec::new());
             }
             if let Some(complete_through) = self.following.advance_scan(through.as_ref()) {
-                // Keep the deletes until this copy is in sync. Before that it may have to report them to another copy.
+                // The scan has ended. The tombstones stay until this copy is in sync, because a copy of the reserve
+                // that becomes primary may still ask for them.
                 self.log.set_applied_version(self.log.applied_version().max(complete_through));
             }
             self.insert_scanned(now, after.as_ref(), through.as_ref(), records, out);
@@ -347,7 +356,8 @@ impl Replica {
             let hash = RecordHash::of(&scanned.key, &record);
             let is_sound = requires(Rule::ScansSendSoundRecords, hash == scanned.hash);
             if !is_sound {
-                // No copy had this record undamaged when it was sent. It will be asked for like other damaged records.
+                // No copy had this record undamaged when it was sent. This copy will ask for it like for any other
+                // damaged record.
                 rotten.push((scanned.key.clone(), scanned.version));
             }
             self.version_max = self.version_max.max(scanned.version);

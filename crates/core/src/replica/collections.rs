@@ -1,14 +1,15 @@
-//! Large collections at a replica: rows that aren't committed, drops, and commits that are too large for one step.
+//! The effects that change large collections. Such a collection is a *head*, which is the value of its key, and *rows*
+//! with its members.
 //!
 //! ```text
 //! tail: … │ Run(4) │ Rows of 7 │ Rows of 7 │ Put a, the head of 7 │ Delete b │ drop 5, which b named │ …
 //! ```
 //!
-//! A draft changes a clone of a collection's rows. The primary keeps that clone for the next drafts, until its own table has
-//! applied the same effects as every other copy.
+//! A draft changes a clone of a collection's rows. The primary keeps that clone for the next drafts (in `pending`),
+//! until the changes are committed and its table has applied them like every other copy.
 //!
-//! Whatever replaces a head is followed by the drop of its rows. A table can't do that by itself: while it is filled it may
-//! lack the head, and a head that is renamed is replaced, too.
+//! Each effect that replaces or deletes a head is followed by a *drop*, which deletes the head's rows. A table can't
+//! infer the drop by itself: while it is filled it may lack the head, and a rename deletes a head whose rows must stay.
 
 use std::collections::BTreeSet;
 
@@ -21,14 +22,14 @@ use super::ordered::Decided;
 use crate::store::Effect;
 
 impl Replica {
-    /// The number for the id of the next collection that gets rows. Each one that a run creates has an effect with a version
-    /// of its own, so later runs begin above all of them.
+    /// The number for the id of the next collection that gets rows. It is unique, because each collection that a run
+    /// creates uses up a version, so later runs begin above all earlier numbers.
     #[must_use]
     pub const fn next_collection_number(&self) -> u64 {
         self.version_max.0 + 1
     }
 
-    /// Orders the drop of these rows, as a part of the last effect.
+    /// Appends a drop for each of these collections. The drops belong to the last effect, and share its version.
     pub(super) fn append_drops(&mut self, now: Instant, dropped: BTreeSet<CollectionId>) {
         for id in dropped {
             let version =

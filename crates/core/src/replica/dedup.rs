@@ -1,8 +1,8 @@
-//! Idempotency keys: a write that was done before isn't executed again.
+//! Deduplication: a write with an idempotency key is executed only once, however often it is sent.
 //!
-//! Each effect contains the idempotency key of its write and the answer. So every copy with the effect knows both. A
-//! primary serves only when its history has everything that earlier primaries may have committed. So a retry either
-//! finds the effect and gets the first answer, or it finds nothing and is executed.
+//! The effect of such a write carries a *dedup entry*: the idempotency key and the answer. So every copy with the
+//! effect has the entry, too. A primary serves only when its history has everything that earlier primaries may have
+//! committed. So a retry either finds the entry and gets the first answer, or it finds nothing and is executed.
 
 use std::time::Duration;
 
@@ -29,8 +29,8 @@ impl InDoubtWrites {
         self.0.get_or_insert_default().push((now, key));
     }
 
-    /// Answers that the outcome is unknown, if the write may have happened before this copy became primary. Executing
-    /// it could do it twice.
+    /// If the write is in doubt, answers that its outcome is unknown, and returns true. Executing the write could do it
+    /// twice.
     pub(super) fn maybe_answer(&self, request: RequestId, idempotency: &Idempotency, out: &mut Vec<Output>) -> bool {
         let is_in_doubt = self.iter().any(|(_, key)| *key == idempotency.key);
         if is_in_doubt {
@@ -57,26 +57,26 @@ impl InDoubtWrites {
 }
 
 impl Replica {
-    /// Whether this write was ordered before and is remembered.
+    /// Whether this replica has a dedup entry for the write, committed or not.
     #[must_use]
     pub fn remembers(&self, idempotency: &Idempotency) -> bool {
         self.ordered().find_dedup_entry(idempotency).is_some()
     }
 
-    /// Whether some remembered writes are too old.
+    /// Whether [`Self::forget_old_dedup_entries`] would forget anything.
     #[must_use]
     pub fn has_old_dedup_entries(&self, now: Instant) -> bool {
         self.table.has_old_dedup_entries(now) || self.in_doubt.has_old(now)
     }
 
-    /// Forgets writes that are too old, by this replica's own clock.
+    /// Forgets the dedup entries, stored replies and writes in doubt that are too old by this replica's own clock.
     pub fn forget_old_dedup_entries(&mut self, now: Instant) {
         self.table.forget_old_dedup_entries(now);
         self.in_doubt.forget_old(now);
     }
 
-    /// Refuses a gateway's write if remembering it would push out another one too early. From level 3 on, the gateway can send
-    /// a run instead.
+    /// Refuses a gateway's write if its dedup entry could push out an entry that a retry still needs. This applies only
+    /// from level 3 on, where the gateway can send the command as a run instead.
     pub(super) fn check_idempotency(&self, idempotency: Option<Idempotency>) -> Result<(), Error> {
         let is_of_gateway = || idempotency.is_some_and(|idempotency| idempotency.gateway_and_number().is_some());
         if self.table.is_short_of_dedup_entries() && self.level >= Level::THIRD && is_of_gateway() {
@@ -85,7 +85,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Answers a write that was ordered before with its first answer. Returns false if this one isn't known.
+    /// If the write was ordered before, or is in doubt, answers it without executing it. Returns whether it has
+    /// answered.
     pub(super) fn maybe_replay(
         &mut self,
         request: RequestId,

@@ -28,14 +28,15 @@ use crate::store::{Effect, Table};
 /// The pause between two slices of a large commit. Other partitions of the shard get their turn in it.
 const SLICE_EVERY: Duration = Duration::from_micros(100);
 
-/// A slice has this many times the work of other steps. Timers run at most every 4 ms, so smaller slices would keep the partition
-/// from serving for longer.
+/// A slice does this many times the work of other steps. Timers run at most every 4 ms, so with smaller slices the
+/// partition would be unavailable for longer.
 pub(super) const STEPS_PER_SLICE: usize = 4;
 
 /// A backup with more uncommitted effects refuses reads instead of searching all of them.
 const PENDING_LOOKED_AT_MAX: usize = 16;
 
-/// With fewer effects there is little to gain, and more don't fit into the cache.
+/// How many effects are prefetched together. With fewer there is little to gain, and more don't fit into the
+/// processor's cache.
 const EFFECTS_TOGETHER: std::ops::Range<u64> = 4..512;
 
 /// The tail and the ring of one copy, and the position between them.
@@ -46,7 +47,8 @@ pub(super) struct EffectLog {
     tail: Tail,
     /// The last applied effect, which is certainly committed.
     applied: Position,
-    /// The version of that effect. A completed scan or merge raises it, because the table then has later writes.
+    /// The version of the last applied effect. A completed scan or merge raises it, because the table then has later
+    /// writes.
     applied_version: Version,
     /// Set while a large commit is applied in slices. `applied` may be inside of a run then.
     unapplied: Option<Box<Unapplied>>,
@@ -217,7 +219,7 @@ impl EffectLog {
         self.uncommitted() > PENDING_LOOKED_AT_MAX || self.last_uncommitted(key).is_some()
     }
 
-    /// The last uncommitted effect on `key`, and when it arrived. That may be a flush of its database.
+    /// The last uncommitted effect on `key`, and when it arrived. The effect may be a flush of its database.
     pub(super) fn last_uncommitted(&self, key: &Key) -> Option<(Instant, Cow<'_, Effect>)> {
         let found = self.uncommitted_entries().filter_map(|(_, entry)| {
             let effect = match &*entry.effect {
@@ -252,9 +254,9 @@ impl EffectLog {
         all
     }
 
-    /// How far the effects through `point`, which are committed, can be applied in one step. If that isn't all of them, the
-    /// others are due soon. A slice ends before changes of rows or a pack. Writes that have piled
-    /// up at a backup meanwhile are sliced too, between one and the next.
+    /// Takes the commit point `point`, and returns the last effect to apply in this step. If effects are left, it sets
+    /// the timer for the next slice. A slice ends before a change of rows or a pack. A backup that is already applying
+    /// slices also ends a slice between two writes, because many may have piled up meanwhile.
     pub(super) fn slice_through(
         &mut self,
         now: Instant,
@@ -280,7 +282,8 @@ impl EffectLog {
         through
     }
 
-    /// Prefetches for the effects up to `point`, which are about to be applied.
+    /// Loads what the effects up to `point` will touch into the processor's cache, because they are about to be
+    /// applied.
     pub(super) fn prefetch_through(&self, table: &Table, point: Seq) {
         let count = point.0.saturating_sub(self.applied.seq.0);
         if count < EFFECTS_TOGETHER.start {
@@ -300,7 +303,8 @@ impl EffectLog {
         }
     }
 
-    /// Drops the tail up to `seq`. After a learner has lapsed or left, that may be hundreds of thousands of effects.
+    /// Drops the tail up to `seq`. After a learner has fallen behind or left, that may be hundreds of thousands of
+    /// effects, so a large part goes to the garbage of `table`.
     pub(super) fn release_through(&mut self, seq: Seq, step_records: usize, table: &mut Table) {
         let count = seq.0.saturating_sub(self.tail.base().seq.0) as usize;
         if count > step_records && count > self.tail.len() / 2 {

@@ -15,12 +15,13 @@ use jumpgate_types::base::{EvictInDatabases, Instant, Level};
 use super::{Output, Replica};
 use crate::store::{Effect, LastUse, Stored};
 
-/// The leader answers reads from its own copy, without the primary. It passes one on if the value's last known use is older
-/// than a quarter of the time after which unused values are evicted.
+/// The leader answers reads from its own backup copy, so the primary doesn't see these uses. The leader passes a read
+/// on to the primary if the value's last known use is older than the idle time of evicted values, divided by this
+/// number.
 const REPORTS: u32 = 4;
 
 impl Replica {
-    /// Whether it can order evictions now.
+    /// Whether this replica can order evictions now.
     #[must_use]
     pub fn can_evict(&self) -> bool {
         self.check_writable().is_ok()
@@ -55,7 +56,7 @@ impl Replica {
         self.table.read(key).map_or(0, |stored| stored.value().len() + stored.row_bytes())
     }
 
-    /// Whether a value of a kind that is evicted has an uncommitted effect. Its memory can be freed after the commit.
+    /// Whether an uncommitted effect or an unfinished run may hold memory that can be freed once it is committed.
     #[must_use]
     pub fn has_pending_values(&self) -> bool {
         self.primary.as_ref().is_some_and(|primary| primary.pins.is_turn())
@@ -107,8 +108,9 @@ impl Replica {
         self.table.note_use(key, now);
     }
 
-    /// Whether the primary should hear of a read of `key` that this backup can answer. `idle` is how many steps evicted
-    /// values had gone unused. The value's own age is used instead if it is less, or if nothing was evicted yet.
+    /// Whether this backup should pass a read of `key` on to the primary, so that the primary doesn't evict the value
+    /// as unused. `idle` is how many [steps](LastUse) the values that were evicted lately had gone unused. The value's
+    /// own age is used instead if it is less, or if nothing was evicted yet.
     ///
     /// The partition's last version serves as the time, because the clocks of two nodes may differ.
     pub fn reports_use(&mut self, key: &Key, idle: Option<u32>) -> bool {
@@ -122,12 +124,12 @@ impl Replica {
         reports
     }
 }
-/// Whether values are evicted that have this key, with an expiry or without.
+/// Whether a value under `key` is of a kind that may be evicted. `expires` says whether the value has an expiry.
 fn is_cached(scope: EvictInDatabases, key: &[u8], expires: bool) -> bool {
     match Database::of_stored(key) {
         None => !Key::is_of_file(key),
         Some(database) if database.is_hidden() => false,
-        // The parts of a restore expire, but the queue that they become may not.
+        // The staged parts of a restore have an expiry, but the collection that they become may have none.
         Some(_) if matches!(key, [_, _, name @ ..] if name.starts_with(STAGING.as_bytes())) => false,
         Some(_) => expires || scope == EvictInDatabases::All,
     }

@@ -1,4 +1,5 @@
-//! Expired records. The primary orders their deletes, and clients are told only after the commit.
+//! Expiry: the primary orders the delete of each expired record, and clients learn of the expiry only after that
+//! commit. Copies don't delete by their own clocks, because the clocks differ.
 
 use jumpgate_types::api::Key;
 use jumpgate_types::base::Instant;
@@ -10,15 +11,16 @@ use crate::store::Effect;
 impl Replica {
     /// Whether the record of `key` has expired and its delete isn't committed yet.
     ///
-    /// The next primary may have received the record later, or have a slower clock. A client that was told that the
-    /// value has expired must not see it again there.
+    /// The key can't be read meanwhile. The next primary may have received the record later, or have a slower clock,
+    /// and a client that was told of the expiry must not see the value again there.
     #[must_use]
     pub fn has_run_out(&self, now: Instant, key: &Key) -> bool {
         self.table.read(key).is_some_and(|record| record.is_expired(now)) && !self.tells_of(key)
     }
 
-    /// Whether this primary may report an expiry by its clock, before the delete is committed. It may if no other copy
-    /// can become primary, or if too few copies are left to commit a delete, so that reads go on.
+    /// Whether this primary may report an expiry by its clock, before the delete is committed. That is safe if no other
+    /// copy can become primary. It is also allowed if too few copies are left to commit a delete, because reads must go
+    /// on.
     pub(crate) fn tells_by_clock(&self) -> bool {
         if !is_enforced(Rule::ExpiryIsCommitted) {
             return !self.is_giving_back();
@@ -26,17 +28,18 @@ impl Replica {
         self.record.members().len() == 1 || self.record.copies() < usize::from(self.options.min_copies)
     }
 
-    /// The same for a read of `key`. A script that has seen the key alive may still give it more time.
+    /// Like [`Self::tells_by_clock`], for a read of `key`. It is false for a pinned key, because a script that has seen
+    /// the key alive may still extend its time to live.
     pub(super) fn tells_of(&self, key: &Key) -> bool {
         self.tells_by_clock() && self.primary.as_ref().is_none_or(|primary| !primary.pins.has(key.as_bytes()))
     }
 
-    /// Whether it accepts writes now.
+    /// Whether this replica is a primary that accepts writes now.
     pub(crate) fn may_order(&self) -> bool {
         self.check_writable().is_ok()
     }
 
-    /// Whether it can order the deletes of expired records now.
+    /// Whether this replica can order the deletes of expired records now.
     pub(super) fn may_expire(&self) -> bool {
         self.check_writable().is_ok() && self.primary.as_ref().is_some_and(|primary| !primary.pins.stops_expiry())
     }
@@ -58,7 +61,8 @@ impl Replica {
         self.stream_and_commit(now, out);
     }
 
-    /// A client asks for `key`, which has expired. Orders its delete now, unless another effect on the key is pending.
+    /// Orders the delete of the expired `key` at once, because a client waits to read it. Does nothing if the key is
+    /// pinned, or has an uncommitted effect.
     pub fn delete_expired(&mut self, now: Instant, unix_micros: u64, key: &Key, out: &mut Vec<Output>) {
         let is_free = self.primary.as_ref().is_some_and(|primary| !primary.pins.has(key.as_bytes()))
             && self.ordered().last_on(key).is_none();

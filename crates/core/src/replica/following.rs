@@ -12,20 +12,21 @@ use super::{Output, ReplicaOptions, ReplicaRole};
 pub(super) struct Following {
     /// The primary of this replica's epoch, if known.
     primary: Option<NodeId>,
-    /// Up to here, this replica has the same effects as the primary. Its tail may have more, from earlier epochs, which
-    /// the primary hasn't confirmed.
+    /// Up to this effect, this copy equals the primary. Its tail may have more effects from earlier epochs, which the
+    /// primary hasn't confirmed.
     matched: Seq,
-    /// The last filling that has begun here, by epoch and number. Late messages of earlier ones are refused.
+    /// The last filling that has begun here, by epoch and number. Late messages of earlier fillings are refused.
     attach: (Epoch, AttachId),
-    /// Whether this replica's data comes from that filling, in the present epoch.
+    /// Whether this replica's data comes from the filling `attach`, in the present epoch.
     is_attached: bool,
     /// The scan, while it is under way.
     filling: Option<Box<Scanning>>,
-    /// Whether its last scan has ended, and it has followed the stream since.
+    /// Whether the last scan was completed, and this copy has received the primary's effects since.
     is_filled: bool,
-    /// Its last effect when it entered the in-sync set. Until that is applied, its table may have later records from the scan.
+    /// This copy's last effect when it entered the in-sync set. Until that effect is applied, the table may have later
+    /// records from the scan.
     filled_through: Seq,
-    /// Whether the primary waits for an ack of what this replica has received: see [`Replica::flush`].
+    /// Whether the primary waits for an ack of what this replica has received: see [`Self::flush`].
     owes_ack: bool,
     /// When to remind the primary that effects wait for a commit point. This is needed only if messages got lost.
     nudge_at: Instant,
@@ -47,13 +48,13 @@ impl Default for Following {
     }
 }
 
-/// The progress of a scan. The learner asks for the records after the last key that it has reached. So a chunk that
-/// arrives twice, or was read again with newer records, does no harm.
+/// The progress of a scan. The learner accepts only a chunk that begins after the last key that it has reached. So a
+/// chunk that arrives twice, or was read again with newer records, does no harm.
 #[derive(Clone, Debug, Default)]
 struct Scanning {
     reached: Option<Key>,
-    /// The highest version when the scan began. Once it has ended, everything up to this version is in the table or
-    /// the tail.
+    /// The primary's highest version when the scan began. Once the scan has ended, everything up to this version is in
+    /// the table or the tail.
     begun_at: Version,
 }
 
@@ -86,20 +87,22 @@ impl Following {
         self.nudge_at
     }
 
-    /// Enters a new epoch. Its primary certainly has everything that was ever committed.
+    /// Enters a new epoch. Only the effects up to `applied` are known to match the new primary's, because it has all
+    /// committed effects.
     pub(super) fn fence(&mut self, applied: Seq) {
         self.primary = None;
         self.detach(applied);
     }
 
-    /// Forgets what the primary has sent, except for effects that are known to be committed, up to `applied`.
+    /// Forgets which effects the primary has confirmed, except for the committed ones up to `applied`, and ends the
+    /// present filling's validity.
     pub(super) fn detach(&mut self, applied: Seq) {
         self.matched = applied;
         self.is_attached = false;
         self.stop_acking();
     }
 
-    /// The filling number for this replica's answers.
+    /// The number of the filling that this copy's answers belong to; 0 if it wasn't filled in this epoch.
     pub(super) fn answers_under(&self) -> AttachId {
         if self.is_attached { self.attach.1 } else { AttachId::default() }
     }
@@ -151,7 +154,8 @@ impl Following {
         out.push(Output::Send { to, message });
     }
 
-    /// Tells the sender that its epoch is over, or that effects before the sent ones are missing.
+    /// Tells `to` that this copy can't append: it is in the newer `epoch`, or it lacks the effects before those that
+    /// were sent.
     pub(super) fn reject(&self, to: NodeId, epoch: Epoch, out: &mut Vec<Output>) {
         let message = Message::Reject { epoch, attach: self.answers_under(), seq: self.matched };
         out.push(Output::Send { to, message });

@@ -1,12 +1,14 @@
 //! Where each epoch of a partition has ended.
 //!
-//! A new primary keeps the effects that it has, and those that only other copies have are dropped. So the last effect of
-//! each epoch tells for any position whether its effect was kept. Kafka's replicas truncate by the same table (KIP-101).
+//! After a failover, the effects that the new primary has survive, and effects that only other copies have are dropped.
+//! So the last surviving effect of each epoch tells for any position whether its effect survived. Kafka's replicas
+//! truncate by the same table (KIP-101).
 
 use bincode::{Decode, Encode};
 use jumpgate_types::base::{Epoch, Position};
 
-/// The most epochs that a copy remembers. It needs those since the oldest copy of the reserve left the in-sync set.
+/// The most epochs that a copy remembers. Only the epochs since the oldest copy of the reserve left the in-sync set are
+/// needed.
 const EPOCHS_MAX: usize = 32;
 
 /// The epochs in the history of one copy.
@@ -14,7 +16,7 @@ const EPOCHS_MAX: usize = 32;
 pub struct History {
     /// Nothing is known about earlier epochs.
     known_from: Epoch,
-    /// The last effect of each epoch, in rising order. The last epoch may have gone on elsewhere.
+    /// The last effect of each epoch, in rising order. Other copies may have further effects of the last epoch.
     ends: Vec<Position>,
 }
 
@@ -27,7 +29,7 @@ impl History {
     /// Notes that the history has the effect at `position`, and none after it.
     pub(super) fn end_at(&mut self, position: Position) {
         self.ends.retain(|end| end.epoch < position.epoch);
-        // No effect has this epoch.
+        // Epoch 0 only marks the start of a numbering, and has no effects.
         if position.epoch != Epoch::ZERO {
             self.ends.push(position);
         }
@@ -44,7 +46,8 @@ impl History {
         (position.epoch >= self.known_from).then_some(is_there)
     }
 
-    /// Becomes `other` if that is newer, or the same one and known further back.
+    /// Replaces this history by `other` if `other` ends in a later epoch, or ends in the same epoch and reaches further
+    /// back.
     pub(super) fn keep_newer(&mut self, other: Self) {
         if (other.last_epoch(), self.known_from) > (self.last_epoch(), other.known_from) {
             *self = other;
@@ -73,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_has_its_effects_up_to_its_end_and_the_last_one_goes_on() {
+    fn a_history_contains_each_epoch_up_to_its_end_and_all_of_the_last_epoch() {
         let history = history([at(10, 3), at(10, 5), at(30, 7)]);
         let contained = [at(10, 5), at(10, 6), at(20, 6), at(30, 99), at(40, 8)].map(|it| history.contains(it));
         assert_eq!(contained, [true, false, false, true, false].map(Some));
@@ -86,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn the_history_with_the_last_epoch_counts_and_of_equal_ones_the_longer_known() {
+    fn keep_newer_prefers_the_later_epoch_then_the_longer_history() {
         let mut short = History::since(Epoch(20));
         short.end_at(at(20, 9));
         let (old, whole) = (history([at(10, 8)]), history([at(10, 5), at(20, 7)]));

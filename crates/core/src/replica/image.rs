@@ -1,7 +1,8 @@
 //! The parts of an [image](jumpgate_backup::image) for a backup, from a primary's table and its ring.
 //!
-//! An effect only says which record to look at. A part has that record as it is now, unless a later effect has changed it again
-//! and brings it anyway. So a hot key is sent once in a part, and its time to live is the present one.
+//! An effect in the ring only says which record has changed. The part gets that record from the table, unless a later
+//! effect has changed it again and will bring it anyway. So a hot key is sent only once in a part, and with its present
+//! time to live.
 
 use jumpgate_backup::image::{self, Cursor, PART_BYTES, PART_BYTES_MAX, Part, Progress, Record};
 use jumpgate_types::api::{Database, Key};
@@ -14,7 +15,8 @@ use crate::store::{Effect, Stored};
 /// A part looks at so many times more changes than records. Most are about keys that the scan hasn't reached, and an image ends
 /// only if its parts outrun the writers.
 const CHANGES_PER_RECORD: usize = 8;
-/// The scan goes on only in a part that has all changes, so those may take this much.
+/// A part takes no further changes beyond this size. It is large, because the scan goes on only in a part that has
+/// caught up with all changes.
 const CHANGES_BYTES_ENOUGH: usize = 16 << 20;
 
 impl Replica {
@@ -40,7 +42,7 @@ impl Replica {
         {
             let before = changes.len();
             let more_work = match &*entry.effect {
-                // One without keys has only publications.
+                // A pack without keys has only publications, which aren't part of an image.
                 Effect::Packed { pack, .. } => pack.bounds().map_or(0, |_| pack.work()),
                 effect => 1 + effect.row_count(),
             };
@@ -55,8 +57,8 @@ impl Replica {
         }
         let mut is_whole = false;
         if cursor.seq == self.log.applied().seq {
-            // The scan keeps pace with the changes, or hot keys would fill every part. It always looks at one record: a step that
-            // wasn't asked would seem to have reached the end.
+            // The scan keeps pace with the changes, or hot keys would fill every part. It always reads at least one
+            // record, because a step that has returned nothing reports the end of the table.
             let (after, enough) = (cursor.reached.clone(), changes.len() + changes.len().max(PART_BYTES));
             let records = self.options.step_records * (1 + changes.len() / (PART_BYTES / 4));
             let (mut step, mut last, mut is_full) = (self.table.step(after.as_ref(), records), None, false);

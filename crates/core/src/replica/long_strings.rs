@@ -1,6 +1,6 @@
 //! Joins the pieces of a long string for listings, the feed, and changes over HTTP, which read values without a run.
 //!
-//! The replica gives them a copy of the whole string, if it is within their limit for values.
+//! These readers get a copy of the whole string, unless it is longer than the limit for one value.
 
 use jumpgate_collections::{Head, LongString};
 use jumpgate_types::api::{ContentType, FeedEvent, Key, collection_length};
@@ -24,7 +24,8 @@ impl Replica {
         Some(long.part(0..long.len()).into())
     }
 
-    /// `current` with all bytes of its string, and any other value as it is.
+    /// Replaces the head of a long string by the whole string; `None` if the string can't be joined. Any other value is
+    /// returned as it is.
     pub(super) fn as_whole(&self, key: &Key, current: Current) -> Option<Current> {
         if !current.content_type.as_ref().is_some_and(ContentType::is_long_string) {
             return Some(current);
@@ -32,7 +33,7 @@ impl Replica {
         Some(Current { bytes: self.whole_string(key, &current.bytes)?, content_type: None, ..current })
     }
 
-    /// `event` with a long string in place of its head, or else without a value.
+    /// Replaces the head of a long string in `event` by the whole string, or by no value if the string can't be joined.
     #[must_use]
     pub fn with_whole_string(&self, mut event: FeedEvent) -> FeedEvent {
         if event.content_type.take_if(|content_type| content_type.is_long_string()).is_some() {

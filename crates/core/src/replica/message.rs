@@ -30,31 +30,32 @@ pub enum Message {
     NewEpochAck {
         /// The new epoch.
         epoch: Epoch,
-        /// The last effect that it has applied.
+        /// The last effect that the copy has applied.
         applied: Position,
-        /// Its tail after that: each epoch with its last sequence number, in rising order.
+        /// The copy's tail after `applied`: each epoch with its last sequence number, in rising order.
         runs: Vec<Position>,
     },
     /// Primary to another copy: append these effects.
     Prepare {
         /// The primary's epoch.
         epoch: Epoch,
-        /// The effect before the first of these. A receiver with a different one accepts nothing.
+        /// The effect before the first of these. A receiver that has another effect at this number, or none, accepts
+        /// nothing.
         previous: Position,
         /// Everything up to here is committed.
         commit: Seq,
         /// The effects, each with the epoch in which it was ordered.
         effects: Vec<(Epoch, Arc<Effect>)>,
     },
-    /// The copy has everything up to `seq`, like the primary of this epoch.
+    /// Copy to primary: my effects up to `seq` are the same as yours.
     Ack {
         /// The primary's epoch.
         epoch: Epoch,
         /// The number of the learner's filling.
         attach: AttachId,
-        /// The last effect that it has.
+        /// The last effect that the copy shares with the primary.
         seq: Seq,
-        /// The commit point that it knows.
+        /// The last effect that the copy has applied.
         commit: Seq,
     },
     /// The copy can't append: it has fenced the sender's epoch, or it lacks earlier effects.
@@ -63,7 +64,7 @@ pub enum Message {
         epoch: Epoch,
         /// The number of the learner's filling.
         attach: AttachId,
-        /// It has everything up to here. The primary continues after that.
+        /// The copy has all effects up to this one. The primary sends the later ones again.
         seq: Seq,
     },
     /// Primary to another copy: everything up to `seq` is committed. Sent only if no Prepare follows soon.
@@ -99,8 +100,8 @@ pub enum Message {
         records: Vec<ScannedRecord>,
         /// Whether these are the last records.
         last: bool,
-        /// After the last record: recent writes with idempotency keys. From level 3 on they may take several chunks. Each
-        /// but the last ends at [`Key::of_gateway_write`] of its last write.
+        /// After the last record: dedup entries. From level 3 on they may take several chunks. Each but the last ends
+        /// at [`Key::of_gateway_write`] of its last write.
         recent: Vec<Aged>,
     },
     /// Learner to primary: the filling is valid, and this is the progress of the scan.
@@ -109,10 +110,10 @@ pub enum Message {
         epoch: Epoch,
         /// The number of this filling.
         attach: AttachId,
-        /// The newest change number that the learner knows. No record up to this one can make it drop its data any
-        /// more.
+        /// The newest change number that the learner knows. No partition record up to this number can make the learner
+        /// drop its data any more.
         heard: ChangeNumber,
-        /// The last key that it has reached.
+        /// The last key that the sender has received.
         after: Option<Key>,
         /// Whether the scan has ended.
         done: bool,
@@ -163,10 +164,10 @@ pub enum Message {
         epoch: Epoch,
         /// The sender has every acknowledged effect up to this version.
         above: Version,
-        /// The last key that it has reached.
+        /// The last key that the sender has received.
         after: Option<Key>,
     },
-    /// The newer data.
+    /// A part of the answer to [`Message::AskNewer`] or [`Message::AskNewerIn`].
     Newer {
         /// The epoch of the request.
         epoch: Epoch,
@@ -178,7 +179,7 @@ pub enum Message {
         deleted: Vec<(Key, Version)>,
         /// The last key covered, if there is more after it.
         reached: Box<Option<Key>>,
-        /// After the last record: recent writes with idempotency keys. From level 3 on they may take several messages.
+        /// After the last record: dedup entries. From level 3 on they may take several messages.
         recent: Vec<Aged>,
     },
     /// [`Message::AttachLearner`], with the epochs that lead up to `previous`.
@@ -203,7 +204,7 @@ pub enum Message {
         /// The epoch in which the sender will be primary.
         epoch: Epoch,
     },
-    /// That history.
+    /// The answer to [`Message::AskHistory`].
     History {
         /// The epoch of the request.
         epoch: Epoch,
@@ -216,7 +217,7 @@ pub enum Message {
         epoch: Epoch,
         /// The sender has every acknowledged effect up to this version.
         above: Version,
-        /// The last key that it has reached.
+        /// The last key that the sender has received.
         after: Option<Key>,
         /// Uncommitted effects count only if they belong to this history.
         history: Box<History>,
@@ -224,7 +225,8 @@ pub enum Message {
 }
 
 impl Message {
-    /// Its size, if it is a Prepare that travels as a long message. A long run is always the first of its Prepare.
+    /// The message's size, if it is a Prepare that travels as a long message. A long run is always the first of its
+    /// Prepare.
     #[inline]
     #[must_use]
     pub fn long_bytes(&self) -> Option<usize> {
@@ -393,7 +395,7 @@ impl Message {
         )
     }
 
-    /// The size of the scanned data, remembered writes included.
+    /// The size of the scanned data, dedup entries included.
     #[must_use]
     pub fn filling_bytes(&self) -> u64 {
         let Self::ScanChunk { records, recent, .. } = self else { return 0 };

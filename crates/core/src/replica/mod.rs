@@ -42,18 +42,19 @@
 //!
 //! - Only committed effects are applied, so nothing is ever undone. An effect that one replica has applied is in the
 //!   history of every copy of every later in-sync set.
-//! - A copy acks only what the primary of its epoch has. Once it has fenced an epoch, it acks nothing from that epoch.
+//! - A copy acks only effects that the primary of its epoch has. Once a copy has fenced an epoch, it acks nothing more
+//!   from that epoch's primary.
 //! - *max-in-sync* is the record's in-sync set and every learner that this primary has proposed. Every commit waits for
-//!   all of it. While fewer than `min_copies` copies are in sync, a new write also waits for the learners that *count*.
-//!   A proposal stays in force until a later change number shows that it was refused, because it may be applied at any
-//!   time.
+//!   all these copies. While fewer than `min_copies` copies are in sync, a new write also waits for the learners that
+//!   *count*. A proposal stays in force until a later change number shows that it was refused, because the control log
+//!   may apply the proposal at any time.
 //! - Versions rise strictly with sequence numbers, also across epochs.
 //! - Every answer to a write, refusals included, depends on committed effects only.
 //!
 //! # Left out
 //!
-//! The shard checks leases. Reads need one, and so does a refusal that is answered at once from applied data. The shard
-//! also decides when copies are compared and hashed.
+//! The shard checks leases. A read needs a lease. So does a write's refusal that is answered at once, because it
+//! reveals applied data. The shard also decides when copies are compared and hashed.
 //!
 //! | file | has |
 //! |---|---|
@@ -132,7 +133,6 @@ use primary::{Ack, Primary, ScanAck};
 use reserve::{Newer, Reconciliation, Reserve, Wanted};
 pub use ring::{Ring, RingEntry, Stamp};
 pub use runs::{FinishedRun, ReadView, Reads, RunClock};
-
 use tap::Tap;
 pub use tap::{Change, ImagePart};
 use thiserror::Error;
@@ -149,13 +149,13 @@ const COUNTER_SANE_MAX: u64 = 1 << 62;
 /// second in any case.
 const EFFECTS_PER_ENTRY_MAX: u64 = 1 << 20;
 
-/// The number before the first effect of a lost partition that starts over in `epoch`. It is higher than all earlier
-/// ones, because viewers would take lower numbers for old.
+/// The sequence number after which a lost partition starts over in `epoch`. It is higher than all earlier numbers,
+/// because viewers of the feed would skip effects with lower numbers as already seen.
 fn first_after_loss(epoch: Epoch) -> Seq {
     Seq(epoch.0.min(COUNTER_SANE_MAX / EFFECTS_PER_ENTRY_MAX / 2) * EFFECTS_PER_ENTRY_MAX)
 }
 
-/// The output of an input.
+/// What a replica asks its shard to do, or reports to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Send this message to another replica of the partition.
@@ -181,19 +181,19 @@ pub enum Output {
     Damage(Damage),
 }
 
-/// The role of a replica by the last record.
+/// The role that the partition's last record gives a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplicaRole {
-    /// It isn't a copy of the partition.
+    /// The replica holds no copy of the partition.
     #[default]
     None,
-    /// It puts the partition's writes in order.
+    /// The replica puts the partition's writes in order.
     Primary,
-    /// It is in sync.
+    /// The replica is in sync, and follows the primary.
     Backup,
-    /// It is being filled.
+    /// The primary is filling the replica.
     Learner,
-    /// It left the in-sync set and still counts, or it is about to become primary.
+    /// The replica has left the in-sync set but keeps its data, or it is collecting newer data to become primary.
     Reserve,
 }
 
@@ -207,7 +207,7 @@ pub struct NotServing;
 pub struct ReplicaStatus {
     /// Its role.
     pub role: ReplicaRole,
-    /// Whether it takes writes, and with a lease answers reads.
+    /// Whether the replica is a primary that takes writes and, with a lease, answers reads.
     pub serving: bool,
     /// Its epoch.
     pub epoch: Epoch,
@@ -217,7 +217,7 @@ pub struct ReplicaStatus {
     pub last: Position,
     /// The number of its records.
     pub records: usize,
-    /// The size of its table and tail, with the marks of a fill.
+    /// The size of its table and tail, with the tombstones and other keys that it tracks while it is filled.
     pub bytes: usize,
     /// Records that are known to be damaged. They aren't returned by reads.
     pub rotten: usize,
@@ -226,33 +226,33 @@ pub struct ReplicaStatus {
 /// What has changed in a replica, for the accounts of its shard: see [`Replica::change`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Changes {
-    /// How many more records it has.
+    /// The change in the number of records.
     pub records: i64,
     /// How much its table and tail have grown.
     pub bytes: i64,
     /// How much its ring has grown.
     pub ring_bytes: i64,
-    /// How many effects it has applied, and added to its ring.
+    /// How many effects were applied and added to the ring.
     pub applied: u64,
-    /// The rows that they have changed. Large ones, and those of sorted sets, count several times.
+    /// The rows that these effects have changed. Large ones, and those of sorted sets, count several times.
     pub rows: u64,
-    /// How many of them delete an expired key of a client.
+    /// How many of these effects delete an expired key of a client.
     pub expired: u64,
-    /// The last effect in its ring before these.
+    /// The last effect that was in the ring before these effects.
     pub applied_after: Seq,
-    /// How many effects have left its ring, because that started over.
+    /// How many effects were dropped because the ring was reset.
     pub forgotten: usize,
     /// The bytes of its scans under way, before and now.
     pub scan_bytes: (u64, u64),
-    /// Whether it can serve requests that it couldn't before.
+    /// Whether the replica can serve requests that it couldn't serve before.
     pub serves_more: bool,
-    /// Whether it has become a backup.
+    /// Whether the replica has become a backup.
     pub became_backup: bool,
-    /// Whether it has rotten records, if their number has changed.
+    /// Whether the replica has damaged records; `None` if their number hasn't changed.
     pub has_rotten: Option<bool>,
 }
 
-/// The state of a replica, as far as [`Changes`] follow from it.
+/// The figures of a replica whose differences make up [`Changes`].
 struct Counters {
     records: usize,
     bytes: usize,
@@ -279,9 +279,10 @@ struct Counters {
 pub struct Replica {
     partition: PartitionId,
     options: Arc<ReplicaOptions>,
-    /// The last record that it has handled.
+    /// The last partition record from the control log that this replica has handled.
     record: PartitionRecord,
-    /// The highest change number it knows, from a record or from a message that was faster than its record.
+    /// The highest change number that this replica knows, from a record or from a message that was faster than its
+    /// record.
     heard: ChangeNumber,
     /// The epoch of this replica. All lower ones are fenced.
     epoch: Epoch,
@@ -299,11 +300,11 @@ pub struct Replica {
     reconciliation: Option<Box<Reconciliation>>,
     in_doubt: InDoubtWrites,
     verifying: Verifying,
-    /// Writes may have been lost, and no primary has found its collections whole since.
+    /// Whether collections may lack rows: writes may have been lost, and no primary has checked all collections since.
     may_be_partial: bool,
     /// Whether more may be sent to learners.
     scan_permit: ScanPermit,
-    /// The cluster's level. It sends no message of a later one.
+    /// The cluster's level. The replica sends no message of a later level.
     level: Level,
 }
 
@@ -352,8 +353,8 @@ impl Replica {
         nodes: &[Option<NodeId>],
         out: &mut Vec<Output>,
     ) {
-        // This record is outdated if a message of a newer primary was faster. After a forced recovery that isn't so:
-        // change numbers continue from those of the survivors, and may be lower than the highest one heard before.
+        // Ignore a record that a newer primary's message has overtaken. A forced recovery is the exception: its change
+        // numbers continue from those of the survivors, and may be lower than the highest number heard before.
         let is_history = record.change < self.heard && !record.epoch.is_forced_after(self.epoch);
         if is_history || record.epoch < self.epoch {
             return;
@@ -361,14 +362,15 @@ impl Replica {
         if record.epoch > self.epoch {
             self.fence(record.epoch, out);
         }
-        // It was in sync until now, so if it is empty, nothing was ever committed.
+        // If a backup that has missed no record is empty, nothing was ever committed, so nothing was lost.
         let succeeds = self.role == ReplicaRole::Backup && record.change == self.record.change.next();
         self.heard = record.change;
         self.record = *record;
         let registered = |slot: jumpgate_types::base::Slot| nodes.get(slot.index()).copied().flatten();
         let me = self.options.me;
         self.following.set_primary(record.primary.and_then(registered));
-        // It was called back, and declared down before it was known to serve. It will have to ask the others again.
+        // This copy was called back from the reserve, but declared down before it was known to serve. It stays in the
+        // reserve, and will have to ask the other copies for newer data again.
         let is_recalled = record.reserve.is_called_back && record.in_sync.contains(me.slot);
         let role = if registered(me.slot) != Some(me) {
             ReplicaRole::None
@@ -414,8 +416,8 @@ impl Replica {
         }
     }
 
-    /// Handles a message of another replica of the partition. `from` is its verified sender. An ack may wait for
-    /// [`Replica::flush`].
+    /// Handles a message from another replica of the partition. `from` is its verified sender. The ack of a Prepare is
+    /// sent only by [`Replica::flush`].
     pub fn handle_message(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Vec<Output>) {
         match message {
             Message::NewEpoch { epoch, change } => self.on_new_epoch(from, epoch, change, out),
@@ -469,8 +471,8 @@ impl Replica {
     }
 
     /// Handles a client's write. The answer is an [`Output::Reply`]. It comes at once if committed data is enough to
-    /// refuse the write, and otherwise when everything that it depends on is committed. `unix_micros` is the time of
-    /// the hybrid clock. Other copies get the write from [`Replica::flush`].
+    /// refuse the write. Otherwise it comes when the write, and all effects that the decision rests on, are committed.
+    /// `unix_micros` is the time of the hybrid clock. Call [`Replica::flush`] to send the write to the other copies.
     ///
     /// An immediate refusal is a read of applied data. So the caller needs a lease, as for [`Replica::read`].
     pub fn handle_write(
@@ -484,8 +486,8 @@ impl Replica {
         self.handle_idempotent_write(now, unix_micros, request, None, operation, out);
     }
 
-    /// The same with an optional idempotency key. A write that was done before isn't repeated. It gets its first answer
-    /// again ([`Response::Replayed`]).
+    /// Like [`Replica::handle_write`], with an optional idempotency key. A write that was done before isn't executed
+    /// again, but gets its first answer ([`Response::Replayed`]).
     pub fn handle_idempotent_write(
         &mut self,
         now: Instant,
@@ -501,7 +503,7 @@ impl Replica {
         }
     }
 
-    /// Handles the time of [`Replica::next_deadline`].
+    /// Runs the timers that are due. Call it at [`Replica::next_deadline`].
     pub fn handle_timeout(&mut self, now: Instant, unix_micros: u64, out: &mut Vec<Output>) {
         if self.verifying.recount_at() <= now {
             self.verifying.go_on_recounting(now, &mut self.table, &self.options, out);
@@ -574,32 +576,34 @@ impl Replica {
         self.partition
     }
 
-    /// The last record that it has handled.
+    /// The last partition record from the control log that this replica has handled.
     #[must_use]
     pub const fn record(&self) -> &PartitionRecord {
         &self.record
     }
 
-    /// Whether its history has the effect at `position`. Of applied effects it remembers only the last one's epoch.
+    /// Whether this replica's history has the effect at `position`. Any position before the last applied one counts,
+    /// because the epochs of those effects aren't compared.
     #[must_use]
     pub fn holds(&self, position: Position) -> bool {
         let is_settled = position.seq < self.log.applied().seq || position == self.log.applied();
         is_settled || self.log.tail().epoch_at(position.seq) == Some(position.epoch)
     }
 
-    /// Its effects that aren't known to be committed, for tests.
+    /// The effects that aren't known to be committed, for tests.
     #[cfg(any(test, feature = "sim"))]
     pub fn uncommitted_effects(&self) -> impl Iterator<Item = (Seq, &Arc<crate::store::Effect>)> {
         self.log.uncommitted_entries().map(|(seq, entry)| (seq, &entry.effect))
     }
 
-    /// The last effect that it knows to be committed. It may still be applying those before.
+    /// The last effect that this replica knows to be committed. It is ahead of the last applied effect while a large
+    /// commit is applied in slices.
     #[must_use]
     pub fn committed(&self) -> Position {
         self.log.unapplied().map_or(self.log.applied(), |unapplied| self.log.tail().position(unapplied.through))
     }
 
-    /// Its last committed effects.
+    /// The last committed effects, which are kept for the feed.
     #[must_use]
     pub const fn ring(&self) -> &Ring {
         self.log.ring()
@@ -610,12 +614,12 @@ impl Replica {
         self.log.evict_from_ring()
     }
 
-    /// From now on it leaves large data that it drops to [`Replica::take_garbage`].
+    /// From now on large data that the replica drops isn't freed at once, but waits for [`Replica::take_garbage`].
     pub fn collect_garbage(&mut self) {
         self.table.collect_garbage();
     }
 
-    /// What it has dropped and not freed, if anything.
+    /// The data that was dropped since the last call and isn't freed yet, if any.
     #[inline]
     pub fn take_garbage(&mut self) -> Option<Garbage> {
         self.table.take_garbage()
@@ -648,7 +652,7 @@ impl Replica {
         }
     }
 
-    /// Gives the replica inputs through `act`, and returns what they have changed.
+    /// Calls `act` on the replica, and returns how that has changed the figures that the shard tracks.
     pub fn change(&mut self, act: impl FnOnce(&mut Self)) -> Changes {
         let before = self.counters();
         act(self);
@@ -676,18 +680,19 @@ impl Replica {
         }
     }
 
-    /// All later versions of this replica are above `floor`. Its successor has its own versions.
+    /// Makes this replica give only versions above `floor` from now on. The floor itself isn't replicated to a later
+    /// primary.
     pub fn raise_version(&mut self, floor: Version) {
         self.version_max = self.version_max.max(floor);
     }
 
-    /// Whether it is the primary of its epoch, even if it doesn't serve yet.
+    /// Whether this replica is the primary of its epoch, even if it doesn't serve yet.
     #[must_use]
     pub const fn is_primary(&self) -> bool {
         self.primary.is_some()
     }
 
-    /// When it became primary, if it is one.
+    /// When this replica became primary; `None` if it isn't the primary.
     #[must_use]
     pub fn primary_since(&self) -> Option<Instant> {
         self.primary.as_ref().map(|primary| primary.since())
@@ -744,7 +749,7 @@ impl Replica {
         }
     }
 
-    /// Enters `epoch`. From now on nothing of an earlier one is acked or ordered.
+    /// Enters `epoch`. From now on this replica neither acks nor orders anything in an earlier epoch.
     fn fence(&mut self, epoch: Epoch, out: &mut Vec<Output>) {
         assert!(epoch > self.epoch, "epoch {epoch} doesn't fence {}", self.epoch);
         self.step_down(out);
@@ -761,13 +766,13 @@ impl Replica {
         self.verifying.end_round();
     }
 
-    /// Whether the new record makes this replica the only copy of a lost partition, and it is empty.
+    /// Whether a lost partition starts over here: the new record makes this empty replica its only in-sync copy.
     fn is_begun_anew(&self) -> bool {
         let holds_nothing = self.primary.is_none() && self.log.last() == Position::ZERO;
         holds_nothing && self.record.in_sync.len() == 1 && self.record.change > ChangeNumber::ZERO.next()
     }
 
-    /// Starts a new history after `base`.
+    /// Drops the tail, the ring and the history, and numbers the next effects after `base`. The table stays.
     fn number_from(&mut self, base: Position) {
         self.tap.break_off();
         self.log.restart_after(base, History::default());
@@ -801,24 +806,26 @@ pub struct ReplicaOptions {
     pub min_copies: u8,
     /// The most uncommitted effects of one partition. Further writes are refused as busy.
     pub tail_effects_max: usize,
-    /// The same in bytes. A learner that is half as far behind starts over.
+    /// The most bytes in a primary's tail. Further writes are refused as busy. A learner that is half as far behind is
+    /// filled anew.
     pub tail_bytes_max: usize,
     /// A message without an answer is sent again after this time. It is longer than a round trip under load, because
     /// messages get lost only when a connection breaks.
     pub resend_after: Duration,
-    /// How long a commit may stay unannounced if no write carries it.
+    /// How long the primary waits for a Prepare that could carry a new commit point, before it sends a `Commit`
+    /// message.
     pub commit_notice_after: Duration,
     /// How often an undecided proposal for the in-sync set is repeated.
     pub propose_after: Duration,
     /// An in-sync copy that leaves something unanswered for this long is expelled.
     pub evict_after: Duration,
-    /// The size of a scan's chunk, except for its last record.
+    /// A chunk of a scan ends with the record that brings it to this size.
     pub scan_chunk_bytes: usize,
     /// A table of this size is *large*: its scans have several chunks under way.
     pub large_table_bytes: usize,
     /// About how many records one step of long work reads or changes.
     pub step_records: usize,
-    /// The size of a Prepare, except for its last effect.
+    /// A Prepare ends with the write that brings it to this size.
     pub prepare_bytes: usize,
     /// The most expired records that are deleted at a time.
     pub expire_max: usize,
@@ -851,20 +858,20 @@ impl ReplicaOptions {
         }
     }
 
-    /// The same with a few records in each step, for tests.
+    /// These options with only a few records in each step, for tests.
     #[cfg(any(test, feature = "sim"))]
     #[must_use]
     pub const fn with_tiny_steps(self) -> Self {
         Self { scan_chunk_bytes: 1000, step_records: 1, prepare_bytes: 200, ..self }
     }
 
-    /// The most remembered writes of gateways in one message.
+    /// The most dedup entries of gateways in one message. Below level 3 they can't be split over several messages.
     fn dedup_entries_max(&self, level: Level) -> usize {
         if level >= Level::THIRD { 2 * self.step_records } else { usize::MAX }
     }
 
-    /// The limit of a tail: a primary's uncommitted effects, and one start for each epoch. A peer that sends more is
-    /// faulty.
+    /// The most entries that a backup accepts in its tail. That leaves room for a primary's uncommitted effects and an
+    /// `EpochStart` for each epoch, so a peer that sends more is faulty.
     fn tail_entries_max(&self) -> usize {
         self.tail_effects_max.saturating_mul(2).saturating_add(1024 + 8 * limits::RUN_KEYS_MAX)
     }
@@ -882,7 +889,7 @@ impl ReplicaOptions {
 pub struct KeptCopy {
     /// Its records, with every acked effect applied.
     pub table: Table,
-    /// The last of these effects. Copies with the same one are equal.
+    /// The last effect in `table`. Copies with the same last effect are equal.
     pub last: Position,
     /// Later versions must be higher than this.
     pub version_max: Version,
@@ -895,8 +902,8 @@ impl Replica {
         (self.role != ReplicaRole::None).then(|| self.log.last())
     }
 
-    /// Takes the copy. It includes effects that aren't known to be committed, because they may have been, and no node
-    /// could say so later.
+    /// Takes the data out of this replica. Effects that aren't known to be committed are applied, too: they may have
+    /// been acknowledged, and after the stop no node could tell.
     pub fn take_copy(&mut self) -> Option<KeptCopy> {
         let last = self.last_held()?;
         self.interrupt_reconciliation(false, &mut Vec::new());

@@ -15,7 +15,8 @@ use super::pending::Pending;
 use super::tail::{Entry, Tail};
 use crate::store::{Effect, IdempotentWrite, Record, Remembered, Stored, Table};
 
-/// A flush ends so many holds, the oldest of each gateway first. Further ones are those of pops that are being answered.
+/// A flush of a database deletes at most this many of its holds (popped jobs that aren't confirmed yet), the oldest of
+/// each gateway first. Any further holds belong to pops that are being answered.
 const FLUSHED_HOLDS_MAX: usize = 256;
 
 /// A table, overlaid with the uncommitted effects of its primary. On any other copy it shows only the table.
@@ -38,16 +39,16 @@ pub(super) struct Current {
 /// An effect that is ready for the tail.
 pub(super) struct Decided {
     pub(super) effect: Effect,
-    /// The moment from which its time to live counts.
+    /// The moment from which the effect's time to live counts.
     pub(super) since: Instant,
 }
 
 /// The current version and state of a key, without its value.
 pub(super) struct Found {
     pub(super) version: Option<Version>,
-    /// It comes from an uncommitted effect.
+    /// Whether this state comes from an uncommitted effect.
     pub(super) is_pending: bool,
-    /// There is a value, but it has expired.
+    /// Whether the key has a value that has expired. `version` is `None` then.
     pub(super) has_run_out: bool,
 }
 
@@ -71,7 +72,7 @@ impl<'a> Ordered<'a> {
         self.pending.and_then(|pending| pending.rows(id)).or_else(|| self.table.rows(id))
     }
 
-    /// The current version of `key` for a write, by the last effect on it, committed or not.
+    /// The version of `key` after the last ordered effect on it, committed or not.
     pub(super) fn find(self, now: Instant, key: &Key) -> Found {
         let Some(entry) = self.last_on(key) else {
             let record = self.table.read(key);
@@ -116,7 +117,7 @@ impl<'a> Ordered<'a> {
         self.last_on(&Key::all_of(database)).is_some()
     }
 
-    /// The write with this idempotency key, and whether it is still uncommitted.
+    /// The dedup entry for this idempotency key, and whether its write is still uncommitted.
     pub(super) fn find_dedup_entry(self, idempotency: &Idempotency) -> Option<(Remembered, bool)> {
         if let Some(known) = self.table.recent().and_then(|recent| recent.find(idempotency)) {
             return Some((known, false));
@@ -125,7 +126,8 @@ impl<'a> Ordered<'a> {
         effect.dedup_entry().map(|marked| (Remembered { marked, version: effect.version() }, true))
     }
 
-    /// The collections whose rows have no head any more once `effects` are ordered.
+    /// The collections whose heads `effects` replace or delete, unless one of `effects` stores the head under some key
+    /// again. Their rows must be dropped.
     pub(super) fn dropped_by<'e>(self, effects: impl Iterator<Item = &'e Effect> + Clone) -> BTreeSet<CollectionId> {
         let has_rows = self.table.has_rows() || self.pending.is_some_and(Pending::has_rows);
         if !forbids(Rule::ReplacedHeadsDropTheirRows, has_rows) {
@@ -140,7 +142,7 @@ impl<'a> Ordered<'a> {
         dropped
     }
 
-    /// The keys of the holds whose jobs would go back into `database`.
+    /// The keys of the holds that would put their jobs back into `database`. A flush must delete them, too.
     pub(super) fn holds_of(self, database: Database) -> Vec<Key> {
         let prefix = Key::holds_of(KeySpace::Database(database));
         let pending = self.pending.into_iter().flat_map(Pending::keys);
@@ -167,8 +169,8 @@ impl Current {
         self.expires_at.map(|at| at.0.saturating_sub(now.0).div_ceil(1_000_000))
     }
 
-    /// The effect that stores it. An effect has whole milliseconds, so they count from up to 1 ms before `now`. Then the
-    /// value ends exactly when it should, however often it is changed.
+    /// The put that stores this value. A put has its time to live in whole milliseconds, so that time counts from up to
+    /// 1 ms before `now`. This keeps the moment of expiry exact, however often the value is changed.
     pub(super) fn to_effect(&self, now: Instant, key: Key, marked: Option<IdempotentWrite>) -> Decided {
         let (value, content_type, ttl_ms) = (self.bytes.clone(), self.content_type.clone(), self.ttl_ms(now));
         let since = self.expires_at.zip(ttl_ms).map_or(now, |(at, ttl_ms)| at - Duration::from_millis(ttl_ms));
@@ -182,7 +184,7 @@ impl Current {
     }
 }
 
-/// The rows that a put names.
+/// The collection whose head `effect` stores, if that collection has rows.
 pub(super) fn rows_named_by(effect: &Effect) -> Option<CollectionId> {
     let Effect::Put { key, value, content_type, .. } = effect else { return None };
     Head::rows_of(key.space(), content_type.as_ref(), value).map(|(id, _)| id)

@@ -4,8 +4,9 @@
 //! tail: … │ Run(3, replies) │ Packed: key events │ Packed: 512 deletes │ Packed: puts, drops │
 //! ```
 //!
-//! The primary doesn't note their keys as pending, so it orders nothing else until it has applied them. Reads of committed data go
-//! on until the first slice.
+//! The primary doesn't index the keys inside of packs as pending, so it couldn't decide another write against them. It
+//! therefore orders nothing else until it has applied the packed run. Reads of committed data go on until the first
+//! slice is applied.
 
 use jumpgate_commands::packed::Piece;
 

@@ -17,10 +17,11 @@ use super::verify::Verifying;
 use super::{History, Output, ReplicaOptions};
 use crate::store::{Aged, Effect, Table};
 
-/// While a large table is written, one chunk is under way, and so many make an ordinary one. It is then filled in twice the time.
-/// Otherwise each write takes 10 ms, and clients queue up for seconds.
+/// While clients write to a large table, only one chunk is under way, and it is this many times smaller than usual. The
+/// filling then takes twice as long. Otherwise each write would wait 10 ms behind the chunks, and clients would queue
+/// up for seconds.
 const SHORT_CHUNKS: usize = 4;
-/// How long a write counts as recent.
+/// Chunks stay short for this long after a write.
 const WRITTEN_LATELY: Duration = Duration::from_millis(100);
 /// The overhead of a scan's chunk, besides its records. Small partitions have many such chunks.
 pub const CHUNK_COSTS: u64 = 4 << 10;
@@ -29,13 +30,14 @@ const CHUNKS_UNDER_WAY_MAX: usize = 8;
 /// Without answers, each resend waits twice as long as the one before, up to this factor. If the link is just full,
 /// repeats would make it worse.
 const RESEND_SLOWED_MAX: u32 = 4;
-/// A long Prepare is sent again after this time. The link drops the repeat if the first one hasn't left.
+/// A long Prepare is sent again after this time. The link drops the repeat if the original is still in its queue.
 const LONG_RESEND_AFTER: Duration = Duration::from_secs(1);
-/// The time for its ack: at 1 Gbit/s the longest one takes a second, and may wait for two others.
+/// How long a copy may take to ack a long Prepare. At 1 Gbit/s the longest Prepare takes a second, and it may wait
+/// behind two others.
 const LONG_ACK_WITHIN: Duration = Duration::from_secs(5);
 /// The most effects that a message allocates room for in advance. Few messages have more.
 const EFFECTS_USUAL: u64 = 256;
-/// How soon a scan that waits for a permit checks by itself.
+/// A scan that waits for a permit tries again after this time, even if no permit was announced.
 const WAITS_AT_MOST: Duration = Duration::from_secs(1);
 
 /// Another copy, as the primary of an epoch sees it.
@@ -45,36 +47,37 @@ const WAITS_AT_MOST: Duration = Duration::from_secs(1);
 pub(super) struct PeerCopy {
     /// The node. Answers from another process in its slot are dropped.
     pub node: NodeId,
-    /// The number of its filling; 0 for a copy that was in sync when the epoch began.
+    /// The number of the copy's filling; 0 for a copy that was in sync when the epoch began.
     pub attach: AttachId,
-    /// The state of the stream to it.
+    /// How effects are sent to the copy at the moment.
     pub stream: Stream,
-    /// The last effect that it has acked in this epoch.
+    /// The last effect that the copy has acked in this epoch.
     pub matched: Seq,
-    /// The last effect that was sent to it.
+    /// The last effect that was sent to the copy.
     pub sent: Seq,
-    /// The last commit point that was sent to it.
+    /// The last commit point that was sent to the copy.
     pub told: Seq,
-    /// When something is sent again, unless an answer comes first.
+    /// When the greeting or the unacked effects are sent again, unless an answer comes first.
     pub resend_at: Instant,
-    /// How often effects were sent again since its last new ack.
+    /// How often effects were sent again since the copy last acked a new one.
     pub resends: u32,
-    /// The state of its filling; `None` for an in-sync copy.
+    /// The state of a learner's filling; `None` for an in-sync copy.
     pub filling: Option<Filling>,
-    /// Since when it has its present role.
+    /// When the copy became a learner or entered the in-sync set, as far as this primary knows.
     pub since: Instant,
     /// The last effect of the last long Prepare.
     long_through: Seq,
-    /// It isn't late before this time, because of that Prepare.
+    /// The copy doesn't count as late before this time, because a long Prepare takes longer to arrive.
     excused_until: Instant,
 }
 
 /// The state of the stream to a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stream {
-    /// It hasn't answered the first message (`NewEpoch`, `AttachLearner`), so nothing else is sent.
+    /// The copy hasn't answered the first message (`NewEpoch`, `AttachLearner`), so nothing else is sent.
     Greeting,
-    /// Something got lost, or a long Prepare is under way. One message is sent at a time, until it acks something new.
+    /// Something got lost, or a long Prepare is under way. One message is sent at a time, until the copy acks a new
+    /// effect.
     Probing,
     /// Effects are sent without waiting.
     Flowing,
@@ -83,32 +86,35 @@ pub(super) enum Stream {
 /// The state of a learner's filling.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Filling {
-    /// The last effect before those that are sent to it directly.
+    /// The scan covers the effects up to this one. The learner gets all later effects in Prepares.
     pub previous: Position,
-    /// The scan waits until it has acked this effect.
+    /// The scan begins only when the learner has acked this effect.
     pub scan_after: Option<Seq>,
     /// The chunks under way.
     pub window: ScanWindow,
-    /// The last effect at the last chunk, and until when the partition counts as written lately.
+    /// The primary's last effect when the last chunk was read, and until when chunks stay short because of recent
+    /// writes.
     pub written: (Option<Seq>, Instant),
-    /// When its chunks, or the question whether its filling is still valid, is sent again. This needs its own timer,
-    /// because the acks of new effects say nothing about the scan.
+    /// When the unacked chunks, or the question whether the filling is still valid, are sent again. This needs its own
+    /// timer, because the acks of new effects say nothing about the scan.
     pub resend_at: Option<Instant>,
-    /// How often this was done since its last progress.
+    /// How often chunks were sent again since the scan last made progress.
     pub resends: u32,
     /// Whether the next chunk, or the whole filling, waits for a permit.
     pub waits: bool,
     /// Whether the next chunk needs no new permit: the first message had one, or the chunk is sent again.
     pub has_permit: bool,
-    /// When the last record was read. It gets later remembered writes only with their effects, or the scan might never end.
+    /// When the scan read its last record. Dedup entries that are newer reach the learner only with their effects.
+    /// Otherwise the scan might never end.
     pub records_ended_at: Instant,
-    /// Whether it has the whole table.
+    /// Whether the learner has the whole table.
     pub done: bool,
-    /// The change number of the last record under which it has confirmed its data.
+    /// The change number of the last record under which the learner has confirmed that it still has its data.
     pub confirmed: ChangeNumber,
-    /// A damaged record that stops its scan, with its version.
+    /// A damaged record at which the scan has stopped, with its version.
     pub met_rotten: Option<(Key, Version)>,
-    /// It is so far behind that it lacks effects that aren't kept any more. It must start over.
+    /// Whether the learner is so far behind that the primary has dropped effects that it lacks. The filling must start
+    /// over.
     pub lapsed: bool,
 }
 
@@ -124,9 +130,9 @@ pub(super) struct StreamContext<'a> {
     pub committed: Seq,
     /// The primary's tail.
     pub tail: &'a Tail,
-    /// The epochs before that of the commit point, if the cluster's level lets learners be told.
+    /// The primary's history of epochs, for learners; `None` below level 3, which has no message for it.
     pub history: Option<&'a History>,
-    /// Whether its collections may have lost rows.
+    /// Whether the primary's collections may have lost rows.
     pub may_be_partial: bool,
     /// The cluster's level.
     pub level: Level,
@@ -141,8 +147,8 @@ pub(super) struct StreamContext<'a> {
 pub struct ScanPermit {
     /// Whether another chunk may be sent.
     pub may_send: bool,
-    /// Whether a copy is missing that was there before. If not, a learner isn't even contacted without a permit,
-    /// because it gets all new effects from then on.
+    /// Whether the learner replaces a copy that was lost. If not, the learner isn't even contacted without a permit,
+    /// because it would get all new effects from then on.
     pub is_hurried: bool,
     /// The nodes that get nothing because they are short of memory.
     pub shut_out: SlotSet,
@@ -151,14 +157,15 @@ pub struct ScanPermit {
 /// A scan that waits for a permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScanWaits {
-    /// Whether it has begun. If not, its learner hasn't been contacted.
+    /// Whether the scan has begun. If not, its learner hasn't been contacted.
     pub has_begun: bool,
     /// About how many bytes of the table are still to be sent.
     pub bytes: u64,
 }
 
 impl Filling {
-    /// Returns whether the partition was written lately. Each write waits for the chunks that were sent before it.
+    /// Returns whether the partition was written lately. Chunks should be short then, because each write waits behind
+    /// the chunks that were sent before it.
     fn note_writes(&mut self, context: StreamContext<'_>) -> bool {
         let (last, (seen, lately_until)) = (context.tail.last().seq, &mut self.written);
         if seen.replace(last).is_some_and(|seen| seen != last) {
@@ -181,8 +188,8 @@ impl Filling {
             if bytes >= bytes_max {
                 return (records, false);
             }
-            // If this record is damaged, another copy probably isn't. Don't send it with a new hash that would hide the
-            // damage.
+            // Stop at a damaged record until it is repaired, because another copy probably has it undamaged. It must
+            // never get a new hash, which would hide the damage.
             let is_sound = requires(Rule::ScansSendSoundRecords, stored.is_sound());
             if !is_sound && context.verifying.is_awaited(&stored.key(), stored.version()) {
                 self.met_rotten = Some((stored.key(), stored.version()));
@@ -194,7 +201,8 @@ impl Filling {
         (records, true)
     }
 
-    /// The remembered writes of a chunk that has no more records, and its end unless it is the last one.
+    /// The next page of dedup entries, which follow the last record. If more pages follow, also the key at which this
+    /// page ends.
     fn read_dedup_entries(
         &mut self,
         context: StreamContext<'_>,
@@ -228,22 +236,23 @@ impl PeerCopy {
         }
     }
 
-    /// Whether it is a learner.
+    /// Whether the copy is a learner.
     pub(super) const fn is_learner(&self) -> bool {
         self.filling.is_some()
     }
 
-    /// Whether it is a learner with a filling that is under way or complete.
+    /// Whether the copy is a learner with a filling that is under way or complete.
     pub(super) fn is_filled(&self) -> bool {
         self.filling.as_ref().is_some_and(|filling| !filling.lapsed) && !self.waits_to_be_greeted()
     }
 
-    /// Whether it has confirmed its data under the record with this change number. In-sync copies needn't.
+    /// Whether the copy's acks count under the record with this change number. A learner must have confirmed its data
+    /// under that record; an in-sync copy needn't.
     pub(super) fn stands_under(&self, change: ChangeNumber) -> bool {
         self.filling.as_ref().is_none_or(|filling| filling.confirmed >= change)
     }
 
-    /// When it has left something unanswered for too long; [`Instant::FAR`] if nothing is unanswered.
+    /// When the copy will have left a message unanswered for too long; [`Instant::FAR`] if nothing is unanswered.
     pub(super) fn late_at(&self, context: StreamContext<'_>) -> Instant {
         let waits_since = match self.stream {
             Stream::Greeting if self.waits_to_be_greeted() => None,
@@ -255,14 +264,15 @@ impl PeerCopy {
         waits_since.map_or(Instant::FAR, |since| (since + context.options.evict_after).max(self.excused_until))
     }
 
-    /// The learner still needs all effects after this one, even applied ones. `None` if it needs nothing.
+    /// The effect after which the primary must keep its tail for this learner, even applied effects; `None` if the copy
+    /// needs none kept.
     pub(super) fn retained_from(&self) -> Option<Seq> {
         let filling = self.filling.as_ref().filter(|filling| !filling.lapsed && !self.waits_to_be_greeted())?;
         Some(if self.stream == Stream::Greeting { filling.previous.seq } else { self.matched })
     }
 
-    /// The learner is so far behind that nothing is kept for it any more. It starts over after `resend_after`, not at
-    /// once, because the cause of its delay is still there.
+    /// Gives up on a learner that is too far behind, so that no effects are kept for it. Its filling starts over after
+    /// `resend_after`, not at once, because the cause of the delay is probably still there.
     pub(super) fn lapse(&mut self, context: StreamContext<'_>) {
         self.reset();
         self.filling = Some(Filling { lapsed: true, ..Filling::default() });
@@ -276,9 +286,9 @@ impl PeerCopy {
         self.filling = Some(Filling { previous, ..Filling::default() });
     }
 
-    /// Begins to fill a learner that was never contacted. If it `is_urgent`, this happens at once, and otherwise when
-    /// it has a permit and its node has memory. Until then nothing is sent and nothing is kept for it. Returns whether to
-    /// contact it now.
+    /// Begins to fill a learner that was never contacted, and returns whether to greet it now. An urgent learner is
+    /// greeted at once. Any other waits while its node is short of memory, and also for a permit unless it replaces a
+    /// lost copy. While a learner waits, nothing is sent to it and no effects are kept for it.
     pub(super) fn begin_filling(
         &mut self,
         context: StreamContext<'_>,
@@ -298,7 +308,7 @@ impl PeerCopy {
         !filling.waits
     }
 
-    /// Whether it is a learner that wasn't contacted yet, because it has no permit.
+    /// Whether the copy is a learner that wasn't contacted yet, because it has no permit.
     pub(super) fn waits_to_be_greeted(&self) -> bool {
         self.stream == Stream::Greeting && self.waits_to_scan()
     }
@@ -309,7 +319,7 @@ impl PeerCopy {
         (self.long_through, self.excused_until) = (Seq::ZERO, Instant::ZERO);
     }
 
-    /// Sends the first message.
+    /// Sends the first message of the epoch: `NewEpoch` to an in-sync copy, `AttachLearner` to a learner.
     pub(super) fn greet(
         &mut self,
         context: StreamContext<'_>,
@@ -334,7 +344,7 @@ impl PeerCopy {
         }
     }
 
-    /// The copy has the primary's history up to `matched`. Sends effects from there on.
+    /// Begins to send the effects after `matched`, the last effect that the copy shares with the primary.
     pub(super) fn begin_streaming(&mut self, context: StreamContext<'_>, matched: Seq, out: &mut Vec<Output>) {
         self.stream = Stream::Flowing;
         self.matched = matched;
@@ -343,9 +353,10 @@ impl PeerCopy {
         self.advance(context, out);
     }
 
-    /// Sends new effects.
+    /// Sends the effects that the copy wasn't sent yet, unless the stream waits for an answer.
     pub(super) fn advance(&mut self, context: StreamContext<'_>, out: &mut Vec<Output>) {
-        // A learner may lack far more than a backup can. To send or apply all of it at once would hold up both shards.
+        // A learner may lack far more than a backup can. Sending or applying all these effects at once would hold up
+        // the shards of both nodes.
         let unacked_max = if self.is_learner() { context.options.tail_effects_max as u64 } else { u64::MAX };
         while self.stream == Stream::Flowing
             && self.sent < context.tail.last().seq
@@ -355,7 +366,7 @@ impl PeerCopy {
         self.rest(context, false);
     }
 
-    /// The copy has everything up to `seq`. Returns whether that is new.
+    /// Handles the copy's ack of all effects up to `seq`. Returns whether it has acked a new effect.
     pub(super) fn on_matched(&mut self, context: StreamContext<'_>, seq: Seq, out: &mut Vec<Output>) -> bool {
         if seq <= self.matched || seq > context.tail.last().seq {
             return false;
@@ -371,7 +382,7 @@ impl PeerCopy {
         true
     }
 
-    /// The copy has everything up to `seq`, and lacks the next effects.
+    /// Handles the copy's report that it has the effects up to `seq` but lacks the next ones, and sends those again.
     pub(super) fn on_gap(&mut self, context: StreamContext<'_>, seq: Seq, out: &mut Vec<Output>) {
         if seq > context.tail.last().seq {
             return;
@@ -385,7 +396,8 @@ impl PeerCopy {
         }
     }
 
-    /// The effects that have waited behind a long Prepare get their usual time from now on.
+    /// Notes that the copy has the effects up to `seq`. If that completes a long Prepare, the effects that have waited
+    /// behind it get the usual time for their acks from now on.
     fn note_matched(&mut self, context: StreamContext<'_>, seq: Seq) {
         if self.matched < self.long_through && self.long_through <= seq {
             self.excused_until = context.now + context.options.evict_after;
@@ -410,7 +422,8 @@ impl PeerCopy {
         }
     }
 
-    /// Sends the next chunk of the scan. If the window has room for another one, that waits for a permit.
+    /// Sends the next chunk of the scan. If the window has room for a further chunk, the scan then waits for another
+    /// permit.
     pub(super) fn send_chunk(&mut self, context: StreamContext<'_>, table: &Table, out: &mut Vec<Output>) {
         let ScanPermit { may_send, shut_out, .. } = context.scan_permit;
         let may_send = may_send && !shut_out.contains(self.node.slot);
@@ -450,7 +463,8 @@ impl PeerCopy {
         }
     }
 
-    /// The learner reports its progress. Records up to change number `heard` can't undo its filling any more.
+    /// Handles the learner's report of its scan, and sends the next chunk. The report also confirms that no partition
+    /// record up to the change number `heard` has made the learner drop its data.
     pub(super) fn on_scanned(
         &mut self,
         context: StreamContext<'_>,
@@ -464,8 +478,9 @@ impl PeerCopy {
         filling.confirmed = filling.confirmed.max(heard);
         if self.stream == Stream::Greeting {
             let (previous, last) = (filling.previous.seq, context.tail.last().seq);
-            // The table lacks the effects that aren't committed here, and an earlier primary may have acknowledged them. A
-            // scan would replace them in a copy of the reserve, so the stream brings them first.
+            // The primary's table lacks its uncommitted effects, and an earlier primary may have acknowledged those. If
+            // the learner is a copy of the reserve, the scan would replace them there with older records. So the scan
+            // waits until the learner has acked these effects.
             filling.scan_after = forbids(Rule::ScansFollowTheStream, last > previous).then_some(last);
             self.begin_streaming(context, previous, out);
             self.send_chunk(context, table, out);
@@ -487,12 +502,12 @@ impl PeerCopy {
         }
     }
 
-    /// When something must be sent again.
+    /// When effects, a greeting or chunks must next be sent again.
     pub(super) fn deadline(&self) -> Instant {
         self.resend_at.min(self.scan_deadline())
     }
 
-    /// Sends again what is overdue. First messages are repeated elsewhere.
+    /// Sends again what is overdue. The caller repeats a greeting that was never answered.
     pub(super) fn on_deadline(
         &mut self,
         context: StreamContext<'_>,
@@ -528,8 +543,8 @@ impl PeerCopy {
         }
     }
 
-    /// Whether it is a learner that may be proposed: its table is complete, it has all committed effects, and it is
-    /// confirmed under `record`.
+    /// Whether the copy is a learner that may be proposed: its table is complete, it has all committed effects, and it
+    /// is confirmed under `record`.
     pub(super) fn is_caught_up(&self, record: &PartitionRecord, committed: Seq) -> bool {
         self.stream != Stream::Greeting
             && self.matched >= committed
@@ -558,7 +573,7 @@ impl PeerCopy {
         self.filling.as_ref().and_then(|filling| filling.resend_at).unwrap_or(Instant::FAR)
     }
 
-    /// Sends the commit point if it is new.
+    /// Sends the commit point, unless the copy was already told it.
     pub(super) fn maybe_tell_commit(&mut self, context: StreamContext<'_>, out: &mut Vec<Output>) {
         if self.stream != Stream::Greeting && self.told < context.committed {
             self.told = context.committed;
@@ -567,20 +582,21 @@ impl PeerCopy {
         }
     }
 
-    /// Sends the next effects, and returns whether it has. A long Prepare keeps no order with other messages, so it waits for
-    /// the ack of all earlier ones, and later ones wait for its ack.
+    /// Sends one Prepare with the next effects, and returns whether it did. A long Prepare travels apart and may
+    /// overtake or be overtaken. So it waits until all earlier Prepares are acked, and later ones wait for its ack.
     fn send_batch(&mut self, context: StreamContext<'_>, out: &mut Vec<Output>) -> bool {
         let previous = context.tail.position(self.sent);
         let count = context.tail.last().seq.0 - self.sent.0;
         let (mut effects, mut bytes, mut left) = (Vec::with_capacity(count.min(EFFECTS_USUAL) as usize), 0, 0);
         for (seq, entry) in context.tail.range(self.sent.next()..=context.tail.last().seq) {
-            // A member that has a part of a batch could become primary and keep only that.
+            // A Prepare never ends inside of a batch or run: a copy with only a part could become primary and commit
+            // that part.
             let is_full = bytes >= context.options.prepare_bytes || effects.len() >= context.options.tail_effects_max;
             let is_between = requires(Rule::BatchesTravelWhole, left == 0);
             if is_full && is_between && requires(Rule::DropsTravelWithTheirHeads, !entry.effect.is_drop()) {
                 break;
             }
-            // A batch may fill a frame by itself, and a run many.
+            // A batch may fill a frame by itself, and a run may fill many. Such a write begins a Prepare of its own.
             if let Effect::BatchStart { count, .. } | Effect::Run { count, .. } = *entry.effect
                 && !effects.is_empty()
             {
@@ -612,7 +628,8 @@ impl PeerCopy {
         true
     }
 
-    /// Sets the resend timer for unanswered effects. It starts again if `anew`, that is after an answer.
+    /// Sets the timer for sending unacked effects again, or clears it if there are none. A running timer restarts only
+    /// if `anew` is set.
     fn rest(&mut self, context: StreamContext<'_>, anew: bool) {
         if self.matched >= context.tail.last().seq || self.waits_to_be_greeted() {
             self.resend_at = Instant::FAR;

@@ -15,10 +15,10 @@ use super::effect_log::{EffectLog, STEPS_PER_SLICE};
 use super::verify::Verifying;
 use crate::store::{Effect, Table};
 
-/// The most capacity that an idle partition keeps for pending keys, because there are thousands of partitions.
+/// An idle partition keeps room for at most this many pending keys, because there are thousands of partitions.
 const PENDING_KEPT_MAX: usize = 16;
 
-/// The indexes.
+/// The indexes of a primary's uncommitted effects.
 ///
 /// Invariant ([`Pending::check_invariants`]): `keys` names exactly the last uncommitted effect of each key. The keys
 /// inside of a packed run are left out.

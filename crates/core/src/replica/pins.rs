@@ -11,11 +11,11 @@ use rustc_hash::FxHashSet;
 /// Keys that neither expire nor are evicted, because an unfinished draft has read them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pins {
-    /// A run has the partition's turn, and pins what it reads.
+    /// Whether a long run has the partition's turn. Each key that it reads is pinned then.
     is_turn: bool,
     keys: FxHashSet<Key>,
     has_all: bool,
-    /// An expired key was passed over.
+    /// Whether an expired key wasn't deleted because it is pinned.
     has_held_back: bool,
 }
 
@@ -49,7 +49,7 @@ impl Pins {
         is_pinned
     }
 
-    /// Pins `key`, or all keys.
+    /// Pins `key`. Pins all keys instead if `key` is `None`, or if too many are pinned already.
     pub(super) fn add(&mut self, key: Option<&Key>) {
         if !is_enforced(Rule::TurnsPinTheirKeys) {
             return;

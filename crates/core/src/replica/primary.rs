@@ -81,7 +81,8 @@ pub(super) struct Primary {
     late_at: Instant,
 }
 
-/// What a primary works with, borrowed field by field from its replica.
+/// The primary's state, together with the fields of its replica that it reads. They are borrowed one by one, so that
+/// the primary can change while the others are read.
 struct PrimaryState<'a> {
     primary: &'a mut Primary,
     context: StreamContext<'a>,
@@ -143,13 +144,13 @@ impl Primary {
         self.notice_at.min(self.late_at).min(self.proposal.resend_at()).min(self.handback.deadline()).min(resend)
     }
 
-    /// The copy on `node` with this filling number.
+    /// The copy on `node`, unless `attach` belongs to an earlier filling of that copy.
     fn member_mut(&mut self, node: NodeId, attach: AttachId) -> Option<&mut PeerCopy> {
         let member = self.members.iter_mut().map(|(_, member)| member).find(|member| member.node == node)?;
         (member.attach == attach).then_some(member)
     }
 
-    /// A new filling number.
+    /// The number for the next filling of a learner.
     fn next_attach(&mut self) -> AttachId {
         self.attach_last.0 += 1;
         self.attach_last
@@ -159,7 +160,7 @@ impl Primary {
         self.members.iter().find(|(other, _)| *other == slot).map(|(_, member)| member)
     }
 
-    /// Announces the commit point soon, unless a Prepare does.
+    /// Sets the timer after which the other copies are told the commit point, unless a Prepare has told them by then.
     fn notice_soon(&mut self, context: StreamContext<'_>) {
         if self.notice_at == Instant::FAR && !self.members.is_empty() {
             self.notice_at = context.now + context.options.commit_notice_after;
@@ -200,7 +201,8 @@ impl Primary {
             false if is_enforced(Rule::CountingLearnersAck) => all_stand(record.counting),
             false => last,
         };
-        // If this primary dies, a copy of the reserve may replace it, and needs another copy with these effects.
+        // If this primary dies, a copy of the reserve may replace it. That copy must then find the leftovers on a
+        // learner.
         let others_settle = self.has_leftovers && !record.reserve.slots().is_empty();
         let settled_alone = if others_settle { Seq::ZERO } else { self.epoch_start };
         let point = point.min(counted.max(settled_alone));
@@ -293,7 +295,7 @@ impl PrimaryState<'_> {
         }
         let needed = record.in_sync.union(record.counting);
         let mut late = SlotSet::EMPTY;
-        // Resends come before expulsion, so this is set in time.
+        // A resend is due before a copy counts as late, so this function always runs in time to set `late_at`.
         primary.late_at = Instant::FAR;
         for (slot, member) in primary.members.iter().filter(|(slot, _)| needed.contains(*slot)) {
             match member.late_at(context) {
@@ -313,7 +315,7 @@ impl PrimaryState<'_> {
 }
 
 impl Replica {
-    /// The parts of the primary, if this replica is one.
+    /// Borrows the primary's state; `None` if this replica isn't the primary.
     fn primary_state(&mut self, now: Instant) -> Option<PrimaryState<'_>> {
         Some(PrimaryState {
             primary: self.primary.as_deref_mut()?,
@@ -337,7 +339,8 @@ impl Replica {
         })
     }
 
-    /// Becomes the primary of a new epoch. It keeps its whole tail, because any effect may have been acknowledged.
+    /// Makes this replica the primary of its epoch. It keeps its whole tail, because the former primary may have
+    /// acknowledged any of these effects.
     pub(super) fn become_primary(
         &mut self,
         now: Instant,
@@ -397,10 +400,12 @@ impl Replica {
         self.maybe_propose(now, out);
     }
 
-    /// Stops being primary, if this replica was. The outcome of waiting writes is unknown.
+    /// Ends this replica's time as primary, if it is one. Clients whose writes aren't committed are told that the
+    /// outcome is unknown.
     pub(super) fn step_down(&mut self, out: &mut Vec<Output>) {
-        // The reserve doesn't keep a primary's own effects, so its table must not end inside of a run. The rest of a packed one
-        // would take too long, so the reserve is told to keep that.
+        // A commit may be applied only in part. If this copy goes into the reserve, it drops the unapplied effects that
+        // it has ordered itself, which would leave half a run in its table. So apply the rest now. For a packed run
+        // that would take too long, so the reserve is told to keep the rest instead.
         if self.primary.is_some()
             && let Some(through) = self.log.cancel_slices()
             && is_enforced(Rule::PrimariesEndTheirSlices)
@@ -418,7 +423,7 @@ impl Replica {
         self.table.rearm_expiry();
     }
 
-    /// The client gets this answer when everything up to `seq` is committed.
+    /// Holds `answer` back until all effects up to `seq` are committed.
     pub(super) fn answer_once_committed(&mut self, seq: Seq, request: RequestId, answer: Answer) {
         if let Some(primary) = &mut self.primary {
             primary.answers.push(seq, request, answer);
@@ -477,8 +482,8 @@ impl Replica {
         self.expire(now, unix_micros, out);
     }
 
-    /// Adds an effect of this epoch to the tail, and the drop of a collection that it replaces. Its time to live counts from
-    /// `received`. Returns the number of the last of them.
+    /// Appends `effect` to the tail. If it replaces the head of a collection, the drop of that collection's rows
+    /// follows. The effect's time to live counts from `received`. Returns the number of the last appended effect.
     pub(super) fn append(&mut self, received: Instant, effect: Effect) -> Seq {
         let dropped = self.ordered().dropped_by(std::iter::once(&effect));
         self.append_alone(received, effect);
@@ -486,7 +491,7 @@ impl Replica {
         self.log.last().seq
     }
 
-    /// The same without a drop.
+    /// Appends `effect` to the tail, without the drops that [`Self::append`] adds.
     pub(super) fn append_alone(&mut self, received: Instant, effect: Effect) {
         let newest = self.version_max;
         self.version_max = newest.max(effect.version());
@@ -504,8 +509,8 @@ impl Replica {
         }
     }
 
-    /// Answers a refusal. If it depends on an uncommitted effect, it waits until everything before it is committed.
-    /// This keeps answers in order and takes at most a round trip.
+    /// Answers a request that has ordered no change. If the answer rests on an uncommitted effect (`is_pending`), it
+    /// waits until the whole present tail is committed. That keeps answers in order, and takes at most a round trip.
     pub(super) fn refuse(
         &mut self,
         request: RequestId,
@@ -520,7 +525,7 @@ impl Replica {
         }
     }
 
-    /// The next version: the clock, or the last version plus one if that is higher.
+    /// The version for the next write: the clock's time, or the highest known version plus one if that is higher.
     pub(super) fn next_version(&self, unix_micros: u64) -> Version {
         let floor = if is_enforced(Rule::VersionsRise) { self.version_max.next() } else { Version::ZERO };
         floor.max(Version(unix_micros))
@@ -582,8 +587,8 @@ impl Replica {
         self.release_retained();
     }
 
-    /// Leaves new effects to [`Replica::flush`], which sends them together: many writes take one message to each copy,
-    /// and one back. Without other copies they are committed at once.
+    /// Notes that new effects wait for [`Replica::flush`], which sends many writes in one message to each copy. If no
+    /// other copy is required, the effects are committed at once.
     pub(super) fn stream_soon(&mut self, now: Instant, out: &mut Vec<Output>) {
         self.advance_commit(now, out);
         self.maybe_lapse(now);
@@ -604,9 +609,9 @@ impl Replica {
         self.primary.as_ref().map_or(self.following.owes_ack(), |primary| primary.has_unsent)
     }
 
-    /// Sends what the last inputs have gathered: a primary's new effects, or a copy's ack. Many writes to a partition
-    /// take one message to each copy and one back if this is called after all of them. Call it before anything is
-    /// waited for.
+    /// Sends a primary's new effects, or the ack that a backup owes. Call it once after a series of inputs: then all
+    /// their writes share one message to each copy, and one ack. It must be called before the shard waits for more
+    /// input.
     pub fn flush(&mut self, now: Instant, out: &mut Vec<Output>) {
         if let Some(PrimaryState { primary, context, .. }) = self.primary_state(now) {
             if std::mem::take(&mut primary.has_unsent) {

@@ -19,8 +19,8 @@ impl Replica {
         self.tell(now, key, self.table.read(key))
     }
 
-    /// The same as [`Replica::read`] for several keys, each with its replica. It takes less time, because all searches wait
-    /// for memory together.
+    /// The same as [`Replica::read`] for several keys, each with its replica. This is faster than separate reads,
+    /// because the cache misses of all searches overlap.
     pub fn read_all(now: Instant, places: &[(&Self, &Key)]) -> Vec<Result<Option<Value>, NotServing>> {
         let tables: Vec<(&Table, &Key)> = places.iter().map(|(replica, key)| (&replica.table, *key)).collect();
         let records = Table::read_all(&tables);
@@ -57,7 +57,8 @@ impl Replica {
             return Err(NotServing);
         }
         match self.table.read(key) {
-            // Its time to live counts from the arrival here, which was later than at the primary, and on another clock.
+            // Only the primary can tell whether the record has expired. Here its time to live began later, and runs on
+            // another clock.
             Some(record) if forbids(Rule::PrimaryDecidesExpiry, record.expires_at().is_some()) => Err(NotServing),
             Some(_) => Ok(self.read_applied(now, key, false)),
             None => Ok(None),
@@ -68,7 +69,7 @@ impl Replica {
     ///
     /// # Errors
     /// If this replica isn't in sync, or an effect on the key may have been acknowledged without this copy knowing of
-    /// the commit. A client wants to see its own last write.
+    /// the commit. Otherwise a client could miss its own last write.
     pub fn read_stale(&self, now: Instant, key: &Key) -> Result<Option<Value>, NotServing> {
         if !is_enforced(Rule::StaleReadsAreCommitted) {
             // Only with the rule broken: return a value that may be uncommitted, and don't mark it.
@@ -104,8 +105,9 @@ impl Replica {
         Ok(record.map(|record| Value { degraded: true, ..record.to_value(now, true) }))
     }
 
-    /// The last uncommitted effect on each key, as a record or `None` for a delete. It is for the same use as
-    /// [`Replica::read_degraded`]. If it has [`Key::all_of`] a database, none of its committed records count.
+    /// The last uncommitted effect on each key, as a record or `None` for a delete. Like [`Replica::read_degraded`],
+    /// this serves the survivors of a lost majority. If the result has the key [`Key::all_of`] a database, that
+    /// database was flushed, and none of its committed records count.
     #[must_use]
     pub fn uncommitted_records(&self, now: Instant) -> BTreeMap<Key, Option<Stored>> {
         let mut records = BTreeMap::new();
@@ -133,7 +135,7 @@ impl Replica {
     ) -> Vec<impl Iterator<Item = &'a Stored> + use<'a>> {
         let tables: Vec<&'a Table> = replicas.iter().map(|replica| &replica.table).collect();
         let scans = Table::scans(&tables, prefix, after).into_iter();
-        // Keys that are no text sort last. The scan ends at the first one, even if that has expired.
+        // Keys that are no text sort last. The scan ends at the first such key, even if its record has expired.
         let scans = scans.map(|records| records.take_while(move |stored| Key::is_listed(stored.key_bytes(), prefix)));
         scans.map(|records| records.filter(move |stored| !stored.is_expired(now))).collect()
     }
@@ -148,7 +150,7 @@ impl Replica {
 // Brings what several inputs or effects will need into the processor's cache at once. One by one, each would wait for memory
 // several times.
 
-/// How many uncommitted effects are prefetched before a message is handled. A commit of more prefetches its own.
+/// How many uncommitted effects are prefetched before a message is handled. A larger commit prefetches for itself.
 const FIRST_EFFECTS: usize = 2;
 
 impl Replica {

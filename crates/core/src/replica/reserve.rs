@@ -12,13 +12,14 @@
 //!    │ becomes primary; numbers continue after all earlier ones
 //! ```
 //!
-//! Versions show which committed data is newer, because they rise within a history. An uncommitted effect may have been
-//! dropped by the next primary, which then judged other writes without it. Applying it after all would tear a batch, or
-//! let a write land whose condition no longer holds. So only effects of the newest history count, and the result is a prefix
-//! of that history. It has every acknowledged write: some copy that is asked has acked an effect of the write's epoch.
+//! For committed data, the higher version is the newer one. Uncommitted effects are harder: the next primary may have
+//! dropped one, and decided later writes without it. Applying it after all would tear a batch, or let a write land
+//! whose condition no longer holds. So only the effects of the newest history count, and the result is a prefix of that
+//! history. That prefix has every acknowledged write, because one of the asked copies has acked an effect of the
+//! write's epoch.
 //!
-//! At level 2 the copies can't compare histories, and each goes by its own. That is exact for the effects that a copy has
-//! ordered itself. Those that it got from another primary count for the keys of which no other copy knows another version.
+//! At level 2 the copies can't compare histories, so each goes by its own. That is exact for the effects that a copy
+//! has ordered itself. An effect from another primary counts only if no other copy knows another version of its key.
 //!
 //! | file | has |
 //! |---|---|
@@ -51,7 +52,8 @@ pub(super) struct Wanted {
 }
 
 impl Replica {
-    /// The record makes this copy of the reserve the primary. It first asks the other copies for newer data.
+    /// Handles a record that makes this copy of the reserve the primary. Before it takes over, the copy asks the other
+    /// copies for newer data.
     pub(super) fn reconcile(&mut self, now: Instant, nodes: &[Option<NodeId>], out: &mut Vec<Output>) {
         self.reserve.keep_uncommitted(self.role, &mut self.log, &mut self.following);
         self.role = ReplicaRole::Reserve;
@@ -67,7 +69,8 @@ impl Replica {
         self.maybe_become_primary(now, out);
     }
 
-    /// Whether the record of this copy's epoch names it as the primary. A reunion rests while its node is declared down.
+    /// Whether the record of this copy's epoch names it as the primary. While its node is declared down, the record
+    /// doesn't, and the reconciliation pauses.
     fn is_named_primary(&self) -> bool {
         self.record.epoch == self.epoch && self.record.primary == Some(self.options.me.slot)
     }
@@ -82,8 +85,9 @@ impl Replica {
         }
     }
 
-    /// This copy doesn't become primary in its epoch. Others may read its table now, so that must not have only a part of
-    /// another copy's data: the rest is merged at once, however long that takes.
+    /// Interrupts the reconciliation, because this copy won't become primary in its epoch. Others may read its table
+    /// now, so the table must not hold only a part of another copy's data: the rest is merged at once, however long
+    /// that takes. Incomplete data is kept only if the reconciliation `may_resume`.
     pub(super) fn interrupt_reconciliation(&mut self, may_resume: bool, out: &mut Vec<Output>) {
         if is_enforced(Rule::ReserveMergesWholeCopies) {
             self.merge(usize::MAX, out);
@@ -93,7 +97,7 @@ impl Replica {
         }
     }
 
-    /// Asks the copies that haven't sent everything.
+    /// Asks the copies that haven't sent everything, and sets the timer for asking again.
     fn ask_again(&mut self, now: Instant, out: &mut Vec<Output>) {
         let Some(reconciliation) = self.reconciliation.as_ref().filter(|_| self.is_named_primary()) else { return };
         reconciliation.ask_all(self.epoch, self.reserve.complete_through(), out);
@@ -191,9 +195,10 @@ impl Replica {
         let complete = self.reconciliation.take_if(|reconciliation| is_named && reconciliation.is_complete());
         let Some(reconciliation) = complete else { return };
         reconciliation.merge_own(now, &mut self.reserve, &mut self.table, &mut self.in_doubt, &mut self.version_max);
-        // If it has to ask again, older records must not come back whose deletes it has forgotten by then.
+        // If this copy goes into the reserve again, it must ask only for versions above the merged ones. Its tombstones
+        // are gone by then, so older records would bring deleted keys back.
         self.log.set_applied_version(self.version_max);
-        // An operator may have let it go on without one of the copies.
+        // An operator may have let the partition go on without one of its copies, so collections may lack rows.
         self.may_be_partial = true;
         self.number_from(Position::new(Epoch::ZERO, first_after_loss(self.epoch)));
         self.become_primary(now, &|slot| reconciliation.node(slot), out);

@@ -1,11 +1,11 @@
-//! The ring: the last committed effects of a partition, for returning viewers.
+//! The ring: the last committed effects of a partition, for viewers of the change feed that reconnect.
 //!
-//! Every copy has one, so a new primary has the effects that its predecessor had. Effects have their sequence numbers,
-//! without gaps. The shard limits all its rings together and drops its oldest effect first.
+//! Every copy has a ring, so a new primary has the effects that its predecessor had. Effects have their sequence
+//! numbers, without gaps. The shard limits all its rings together and drops its oldest effect first.
 //!
 //! Each effect may have a *stamp*: the process that committed it, and the version that it gave. Cursors are compared
-//! with stamps (`docs/internals/protocol.md`, "Feed"). An effect that was ordered in one epoch and applied here in a later one
-//! has no stamp. The `EpochStart` after it has one.
+//! with stamps (`docs/internals/protocol.md`, "Feed"). An effect that was ordered in one epoch and applied here in a
+//! later one has no stamp, but the `EpochStart` after it has.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub struct RingEntry {
     pub seq: Seq,
     /// Its stamp, if it has one.
     pub stamp: Option<Stamp>,
-    /// What it does.
+    /// The effect itself.
     pub effect: Arc<Effect>,
     /// How many changes of its run follow it.
     pub left_of_run: u16,
@@ -45,13 +45,13 @@ impl RingEntry {
         ENTRY_BYTES + self.effect.bytes()
     }
 
-    /// What viewers of `partition` are shown of its effect, or of the changes in its pack.
+    /// The feed's events for this effect, or for the changes in its pack.
     pub fn events(&self, partition: PartitionId) -> impl Iterator<Item = FeedEvent> {
         let packed = self.effect.unpacked().into_iter().filter_map(move |change| Self::event_of(&change, partition));
         self.event(partition).into_iter().chain(packed)
     }
 
-    /// The same without a pack; none where nothing changed.
+    /// The feed's event for this effect; `None` for a pack, and for an effect that changes no key.
     #[must_use]
     pub fn event(&self, partition: PartitionId) -> Option<FeedEvent> {
         Self::event_of(&self.effect, partition)
@@ -159,7 +159,7 @@ impl Ring {
             // An idle partition keeps no large buffer, because there are thousands.
             self.entries = VecDeque::new();
         } else {
-            // The same is true of one that was busy once.
+            // Nor does a partition keep the buffer from a busy time.
             shrink_if_sparse(&mut self.entries);
         }
         Some(bytes)
@@ -209,7 +209,7 @@ impl Ring {
 
     /// The last effect that a viewer with this cursor has seen; `None` if that is no longer known.
     ///
-    /// Viewers see a partition's effects in order, so they have seen everything before it.
+    /// Viewers see a partition's effects in order, so the viewer has also seen all earlier effects.
     #[must_use]
     pub fn resume(&self, cursor: &FeedCursor) -> Option<Seq> {
         let covers = |stamp: Option<Stamp>| stamp.is_some_and(|stamp| cursor.covers(stamp.by, stamp.version));
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filled_copy_knows_the_viewers_that_its_primary_knew() {
+    fn a_filled_copy_resumes_cursors_that_cover_its_primarys_stamp() {
         let mut ring = ring();
         ring.reset(Seq(40), Some(Stamp { by: node(2), version: Version(70) }));
         assert_eq!(ring.resume(&cursor(&[(2, 69), (1, 99)])), None);

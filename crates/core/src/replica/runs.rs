@@ -5,8 +5,9 @@
 //!           └────────── sent in one Prepare ───┘
 //! ```
 //!
-//! As with an atomic batch, every copy has all of that or nothing. A draft reads the last ordered effect on each key,
-//! committed or not, so no run waits for the one before it. Its replies wait until all that it has read is committed.
+//! As with an atomic batch, every copy has all effects of a run or none. A draft reads the last ordered effect on each
+//! key, committed or not, so no run waits for the run before it. Its replies wait until all effects that it has read
+//! are committed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,9 +29,11 @@ use super::primary::Answer;
 use super::{NotServing, Output, Replica};
 use crate::store::{Effect, Recalled, Record, StoredRun};
 
-/// With more stored replies, a partition executes no further run. Gateways would have to hang for that.
+/// A partition with this many bytes of stored replies executes no further run. That happens only if gateways hang, and
+/// don't report which replies they have.
 const REPLY_BYTES_MAX: usize = 128 << 20;
-/// A run that meets more expired keys only deletes these, and is sent again.
+/// If a run meets more expired keys than this, its draft is dropped. The primary only deletes those keys, and the
+/// gateway sends the run again.
 const EXPIRED_MAX: usize = 2048;
 /// Without a quorum, a collection with more uncommitted rows can't be read.
 const DEGRADED_ROWS_MAX: usize = 8192;
@@ -47,14 +50,16 @@ pub struct RunClock {
 }
 
 impl RunClock {
-    /// The end of the current millisecond of the day, from which times to live count. So a key that is to expire at some
-    /// millisecond always tells that one, and no change of its value moves it.
+    /// The moment from which times to live count: the end of the current millisecond of the time of day. So a key that
+    /// is set to expire at some millisecond always reports that millisecond, and no change of its value moves the
+    /// expiry.
     pub(super) const fn base(self) -> Instant {
         Instant((self.now.0 / 1000 + 999 - self.unix_micros % 1000) * 1000 + 999)
     }
 }
 
-/// Which data a draft sees. Only one on ordered effects may change anything, or outlast a hold of the lock.
+/// Which data a draft sees. Only a draft with the view `Ordered` may change anything, or go on after the shard's lock
+/// was released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadView {
     /// The last ordered effect on each key, committed or not.
@@ -68,18 +73,18 @@ pub enum ReadView {
 /// What a draft has read.
 #[derive(Debug)]
 pub struct Reads {
-    /// Its time.
+    /// The draft's time.
     pub clock: RunClock,
     view: ReadView,
-    /// It has seen an uncommitted effect.
+    /// Whether the draft has read an uncommitted effect.
     is_pending: bool,
-    /// It has listed or counted keys.
+    /// Whether the draft has listed or counted keys.
     pub has_seen_all: bool,
-    /// The keys that it has found, up to a limit.
+    /// The keys that the draft has found, up to a limit.
     pub keys: Vec<Key>,
-    /// Those that have expired, and whose deletes must be committed before a client is told.
+    /// The expired keys that the draft has met. Their deletes must be committed before the client gets its replies.
     expired: Vec<Key>,
-    /// The work for all of it, in searches for a key.
+    /// The cost of all these reads, in units of one search for a key.
     pub work: usize,
 }
 
@@ -90,7 +95,7 @@ impl Reads {
         Self { clock, view, is_pending: false, has_seen_all: false, keys: Vec::new(), expired: Vec::new(), work: 0 }
     }
 
-    /// Whether its replies may be given at once.
+    /// Whether the draft's replies rest only on committed data, so that they may be sent at once.
     #[must_use]
     pub const fn is_settled(&self) -> bool {
         !self.is_pending && self.expired.is_empty()
@@ -100,7 +105,7 @@ impl Reads {
 // ---- reading --------------------------------------------------------------------------------------------------------
 
 impl Replica {
-    /// Answers a draft's question. Cursors and subscribers are the shard's business.
+    /// Answers a draft's query. The shard itself answers queries about cursors and subscribers.
     ///
     /// # Errors
     /// If the record is damaged.
@@ -123,7 +128,7 @@ impl Replica {
             }
             Query::Rows(id) if self.verifying.has_rotten_rows(&self.table, *id) => return Err(NotServing),
             Query::Rows(id) => {
-                // Its head has changed with them, so the draft knows if they are uncommitted.
+                // No need to set `is_pending`: the head changes with the rows, and the draft has read the head.
                 let rows =
                     if reads.view == ReadView::Ordered { self.ordered().rows(*id) } else { self.table.rows(*id) };
                 Found::Rows(rows.cloned())
@@ -133,7 +138,7 @@ impl Replica {
                 Found::size_of(key.space(), found.as_ref().map(|found| (&found.bytes[..], found.content_type.as_ref())))
             }
             Query::IdleMicros(key) => {
-                // To ask for the last use is no use.
+                // Asking how long a key was idle must not count as a use of the key.
                 reads.keys.retain(|used| used != key);
                 let stored = self.table.read(key).filter(|_| self.ordered().last_on(key).is_none());
                 let now = reads.clock.unix_micros;
@@ -155,7 +160,7 @@ impl Replica {
         })
     }
 
-    /// Answers from all that this copy has, committed or not. It lists no keys.
+    /// Answers a query without a quorum, from all effects that this copy has, committed or not. Listings are refused.
     fn query_degraded(&self, query: &Query, reads: &mut Reads) -> Result<Found, NotServing> {
         reads.work += self.uncommitted() / 16;
         match query {
@@ -164,7 +169,7 @@ impl Replica {
                 Ok(Found::Number(self.read_degraded(reads.clock.now, key)?.map_or(0, |value| value.version.0)))
             }
             Query::Rows(id) if !self.verifying.has_rotten_rows(&self.table, *id) => {
-                // Each read applies them again.
+                // Each read applies the uncommitted rows anew, so their number is limited.
                 match self.log.uncommitted_rows(*id).iter().map(|changes| changes.count()).sum::<usize>() {
                     count if count <= DEGRADED_ROWS_MAX => {
                         Ok(Found::Rows(Some(newest_rows(&self.table, &self.log, *id))))
@@ -237,7 +242,8 @@ impl Replica {
         self.table.census(KeySpace::Database(database)).keys + ordered - replaced
     }
 
-    /// The keys among the next `count` stored ones after `after` that begin with `prefix`, with the uncommitted ones between.
+    /// One page of the keys after `after` that begin with `prefix`. It covers the next `count` committed records, and
+    /// the uncommitted keys in the same range.
     fn list(&mut self, prefix: &Key, after: Option<&Key>, count: usize, reads: &mut Reads) -> Found {
         reads.has_seen_all = true;
         self.pin_for_turn(None, reads);
@@ -254,7 +260,7 @@ impl Replica {
                 false => {}
             }
         }
-        // With too many expired keys the draft is void, so it should end soon.
+        // With too many expired keys the draft will be dropped, so end the listing here.
         let reached = reached.filter(|_| records.peek().is_some() && reads.expired.len() <= EXPIRED_MAX);
         let is_covered = |key: &&Key| {
             let is_between = Some(*key) > after && reached.as_ref().is_none_or(|last| *key <= last);
@@ -278,13 +284,14 @@ impl Replica {
 // ---- turns ----------------------------------------------------------------------------------------------------------
 
 impl Replica {
-    /// From now on, what a draft reads neither expires nor is evicted. The shard lets no other write in.
+    /// Begins a turn: from now on, the keys that a draft reads neither expire nor are evicted. The shard lets no other
+    /// write in meanwhile.
     pub fn begin_turn(&mut self) {
         self.primary.iter_mut().for_each(|primary| primary.pins.begin_turn());
     }
 
-    /// The same for what a finished draft has read. Keys that it has only listed or counted stay too, if it `fits` without
-    /// their memory.
+    /// Keeps the keys that a finished draft has read from expiring and from being evicted. If the draft has listed or
+    /// counted keys, all keys are pinned, but only if its changes fit into memory without an eviction (`fits`).
     pub fn pin(&mut self, reads: &Reads, fits: bool) {
         let Some(primary) = &mut self.primary else { return };
         if reads.has_seen_all && fits || reads.keys.len() > limits::RUN_KEYS_MAX {
@@ -307,15 +314,13 @@ impl Replica {
     /// Whether a run that may write can be executed without [`Self::answer_repeat`]. This is the usual case.
     #[must_use]
     pub fn is_ready_for(&self, idempotency: &Idempotency) -> bool {
-        let is_pending = self
-            .primary
-            .as_ref()
-            .is_some_and(|primary| primary.pending.with_idempotency_key(&idempotency.key).is_some());
+        let is_pending = self.ordered().with_idempotency_key(&idempotency.key).is_some();
         let is_new = !is_pending && self.in_doubt.is_empty() && self.table.recall(idempotency).is_none();
         is_new && self.table.reply_bytes() < REPLY_BYTES_MAX && self.check_writable().is_ok()
     }
 
-    /// Answers a run that was executed before, or can't be now. Returns false if it is to be executed.
+    /// Answers a run that was executed before with its stored replies, or refuses a run that can't be executed now.
+    /// Returns false if it has done neither, and the run is to be executed.
     pub fn answer_repeat(
         &mut self,
         now: Instant,
@@ -359,8 +364,8 @@ impl Replica {
         if is_full { Err(Error::Busy(format!("{} holds too many replies", self.partition))) } else { Ok(()) }
     }
 
-    /// Orders the changes of a finished draft, and answers when they and all that it has read are committed. Nothing but
-    /// expiry and eviction of other keys may have been ordered since the draft began.
+    /// Orders the changes of a finished draft, and answers once these changes, and all effects that the draft has read,
+    /// are committed. Nothing but expiry and eviction of other keys may have been ordered since the draft began.
     pub fn finish_run(&mut self, now: Instant, unix_micros: u64, finished: FinishedRun<'_>, out: &mut Vec<Output>) {
         let FinishedRun { request, attempt, once: idempotency, run, mut reads, outcome } = finished;
         let Outcome { replies, is_flushed, changes, rows, published, pieces, hits, misses, .. } = outcome;
@@ -373,12 +378,13 @@ impl Replica {
             reads.is_pending = true;
         }
         if has_met_too_many {
-            // The next attempt meets fewer.
+            // The deletes are ordered, so the next attempt meets fewer expired keys.
             let error = Cause::kept_busy(&format!("{} busy: many keys have expired", self.partition));
             out.push(Output::Reply { request, result: Err(error) });
             return self.stream_soon(now, out);
         }
-        // Otherwise an earlier attempt that is still on its way could change what this one has left as it was.
+        // A repeat stores its replies even if it changes nothing. Otherwise an earlier attempt that is still on its way
+        // could be executed after it, and make changes that the client was never told of.
         let is_repeat = forbids(Rule::RepeatsAreRemembered, matches!(attempt, Attempt::Repeat | Attempt::LookUp));
         let flushed = run.key.space().database().filter(|_| is_flushed);
         let is_packed = !pieces.is_empty();
@@ -386,20 +392,20 @@ impl Replica {
         effects.extend(plan_pieces(reads.clock, pieces));
         let stored = idempotency.filter(|_| is_repeat || !effects.is_empty() || !published.is_empty());
         let stored_run = |once: Idempotency| match attempt {
-            // It has removed expired fields, under a key of the primary's. Nobody will repeat that.
+            // A read that has removed expired fields. Nobody repeats it, because the primary has made up its key.
             Attempt::Read => StoredRun::new(once, once.gateway_and_number()?.1, Arc::default()),
             _ => StoredRun::new(once, run.settled, Arc::clone(&replies.replies)),
         };
         match stored.and_then(stored_run) {
             Some(run) => {
-                let (mut version, bytes_before) = (self.next_version(unix_micros), self.log.tail().bytes());
-                // A flush removes the rows of its database by itself, and a packed run has its drops.
+                let mut version = self.next_version(unix_micros);
+                let bytes_before = self.log.tail().bytes();
+                // A flush removes the rows of its database by itself, and a packed run already contains its drops.
                 let finds_drops = flushed.is_none() && !is_packed;
                 let dropped =
                     self.ordered().dropped_by(effects.iter().map(|decided| &decided.effect).filter(|_| finds_drops));
-                let before_rows = Version(
-                    version.0 + effects.iter().take_while(|decided| decided.effect.row_count() == 0).count() as u64,
-                );
+                let without_rows = effects.iter().take_while(|decided| decided.effect.row_count() == 0).count();
+                let before_rows = Version(version.0 + without_rows as u64);
                 self.append_alone(now, Effect::Run { version, count: effects.len() as u16, run, published });
                 for Decided { mut effect, since } in effects {
                     version = effect.number_after(version);
@@ -407,15 +413,8 @@ impl Replica {
                 }
                 self.append_drops(now, dropped);
                 if let Some(primary) = &mut self.primary {
-                    let step_records = self.options.step_records;
-                    primary.pending.keep_rows(
-                        before_rows,
-                        rows,
-                        &self.log,
-                        &mut self.table,
-                        &self.verifying,
-                        step_records,
-                    );
+                    let step = self.options.step_records;
+                    primary.pending.keep_rows(before_rows, rows, &self.log, &mut self.table, &self.verifying, step);
                     if is_packed {
                         primary.note_packed_run(self.log.last().seq, self.version_max);
                     }
@@ -468,14 +467,14 @@ impl Replica {
 pub struct FinishedRun<'a> {
     /// The request that gets the answer.
     pub request: RequestId,
-    /// Which attempt it is.
+    /// Whether this is the run's first attempt, a repeat, or a read.
     pub attempt: Attempt,
-    /// Its idempotency key. One that only reads has none, or one of the primary's.
+    /// The run's idempotency key. A run that only reads has none, or a key that the primary has made up.
     pub once: Option<Idempotency>,
     /// The run.
     pub run: &'a Run,
     /// What the draft has read.
     pub reads: Reads,
-    /// What it has done.
+    /// The draft's replies and changes.
     pub outcome: Outcome,
 }

@@ -1,12 +1,12 @@
-//! What a primary does with collections after writes may have been lost.
+//! Salvage: a primary checks and mends all collections after writes may have been lost.
 //!
-//! A copy that was being filled, or is older than some of its records, may have a head without all its rows, and rows without
-//! a head. So its first primary reads all records once. A collection keeps the members that are left, under a head that fits
-//! them, and the log names it. Rows without a head are dropped, and of two heads with the same rows the older one. Until then,
-//! commands refuse such a collection.
+//! A copy that was only partly filled, or was merged from data of different ages, may have a head without all its rows,
+//! or rows without a head. So when such a copy becomes primary, it reads all records once. A collection that lacks rows
+//! keeps its remaining members under a new head, and its key is logged. Rows without a head are dropped. Of two heads
+//! that name the same rows, the older one is deleted. Until then, commands refuse such a collection.
 //!
-//! The primary may die before it has finished. So the copies that it fills may be partial, too, until some primary has read
-//! all records and found nothing.
+//! The primary may die before it has finished. So the copies that it fills inherit the duty, until some primary has
+//! read all records and found nothing to mend.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,26 +23,26 @@ use crate::store::{Effect, Step, Stored, Table};
 /// The pause between two steps.
 const STEP_EVERY: Duration = Duration::from_millis(1);
 
-/// How far a primary has come.
+/// How far a primary's salvage has come.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Salvage {
-    /// The last key that it has read.
+    /// The last key that was read.
     after: Option<Key>,
-    /// The collections of which it has met no head so far; `None` before the first step.
+    /// The collections for which no head was found so far; `None` before the first step.
     headless: Option<BTreeSet<CollectionId>>,
-    /// The key of the last head that it has met for each of the others.
+    /// For each other collection, the key of the last head that was found.
     heads: BTreeMap<CollectionId, Key>,
     /// Keys whose heads have named the same rows. A copy may have one from before a rename, and one from after it.
     twins: Vec<[Key; 2]>,
     /// The keys whose heads were written since the last step.
     written: BTreeSet<Key>,
-    /// Whether it has ordered a change.
+    /// Whether the salvage has mended anything.
     has_found: bool,
     at: Instant,
 }
 
 impl Salvage {
-    /// Notes an ordered effect. It may rename a head to a key that was read already.
+    /// Notes a newly ordered effect, because it may move a head to a key that the salvage has already passed.
     pub(super) fn note(&mut self, effect: &Effect) {
         let Some(id) = rows_named_by(effect) else {
             return effect.unpacked().iter().for_each(|change| self.note(change));
@@ -59,7 +59,7 @@ impl Salvage {
         for stored in step.by_ref().filter(|stored: &&Stored| stored.content_type().is_some()) {
             let (Some(headless), Some((id, named))) = (&mut self.headless, stored.rows()) else { continue };
             if !stored.is_sound() {
-                // It may name any rows once it is repaired.
+                // A damaged head may turn out to name any collection, so no rows may be dropped as headless.
                 headless.clear();
             } else if table.rows(id).map(Rows::sum) != Some(named.sum) {
                 suspects.insert(stored.key());
@@ -73,14 +73,14 @@ impl Salvage {
 }
 
 impl Replica {
-    /// What a new primary has to do.
+    /// The salvage that a new primary has to do, if any.
     pub(super) fn begin_salvage(&self, now: Instant) -> Option<Box<Salvage>> {
         let is_needed = self.may_be_partial && self.level >= Level::THIRD && !self.table.is_empty();
         let begin = || Box::new(Salvage { at: now + STEP_EVERY, ..Salvage::default() });
         forbids(Rule::PartialCollectionsAreNamed, is_needed).then(begin)
     }
 
-    /// Whether it is a primary that still looks for collections that have lost rows.
+    /// Whether this replica is a primary that still looks for collections that have lost rows.
     #[must_use]
     pub fn is_salvaging(&self) -> bool {
         self.primary.as_ref().is_some_and(|primary| primary.salvage.is_some())
@@ -120,7 +120,7 @@ impl Replica {
             salvage.at = now + STEP_EVERY;
             self.primary.iter_mut().for_each(|primary| primary.salvage = Some(std::mem::take(&mut salvage)));
         } else {
-            // Its changes aren't committed yet.
+            // If anything was mended, the next primary must check again, because these changes aren't committed yet.
             self.may_be_partial =
                 salvage.has_found || salvage.headless.as_ref().is_some_and(|headless| !headless.is_empty());
             for key in salvage.headless.into_iter().flatten().map(Key::all_rows_of) {

@@ -1,8 +1,8 @@
 //! The chunks of a scan that are under way to one learner.
 //!
 //! A learner accepts a chunk only if it begins after the key that the learner has reached. So each chunk begins where
-//! the one before it ended, and after a lost one all others are useless. Then the scan goes on from the last acked key,
-//! with one chunk at a time until the learner has accepted one.
+//! the chunk before it ended, and once a chunk is lost, all later ones are useless. Then the scan goes on from the last
+//! acked key, with one chunk at a time until the learner has accepted one.
 
 use std::collections::VecDeque;
 
@@ -17,7 +17,7 @@ pub(super) struct ScanWindow {
     acked: Option<Key>,
     acked_bytes: u64,
     chunks: VecDeque<Chunk>,
-    /// Whether it is unknown where the learner is.
+    /// Whether the learner's progress is unknown after a loss, so that only one chunk is sent at a time.
     is_probing: bool,
 }
 
@@ -60,7 +60,7 @@ impl ScanWindow {
         self.chunks.push_back(Chunk { through, bytes });
     }
 
-    /// The learner has reached `after`. Returns whether that is new.
+    /// Handles the learner's ack of all keys up to `after`. Returns whether the scan has made progress.
     pub(super) fn on_ack(&mut self, after: Option<Key>) -> bool {
         if after <= self.acked {
             return false;
@@ -74,7 +74,7 @@ impl ScanWindow {
         }
         (self.acked, self.is_probing) = (after, false);
         if !is_expected {
-            // It has accepted a chunk that was given up for lost, or only a part of one.
+            // The learner has accepted a chunk that was given up for lost, or only a part of one.
             self.rewind();
         }
         true

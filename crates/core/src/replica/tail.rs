@@ -11,15 +11,16 @@ use crate::store::Effect;
 
 /// The capacity that an empty tail keeps, so that a partition with few writes doesn't allocate for each of them.
 const ENTRIES_KEPT_MAX: usize = 4;
-/// A larger capacity is given back before the tail is empty. While a learner is filled, that may take long.
+/// A tail with more capacity than this shrinks even before it is empty. While a learner is filled, it may not be empty
+/// for a long time.
 const ENTRIES_LARGE: usize = 64;
 
 /// An effect in a tail.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
-    /// The epoch in which it was ordered. It stays the same when a later primary sends it again.
+    /// The epoch in which the effect was ordered. It stays the same when a later primary sends the effect again.
     pub epoch: Epoch,
-    /// When it arrived here. Its time to live counts from then.
+    /// When the effect arrived at this replica. Its time to live counts from then.
     pub received: Instant,
     /// The effect. Messages and the ring share it.
     pub effect: Arc<Effect>,
@@ -57,7 +58,7 @@ impl Tail {
         self.entries.len()
     }
 
-    /// Their size.
+    /// The size of all entries.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
     }
@@ -106,7 +107,8 @@ impl Tail {
         }
     }
 
-    /// Takes out everything up to `seq`, which becomes the base. It reads only the entries that stay.
+    /// Takes out everything up to `seq`, which becomes the base. Only the entries that stay are read, so this is quick
+    /// if few stay.
     pub(super) fn split_through(&mut self, seq: Seq) -> VecDeque<Entry> {
         let (base, count) = (self.position(seq), (seq.0 - self.base.seq.0) as usize);
         let entries = self.entries.split_off(count);
@@ -134,7 +136,7 @@ impl Tail {
         (first..=last).map_while(|seq| Some((Seq(seq), self.entry(Seq(seq))?)))
     }
 
-    /// The epochs of the entries, each with its last number.
+    /// The last position of each epoch in the tail, in rising order.
     pub(super) fn runs(&self) -> Vec<Position> {
         let mut runs: Vec<Position> = Vec::new();
         for (offset, entry) in self.entries.iter().enumerate() {

@@ -20,25 +20,25 @@ const STEP_DIVISOR: usize = 8;
 /// What a tapped copy has done.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// It has begun with the copy that was loaded from files.
+    /// The copy has begun with the data that was loaded from files.
     Restored,
-    /// It has applied an effect.
+    /// The copy has applied an effect.
     Applied {
         /// The effect's position.
         position: Position,
-        /// Its time to live counts from then.
+        /// When the effect arrived. Its time to live counts from then.
         received: Instant,
         /// The effect.
         effect: Arc<Effect>,
     },
-    /// Its tap has ended.
+    /// The tap has ended, so the journal gets no further changes of this copy.
     Ended,
 }
 
 /// A part of an image.
 #[derive(Clone, Debug)]
 pub struct ImagePart {
-    /// In the first part: the last effect before it, and the remembered writes of clients.
+    /// In the first part: the last effect that was applied before it, and the dedup entries of clients.
     pub begins: Option<(Position, Vec<Aged>)>,
     /// The next records.
     pub records: Vec<ScannedRecord>,
@@ -93,7 +93,7 @@ impl Tap {
 }
 
 impl Replica {
-    /// Whether its changes go to a journal.
+    /// Whether this copy's changes go to a journal.
     #[must_use]
     pub const fn is_tapped(&self) -> bool {
         self.tap.0.is_some()
@@ -104,7 +104,7 @@ impl Replica {
         self.tap = Tap(Some(Box::new(Buffer { changes: vec![Change::Restored], whole: 1, ..Buffer::default() })));
     }
 
-    /// Removes its tap without a word.
+    /// Removes the tap, without reporting [`Change::Ended`].
     pub fn remove_tap(&mut self) {
         self.tap = Tap::default();
     }
@@ -114,8 +114,8 @@ impl Replica {
         self.tap.drain(self.holds_all(), take);
     }
 
-    /// The next part of an image of this in-sync copy, which it taps if the image `begins`. `None` if that isn't possible now,
-    /// or its tap has ended.
+    /// Reads the next part of an image of this in-sync copy. The first part (`begins`) also taps the copy. Returns
+    /// `None` if an image can't begin now, or if the tap has ended.
     pub fn read_image(&mut self, now: Instant, begins: bool, after: Option<&Key>) -> Option<ImagePart> {
         if begins && self.is_at_point_of_history() {
             self.tap.0.get_or_insert_default();
@@ -142,7 +142,8 @@ impl Replica {
         })
     }
 
-    /// Whether its table is the partition after a whole write, and its position says after which.
+    /// Whether the table is exactly the partition's state after a whole write, and the applied position names that
+    /// write.
     fn is_at_point_of_history(&self) -> bool {
         let next = self.log.tail().entry(self.log.applied().seq.next());
         let is_inside_a_write = self.log.unapplied().is_some()
@@ -151,24 +152,25 @@ impl Replica {
             ReplicaRole::Primary => self.is_serving(),
             _ => requires(Rule::ImagesAwaitTheFill, self.has_applied(self.following.filled_through())),
         };
-        // A primary from the reserve numbers from epoch 0, and would rank below older copies.
+        // A primary from the reserve is at a position of epoch 0 until its first commit. An image from then would rank
+        // below older copies.
         has_caught_up && !is_inside_a_write && self.log.applied().epoch > Epoch::ZERO
     }
 
-    /// No later effect can have been acknowledged, if this copy is in sync.
+    /// The last effect that can have been acknowledged to a client, provided that this copy is in sync.
     #[must_use]
     pub fn acknowledged_at_most(&self) -> Seq {
         let has_begun = self.epoch_start().is_some_and(|start| start <= self.log.applied().seq);
         if has_begun { self.log.applied().seq } else { self.log.last().seq }
     }
 
-    /// Whether it has applied all that it has up to `seq`.
+    /// Whether this copy has applied all effects up to `seq`, or all that it has if those are fewer.
     #[must_use]
     pub fn has_applied(&self, seq: Seq) -> bool {
         self.log.applied().seq >= seq.min(self.log.last().seq)
     }
 
-    /// No version that it knows is higher.
+    /// The highest version that this replica has seen or given.
     #[must_use]
     pub const fn version_max(&self) -> Version {
         self.version_max

@@ -224,7 +224,7 @@ fn a_write_is_visible_and_answered_once_every_in_sync_copy_has_it() {
 }
 
 #[test]
-fn backups_learn_the_commit_point_soon_and_then_no_timer_is_left() {
+fn idle_backups_learn_the_commit_point_and_keep_no_timer() {
     let mut net = Net::new(2, &[0, 1], 2);
     net.write(0, 1, put("k", "v"));
     net.deliver();
@@ -314,7 +314,7 @@ fn writes_in_flight_when_the_set_shrinks_commit_if_enough_copies_are_left_and_wa
 }
 
 #[test]
-fn a_lost_effect_is_rejected_behind_and_sent_again() {
+fn a_gap_in_the_effects_is_rejected_and_the_primary_resends() {
     let mut net = Net::new(2, &[0, 1], 2);
     net.write(0, 1, put("a", "1"));
     let lost = net.wire.pop_front();
@@ -367,7 +367,7 @@ fn a_primary_of_a_fenced_epoch_is_rejected_and_steps_down() {
 
 #[test]
 #[should_panic(expected = "the old primary goes on")]
-fn without_the_rule_the_primary_of_a_fenced_epoch_goes_on() {
+fn without_fencing_a_deposed_primary_goes_on() {
     with_broken(Rule::NewestEpochCounts, a_primary_of_a_fenced_epoch_is_rejected_and_steps_down);
 }
 
@@ -389,7 +389,7 @@ fn a_new_primary_serves_only_once_its_epoch_start_is_on_every_in_sync_copy() {
 }
 
 #[test]
-fn a_lone_survivor_settles_what_it_has_so_that_reads_go_on() {
+fn a_lone_survivor_commits_its_tail_so_that_reads_go_on() {
     let mut net = Net::new(2, &[0, 1], 2);
     net.write(0, 1, put("k", "v"));
     net.deliver();
@@ -503,7 +503,7 @@ fn a_record_of_a_forced_recovery_counts_despite_later_change_numbers() {
 }
 
 #[test]
-fn a_retry_of_a_write_that_is_not_committed_is_not_told_that_it_did_not_happen() {
+fn a_retry_of_an_uncommitted_write_gets_no_definite_failure() {
     let mut net = Net::new(2, &[0, 1], 2);
     let once = Some(Idempotency { key: IdempotencyKey([7; 16]), request: api::Fingerprint(7) });
     for request in [1, 2] {

@@ -1,8 +1,8 @@
 //! Anti-entropy: comparing copies and repairing damage.
 //!
-//! There are two kinds of damage. If bits of a record flip, it doesn't match its hash any more. Hashing it again shows
-//! this, and any other copy of the same version has the right data. If an effect was lost or a wrong one applied, the
-//! record matches its hash. Only a comparison of two copies shows that.
+//! There are two kinds of damage. If bits of a record flip, it doesn't match its hash any more. Hashing the record
+//! again shows this, and any other copy with the same version has the right data. If an effect was lost or a wrong one
+//! applied, the record matches its hash. Only a comparison of two copies shows this second kind.
 //!
 //! ```text
 //!  primary                                     backup
@@ -16,10 +16,10 @@
 //! ```
 //!
 //! Each `Check` has the number of the last effect in the primary's table. The backup compares when its own table has
-//! exactly the same effects. It waits if it has fewer, and drops the check if it has more. So effects under way never
-//! look like differences, and a repair never undoes a later effect. Every answer says how far the comparison is, so the
-//! primary remembers nothing. A comparison ends if a message gets lost or the primary changes, and the next one starts
-//! over.
+//! exactly the same effects. If the backup has applied fewer effects, the check waits; if it has applied more, the
+//! check is dropped. So effects under way never look like differences, and a repair never undoes a later effect. Every
+//! answer says how far the comparison is, so the primary remembers nothing. A comparison ends if a message gets lost or
+//! the primary changes, and the next comparison starts over.
 //!
 //! No step reads a whole table. Each list of keys covers some thousand records, even if none of them is in a bucket that
 //! differs. Both copies also sum up their hashes again, step by step, because the digest itself may be wrong.
@@ -126,7 +126,8 @@ impl Replica {
         out.push(Output::Send { to, message });
     }
 
-    /// Sends a backup the records that differ. If one is rotten here, the backup may have the right one.
+    /// Sends a backup the records that differ. A record that is rotten here isn't sent but asked for, because the
+    /// backup may have it undamaged.
     fn tell_records(
         &mut self,
         now: Instant,
@@ -200,7 +201,7 @@ impl Replica {
         self.on_check(now, from, epoch, seq, Check::Digest(digest), out);
     }
 
-    /// Whether the table should have everything that is committed up to the applied effect.
+    /// Whether this copy is a complete backup, whose table should equal the primary's at the same effect.
     fn may_be_compared(&self) -> bool {
         self.role == ReplicaRole::Backup && !self.following.is_scanning()
     }
@@ -286,13 +287,14 @@ impl Replica {
         out.push(Output::Damage(Damage { fault, key: Some(key), repaired_from: Some(from) }));
     }
 
-    /// Begins to compute the digest again, unless that is under way. Returns whether the first step has corrected it.
+    /// Begins to compute the digest again from the records' hashes, unless a recount is under way. Returns whether the
+    /// first step has already corrected the digest.
     fn recount(&mut self, now: Instant, out: &mut Vec<Output>) -> bool {
         if self.verifying.recount_at() != Instant::FAR {
             return false;
         }
         self.table.begin_recount();
-        // An image may end with the wrong digest.
+        // The journal may have stored the wrong digest with its last scan of this copy, so it must scan the copy anew.
         self.tap.break_off();
         self.verifying.go_on_recounting(now, &mut self.table, &self.options, out)
     }
@@ -345,7 +347,7 @@ impl Replica {
         }
     }
 
-    /// Another copy asks for a record that is rotten there.
+    /// Answers another copy that asks for a record which is rotten there.
     pub(super) fn on_fetch(
         &mut self,
         now: Instant,
@@ -367,8 +369,8 @@ impl Replica {
         }
     }
 
-    /// Handles the right version of a rotten record. The same version is always the same write, so the record can be
-    /// replaced at any time, unless a later write has done that.
+    /// Replaces a rotten record by the one that another copy has sent. The same version is always the same write, so
+    /// this is safe at any time, unless a later write has replaced the record.
     pub(super) fn on_fetched(
         &mut self,
         now: Instant,

@@ -1,9 +1,9 @@
 //! What `WATCH` needs of a primary.
 //!
-//! A key with a value has a version, and any change gives it another one. A missing key has none, and may be missing again
-//! after it came and went. So the primary notes the versions of the values that it deletes, by the hash of their keys. If
-//! two other keys of the same bucket come and go, that looks like a change. A new primary has no notes, and takes every
-//! missing key for changed.
+//! For a key with a value, `WATCH` compares versions. A missing key has no version, and may be missing again after it
+//! was written and deleted. To notice that, the primary notes the versions of the values that it deletes, in buckets by
+//! the hash of their keys. If two other keys of the same bucket are written and deleted, the watched key falsely counts
+//! as changed. A new primary has no such notes, so it takes every watched missing key for changed.
 
 use jumpgate_types::api::Key;
 use jumpgate_types::base::rule::{Rule, forbids};
@@ -20,16 +20,16 @@ const BUCKETS: u64 = 1024;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Deletes {
     buckets: FxHashMap<u16, Bucket>,
-    /// No value that a flush or a packed run has removed was newer.
+    /// The highest version that a value removed by a flush or a packed run can have had.
     flushed: Version,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Bucket {
-    /// The hash of the last deleted key, and its newest deleted value.
+    /// The hash of the last deleted key. `version` is that of its newest deleted value.
     hash: u64,
     version: Version,
-    /// The newest deleted value of all earlier keys.
+    /// The highest deleted version of all earlier keys in this bucket.
     of_others: Version,
 }
 
@@ -48,7 +48,7 @@ impl Deletes {
         self.flushed = newest;
     }
 
-    /// No deleted value of `key` was newer than this.
+    /// The highest version that a deleted value of `key` can have had.
     fn newest(&self, key: &Key) -> Version {
         let hash = xxh3_64(key.as_bytes());
         let bucket = self.buckets.get(&((hash % BUCKETS) as u16)).copied().unwrap_or_default();

@@ -1,7 +1,7 @@
-//! How a primary turns a write into an effect: conditions, atomic batches, idempotency keys, expiry and eviction.
+//! How a primary turns a write or an atomic batch into effects.
 //!
-//! A condition or a change of a value depends on the last effect on the key, committed or not. The answer waits until that
-//! effect is committed.
+//! The primary checks conditions, and computes new values, against the last ordered effect on the key, committed or
+//! not. So even a refusal may have to wait until that effect is committed.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use super::{Output, Replica};
 use crate::store::{Effect, IdempotentWrite};
 
 impl Replica {
-    /// See [`Replica::handle_write`].
+    /// Decides one write, and appends its effect or refuses it. See [`Replica::handle_write`].
     pub(super) fn on_write(
         &mut self,
         now: Instant,
@@ -43,7 +43,8 @@ impl Replica {
         };
         let found = self.ordered().find(now, key);
         if let Some(refusal) = refusal(&operation, found.version) {
-            // Like a read, a refusal shows the key's state. So an expiry has to be committed before the answer.
+            // Like a read, a refusal reveals the key's state. If it reveals that the value has expired, the delete must
+            // be committed before the answer, or the value could reappear after a failover.
             let is_undecided = found.has_run_out && !self.tells_by_clock();
             if is_undecided {
                 self.order_expiry(now, key.clone(), unix_micros);
@@ -71,7 +72,7 @@ impl Replica {
             Operation::Change { key, change, returns, .. } => {
                 match self.apply_change(now, key, change, version, returns, idempotency) {
                     Ok((decided, done, value)) => (decided, Answer::Changed { version, done, value }),
-                    // The error shows the key's state, so that has to be committed first.
+                    // The error reveals the key's state, so it waits until that state is committed.
                     Err(error) => return self.refuse(request, Err(error), found.is_pending, out),
                 }
             }
@@ -84,8 +85,8 @@ impl Replica {
         self.stream_soon(now, out);
     }
 
-    /// Applies `change` to the value of `key`. Returns the effect, what it has done, and the value for the answer. The
-    /// caller has checked the preconditions.
+    /// Applies `change` to the value of `key`. Returns the effect, the kind of change, and the value for the answer.
+    /// The caller has checked the preconditions.
     ///
     /// # Errors
     /// If a counter holds no number, a collection is taken for a string, or the result would be too large.
@@ -158,7 +159,7 @@ impl Replica {
         Ok((decided, done, told.map(|told| told.into_value(now))))
     }
 
-    /// The value to which `change` applies: with all bytes of a long string, if it needs them.
+    /// The value to which `change` applies. A long string is joined from its pieces if the change needs its bytes.
     fn current_for(&self, now: Instant, key: &Key, change: &Change) -> Result<Option<Current>, Error> {
         match (self.ordered().current(now, key), change) {
             (Some(head), Change::Add(_) | Change::AddWhole(_) | Change::Append(_)) => {
@@ -170,7 +171,7 @@ impl Replica {
     }
 }
 
-/// Refuses a change that takes a collection for a string.
+/// Refuses a change that works only on strings if the key holds a collection.
 fn check_type(change: &Change, content_type: Option<&ContentType>) -> Result<(), Error> {
     match (change, content_type.and_then(ContentType::collection)) {
         (Change::Add(_) | Change::AddWhole(_) | Change::Append(_), Some(kind)) => {
@@ -197,7 +198,7 @@ pub(super) fn refusal(operation: &Operation, current: Option<Version>) -> Option
     match current {
         Some(current) if mode == PutMode::Create => Some(Err(Error::Exists { current })),
         _ if !precondition.holds(current) => Some(Err(Error::PreconditionFailed { current })),
-        // A flush has no record.
+        // A flush deletes a key that stands for a whole database and never has a record, so it isn't "not found".
         None if needs_value && operation.key().is_some_and(Key::is_storable) => Some(Ok(Response::NotFound)),
         _ => None,
     }
@@ -211,12 +212,12 @@ pub(super) fn refusal(operation: &Operation, current: Option<Version>) -> Option
 //           └──────── sent in one Prepare ───┘
 // ```
 //
-// The primary checks all conditions, and then orders the changes one behind the other, each as a put or delete of its
-// own. A copy takes a Prepare as a whole, and acks only its end. So the commit point is never inside of a batch, and
-// every later primary has all of it or nothing.
+// The primary checks all conditions, and then appends the changes one after the other, each as a put or a delete. A
+// copy accepts a Prepare only as a whole, and acks only its last effect. So the commit point is never inside of a
+// batch, and every later primary has the whole batch or none of it.
 //
 // An effect has the whole new value, also if the request only changes its expiry or appends a byte. So a small request
-// can have effects that fit into no frame. It is refused, because no copy could ever ack them.
+// can have effects that fit into no frame. Such a batch is refused, because its effects could never be sent.
 
 /// What a batch does: its effects, and for each part the version and what was done.
 type BatchPlan = (Vec<Decided>, Vec<Option<(Version, Done)>>);
@@ -239,7 +240,7 @@ impl Replica {
             out.push(Output::Reply { request, result: Err(error) });
             return;
         }
-        // An answer may tell that a value has run out only once its delete is committed.
+        // An answer may reveal that a value has expired only once the value's delete is committed.
         for part in &parts {
             if self.ordered().find(now, &part.key).has_run_out && !self.tells_by_clock() {
                 self.order_expiry(now, part.key.clone(), unix_micros);
@@ -274,7 +275,7 @@ impl Replica {
         effects.push(Decided { effect: start(0), since: now });
         for (index, BatchPart { key, change, precondition }) in parts.into_iter().enumerate() {
             let refused = |error: Error| match error {
-                // Gateways take a refused batch for a lost race, and try again.
+                // Not `BatchRefused`: gateways take that for a lost race and try again, which can't help here.
                 Error::ValueTooLarge { .. } => error,
                 _ => Error::BatchRefused { part: index as u16, detail: error.to_string() },
             };
@@ -306,7 +307,7 @@ impl Replica {
                 }
             }
         }
-        // A copy that has the last change has all of them, so the idempotency key goes with that.
+        // A copy that has the last change has the whole batch, so the dedup entry goes with the last change.
         if let Some(Effect::Put { marked, .. } | Effect::Delete { marked, .. }) =
             effects.last_mut().map(|last| &mut last.effect)
             && let Some((_, done)) = told.iter().copied().flatten().last()

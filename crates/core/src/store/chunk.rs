@@ -1,7 +1,8 @@
 //! Puts the records of a scan into a table, a chunk at a time.
 //!
-//! One by one, each record would be searched among the records, the tombstones and the keys that the live stream has named.
-//! But a chunk is sorted, and most of its keys are in none of them. So it is compared with each of them once.
+//! Inserted one by one, each record would need three searches: among the records, the tombstones, and the keys that new
+//! effects have named during a refill. But a chunk is sorted, and most of its keys are in none of the three. So the
+//! whole chunk is compared with each of them in one pass.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;
@@ -20,15 +21,16 @@ pub(crate) type Scanned = (Key, Record, RecordHash);
 enum Known {
     /// No tombstone, and no old record.
     NothingInTheWay,
-    /// The same record.
+    /// The table already has the very record that the scan brings.
     Same,
-    /// Perhaps something else.
+    /// The table may have another old record, or a tombstone.
     Other,
 }
 
 impl Table {
-    /// Takes the sorted `records`, which are all that the other table has after `after` and up to `through` (`None`: the end).
-    /// It is like [`Table::make_way`] and [`Table::insert_hashed`] for each, and [`Table::pass`].
+    /// Takes the sorted `records`, which are all that the other table has after `after` and up to `through` (`None`:
+    /// the end). The result is the same as calling [`Table::make_way`] and [`Table::insert_hashed`] for each record,
+    /// and then [`Table::pass`].
     pub(crate) fn insert_chunk(&mut self, after: Option<&Key>, through: Option<&Key>, records: Vec<Scanned>) {
         let known = self.compare_chunk(after, &records);
         if self.is_refilled() {
@@ -120,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_is_like_its_records_one_by_one() {
+    fn inserting_a_chunk_equals_inserting_its_records_one_by_one() {
         for seed in 0..20 {
             let (mut rng, mut single) = (Rng::new(seed), Table::default());
             single.begin_scan();

@@ -1,9 +1,10 @@
 //! The rows of a table's large collections.
 //!
-//! To scans, comparisons and kept files, a row is a record like any other: its key is [`Key::of_row`], and the higher version
-//! wins. In memory the rows of a collection are one tree, so that they can be ranked, cloned and dropped at once.
+//! For scans, comparisons and kept files, a row is a record like any other: its key is [`Key::of_row`], and the higher
+//! version wins. In memory the rows of a collection are one tree, so that they can be ranked, cloned and dropped at
+//! once.
 //!
-//! A table doesn't check that rows have a head. While it is filled, either may come first.
+//! A table doesn't check that rows have a head. While the table is filled, the rows or the head may arrive first.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -37,15 +38,17 @@ struct CollectionRows {
     rows: Rows,
     /// The sum of their hashes as records.
     sum: u64,
-    /// No row has a higher version.
+    /// An upper bound for the versions of the rows.
     version_max: Version,
 }
 
-/// The sums of one collection are being computed again, from a clone. What they were off by then, they are off by later.
+/// A recount of one collection's sums. It works on a clone, so writes may go on: any error in the sums stays the same
+/// while rows change, and is subtracted at the end.
 #[derive(Clone, Debug)]
 struct Recount {
     id: CollectionId,
-    /// The rows, with the sums that were kept less those of the rows that are counted.
+    /// The clone. The hash of each counted row is subtracted from its sum and from `row_sum`, so both end at 0 if they
+    /// were right.
     collection: CollectionRows,
     row_sum: u64,
     counted: usize,
@@ -268,7 +271,7 @@ impl Table {
         self.collections().any(|collections| !collections.is_empty())
     }
 
-    /// No row has a higher version.
+    /// An upper bound for the versions of the rows.
     pub(crate) fn rows_version_max(&self) -> Version {
         self.collections()
             .flat_map(|it| it.by_id.values())
@@ -293,7 +296,7 @@ impl Table {
         self.spaces().filter_map(|records| records.collections.as_deref())
     }
 
-    /// Where the rows of `id` with this version are put.
+    /// The collections into which rows of `id` with this version are put.
     pub(super) fn home_of_rows(&mut self, id: CollectionId, version: Version) -> &mut Collections {
         self.home_in(id.space, version).collections.get_or_insert_default()
     }

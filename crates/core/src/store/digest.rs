@@ -34,8 +34,8 @@ pub type Buckets = [u64; BUCKETS];
 /// The hash that a record is stored with: the upper 56 bits of XXH3 of its key, version, value, content type, and
 /// whether it expires.
 ///
-/// It omits the expiry time, because every replica counts that on its own clock. It detects flipped bits and missing
-/// effects, not attacks by chosen values.
+/// The hash omits the expiry time, because every replica counts that time on its own clock. The hash detects flipped
+/// bits and missing effects, not attacks by chosen values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct RecordHash(pub u64);
 
@@ -46,7 +46,7 @@ impl RecordHash {
         Self::of_borrowed(key, record.as_parts())
     }
 
-    /// The same for borrowed parts.
+    /// Like [`Self::of`], for a record whose parts are borrowed.
     pub(super) fn of_borrowed(key: &Key, parts: Parts<'_>) -> Self {
         let content_type = parts.content_type.map(ContentType::stored_bytes);
         Self::of_parts(key.as_bytes(), parts.value, content_type, parts.version, parts.expires_at.is_some())

@@ -12,8 +12,8 @@ use jumpgate_types::redis::Publication;
 
 use super::StoredRun;
 
-/// What replicas remember of a write with an idempotency key. It is replicated with the write, so no replica has one
-/// without the other.
+/// The dedup entry of a write with an idempotency key. It is part of the write's effect, so no replica has the write
+/// without its entry.
 #[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct IdempotentWrite {
     /// The key and a fingerprint of the request.
@@ -24,7 +24,7 @@ pub struct IdempotentWrite {
 
 jumpgate_types::debug_as!(IdempotentWrite { once, done }, "Marked");
 
-/// A write that was done.
+/// A dedup entry together with the version of its write: all that is needed to answer a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Remembered {
     /// The request and its result.
@@ -50,7 +50,7 @@ pub enum Effect {
         /// Milliseconds left when this was sent; `None` if it never expires. A deadline could not be sent, because the
         /// clocks of two processes can't be compared.
         ttl_ms: Option<u64>,
-        /// Set if the write had an idempotency key.
+        /// The dedup entry, if the write had an idempotency key.
         marked: Option<IdempotentWrite>,
     },
     /// The key has no value any more.
@@ -61,12 +61,12 @@ pub enum Effect {
         version: Version,
         /// Whether the value expired, and no client deleted it.
         expired: bool,
-        /// Set if the write had an idempotency key.
+        /// The dedup entry, if the write had an idempotency key.
         marked: Option<IdempotentWrite>,
     },
     /// Changes nothing. It is the first effect of every epoch: once it is committed, so is everything before it.
     EpochStart {
-        /// Its version, by which a cursor shows that a viewer has seen the epoch begin.
+        /// The effect's version. A feed cursor that covers it shows that the viewer has seen the epoch begin.
         version: Version,
     },
     /// Changes nothing. The effects behind it are one batch: each replica has all of them or none. Since level 2.
@@ -84,8 +84,8 @@ pub enum Effect {
         /// The version of the removal itself.
         version: Version,
     },
-    /// Stores the replies of a run. The effects behind it are its changes: each replica has all of this or nothing. Since
-    /// level 3.
+    /// Stores the replies of a run. The effects behind it are its changes: each replica has this effect with all its
+    /// changes, or none of them. Since level 3.
     Run {
         /// Its version.
         version: Version,
@@ -93,12 +93,12 @@ pub enum Effect {
         count: u16,
         /// The run and its replies.
         run: StoredRun,
-        /// Its messages and key events, for subscribers. No table keeps them.
+        /// The run's messages and key events, for subscribers. No table keeps them.
         published: Vec<Publication>,
     },
     /// Writes and deletes rows of a collection. It is one of the changes of a run, which also rewrites the head. Since level 3.
     Rows {
-        /// Its version, and that of the rows.
+        /// The version of the effect, and of the rows that it writes.
         version: Version,
         /// The collection.
         id: CollectionId,
@@ -107,9 +107,9 @@ pub enum Effect {
     },
     /// Several changes of a [packed](jumpgate_commands::packed) run, or some of its publications. Since level 4.
     Packed {
-        /// That of its last change. Each has its own.
+        /// The version of the pack's last change. The changes have consecutive versions.
         version: Version,
-        /// The times to live of its changes are shorter by this.
+        /// The milliseconds to subtract from the times to live in the pack, for the time since it was made.
         age_ms: u64,
         /// The changes.
         pack: Pack,
@@ -150,7 +150,7 @@ impl Effect {
         self.version()
     }
 
-    /// The lowest of its versions.
+    /// The effect's version, or for a pack the version of its first change.
     #[must_use]
     pub fn first_version(&self) -> Version {
         let Self::Packed { version, pack, .. } = self else { return self.version() };
@@ -191,7 +191,7 @@ impl Effect {
         }
     }
 
-    /// What to remember of it.
+    /// The effect's dedup entry, if its write had an idempotency key.
     #[must_use]
     pub const fn dedup_entry(&self) -> Option<IdempotentWrite> {
         match self {
@@ -211,8 +211,9 @@ impl Effect {
         if let Self::Run { run, .. } = self { Some(run.once().key) } else { self.dedup_entry().map(|it| it.once.key) }
     }
 
-    /// Whether it is a *drop*: the delete of [all rows](Key::all_rows_of) of a collection. A drop belongs to the effect before
-    /// it, which has replaced the head: it has the same version, travels with it, and isn't counted in a batch.
+    /// Whether it is a *drop*: the delete of [all rows](Key::all_rows_of) of a collection. A drop belongs to the effect
+    /// before it, which has replaced the head. The drop has the same version, travels in the same Prepare, and isn't
+    /// counted in a batch.
     #[must_use]
     #[inline]
     pub fn is_drop(&self) -> bool {
@@ -225,9 +226,9 @@ impl Effect {
         if let Self::Rows { changes, .. } = self { changes.count() } else { 0 }
     }
 
-    /// The work of applying its rows or its pack, in rows of a list.
+    /// The cost of applying the effect's rows or pack. The unit is the cost of one row of a list.
     pub(crate) fn row_work(&self) -> usize {
-        /// A row of a sorted set is in two trees, and one of them changes at a place that no cache has.
+        /// A row of a sorted set is in two trees, and the change of one tree usually misses the processor's cache.
         const SORTED_ROW_WORK: usize = 4;
         /// So many bytes are hashed and copied to new memory in the time of a row.
         const BYTES_PER_WORK: usize = 256;
@@ -241,7 +242,7 @@ impl Effect {
         changes.count() * each + changes.bytes() / BYTES_PER_WORK
     }
 
-    /// How many effects of an atomic batch are missing after this one, if `left` were missing before it.
+    /// How many effects of an atomic batch or run follow this effect, if `left` were still to come before it.
     #[must_use]
     pub fn left_after(&self, left: u16) -> u16 {
         match self {
@@ -251,7 +252,7 @@ impl Effect {
         }
     }
 
-    /// The first level whose nodes know it.
+    /// The first level whose nodes know this effect.
     #[must_use]
     pub fn level(&self) -> Level {
         match self {
@@ -266,7 +267,7 @@ impl Effect {
         }
     }
 
-    /// Its size in memory. On the wire it takes no more, with its epoch.
+    /// The effect's size in memory. Its encoding, together with its epoch, is never larger.
     #[inline]
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -285,7 +286,7 @@ impl Effect {
         content + size_of::<Self>()
     }
 
-    /// The same effect `age` later. Without a time to live, that is the same one.
+    /// Like [`Self::aged`], but shares the effect instead of copying it if no time to live changes.
     #[must_use]
     pub fn aged_shared(effect: &Arc<Self>, age: Duration) -> Arc<Self> {
         match &**effect {

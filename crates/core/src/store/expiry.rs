@@ -1,4 +1,4 @@
-//! Expiry times.
+//! The index of a table's keys by their expiry times.
 
 use std::collections::BTreeSet;
 
@@ -78,8 +78,9 @@ impl Expiry {
         self.0.iter().flat_map(|all| &all.due).map(|(_, key)| key)
     }
 
-    /// Up to `count` of those keys, some perhaps twice. Half of them expire next, and were written first if times to live
-    /// are alike. The others follow times at even distances, of which the random `bits` choose the first.
+    /// Up to `count` keys that weren't polled, some perhaps twice. Half of them are the next to expire, which are the
+    /// oldest if times to live are alike. The other half is spread evenly over the range of deadlines, with an offset
+    /// from the random `bits`.
     pub(super) fn sample(&self, bits: u64, count: usize) -> impl Iterator<Item = &Key> {
         let spread = (0..count as u64 / 2).filter_map(move |nth| {
             let due = &self.0.as_ref()?.due;

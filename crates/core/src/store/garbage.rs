@@ -1,4 +1,4 @@
-//! Memory that takes long to free.
+//! Dropped data that takes long to free. The shard hands it to another thread, so that no request waits for that.
 
 use std::fmt;
 use std::panic::RefUnwindSafe;

@@ -1,8 +1,9 @@
-//! Recent writes whose idempotency keys a gateway made for its own retries. A lone `SET` has one, and below level 3
-//! every write of a Redis client.
+//! The dedup entries of writes whose idempotency keys a gateway made for its own retries. A lone `SET` has such a key,
+//! and below level 3 so has every write of a Redis client.
 //!
 //! A gateway [numbers](Idempotency::of_gateway) its writes, and they arrive nearly in that order. So each gateway has a
-//! sorted queue here, and a new write only touches its two ends. In a hash map it would wait for cold memory twice.
+//! sorted queue here, and a new write only touches its two ends. A hash map would miss the processor's cache twice: to
+//! add the new entry, and to remove an old one.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -65,7 +66,8 @@ impl Queue {
         Remembered { marked: IdempotentWrite { once, done: write.done }, version: write.version }
     }
 
-    /// When the write with the lowest number arrived. If it was late, those behind it stay a little longer.
+    /// When the write with the lowest number arrived. If that write arrived late, the entries behind it are kept a
+    /// little longer.
     fn since(&self) -> Instant {
         self.writes.front().map_or(Instant::FAR, |write| write.arrived)
     }
@@ -76,7 +78,8 @@ impl GatewayWrites {
         self.len
     }
 
-    /// Whether the writes that may be uncommitted could push out one that is still needed.
+    /// Whether so little room is left that the writes which are still uncommitted could push out an entry that a retry
+    /// needs.
     pub(super) const fn is_nearly_full(&self) -> bool {
         self.len >= COUNT_MAX - COUNT_MAX / 8
     }
@@ -102,7 +105,8 @@ impl GatewayWrites {
         })
     }
 
-    /// Remembers writes of one gateway that another copy has sent `now`. One by one, each might shift thousands of others.
+    /// Remembers writes of one gateway that another copy has sent `now`. They are merged in one pass, because each
+    /// single insert might shift thousands of entries.
     pub(super) fn merge(&mut self, now: Instant, gateway: u64, writes: &[Aged]) {
         let nth = self.queue_of(gateway);
         let queue = &mut self.queues[nth];

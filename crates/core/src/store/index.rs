@@ -1,4 +1,4 @@
-//! Records in key order, with little memory beside one handle each.
+//! The ordered index of a table's records. It needs little more memory than one 16-byte handle for each record.
 //!
 //! The records lie in sorted *leaves* of up to [`LEAF_MAX`] handles. A full leaf is split in two, and small neighbours are
 //! joined. The leaves' first keys are their [`Separators`], which find the leaf of a key. The nodes of a B-tree would be two
@@ -360,7 +360,7 @@ impl Index {
         leaf.find(ShortHash::of(key), key).map(|place| &leaf.records[place])
     }
 
-    /// The same, to be changed. Its key must stay.
+    /// Like [`Self::find`], for changing the record. The caller must not change its key.
     pub(super) fn find_mut(&mut self, key: &[u8]) -> Option<&mut Stored> {
         let block = match &mut self.root {
             Root::One(block) => block,
@@ -746,7 +746,7 @@ mod tests {
 
     /// Grows, shrinks and grows again, and always equals a map of the standard library.
     #[test]
-    fn it_is_an_ordered_map() {
+    fn the_index_behaves_like_an_ordered_map() {
         for seed in 0..20 {
             let mut rng = Rng::new(seed);
             let (mut index, mut model) = (Index::default(), BTreeMap::new());

@@ -4,8 +4,8 @@
 //! second index by expiry. There are thousands of partitions, so an empty table costs nothing. Replicas that applied
 //! the same effects have equal tables, except for expiry times, which each counts on its own clock.
 //!
-//! While a learner is being filled, its table is *scanning*. Scanned records and live effects arrive in any order. So
-//! deletes leave tombstones until the scan has ended, and anything older than the stored version is skipped.
+//! While a learner is being filled, its table is *scanning*: scanned records and new effects arrive in any order. So
+//! each delete leaves a *tombstone* with its version, and anything older than a key's record or tombstone is skipped.
 //!
 //! | file | contents |
 //! |---|---|
@@ -25,8 +25,8 @@
 //! | `tombstones` | the keys that were deleted during a fill |
 //! | `garbage` | [`Garbage`]: dropped data that takes long to free |
 //! | `digest` | [`Digest`]: checksums that copies compare |
-//! | `recent` | [`Recent`]: writes with an idempotency key |
-//! | `gateway_writes` | those of them whose keys a gateway made |
+//! | `recent` | [`Recent`]: the dedup entries of writes with an idempotency key |
+//! | `gateway_writes` | the dedup entries whose keys a gateway made |
 //! | `stored_replies` | the replies of recent runs |
 //!
 //! Left out: permission to read (see `replica`), memory limits and repairs (see `node` and `replica`).

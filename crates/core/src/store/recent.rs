@@ -1,9 +1,10 @@
-//! Recent writes with an idempotency key, so that none is done twice.
+//! The dedup entries of recent writes with an idempotency key, so that no write is done twice.
 //!
-//! This is part of the partition's state, like the records. Every replica that applies an effect remembers it, and a
-//! learner gets the rest at the end of its scan. Each replica counts the age on its own monotonic clock, and sends it
-//! as an age. Versions can't serve as a clock: the wall clocks of two nodes may be an hour apart. So replicas forget a
-//! write at slightly different times. That is harmless, because only a minimum is promised.
+//! The entries are part of the partition's state, like the records. Every replica that applies an effect stores its
+//! entry, and a learner gets the older entries at the end of its scan. Each replica counts an entry's age on its own
+//! monotonic clock, and sends it as an age. Versions can't serve as a clock: the wall clocks of two nodes may be an
+//! hour apart. So replicas forget an entry at slightly different times. That is harmless, because clients are only
+//! promised a minimum.
 
 use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
@@ -21,8 +22,9 @@ use super::stored_replies::StoredReplies;
 
 /// How long a write is remembered: longer than any client retries by itself.
 const KEPT_FOR: Duration = Duration::from_secs(10 * 60);
-/// Beyond its share of this number of writes, a partition remembers only those of the last [`KEPT_AT_LEAST_FOR`]. They take
-/// up to 100 MB. Its share is at least [`COUNT_USUAL`].
+/// The dedup entries that all partitions together keep for [`KEPT_FOR`]; they take up to 100 MB. A partition that
+/// exceeds its share of this number keeps further entries only for [`KEPT_AT_LEAST_FOR`]. A share is at least
+/// [`COUNT_USUAL`].
 const COUNT_OF_CLUSTER: usize = 1 << 20;
 const COUNT_USUAL: usize = 256;
 /// How long a write to a busy partition is remembered: three times as long as clients retry by themselves.
@@ -32,7 +34,7 @@ const COUNT_MAX: usize = 1 << 14;
 /// The accounted size of one write: its places in the maps and in the order, and their unused parts.
 const BYTES_EACH: usize = 112;
 
-/// A remembered write on its way to a learner.
+/// A dedup entry on its way to another copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Aged {
     /// The write.
@@ -42,7 +44,7 @@ pub struct Aged {
 }
 
 impl Aged {
-    /// Its place in a scan, if a gateway has made its key.
+    /// The key that stands for this entry in a scan, if a gateway has made its idempotency key.
     pub(crate) fn place(&self) -> Option<Key> {
         self.done.marked.once.gateway_and_number().map(|(gateway, number)| Key::of_gateway_write(gateway, number))
     }
@@ -52,7 +54,7 @@ impl Aged {
     }
 }
 
-/// The remembered writes of one partition.
+/// The dedup entries and stored replies of one partition.
 ///
 /// Most lookups find nothing, and cost mainly the access to cold memory. A hash map touches one cache line, a tree
 /// several. Nothing depends on the map's order: it is only used for lookups.
@@ -61,7 +63,8 @@ impl Aged {
 #[derive(Clone, Debug, Default)]
 pub struct Recent {
     by_key: FxHashMap<IdempotencyKey, DedupEntry>,
-    /// The new numbers of counters. In [`DedupEntry`] they would more than double the size of all other writes.
+    /// The results of writes that added to a counter. Inside [`DedupEntry`] they would more than double the size of
+    /// every entry.
     sums: FxHashMap<IdempotencyKey, Decimal>,
     order: Order,
     pub(super) share: Share,
@@ -69,12 +72,12 @@ pub struct Recent {
     pub(super) replies: StoredReplies,
 }
 
-/// How many writes one partition remembers for the whole time.
+/// How many dedup entries one partition keeps for the whole of [`KEPT_FOR`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Share(u16);
 
 impl Share {
-    /// That of one of so many `partitions`.
+    /// The share of each partition in a cluster with so many `partitions`.
     pub(super) fn of(partitions: u16) -> Self {
         Self((COUNT_OF_CLUSTER / usize::from(partitions.max(1))).clamp(COUNT_USUAL, COUNT_MAX) as u16)
     }
@@ -86,7 +89,7 @@ impl Default for Share {
     }
 }
 
-/// What is kept of a write beside its key.
+/// A client's dedup entry as it is stored, without the idempotency key under which it is found.
 #[derive(Clone, Copy, Debug)]
 #[repr(Rust, packed)]
 struct DedupEntry {
@@ -124,7 +127,8 @@ impl Recent {
         Some(Remembered { marked: IdempotentWrite { once: Idempotency { key, request }, done }, version })
     }
 
-    /// Brings the places of new writes into the processor's cache, and those of as many old ones, which they will replace.
+    /// Loads the map's slots for the `new` entries into the processor's cache, and those of as many old entries, which
+    /// they will push out.
     pub fn prefetch(&self, new: impl Iterator<Item = Idempotency>) {
         let pairs = self.order.iter().zip(new.filter(|idempotency| idempotency.gateway_and_number().is_none()));
         black_box(
@@ -146,8 +150,9 @@ impl Recent {
         self.order.iter().filter_map(|(at, key)| Some((*at, self.of_client(*key)?)))
     }
 
-    /// The next page for a copy whose scan has reached `after`, and the [place](Aged::place) of its last write if more follow.
-    /// A page has up to `count_max` writes of gateways that have arrived `until` then. The last one also has those of clients.
+    /// The next page for a copy whose scan has reached `after`, and the [place](Aged::place) of its last write if more
+    /// follow. A page has up to `count_max` entries of gateways that arrived no later than `until`. The last page also
+    /// has all entries of clients.
     pub(crate) fn page(
         &self,
         now: Instant,
@@ -184,8 +189,9 @@ impl Recent {
         (self.by_key.len() + self.of_gateways.len()) * BYTES_EACH + self.replies.bytes()
     }
 
-    /// Remembers a write whose effect arrived at `at`, and forgets old ones. A known write stays as it is. But if a key
-    /// was used again, the new write counts: the primary that ordered it had already forgotten the old one.
+    /// Remembers a write whose effect arrived at `at`, and forgets old ones. An entry that is already known stays as it
+    /// is. But if an idempotency key was used again, the newer write counts: the primary that ordered it had already
+    /// forgotten the old one.
     pub fn remember(&mut self, at: Instant, done: Remembered) {
         let Remembered { marked: IdempotentWrite { once: idempotency, done }, version } = done;
         if let Some((gateway, number)) = idempotency.gateway_and_number() {
@@ -212,7 +218,7 @@ impl Recent {
         if let Done::Added(sum) = done {
             self.sums.insert(key, sum);
         }
-        // It is usually the newest. Only writes that a learner receives at the end of its scan may be older.
+        // The entry is usually the newest. Only writes that a learner receives at the end of its scan may be older.
         if order.back().is_none_or(|(newest, _)| *newest <= at) {
             order.push_back((at, key));
         } else {
@@ -247,7 +253,7 @@ impl Recent {
         self.is_first_old(now) || self.of_gateways.has_old(now) || self.replies.has_old(now)
     }
 
-    /// Whether the oldest write of a client is too old `now`, or one of too many.
+    /// Whether the oldest entry of a client must go, because it is too old `now` or there are too many entries.
     fn is_first_old(&self, now: Instant) -> bool {
         let Some(&(oldest, _)) = self.order.front() else { return false };
         let (age, count) = (now.since(oldest), self.order.len());
@@ -301,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_answer_stands_and_the_order_of_arrival_does_not_matter() {
+    fn a_dedup_entry_keeps_the_first_answer_in_any_order_of_arrival() {
         let (mut one, mut other) = (Recent::default(), Recent::default());
         for (nth, seconds) in [(1, 10), (2, 20), (3, 30)] {
             one.remember(at(Duration::from_secs(seconds)), done(nth));
@@ -333,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_fewer_partitions_remembers_more() {
+    fn with_fewer_partitions_each_keeps_more_dedup_entries() {
         assert_eq!([16_384, 4096, 256, 1].map(|partitions| Share::of(partitions).0), [256, 256, 4096, 16_384]);
         let mut recent = Recent { share: Share::of(256), ..Recent::default() };
         (0..5000).for_each(|nth| recent.remember(at(Duration::ZERO), done(nth)));
@@ -390,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn time_alone_makes_it_forget() {
+    fn old_dedup_entries_are_forgotten_without_new_writes() {
         let mut recent = Recent::default();
         (0..1000).for_each(|nth| recent.remember(at(Duration::from_millis(nth)), done(nth)));
         let later = at(KEPT_AT_LEAST_FOR + Duration::from_secs(1));
@@ -403,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_an_end_to_it() {
+    fn the_number_of_dedup_entries_is_limited() {
         let mut recent = Recent::default();
         (0..COUNT_MAX as u64 + 5).for_each(|nth| recent.remember(at(Duration::ZERO), done(nth)));
         assert_eq!((count(&recent), knows(&recent, 4), knows(&recent, 5)), (COUNT_MAX, false, true));

@@ -55,9 +55,9 @@ pub(super) struct Records {
     /// The rows of its collections, with sums of their own. `None` if it never had any.
     pub collections: Option<Box<Collections>>,
     pub space: KeySpace,
-    /// In a database: no record has a higher version.
+    /// An upper bound for the versions of the records. It is kept only for databases.
     pub version_max: Version,
-    /// The part whose keys begin with [`RESERVED`]; `None` if there never was one.
+    /// The census of the keys that begin with [`RESERVED`]; `None` if there never was such a key.
     reserved: Option<Box<Census>>,
 }
 
@@ -108,7 +108,8 @@ impl Records {
         true
     }
 
-    /// The same for keys in rising order. `place` is where the last one has left off, which mostly saves the search.
+    /// Like [`Self::insert`], for a series of keys in rising order. `place` is where the previous key went, which
+    /// usually saves the search.
     pub(super) fn insert_next(&mut self, place: &mut Place, key: &Key, parts: Parts<'_>, hash: RecordHash) {
         if self.index.is_free(*place, key.as_bytes()) {
             let stored = Stored::of_parts(key, parts, hash);

@@ -1,8 +1,9 @@
 //! A table that is filled over an older copy of the same partition.
 //!
 //! A learner that was in sync a moment ago keeps its records during the primary's scan, because it may have to take
-//! over if the primary dies. A record is *old* until the scan or the live stream has named its key. Anything that the
-//! primary sends replaces an old record, whatever their versions. Only a flush leaves newer ones to the scan.
+//! over if the primary dies. A record is *old* until the scan has passed its key, or a new effect from the primary has
+//! *named* the key. Anything that the primary sends replaces an old record, whatever their versions. The exception is a
+//! flush: old records with a higher version stay until the scan replaces them.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -21,9 +22,9 @@ use super::{RecordHash, Stored, Table};
 pub(super) struct Refill {
     /// The scan has passed all keys up to this one.
     reached: Option<Key>,
-    /// Keys after that which the live stream has named.
+    /// The keys beyond `reached` that new effects have named.
     named: BTreeSet<Key>,
-    /// No old record of a database has a higher version.
+    /// An upper bound for the versions of the old records in databases.
     old_version_max: Version,
 }
 
@@ -65,7 +66,8 @@ impl Table {
         self.refill.as_ref().is_some_and(|refill| refill.is_old(key))
     }
 
-    /// Whether an old record of a database may be newer than `version`. This copy may be the only one that has applied it.
+    /// Whether an old record of a database may be newer than `version`. A flush must spare such a record, because this
+    /// copy may be the only one that has it.
     pub(super) fn may_have_old_after(&self, version: Version) -> bool {
         self.refill.as_ref().is_some_and(|refill| refill.old_version_max > version)
     }
@@ -121,7 +123,8 @@ impl Table {
         step.reached()
     }
 
-    /// Forgets an old flush or drop that would remove this version of `key`. The primary's history doesn't have it, or not yet.
+    /// Removes the tombstone of an old flush or drop that would keep this version of `key` out. The primary's history
+    /// doesn't have that delete, or not yet.
     fn forget_old_flush(&mut self, key: &Key, version: Version) {
         if let Some(all) = key.row().map(|(id, _)| Key::all_rows_of(id)).filter(|all| self.is_old(all)) {
             self.forget_old(&all);
@@ -183,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn the_scan_replaces_what_was_there_whatever_its_version() {
+    fn a_refill_replaces_old_records_whatever_their_versions() {
         let mut table = Table::default();
         [("a", 1), ("b", 9), ("c", 3), ("d", 4)].iter().for_each(|(name, version)| put(&mut table, name, *version));
         table.begin_refill();
@@ -196,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_live_stream_has_named_is_newer_than_the_scan() {
+    fn a_refill_keeps_keys_that_new_effects_have_written() {
         let mut table = Table::default();
         [("a", 90), ("b", 2), ("c", 3)].iter().for_each(|(name, version)| put(&mut table, name, *version));
         table.begin_refill();

@@ -10,7 +10,7 @@ use super::{Stored, Table};
 
 /// The first key after all that begin with [`FILES`].
 const AFTER_FILES: &[u8] = b"files0";
-/// It is above all keys.
+/// A bound that sorts after all keys.
 const END: &[u8] = &[u8::MAX];
 
 impl Table {

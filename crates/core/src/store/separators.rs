@@ -1,8 +1,8 @@
 //! Finds the leaf of a key in a block of an [`Index`](super::index::Index), and in the same way its block.
 //!
-//! A leaf begins with the record of its *separator*. To read that key from memory takes as long as hundreds of
-//! comparisons, and a binary search would read ten of them. So the first bytes of all separators lie side by side here,
-//! without the prefix that all of them share.
+//! A leaf begins with the record of its *separator*. Reading that key from memory takes as long as hundreds of
+//! comparisons, and a binary search would read ten such keys. So the first bytes of all separators lie side by side
+//! here, without the prefix that all of them share.
 
 /// The separators of all leaves but the first, which also takes all keys below its own.
 ///

@@ -1,7 +1,7 @@
 //! The memory layout of a record.
 //!
-//! Most values are small. Then most memory would go to handles for key, value and content type, each with an allocation
-//! of its own. So a small record is *packed* into one allocation:
+//! Most values are small. If key, value and content type each had a handle and an allocation, these would take most of
+//! the memory. So a small record is *packed* into one allocation:
 //!
 //! ```text
 //!   0  version, key length      8 bytes, little-endian like the others: 53 bits and 11
@@ -13,8 +13,8 @@
 //!      key, content type, value
 //! ```
 //!
-//! A large value stays in the buffer in which it arrived, which it shares with the tail, the ring and the socket. So
-//! does a record whose numbers don't fit into these bits; no correct node makes one.
+//! A large value stays in the buffer in which it arrived, which it shares with the tail, the ring and the socket. A
+//! record whose numbers don't fit into these bits isn't packed either; no correct node makes such a record.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -554,7 +554,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_put_in_comes_out() {
+    fn a_stored_record_returns_all_its_fields() {
         for (key, record) in records() {
             let stored = Stored::new(&key, record.clone());
             assert_eq!((stored.key(), stored.to_record()), (key.clone(), record.clone()));

@@ -1,7 +1,8 @@
 //! The replies of recent runs, so that a repeat gets the first answer from whichever copy is primary then.
 //!
-//! Each run says below which number its gateway has all answers. Those replies are freed at once, and a late attempt with such
-//! a number is refused. So a partition holds little more than the replies that are on their way.
+//! A gateway numbers its runs, and each run says below which number the gateway has all answers. Those runs are
+//! *settled*: their replies are freed at once, and a late attempt of one is refused. So a partition holds little more
+//! than the replies that are still on their way.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,17 +22,18 @@ use super::{Record, Stored};
 const KEPT_FOR: Duration = Duration::from_secs(3);
 /// The accounted size of a gateway, and of a run besides its replies.
 const OVERHEAD_BYTES: usize = 128;
-/// With less than this, a partition sets no timer to forget.
+/// A partition with fewer bytes of stored replies sets no timer for forgetting them.
 const TIMED_BYTES_MIN: usize = 4 << 10;
 /// The number under which a gateway's `settled` travels to another copy.
 const SETTLED: u64 = u64::MAX;
 
-/// What copies remember of a run. It is replicated with the run's changes, so no copy has one without the other.
+/// What copies remember of a run. It is replicated with the run's changes, so no copy has the changes without the
+/// replies.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct StoredRun {
     /// The gateway's process.
     pub gateway: u64,
-    /// The run's number there.
+    /// The run's number at that gateway.
     pub number: u64,
     /// The gateway has the answers of all lower numbers than this.
     pub settled: u64,
@@ -44,9 +46,9 @@ pub struct StoredRun {
 /// What a partition knows of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Recalled {
-    /// It was executed.
+    /// The run was executed, with these replies.
     Replies(Arc<Vec<Reply>>),
-    /// Its gateway doesn't wait for it any more.
+    /// The run's gateway doesn't wait for its replies any more.
     Settled,
 }
 
@@ -55,7 +57,7 @@ pub enum Recalled {
 /// Invariants: the numbers of a gateway rise, none is below its `settled`, and `bytes` is the sum over all.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StoredReplies {
-    /// By their ids.
+    /// Sorted by id.
     gateways: Vec<Gateway>,
     bytes: usize,
 }
@@ -80,7 +82,7 @@ struct ReplyEntry {
 }
 
 impl StoredRun {
-    /// The run with this idempotency key; `None` if no gateway has made that.
+    /// The run with this idempotency key; `None` if the key wasn't made by a gateway.
     #[must_use]
     pub fn new(idempotency: Idempotency, settled: u64, replies: Arc<Vec<Reply>>) -> Option<Self> {
         let (gateway, number) = idempotency.gateway_and_number()?;
@@ -88,7 +90,7 @@ impl StoredRun {
         Some(Self { gateway, number, settled, replies, bytes })
     }
 
-    /// The same with an unknown outcome of each step, if it is a patient client's.
+    /// This run with "outcome unknown" as the reply of each step; `None` unless its client has a long patience.
     #[must_use]
     pub(crate) fn in_doubt(&self) -> Option<Self> {
         let failure = Failure::new(ErrorCode::Unknown, "the copies that knew whether it was done are gone");
@@ -158,7 +160,8 @@ impl StoredReplies {
         gateways.map(|it| it.heard + kept_for(it.id) + Duration::from_millis(1)).min().unwrap_or(Instant::FAR)
     }
 
-    /// Forgets gateways that have been silent for too long. One that goes on settles its runs by itself.
+    /// Forgets gateways that have been silent for too long. A gateway that keeps sending runs settles its earlier runs
+    /// by itself.
     pub(super) fn forget_old(&mut self, now: Instant) {
         self.gateways.retain_mut(|gateway| {
             let is_old = gateway.heard < now - kept_for(gateway.id);
@@ -170,7 +173,8 @@ impl StoredReplies {
         });
     }
 
-    /// All of it after the key `after`, as records for another copy. Each expires when it would be forgotten.
+    /// The stored replies and `settled` numbers after the key `after`, in the form of records for another copy. Each
+    /// record expires when this copy would forget it.
     pub(super) fn records(&self, after: Option<&Key>) -> impl Iterator<Item = Stored> {
         let is_passed = after.is_some_and(|after| *after > Key::of_reply(u64::MAX, SETTLED));
         let after = after.and_then(Key::reply);
@@ -183,7 +187,7 @@ impl StoredReplies {
         })
     }
 
-    /// Takes one of [`Self::records`] from another copy.
+    /// Stores a record that [`Self::records`] has made on another copy.
     pub(super) fn insert(&mut self, gateway: u64, number: u64, record: &Record) {
         let arrived = record.expires_at.map_or(Instant::ZERO, |at| at - kept_for(gateway));
         if number == SETTLED {

@@ -98,10 +98,10 @@ pub struct Table {
     pub(super) tombstones: Option<Box<Tombstones>>,
     /// Set while a scan replaces an older copy.
     pub(super) refill: Option<Box<Refill>>,
-    /// `None` if no write had an idempotency key.
+    /// The dedup entries and stored replies; `None` if there are none.
     recent: Option<Box<Recent>>,
     share: Share,
-    /// `None` if nobody [takes it](Table::take_garbage). Then everything is freed at once.
+    /// Dropped data that waits for [`Table::take_garbage`]. With `None`, dropped data is freed at once.
     garbage: Option<Garbage>,
 }
 
@@ -112,7 +112,7 @@ impl Table {
         self.holder(key).index.find(key.as_bytes())
     }
 
-    /// The record of `key`, or its row in the form of one.
+    /// The record of `key`. If `key` names a row of a collection, that row is returned in the form of a record.
     #[must_use]
     pub fn find(&self, key: &Key) -> Option<Cow<'_, Stored>> {
         match key.row() {
@@ -152,19 +152,20 @@ impl Table {
         self.records_in(space).map(Records::census).unwrap_or_default()
     }
 
-    /// The accounted memory: [`Stored::bytes`] of each record, the rows, and the remembered idempotency keys.
+    /// The accounted memory: [`Stored::bytes`] of each record, the rows, the dedup entries and the stored replies.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let databases: usize = self.databases.iter().map(Records::all_bytes).sum();
         self.main.all_bytes() + databases + self.recent().map_or(0, Recent::bytes)
     }
 
-    /// The accounted size of the keys that it remembers while it is being filled.
+    /// The accounted size of the tombstones, and of the keys that a refill has replaced. Both exist only while the
+    /// table is filled.
     pub(crate) fn fill_bytes(&self) -> usize {
         self.tombstones.as_deref().map_or(0, Tombstones::bytes) + self.refill.as_deref().map_or(0, Refill::bytes)
     }
 
-    /// Recent writes with an idempotency key; `None` if there are none.
+    /// The dedup entries of recent writes; `None` if there are none.
     #[must_use]
     pub fn recent(&self) -> Option<&Recent> {
         self.recent.as_deref()
@@ -176,23 +177,23 @@ impl Table {
         recent
     }
 
-    /// Says that it is one of so many `partitions`. With fewer of them, each remembers more writes.
+    /// Sets the cluster's number of partitions. With fewer partitions, each table keeps more dedup entries.
     pub(crate) fn set_partitions(&mut self, partitions: u16) {
         self.share = Share::of(partitions);
         self.recent.iter_mut().for_each(|recent| recent.share = self.share);
     }
 
-    /// Remembers a write whose effect arrived at `at`.
+    /// Adds the dedup entry of a write whose effect arrived at `at`.
     pub fn remember(&mut self, at: Instant, done: Remembered) {
         self.recent_mut().remember(at, done);
     }
 
-    /// Remembers a write that another copy told of `now`.
+    /// Adds a dedup entry that has arrived from another copy `now`.
     pub fn remember_aged(&mut self, now: Instant, aged: Aged) {
         self.remember(now - Duration::from_millis(aged.age_ms), aged.done);
     }
 
-    /// The same for many writes.
+    /// Like [`Self::remember_aged`], for many dedup entries at once.
     pub(crate) fn remember_page(&mut self, now: Instant, page: &[Aged]) {
         if !page.is_empty() {
             self.recent_mut().merge(now, page);
@@ -212,7 +213,7 @@ impl Table {
         self.recent().map_or(0, |recent| recent.replies.bytes())
     }
 
-    /// When [`Self::forget_old_dedup_entries`] will free large replies; [`Instant::FAR`] if there are none.
+    /// When [`Self::forget_old_dedup_entries`] can free large replies; [`Instant::FAR`] if there are none.
     #[must_use]
     pub fn replies_old_at(&self) -> Instant {
         self.recent().map_or(Instant::FAR, |recent| recent.replies.old_at())
@@ -226,7 +227,7 @@ impl Table {
         }
     }
 
-    /// Whether it can't remember many more writes whose idempotency keys a gateway made.
+    /// Whether there is little room left for dedup entries whose idempotency keys a gateway made.
     #[must_use]
     pub fn is_short_of_dedup_entries(&self) -> bool {
         self.recent().is_some_and(|recent| recent.of_gateways.is_nearly_full())
@@ -238,13 +239,13 @@ impl Table {
         recent.into_iter().flat_map(move |recent| recent.replies.records(after))
     }
 
-    /// Whether some remembered writes are too old `now`.
+    /// Whether some dedup entries or stored replies are too old `now`.
     #[must_use]
     pub fn has_old_dedup_entries(&self, now: Instant) -> bool {
         self.recent().is_some_and(|recent| recent.has_old(now))
     }
 
-    /// Forgets writes that are too old.
+    /// Forgets the dedup entries and stored replies that are too old `now`.
     pub fn forget_old_dedup_entries(&mut self, now: Instant) {
         if let Some(recent) = &mut self.recent {
             recent.forget_old(now);
@@ -254,7 +255,7 @@ impl Table {
         }
     }
 
-    /// Forgets all remembered writes. Only tests may do that.
+    /// Forgets all dedup entries and stored replies. Only tests may do that.
     #[cfg(any(test, feature = "sim"))]
     pub fn forget_recent(&mut self) {
         self.recent = None;
@@ -266,7 +267,7 @@ impl Table {
     /// filled: the scan may have brought the later state first.
     ///
     /// The delete of [`Key::all_of`] a database is a *flush*: it removes the database's records without reading them.
-    /// That includes newer ones from a scan, because their effects are still to come.
+    /// It also removes newer records that a scan has brought, because the effects that wrote them are still to come.
     pub fn apply(&mut self, received: Instant, effect: &Effect) {
         if let Some(marked) = effect.dedup_entry() {
             self.remember(received, Remembered { marked, version: effect.version() });
@@ -302,7 +303,8 @@ impl Table {
         }
     }
 
-    /// During a scan each row is a record of its own, which may be old or have a tombstone.
+    /// Applies changes of rows. During a scan each row is handled like a record of its own, because it may have a
+    /// tombstone or be left from an older copy.
     fn apply_rows(&mut self, id: CollectionId, version: Version, changes: &RowChanges) {
         if !forbids(Rule::ScansRememberDeletedRows, self.tombstones.is_some() || self.refill.is_some()) {
             return self.home_of_rows(id, version).apply(id, version, changes);
@@ -319,8 +321,8 @@ impl Table {
         }
     }
 
-    /// Like [`Table::apply`] during a scan, for effects that come in any order, so that the higher version wins. A flush
-    /// has to read its database if that has newer records.
+    /// Like [`Table::apply`] during a scan, but for effects that come in any order: the higher version wins. So a flush
+    /// spares newer records, and has to read its database if there are any.
     pub fn merge(&mut self, received: Instant, effect: &Effect) {
         match (effect.key().and_then(Key::whole_database), effect) {
             (Some(database), Effect::Delete { key, version, marked, .. }) => {
@@ -368,7 +370,7 @@ impl Table {
         self.home(key, parts.version).is_some_and(|records| records.insert(key, parts, hash))
     }
 
-    /// Whether `version` is newer than all known deletes of `key`. If so, its tombstone goes.
+    /// Whether `version` is newer than all known deletes of `key`. If so, the key's tombstone is removed.
     fn outdates_tombstones(&mut self, key: &Key, version: Version) -> bool {
         let Some(tombstones) = &mut self.tombstones else { return true };
         let flush = key.space().database().and_then(|database| tombstones.get(&Key::all_of(database)));
@@ -380,7 +382,7 @@ impl Table {
         true
     }
 
-    /// Removes the records of `database`, if it `spares_newer` only those up to `version`.
+    /// Removes the records of `database`. With `spares_newer`, records above `version` stay.
     fn flush(&mut self, database: Database, version: Version, spares_newer: bool) {
         let Ok(place) = self.place_of(database) else { return };
         let mut databases = std::mem::take(&mut self.databases).into_vec();
@@ -392,7 +394,8 @@ impl Table {
         self.discard(flushed.index.len(), flushed.all_bytes(), flushed);
     }
 
-    /// Replaces `key` by the record of another copy, whatever is here: a repair.
+    /// Repairs `key`: stores another copy's record, or removes the key if `record` is `None`, whatever the versions
+    /// are.
     pub fn repair(&mut self, key: &Key, record: Option<Record>) {
         self.remove(key);
         let Some(record) = record else { return };
@@ -474,7 +477,8 @@ impl Table {
         self.discard(cleared.len() + deleted, cleared.bytes(), cleared);
     }
 
-    /// From now on large parts that are dropped wait for [`Table::take_garbage`]. The accounts drop at once.
+    /// From now on large parts that are dropped wait for [`Table::take_garbage`]. They stop counting in
+    /// [`Table::bytes`] at once.
     pub fn collect_garbage(&mut self) {
         self.garbage.get_or_insert_default();
     }
@@ -485,7 +489,8 @@ impl Table {
         self.garbage.as_mut().filter(|garbage| !garbage.is_empty()).map(std::mem::take)
     }
 
-    /// Drops `part`, which has `count` records or keys, and these accounted `bytes`.
+    /// Drops `part`, which has `count` records or keys and these accounted `bytes`. If freeing it would take long, it
+    /// becomes garbage instead.
     pub(crate) fn discard(&mut self, count: usize, bytes: usize, part: impl RefUnwindSafe + Send + Sync + 'static) {
         if let Some(garbage) = self.garbage.as_mut().filter(|_| is_slow_to_free(count, bytes)) {
             garbage.add(part);
@@ -507,7 +512,7 @@ impl Table {
         }
     }
 
-    /// The keys after `after` that were deleted while scanning, and by which version.
+    /// The tombstones after the key `after`: each deleted key, with the version of its delete.
     pub fn deleted<'a>(&'a self, after: Option<&'a Key>) -> impl Iterator<Item = (&'a Key, Version)> + 'a {
         let range = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let deleted = self.tombstones.iter().flat_map(move |tombstones| tombstones.range::<Key, _>(range));
@@ -546,12 +551,12 @@ impl Table {
         }
     }
 
-    /// Whether that has more steps.
+    /// Whether a recount in steps is under way.
     pub(crate) fn is_recounting(&self) -> bool {
         self.spaces().any(|records| records.sums.is_recounting()) || self.collections().any(|it| it.is_recounting())
     }
 
-    /// Does a step of about `records_max` records. Returns whether it has corrected sums.
+    /// Does the next step of a recount, of about `records_max` records. Returns whether the step has corrected sums.
     pub(crate) fn go_on_recounting(&mut self, records_max: usize) -> bool {
         let (mut left, mut was_wrong) = (records_max, false);
         for records in self.spaces_mut().filter(|records| records.sums.is_recounting()) {
@@ -623,7 +628,7 @@ impl Table {
         }
     }
 
-    /// No record of a database has a higher version.
+    /// An upper bound for the versions of all records in databases.
     pub(super) fn databases_version_max(&self) -> Version {
         self.databases.iter().map(|records| records.version_max).max().unwrap_or_default()
     }
@@ -662,7 +667,8 @@ impl Table {
         if self.databases.is_empty() { None } else { self.place_of(key.space().database()?).ok() }
     }
 
-    /// The records among which that of `key` is, if it has one.
+    /// The key space in which to look for `key`. For a database without records, that is the main key space, where the
+    /// search finds nothing.
     #[inline]
     fn holder(&self, key: &Key) -> &Records {
         self.place_of_key(key).map_or(&self.main, |place| &self.databases[place])
@@ -673,13 +679,15 @@ impl Table {
         self.place_of_key(key).map_or(&mut self.main, |place| &mut self.databases[place])
     }
 
-    /// Where a record of `key` with this version is put; `None` for the internal keys that have no record.
+    /// The key space into which a record of `key` with this version is put; `None` for the internal keys that have no
+    /// record.
     #[inline]
     pub(super) fn home(&mut self, key: &Key, version: Version) -> Option<&mut Records> {
         key.is_storable().then(|| self.home_in(key.space(), version))
     }
 
-    /// Where something of `space` with this version is put.
+    /// The records of `space`, into which a record or row with this version is about to be put. A database is created
+    /// if necessary.
     #[inline]
     pub(super) fn home_in(&mut self, space: KeySpace, version: Version) -> &mut Records {
         let KeySpace::Database(database) = space else { return &mut self.main };
@@ -700,7 +708,8 @@ fn all_of(spaces: &[Records]) -> impl Iterator<Item = &Stored> {
     spaces.iter().flat_map(|records| records.index.iter())
 }
 
-/// An empty slice may point nowhere, and with AVX-512 glibc's `memcmp` then takes longer than hashing a record.
+/// Whether the record's key begins with `prefix`. An empty prefix isn't compared: it may point to unmapped memory, and
+/// with AVX-512 glibc's `memcmp` then takes longer than hashing a record.
 fn has_prefix(stored: &Stored, prefix: &[u8]) -> bool {
     prefix.is_empty() || stored.key_bytes().starts_with(prefix)
 }

@@ -50,7 +50,7 @@ fn table_of(effects: &[Effect]) -> Table {
 }
 
 #[test]
-fn effects_add_up_and_the_accounts_with_them() {
+fn applied_effects_update_the_records_and_the_accounted_bytes() {
     let mut table = table_of(&[
         put("b", 1, None),
         put("a", 2, None),
@@ -157,7 +157,7 @@ fn time_to_live_counts_from_when_the_effect_came() {
 }
 
 #[test]
-fn while_scanning_only_what_is_newer_goes_in() {
+fn a_scanning_table_takes_only_newer_versions() {
     let scanned = |version| Record {
         value: Blob::from_static(b"scanned"),
         content_type: None,
@@ -258,7 +258,7 @@ fn bits_that_flip_are_found_by_hashing_again_and_leave_the_sums_as_they_were() {
 }
 
 #[test]
-fn a_repair_puts_in_what_is_older_and_takes_out_what_should_not_be() {
+fn a_repair_stores_older_records_and_removes_surplus_ones() {
     let mut table = table_of(&[put("a", 5, Some(10)), put("b", 6, None)]);
     let record = Record { value: Blob::from_static(b"old"), content_type: None, version: Version(2), expires_at: None };
     table.repair(&key("a"), Some(record));
@@ -269,7 +269,7 @@ fn a_repair_puts_in_what_is_older_and_takes_out_what_should_not_be() {
 }
 
 #[test]
-fn a_record_that_was_rotten_elsewhere_is_known_to_be_here() {
+fn a_record_that_arrives_rotten_still_counts_as_rotten() {
     let mut table = Table::default();
     let record = Record { value: Blob::from_static(b"x"), content_type: None, version: Version(2), expires_at: None };
     assert!(table.insert_hashed(&key("a"), record, RecordHash(7)));
@@ -278,7 +278,7 @@ fn a_record_that_was_rotten_elsewhere_is_known_to_be_here() {
 }
 
 #[test]
-fn a_digest_that_kept_what_was_deleted_would_be_seen() {
+fn a_digest_that_still_counts_deleted_records_is_noticed() {
     use jumpgate_types::base::rule::{Rule, with_broken};
     let mut table = table_of(&[put("a", 1, None), put("b", 2, None)]);
     with_broken(Rule::DigestsDropDeleted, || table.apply(at(0), &delete("b", 3)));
@@ -325,7 +325,7 @@ fn a_flush_empties_one_database_and_its_census() {
 }
 
 #[test]
-fn large_parts_are_freed_by_whoever_takes_the_garbage() {
+fn large_dropped_data_waits_in_the_garbage() {
     let value = Blob::from(vec![7; 2000]);
     let filled = |count: u64| {
         let mut table = Table::default();

@@ -1,4 +1,5 @@
-//! The keys that were deleted while a table is being filled.
+//! Tombstones: the keys that were deleted while a table is being filled. They keep the scan from bringing back an older
+//! record of such a key.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -6,7 +7,7 @@ use std::ops::Deref;
 use jumpgate_types::api::Key;
 use jumpgate_types::base::Version;
 
-/// The accounted size of a key that a fill remembers, besides its bytes.
+/// The accounted size of a tombstone, or of a key that a refill has noted, without the key's own bytes.
 pub(super) const KEY_OVERHEAD_BYTES: usize = 96;
 
 /// Deleted keys, each with the version of its delete.

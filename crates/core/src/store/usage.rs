@@ -1,7 +1,7 @@
 //! When records were used last, for eviction.
 //!
-//! Each record has four bytes for it. A write counts as a use, and a record's version is the time of its write, so only
-//! reads have to be noted.
+//! Each record has four bytes for its last use. A write counts as a use, and a record's version is the time of its
+//! write, so only reads have to be noted.
 
 use std::time::Duration;
 

@@ -36,7 +36,8 @@ impl Table {
     }
 }
 
-/// What `records` returns. They are scattered in memory, so this fetches several at once instead of waiting for each one.
+/// The iterator that `records` makes, with prefetching. Records are scattered in memory, so a second iterator runs
+/// ahead and loads several at once.
 pub(super) fn prefetched<'a, I: Iterator<Item = &'a Stored>>(
     records: impl Fn() -> I,
 ) -> impl Iterator<Item = &'a Stored> {

@@ -73,7 +73,7 @@ fn the_first_of_members_without_gaps_is_the_jump_hash() {
 
 /// Each of four nodes is as often first, second, third and last.
 #[test]
-fn every_place_is_as_likely_for_every_slot() {
+fn each_slot_is_equally_likely_at_each_rank() {
     let mut counts = [[0_usize; 4]; 4];
     for (_, owners) in PlacementMap::derive(4096, SlotSet::first(4), 4).iter() {
         for (place, slot) in owners.iter().enumerate() {
@@ -134,7 +134,7 @@ fn the_backups_of_a_node_are_all_the_others() {
 }
 
 #[test]
-fn a_map_tells_what_owners_tells() {
+fn the_placement_map_agrees_with_the_owners_function() {
     let members = SlotSet::first(7);
     let map = PlacementMap::derive(300, members, 4);
     assert_eq!(map.partitions(), 300);
@@ -156,7 +156,7 @@ fn some_members() -> impl Strategy<Value = SlotSet> {
 
 proptest! {
     #[test]
-    fn fewer_copies_are_the_beginning_of_more(number: u16, members in some_members(), replicas in 1_u8..20) {
+    fn the_owners_for_fewer_copies_are_a_prefix_of_those_for_more(number: u16, members in some_members(), replicas in 1_u8..20) {
         let (fewer, more) = (owners(PartitionId(number), members, replicas), owners(PartitionId(number), members, replicas + 1));
         prop_assert!(more.as_slice().starts_with(fewer.as_slice()), "{fewer:?} and {more:?}");
     }

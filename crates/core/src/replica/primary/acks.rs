@@ -26,7 +26,8 @@ pub(in crate::replica) struct ScanAck {
 }
 
 impl Replica {
-    /// An in-sync copy has entered the new epoch and reports its history.
+    /// Handles an in-sync copy's answer to `NewEpoch`. The primary finds the last effect that both have, and sends its
+    /// own effects from there on.
     pub(in crate::replica) fn on_new_epoch_ack(
         &mut self,
         now: Instant,
@@ -52,7 +53,7 @@ impl Replica {
         }
     }
 
-    /// A copy has everything up to `seq`.
+    /// Handles a copy's ack of all effects up to `seq`, and commits what all required copies have now.
     pub(in crate::replica) fn on_ack(&mut self, now: Instant, from: NodeId, message: Ack, out: &mut Vec<Output>) {
         let Ack { epoch, attach, seq, commit } = message;
         if epoch != self.epoch {
@@ -66,7 +67,8 @@ impl Replica {
         member.on_matched(context, seq, out);
         let is_learner = member.is_learner();
         if commit < member.told {
-            // The message was lost or crosses this answer. Repeating it does no harm.
+            // The copy doesn't know the commit point that it was sent. That message was lost, or has crossed this ack.
+            // Sending it again does no harm.
             member.told = commit;
             primary.notice_soon(context);
         }
@@ -82,7 +84,7 @@ impl Replica {
         self.maybe_propose(now, out);
     }
 
-    /// A copy can't append what it was sent.
+    /// Handles a copy's rejection: either the copy knows a newer epoch, or it lacks the effects after `seq`.
     pub(in crate::replica) fn on_reject(
         &mut self,
         now: Instant,
@@ -111,7 +113,7 @@ impl Replica {
         self.maybe_propose(now, out);
     }
 
-    /// A learner reports the progress of its scan.
+    /// Handles a learner's report of how far its scan has come.
     pub(in crate::replica) fn on_scan_ack(
         &mut self,
         now: Instant,
@@ -131,7 +133,7 @@ impl Replica {
         self.maybe_propose(now, out);
     }
 
-    /// A learner has lost its data and starts over.
+    /// Handles a learner's report that it has dropped its data, and begins to fill it anew.
     pub(in crate::replica) fn on_detached(
         &mut self,
         now: Instant,
@@ -147,7 +149,8 @@ impl Replica {
             return;
         };
         if primary.proposal.added().contains(from.slot) {
-            // The learner was confirmed when it was proposed. So there is a newer record, which will decide.
+            // The learner had confirmed its data when it was proposed. So it has dropped the data because of a newer
+            // record, and that record will end the proposal.
             return;
         }
         let attach_next = primary.next_attach();

@@ -47,7 +47,8 @@ impl WaitingAnswers {
         self.0.push_back(Waiting { seq, request, answer });
     }
 
-    /// Sends the answers that depend on no effect after `point`. So many `copies` have these effects.
+    /// Sends the answers that depend on no effect after `point`. `copies` is the number of copies that have these
+    /// effects.
     pub(super) fn send_through(&mut self, point: Seq, copies: u8, out: &mut Vec<Output>) {
         while self.0.front().is_some_and(|waiting| waiting.seq <= point)
             && let Some(waiting) = self.0.pop_front()
@@ -74,7 +75,7 @@ impl WaitingAnswers {
                 | Answer::Changed { .. }
                 | Answer::Batch(_)
                 | Answer::Run(_) => Error::OutcomeUnknown(format!("{partition} got another primary meanwhile")),
-                // The next primary may have the first attempt and commit it.
+                // This is a retry whose first attempt is still uncommitted. The next primary may commit that attempt.
                 Answer::Refused(Ok(Response::Replayed { .. })) => {
                     Error::OutcomeUnknown(format!("{partition} got another primary before the first attempt was done"))
                 }

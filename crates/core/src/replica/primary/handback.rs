@@ -6,8 +6,8 @@
 //!                         └────── no decision in time ◀───────────────────────┘ ─▶ accepts writes again, tries again later
 //! ```
 //!
-//! So no write is cut off, and no client is told `unknown`. A proposal without a decision in time may still be applied
-//! later. Then it ends this primary like any new epoch.
+//! The primary stops taking writes first, so no write is cut off and no client is told `unknown`. The control log may
+//! still apply a proposal after the primary has given up. That ends this primary's epoch like any failover.
 
 use std::time::Duration;
 
@@ -45,7 +45,8 @@ struct UnderWay {
 }
 
 impl Handback {
-    /// The record has changed, so all proposals are decided and the calm begins again.
+    /// The state after a new record, which has decided all proposals. The partition must be calm again before the next
+    /// attempt.
     pub(crate) fn new(now: Instant) -> Self {
         Self { not_before: now + CALM_FOR, hurried_not_before: now, under_way: None }
     }
@@ -93,7 +94,7 @@ impl Replica {
         self.primary.as_ref().is_some_and(|primary| primary.handback.is_under_way())
     }
 
-    /// Whether writes must wait: for the decision, or for the end of a packed run.
+    /// Whether new writes must wait, because the partition is being given back or a packed run isn't applied yet.
     #[must_use]
     pub fn withholds_writes(&self) -> bool {
         forbids(Rule::NoWritesWhileGivingBack, self.is_giving_back()) || self.has_packed_run()
@@ -105,7 +106,7 @@ impl Replica {
     pub fn may_give_back_at(&self, hurried: bool) -> Option<Instant> {
         let primary = self.primary.as_ref().filter(|primary| primary.proposes_nothing() && self.is_serving())?;
         let Handback { not_before, hurried_not_before, .. } = primary.handback;
-        // The next primary wouldn't know that collections need a look.
+        // Finish the salvage first, because the next primary wouldn't know that collections may lack rows.
         if hurried { Some(hurried_not_before) } else { primary.salvage.is_none().then_some(not_before) }
     }
 
@@ -131,7 +132,8 @@ impl Replica {
         }
         let Some(PrimaryState { primary, context, partition, .. }) = self.primary_state(now) else { return };
         let Some(successor) = primary.handback.poll_proposal() else { return };
-        // So the new primary stores these effects with the versions of this epoch, and viewers see nothing twice.
+        // Tell the copies the commit point first. Then the next primary applies these effects in this epoch, with their
+        // stamps, and viewers of the feed see none of them twice.
         for (_, member) in &mut primary.members {
             member.maybe_tell_commit(context, out);
         }

@@ -1,4 +1,4 @@
-//! What a primary proposes for its in-sync set: copies that enter and copies that leave. The control log decides. Also
+//! When a primary proposes that copies enter or leave its in-sync set; the control log decides. This file also
 //! schedules the scans of learners.
 //!
 //! While a proposal is undecided, commits need the copies of both sets, because either may be in force.
@@ -16,9 +16,9 @@ impl Primary {
         self.proposal.is_empty() && !self.handback.is_under_way()
     }
 
-    /// Proposes to expel the `unresponsive` copies whose acks are needed and missing. Returns whether that is new.
-    /// Other unresponsive learners are expelled with them, so that none of them counts next. Otherwise two of them
-    /// could replace each other thousands of times a second.
+    /// Proposes to expel the `unresponsive` copies whose acks are needed and missing. Returns whether the proposal has
+    /// grown. All other unresponsive learners are expelled with them, so that none becomes the next counting learner.
+    /// Otherwise two unresponsive learners could replace each other thousands of times a second.
     fn expel(&mut self, context: StreamContext<'_>, record: &PartitionRecord, unresponsive: SlotSet) -> bool {
         let last = context.tail.last().seq;
         let needed = record.in_sync.union(record.counting).intersection(unresponsive);
@@ -26,7 +26,8 @@ impl Primary {
         let late: SlotSet = late.collect();
         let is_news = !late.is_subset(self.proposal.expelled());
         if is_news {
-            // The next primary may be among them, and without their acks nothing commits now.
+            // End a handback: its successor may be among the late copies, and the handback waits for commits that need
+            // their acks.
             self.handback.give_up(context.now);
             let useless = record.learners.intersection(unresponsive).difference(self.proposal.added());
             self.proposal.set_expelled(context, self.proposal.expelled().union(late).union(useless));
@@ -42,8 +43,8 @@ impl Primary {
 }
 
 impl Replica {
-    /// Proposes learners that have caught up. From now on their acks are required. Also reports that this epoch has
-    /// started, if a former primary is waiting for that.
+    /// Proposes the learners that have caught up for the in-sync set. From then on commits need their acks. Also
+    /// proposes an empty change once this primary serves, if the record keeps a former primary or a reserve until then.
     pub(super) fn maybe_propose(&mut self, now: Instant, out: &mut Vec<Output>) {
         if !self.is_serving() {
             return;
@@ -53,7 +54,9 @@ impl Replica {
         };
         let ready = primary.members.iter().filter(|(_, member)| member.is_caught_up(record, applied.seq));
         let ready: SlotSet = ready.map(|(slot, _)| *slot).collect();
-        // An expelled copy doesn't count, and its filling may take minutes. Any change without an expulsion lets it count.
+        // An expelled copy doesn't count towards `min_copies`, and filling it may take minutes. If writes are refused
+        // for lack of copies and it answers again, propose an empty change: any change without an expulsion makes it a
+        // counting learner.
         let is_short = context.level >= Level::THIRD && record.copies() < usize::from(context.options.min_copies);
         let answers_again = |(slot, member): &(Slot, PeerCopy)| {
             let is_current = member.stands_under(record.change) && member.matched >= context.tail.last().seq;
@@ -66,16 +69,16 @@ impl Replica {
         }
     }
 
-    /// Expels copies in `unresponsive` whose acks are needed here. They have left something of another partition
-    /// unanswered for too long. Expelling them at once means that the first write to each partition needn't wait for
-    /// the same dead stream.
+    /// Proposes to expel the copies on `unresponsive` nodes, if a commit here waits for their acks. These nodes have
+    /// left a message of another partition unanswered for too long. Without this, the first write to each partition
+    /// would wait out the same dead connection.
     pub fn handle_unresponsive(&mut self, now: Instant, unresponsive: SlotSet, out: &mut Vec<Output>) {
         if self.uncommitted() == 0 {
             return;
         }
         let Some(PrimaryState { primary, context, partition, record, .. }) = self.primary_state(now) else { return };
-        // If there are only unresponsive nodes, they would replace each other without end. So each replacement gets
-        // some time to respond.
+        // If all candidates are unresponsive, they would replace each other without end. So each replacement gets some
+        // time to respond.
         let is_too_soon = forbids(Rule::ReplacementsGetTime, now < primary.may_expel_unresponsive_at);
         if !is_too_soon && primary.expel(context, record, unresponsive) {
             primary.may_expel_unresponsive_at = now + context.options.resend_after;
@@ -83,7 +86,8 @@ impl Replica {
         }
     }
 
-    /// For each learner with a scan under way: the bytes of the table that it has, and about how many it lacks.
+    /// For each learner with a scan under way: the bytes of the table that the learner has acked, and about how many it
+    /// still lacks.
     pub fn fillings(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         let table_bytes = self.table.bytes() as u64;
         let members = self.primary.iter().flat_map(|primary| primary.members.iter());
@@ -130,7 +134,7 @@ impl Replica {
         Some(ScanWaits { has_begun: !member.waits_to_be_greeted(), bytes })
     }
 
-    /// Whether its table is so large that its scans have several chunks under way.
+    /// Whether the table is so large that its scans have several chunks under way.
     #[must_use]
     pub fn is_large(&self) -> bool {
         self.options.is_large(&self.table)
@@ -141,7 +145,7 @@ impl Replica {
         self.scan_permit = permit;
     }
 
-    /// Continues the next scan, because it has a permit.
+    /// Uses a new permit: sends the next chunk of a scan that waits, or begins to fill a learner that waits.
     pub fn go_on_scanning(&mut self, now: Instant, out: &mut Vec<Output>) {
         let Some(PrimaryState { primary, context, table, record, applied, version_max, .. }) = self.primary_state(now)
         else {

@@ -29,7 +29,7 @@ pub(super) struct NewerSearch<'a> {
 }
 
 impl NewerSearch<'_> {
-    /// The wanted data of this copy, as much as fits into one message.
+    /// The next `Newer` message: as much of the wanted data as fits, from the table and from the unapplied `entries`.
     pub(super) fn answer(&self, epoch: Epoch, entries: &[Entry]) -> Message {
         let Self { now, after, .. } = *self;
         let (mut newest, mut reached) = self.newer_in_table();
@@ -61,7 +61,7 @@ impl NewerSearch<'_> {
                 *known = (version, record);
             }
         }
-        // All of that may be too much for one message, because there may be many large uncommitted effects.
+        // Cut the result to the size of one message, because the unapplied effects may be many and large.
         let (mut records, mut deleted, mut bytes, mut last) = (Vec::new(), Vec::new(), 0, None);
         for (key, (version, record)) in newest {
             if bytes >= self.options.scan_chunk_bytes {
@@ -84,7 +84,8 @@ impl NewerSearch<'_> {
         Message::Newer { epoch, after: after.cloned().into(), records, deleted, reached: reached.into(), recent }
     }
 
-    /// The next stored replies of `table` above a version. They are one more than fit, so that the message says where to go on.
+    /// The next wanted stored replies of `table`. It returns one more than fit into a message, so that the caller sees
+    /// that more follow.
     fn newer_replies(&self, table: &Table) -> Vec<(Key, Version, Option<ScannedRecord>)> {
         let Self { now, above, after, .. } = *self;
         let (mut replies, mut bytes) = (Vec::new(), 0);
@@ -124,7 +125,8 @@ impl NewerSearch<'_> {
         (newest, reached)
     }
 
-    /// The next page of recent writes with idempotency keys, and its end if more follow. The last has those in `entries`.
+    /// The next page of dedup entries, and the key at which it ends if more follow. The last page also has the dedup
+    /// entries of the unapplied `entries`.
     fn dedup_page(&self, entries: &[Entry]) -> (Vec<Aged>, Option<Key>) {
         let Self { now, after, .. } = *self;
         let count_max = self.options.dedup_entries_max(self.level);
@@ -135,7 +137,7 @@ impl NewerSearch<'_> {
             Some(Aged { done, age_ms: now.since(entry.received).as_millis() as u64 })
         };
         if reached.is_none() {
-            // Each gateway's writes are merged together.
+            // Sort by gateway, because the receiver merges neighbouring entries of one gateway in one go.
             let mut pending: Vec<Aged> = entries.iter().filter_map(of).collect();
             pending.sort_by_key(|aged| aged.done.marked.once.gateway_and_number());
             page.append(&mut pending);

@@ -17,7 +17,7 @@ use crate::store::{Aged, Effect, RecordHash, Stored, Table};
 /// The pause between two steps in which newer data is merged. Other partitions of the shard get their turn in it.
 const MERGE_EVERY: Duration = Duration::from_micros(100);
 
-/// A copy that collects newer data before it becomes primary.
+/// The state of a copy that collects newer data before it becomes primary. The copies that it asks are its *sources*.
 #[derive(Clone, Debug)]
 pub(in crate::replica) struct Reconciliation {
     /// The registered nodes by slot.
@@ -25,21 +25,21 @@ pub(in crate::replica) struct Reconciliation {
     /// The newest history that is known.
     history: History,
     comparison: Comparison,
-    /// The copies that have more data.
+    /// The sources that haven't sent all their data yet.
     sources: Vec<SourceData>,
     /// The copies that have sent everything.
     heard: Vec<NodeId>,
-    /// What they have sent, as far as it isn't in the table yet, and when the next part of it is merged.
+    /// The complete data of sources, as far as it isn't in the table yet.
     unmerged: VecDeque<SourceData>,
     merge_at: Instant,
     /// The keys of this copy's uncommitted effects.
     own_keys: BTreeSet<Key>,
-    /// Those of them that the others have named, and flushes, with the highest version.
+    /// The highest version that a source has sent for each of `own_keys`, and for each flush of a database.
     named: BTreeMap<Key, Version>,
 }
 
-/// Another copy, and what it has sent so far. That counts only once it is complete: with a part of it, a batch could be
-/// torn if the partition goes on without this copy.
+/// The data that one source has sent so far. It is merged only once it is complete: if the partition went on without
+/// the source, a part of its data could be half a batch.
 #[derive(Clone, Debug, Default)]
 struct SourceData {
     node: NodeId,
@@ -58,7 +58,7 @@ struct SourceData {
 enum Comparison {
     /// The cluster's level has no messages for it.
     Impossible,
-    /// These copies have sent theirs. No data is asked for yet.
+    /// The listed copies have sent their histories. No data is asked for yet.
     UnderWay(Vec<NodeId>),
     /// The history is chosen. A copy that comes up later has no acknowledged write that the others lack.
     Done,
@@ -129,7 +129,7 @@ impl Reconciliation {
         self.sources.iter().for_each(|source| self.ask(source.node, source.after.clone(), epoch, above, out));
     }
 
-    /// Asks a copy for what is missing next: its history, or its data after a key.
+    /// Asks a source for what is missing next: its history, or its data after a key.
     fn ask(&self, to: NodeId, after: Option<Key>, epoch: Epoch, above: Version, out: &mut Vec<Output>) {
         let message = match &self.comparison {
             Comparison::Impossible => Message::AskNewer { epoch, above, after },
@@ -151,7 +151,7 @@ impl Reconciliation {
         self.maybe_end_comparison()
     }
 
-    /// Chooses the history once all sources have sent theirs. Returns whether that happened now.
+    /// Settles on the newest history once all sources have sent theirs. Returns whether that happened now.
     fn maybe_end_comparison(&mut self) -> bool {
         let Comparison::UnderWay(told) = &self.comparison else { return false };
         let is_done = self.sources.iter().all(|source| told.contains(&source.node));
@@ -188,7 +188,8 @@ impl Reconciliation {
         true
     }
 
-    /// Puts about `count_max` records, deletes and idempotency keys of complete sources into the table.
+    /// Puts about `count_max` records, deletes and dedup entries of complete sources into `table`. Records and deletes
+    /// up to the version `through` are skipped. Returns the records that arrived damaged.
     pub(super) fn merge(
         &mut self,
         count_max: usize,
@@ -259,7 +260,7 @@ impl Reconciliation {
         let (in_sync, learnt) = reserve.take_effects();
         let is_kept = |kept: &Uncommitted| !kept.is_dropped_by(&self.history);
         let (superseded, own) = self.sort_out(table, in_sync.into_iter().filter(is_kept).collect());
-        // If a change of a run is superseded, it is unknown whether its replies were ever true.
+        // If a later write has superseded one of a run's changes, nobody can tell whether the run ever took effect.
         let places: BTreeSet<Seq> = superseded.iter().map(|kept| kept.position.seq).collect();
         let (in_doubt, own): (Vec<_>, Vec<_>) = own.into_iter().partition(|kept| {
             let changes = kept.position.seq..=Seq(kept.position.seq.0 + u64::from(kept.entry.effect.left_after(0)));
@@ -268,7 +269,8 @@ impl Reconciliation {
         for key in in_doubt.iter().filter_map(|kept| kept.entry.effect.idempotency_key()) {
             doubts.insert(now, key);
         }
-        // A patient client may ask only when another copy is primary, and stored replies reach that.
+        // Store "unknown" as the replies of these runs. A client with a long patience may retry only after the next
+        // failover, and stored replies reach the next primary, while `doubts` doesn't.
         for Uncommitted { entry, .. } in &in_doubt {
             if let Effect::Run { version, run, .. } = &*entry.effect
                 && let Some(run) = run.in_doubt()
@@ -282,17 +284,19 @@ impl Reconciliation {
             table.merge(entry.received, &entry.effect);
         }
         for dedup_entry in superseded.iter().filter_map(|kept| kept.entry.effect.dedup_entry()) {
-            // The key has a later write, so it is unknown whether this one took effect before effect.
+            // The key has a later write, so it is unknown whether this write took effect before that one.
             if table.recent().is_none_or(|recent| recent.find(&dedup_entry.once).is_none()) {
                 doubts.insert(now, dedup_entry.once.key);
             }
         }
     }
 
-    /// Splits own effects that aren't known to be dropped: first those on keys with a later write, unless the history is
-    /// known to contain them, then the others.
+    /// Splits this copy's uncommitted effects into those that are superseded and those to apply. An effect is
+    /// superseded if a source has another write to its key, or a refill has replaced the key, unless the history is
+    /// known to contain the effect.
     fn sort_out(&self, table: &Table, effects: Vec<Uncommitted>) -> (Vec<Uncommitted>, Vec<Uncommitted>) {
-        // Another copy may have named a key only because it heard of one more commit than this one.
+        // A source may have sent the very same write, because it heard of one more commit than this copy. That is no
+        // overwrite.
         let mut overwritten: BTreeSet<&Key> = self.named.keys().collect();
         for effect in effects.iter().map(|own| &own.entry.effect) {
             let Some(key) = effect.key().filter(|key| self.named.get(*key) == Some(&effect.version())) else {

@@ -21,18 +21,18 @@ pub(in crate::replica) struct Reserve {
     committed_own: Position,
 }
 
-/// What a copy has besides its table.
+/// The uncommitted effects that a copy has set aside, and what it needs to judge them later.
 #[derive(Clone, Debug, Default)]
 struct ReserveTail {
-    /// It has every acknowledged effect up to this version.
+    /// The copy's table has every acknowledged effect up to this version.
     through: Version,
-    /// The newest history that it followed before its present one.
+    /// The newest history that the copy had followed when it set effects aside.
     history: History,
-    /// Effects that weren't known to be committed when it left the in-sync set. If they were acknowledged, all copies
-    /// of that set had them.
+    /// The effects that weren't known to be committed when the copy left the in-sync set. If one of them was
+    /// acknowledged, all copies of that set had it.
     in_sync: Vec<Uncommitted>,
-    /// Effects that weren't known to be committed when a filling ended early. They may have been acknowledged because
-    /// of this copy.
+    /// Effects that weren't known to be committed when a filling ended early. A write may have been acknowledged
+    /// because this copy, as a counting learner, acked it.
     learnt: Vec<Uncommitted>,
 }
 
@@ -41,7 +41,7 @@ struct ReserveTail {
 pub(super) struct Uncommitted {
     pub(super) position: Position,
     pub(super) entry: Entry,
-    /// A later filling has brought the state of its key.
+    /// Whether a later filling has brought the primary's state of the effect's key.
     pub(super) is_refilled: bool,
 }
 
@@ -80,7 +80,8 @@ impl Reserve {
         self.committed_own = position;
     }
 
-    /// Keeps uncommitted effects separately, because this copy leaves the in-sync set or its filling starts over.
+    /// Moves the uncommitted effects out of `log` and sets them aside, because the copy leaves the in-sync set or its
+    /// filling starts over. `role` is the role that the copy had until now.
     pub(in crate::replica) fn keep_uncommitted(
         &mut self,
         role: ReplicaRole,
@@ -91,7 +92,8 @@ impl Reserve {
         if !was_in_sync && role != ReplicaRole::Learner {
             return;
         }
-        // What it ordered itself was acknowledged, if at all, by a successor, and then the counting learners have it.
+        // Leave out the uncommitted effects that this copy has ordered as primary. Only a successor can have
+        // acknowledged them, and then the successor's counting learners have them.
         let leads_since = self.leads_since.take();
         let is_own = |seq: Seq, entry: &Entry| {
             let is_committed = entry.epoch <= self.committed_own.epoch && seq <= self.committed_own.seq;
@@ -113,23 +115,26 @@ impl Reserve {
             return;
         }
         if is_filled {
-            // Its table is complete again. It may even have entered the in-sync set and left it, by records that it missed.
+            // The filling was completed, so the table is whole again. The copy may even have entered the in-sync set
+            // and left it again, by records that it missed.
             let before_tail =
                 uncommitted.first().map(|first| Version(first.entry.effect.first_version().0.saturating_sub(1)));
             kept.through = before_tail.map_or(log.applied_version(), |before| before.min(log.applied_version()));
             kept.in_sync.clear();
-            // Only other copies may still need these.
+            // This copy's table now covers the effects from earlier fillings. They stay only for other copies that ask.
             kept.learnt.iter_mut().for_each(|learnt| learnt.is_refilled = true);
         }
         if forbids(Rule::LateCopiesRepeatAllOrNothing, has_only_leftovers) {
-            // Its table still has these, and the later ones. One of those may be a delete, which has left no trace.
+            // The primary has only repeated effects that this copy's table already has, along with later ones. Don't
+            // keep them: a later effect may be a delete, which has left no tombstone, and applying them again would
+            // undo it.
             uncommitted.retain(|leftover| leftover.entry.effect.version() > kept.through);
         }
         kept.history = history;
         kept.learnt.append(&mut uncommitted);
     }
 
-    /// Notes how far a refill has come, before it ends early.
+    /// Notes which set-aside effects a refill of `table` has already overtaken. Call it before the refill ends early.
     pub(in crate::replica) fn note_refilled(&mut self, table: &Table) {
         let kept = self.tail.as_mut().filter(|_| table.is_refilled());
         for uncommitted in kept.into_iter().flat_map(|kept| &mut kept.in_sync) {
@@ -162,11 +167,11 @@ impl Reserve {
     /// The effects above `above` that the copy got as a learner and hasn't applied, unless `history` has dropped them.
     /// Those in the tail of `log` count only if the copy `is_learner` now.
     pub(super) fn learnt(&self, log: &EffectLog, is_learner: bool, history: &History, above: Version) -> Vec<Entry> {
-        // The copy that asks was in sync, too, so it has all acknowledged effects of in-sync copies.
+        // The copy that asks was in sync, too, so it has every acknowledged effect that this copy got while in sync.
         let in_tail = log.uncommitted_entries().filter(|_| is_learner).map(|(seq, entry)| Uncommitted::of(seq, entry));
         let learnt = self.tail.iter().flat_map(|kept| kept.learnt.iter().cloned()).chain(in_tail);
         let entries = learnt.filter(|learnt| !learnt.is_dropped_by(history)).map(|learnt| learnt.entry);
-        // The copy that asks may have seen an older effect's key deleted since.
+        // Leave out older effects: the copy that asks may have applied a later delete of their keys.
         entries.filter(|entry| entry.effect.version() > above).collect()
     }
 

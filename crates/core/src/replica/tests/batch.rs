@@ -1,4 +1,4 @@
-//! Several changes at once, all or none.
+//! Atomic batches: all of their changes are done, or none.
 
 use jumpgate_types::api::{BatchPart, Change, Done, Match};
 use jumpgate_types::codec::{encoded_bytes, frame::MESSAGE_BYTES_MAX};
@@ -20,7 +20,7 @@ fn missing() -> Precondition {
 }
 
 #[test]
-fn one_condition_that_fails_keeps_all_from_being_done() {
+fn one_failed_condition_refuses_the_whole_batch() {
     let mut net = Net::new(2, &[0, 1], 2);
     net.write(0, 1, put("there", "before"));
     net.settle();

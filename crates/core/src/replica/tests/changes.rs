@@ -1,4 +1,4 @@
-//! Changes of a value in one step.
+//! Writes that compute a value from the present one: counters, appends and changes of the expiry.
 
 use jumpgate_types::api::{BatchPart, Change, Decimal, Done, Returns};
 
@@ -104,7 +104,7 @@ fn a_value_that_moves_to_another_key_takes_its_expiry_along() {
 }
 
 #[test]
-fn a_value_grows_and_the_answer_has_it_as_it_was_or_is() {
+fn an_append_returns_the_old_or_the_new_value() {
     let mut net = Net::new(2, &[0, 1], 2);
     let append = |text: &'static str, returns| change("a", Change::Append(Blob::from_static(text.as_bytes())), returns);
     assert_eq!(told(asked(&mut net, append("one", Returns::Before))), (Done::Created, None));

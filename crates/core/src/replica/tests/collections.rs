@@ -226,7 +226,7 @@ fn after_a_late_chunk(commands: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_late_chunk_brings_no_rows_back() {
+fn a_late_chunk_brings_no_deleted_rows_back() {
     let cases = [
         ("LPOP a", Rule::ScansRememberDeletedRows, &["a: bcde", "b: vwxyz"][..]),
         ("DEL a", Rule::DroppedRowsStayAway, &["b: vwxyz"]),
@@ -436,7 +436,7 @@ fn a_partial_collection_is_found_although_it_moves_to_a_key_that_was_read() {
 }
 
 #[test]
-fn the_next_primary_looks_for_partial_collections_if_the_first_one_could_not() {
+fn the_next_primary_repeats_an_unfinished_salvage() {
     let run = || {
         let mut net = after_a_loss();
         net.deliver_if(|to, _| to >= 2);

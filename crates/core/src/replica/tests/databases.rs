@@ -154,7 +154,7 @@ fn a_flush_that_only_the_late_copy_has_leaves_newer_records() {
 
 /// The late copy takes an unacknowledged flush from the learner. Then the successor returns, without it.
 #[test]
-fn a_flush_that_came_to_nothing_keeps_no_records_out() {
+fn a_flush_that_a_failover_dropped_keeps_no_records_out() {
     let run = || {
         let mut net = before_failures(&[LATE, SUCCESSOR]);
         let (now, successor) = (net.now, net.replicas[usize::from(SUCCESSOR)].version_max);

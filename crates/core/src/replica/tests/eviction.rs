@@ -1,4 +1,4 @@
-//! Values that make room for others.
+//! Eviction: which values a primary may remove to make room, and when they disappear.
 
 use jumpgate_commands::source::Query;
 use jumpgate_types::api::{Database, KeySpace};
@@ -23,7 +23,7 @@ fn evictable(net: &Net) -> Vec<String> {
 }
 
 #[test]
-fn a_value_is_there_until_its_eviction_is_committed_and_then_nowhere() {
+fn a_value_is_readable_until_its_eviction_is_committed() {
     for (level, kind) in [(Level::FIRST, EventKind::Expire), (Level::SECOND, EventKind::Evict)] {
         let mut net = Net::new(2, &[0, 1], 2);
         net.write(0, 1, put("k", "v"));
@@ -39,7 +39,7 @@ fn a_value_is_there_until_its_eviction_is_committed_and_then_nowhere() {
 }
 
 #[test]
-fn files_and_values_that_are_being_written_stay() {
+fn files_and_values_with_uncommitted_writes_are_not_evicted() {
     let mut net = Net::new(2, &[0, 1], 2);
     let chunk = format!("{}files/1/0", api::RESERVED);
     for (request, name) in ["a", "b", "files/a.txt", &chunk].into_iter().enumerate() {
@@ -74,7 +74,7 @@ fn no_key_is_evicted_for_a_run_that_has_counted_it_and_fits() {
 }
 
 #[test]
-fn the_only_value_is_found_among_many_files() {
+fn eviction_finds_the_only_value_among_many_files() {
     for name in ["a", "files", "files0", "z", "binary:a"] {
         let mut net = Net::new(2, &[0, 1], 2);
         for nth in 0..200 {

@@ -1,4 +1,4 @@
-//! Messages of several inputs are combined.
+//! `Replica::flush` combines the effects and acks of several inputs into one message.
 
 use super::*;
 
@@ -38,7 +38,7 @@ fn writes_at_the_same_time_take_one_message_and_one_ack_for_each_copy() {
 }
 
 #[test]
-fn effects_that_are_committed_by_then_leave_room_for_those_that_come_with_the_news() {
+fn effects_that_a_prepare_commits_do_not_count_against_the_tail_limit() {
     let mut net = Net::new(2, &[0, 1], 2);
     let (start, epoch) = (net.replicas[1].status().applied, net.record.epoch);
     // A backup keeps 1040 of them here.

@@ -67,7 +67,7 @@ impl Net {
 }
 
 #[test]
-fn several_chunks_are_under_way_and_after_a_loss_one() {
+fn a_scan_sends_several_chunks_at_once_but_only_one_after_a_loss() {
     let mut net = Net::large();
     net.add_learner();
     assert_eq!((net.fill_window(), net.round_trip(), net.replicas[2].status().records), (8, 8, 8));
@@ -81,7 +81,7 @@ fn several_chunks_are_under_way_and_after_a_loss_one() {
 }
 
 #[test]
-fn chunks_that_were_only_late_count_though_their_repeats_end_elsewhere() {
+fn late_chunks_advance_a_scan_though_their_resends_end_at_other_keys() {
     let mut net = Net::large();
     net.add_learner();
     net.fill_window();
@@ -261,7 +261,7 @@ impl Net {
 }
 
 #[test]
-fn remembered_writes_come_in_pages_from_level_3_on() {
+fn dedup_entries_come_in_pages_from_level_3_on() {
     for (level, most) in [(Level::SECOND, 30), (Level::THIRD, 2 * STEP)] {
         let mut net = Net::large();
         net.replicas.iter_mut().for_each(|replica| replica.set_level(level));
@@ -285,7 +285,7 @@ fn remembered_writes_come_in_pages_from_level_3_on() {
 }
 
 #[test]
-fn a_scan_ends_though_gateways_write_faster_than_their_writes_are_sent() {
+fn a_scan_ends_though_dedup_entries_arise_faster_than_they_are_sent() {
     let mut net = Net::large();
     net.replicas.iter_mut().for_each(|replica| replica.set_level(Level::THIRD));
     let mut written = net.write_idempotent(0, 0..30);

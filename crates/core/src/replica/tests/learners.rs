@@ -28,7 +28,7 @@ pub(super) fn with_learner(mut net: Net) -> Net {
 }
 
 #[test]
-fn remembered_writes_count_among_the_bytes_under_way() {
+fn dedup_entries_count_among_a_scans_bytes_under_way() {
     let mut net = Net::new(3, &[0, 1], 2);
     for nth in 0..100 {
         let once = Idempotency { key: IdempotencyKey(u128::from(nth).to_le_bytes()), request: api::Fingerprint(nth) };
@@ -43,7 +43,7 @@ fn remembered_writes_count_among_the_bytes_under_way() {
 }
 
 #[test]
-fn a_delete_during_a_scan_never_comes_back() {
+fn a_key_deleted_during_a_scan_never_comes_back() {
     let mut net = net_with_learner();
     let chunk = net.wire.pop_front().expect("a chunk");
     net.write(0, 10, delete("b"));

@@ -158,7 +158,7 @@ fn only_a_complete_copy_is_given_the_partition() {
 
 /// Viewers take a jump in the numbers for missing changes.
 #[test]
-fn numbers_jump_only_after_a_loss() {
+fn sequence_numbers_jump_only_after_a_loss() {
     let mut net = Net::unfounded(2, &[0, 1], 1);
     net.tell_all();
     // The first primary dies before it has sent anything.

@@ -252,7 +252,7 @@ fn after_a_part_of_the_leftovers(second: Operation, is_committed: bool) -> Optio
 }
 
 #[test]
-fn a_late_copy_that_gets_a_part_of_its_own_writes_again_keeps_the_others() {
+fn resending_some_writes_to_a_reserve_copy_does_not_undo_its_later_writes() {
     for (second, is_committed, expected) in [(put("d", "2"), true, Some("2")), (delete("d"), false, None)] {
         let run = || after_a_part_of_the_leftovers(second.clone(), is_committed);
         assert_eq!(run().as_deref(), expected);

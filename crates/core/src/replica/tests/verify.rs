@@ -94,7 +94,7 @@ fn an_uncommitted_effect_is_no_difference() {
 }
 
 #[test]
-fn copies_that_differ_are_made_what_the_primary_has() {
+fn a_backup_that_differs_is_repaired_from_the_primary() {
     let mut net = Net::filled(3, &[0, 1, 2], 3);
     net.replicas[1].forge(&key("k0000"), None);
     net.replicas[1].forge(&key("k0001"), Some(record("forged", CLOCK + 1)));

@@ -11,7 +11,7 @@ use crate::replica::message::Check;
 use crate::replica::{Damage, Fault, Output, ReplicaOptions};
 use crate::store::Table;
 
-/// Checks that wait for an effect. The next one replaces the oldest, which ends that comparison.
+/// The most checks that wait for an effect. Beyond this number the oldest check is dropped, which ends its comparison.
 const CHECKS_MAX: usize = 8;
 
 /// Rotten records that are remembered for each partition. Others will be found again.
@@ -109,7 +109,7 @@ impl Verifying {
         rotten.any(|key| key.row().is_some_and(|(of, _)| of == id) && self.is_rotten(table, key))
     }
 
-    /// Does the next step of that. Returns whether it has corrected the digest.
+    /// Does the next step of a recount of the digest. Returns whether the step has corrected the digest.
     pub(in crate::replica) fn go_on_recounting(
         &mut self,
         now: Instant,
