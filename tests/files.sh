@@ -13,29 +13,12 @@
 #   curl, python, lftp         files and folders over FTP, with the clients that are installed
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+source tests/cluster.sh
 
 mebibytes=${1:-64}
 program=${2:-}
 # The memory allowed for requests in flight: chunks, the allocator's slack, and sockets.
 overhead_kib_max=$((96 * 1024))
-work=$(mktemp -d)
-node=""
-
-say() { printf '%s\n' "$*"; }
-fail() {
-    say "files: $*" >&2
-    tail -n 20 "$work/node.err" >&2 || true
-    exit 1
-}
-clean_up() {
-    local status=$?
-    [ -n "$node" ] && kill -9 "$node" 2>/dev/null || true
-    wait 2>/dev/null || true
-    rm -rf "$work"
-    exit "$status"
-}
-trap clean_up EXIT
-trap 'exit 130' INT TERM
 
 if [ -z "$program" ]; then
     for candidate in target/release/jumpgate target/debug/jumpgate; do
@@ -44,26 +27,11 @@ if [ -z "$program" ]; then
 fi
 [ -x "$program" ] || fail "there is no program; build it, or name it"
 
-# Tries random ports until the node can listen on all that it needs.
-for _ in $(seq 20); do
-    port=$((20000 + RANDOM % 20000))
-    "$program" dev --nodes 1 --port "$port" --ftp --print-config >"$work/cluster.toml"
-    JUMPGATE_LIMITS_MEMORY=$((mebibytes * 3 + 256))MiB "$program" serve --config "$work/cluster.toml" --node n1 \
-        >"$work/node.out" 2>"$work/node.err" &
-    node=$!
-    for _ in $(seq 200); do
-        curl -fs "http://127.0.0.1:$((port + 1))/readyz" >/dev/null 2>&1 && break 2
-        kill -0 "$node" 2>/dev/null || break
-        sleep 0.1
-    done
-    kill -9 "$node" 2>/dev/null || true
-    node=""
-done
-[ -n "$node" ] || fail "no node starts"
+JUMPGATE_LIMITS_MEMORY=$((mebibytes * 3 + 256))MiB start_cluster 1 --ftp
 http=http://127.0.0.1:$((port + 1))/v1/files
 ftp=ftp://127.0.0.1:$((port + 21))
 
-memory_kib() { awk -v name="$1:" '$1 == name { print $2 }' "/proc/$node/status"; }
+memory_kib() { awk -v name="$1:" '$1 == name { print $2 }' "/proc/${pids[n1]}/status"; }
 same() { cmp -s "$work/file" "$1" || fail "$2 gave other bytes"; }
 
 head -c "$((mebibytes << 20))" /dev/urandom >"$work/file"

@@ -3,22 +3,17 @@
 # has to run `jumpgate dev` and keep a value. It takes about half an hour on two cores.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-work=$(mktemp -d)
-server=""
-trap 'if [ -n "$server" ]; then kill "$server"; fi; wait; rm -rf "$work"' EXIT
+source tests/cluster.sh
 # So the installations share their dependencies.
 export CARGO_TARGET_DIR=$PWD/target/install
 
 # runs WHAT PROGRAM
 runs() {
-    local url=http://127.0.0.1:7901
-    (cd "$work" && exec "$2" dev --port 7900) >"$work/dev.log" 2>&1 &
-    server=$!
-    "$2" put --url "$url" --timeout 30s greeting hello >/dev/null || { cat "$work/dev.log"; return 1; }
-    [ "$("$2" get --url "$url" greeting)" = hello ]
-    kill "$server"
-    wait "$server"
-    server=""
+    program=$2
+    start_dev
+    "$program" put --url "$urls" --timeout 30s greeting hello >/dev/null || fail "$1 stores no value"
+    [ "$("$program" get --url "$urls" greeting)" = hello ]
+    stop_node dev
     echo "good: $1"
 }
 

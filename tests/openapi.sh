@@ -12,56 +12,24 @@
 # they may remove nodes. Server-sent events are left out, because their response never ends.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+source tests/cluster.sh
 
-jumpgate=$(realpath "${1:-target/debug/jumpgate}")
+program=$(realpath "${1:-target/debug/jumpgate}")
 version=4.32.5
-work=$(mktemp -d)
-server=""
-
-clean_up() {
-    local status=$?
-    if [ -n "$server" ]; then kill "$server" 2>/dev/null || true; fi
-    wait 2>/dev/null || true
-    rm -rf "$work"
-    exit "$status"
-}
-trap clean_up EXIT
-trap 'exit 130' INT TERM
 
 python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install -q --disable-pip-version-check "schemathesis==$version"
 
-# The first of four free ports in a row. The nodes take the other three.
-port=$(python3 - <<'PYTHON'
-import random, socket
-while True:
-    first = random.randrange(10000, 30000)
-    try:
-        sockets = []
-        for port in range(first, first + 4):
-            sockets.append(socket.socket())
-            sockets[-1].bind(("127.0.0.1", port))
-        print(first)
-        break
-    except OSError:
-        pass
-PYTHON
-)
+# Sets $leader to the URL of the leader, once that node knows that it leads.
+has_leader() {
+    leader=$(field leader_url "$(status)")
+    [[ $leader == http* ]] && curl -sf "$leader/leaderz" >/dev/null
+}
+
 # With the usual times a busy machine moves the leadership, and the former leader's /leaderz answers 503.
 JUMPGATE_TIMING_HEARTBEAT=100ms JUMPGATE_TIMING_ELECTION=2s JUMPGATE_TIMING_LEASE=1800ms JUMPGATE_TIMING_DOWN=30s \
-    "$jumpgate" dev --nodes 3 --port "$port" >"$work/dev.log" 2>&1 &
-server=$!
-leader=""
-for _ in $(seq 300); do
-    leader=$(curl -s "http://127.0.0.1:$((port + 1))/v1/cluster" | python3 -c 'import json, sys; print(json.load(sys.stdin)["leader_url"] or "")' 2>/dev/null || true)
-    if [ -n "$leader" ] && curl -sf "$leader/leaderz" >/dev/null; then break; fi
-    leader=""
-    sleep 0.1
-done
-if [ -z "$leader" ]; then
-    cat "$work/dev.log" >&2
-    exit 1
-fi
+    start_dev
+wait_until "a node leads" has_leader
 
 cd "$work" # schemathesis writes to the current directory
 

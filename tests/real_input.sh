@@ -13,39 +13,12 @@
 # Every export has to equal the input. The script ends with a table of times and sizes.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+source tests/cluster.sh
 export LC_ALL=C # sorts by bytes, as an export does
 
 records_min=100000
-work=$(mktemp -d)
-declare -A pids=()
 table=""
 clock=0
-
-say() { printf '%s\n' "$*"; }
-
-fail() {
-    say "real input: $*" >&2
-    local log
-    for log in "$work"/*.err; do
-        [ -s "$log" ] || continue
-        say "---- the end of ${log##*/}" >&2
-        tail -n 20 "$log" >&2
-    done
-    exit 1
-}
-
-clean_up() {
-    local status=$?
-    local name
-    for name in "${!pids[@]}"; do
-        kill -9 "${pids[$name]}" 2>/dev/null || true
-    done
-    wait 2>/dev/null || true
-    rm -rf "$work"
-    exit "$status"
-}
-trap clean_up EXIT
-trap 'exit 130' INT TERM
 
 # The time in milliseconds.
 now_ms() {
@@ -140,46 +113,6 @@ row "$words as records" "$records" "$(wc -c <"$work/input.ndjson")"
 
 # ---- the cluster -------------------------------------------------------------------------------------------------------
 
-start() {
-    "$program" serve --config "$work/cluster.toml" --node "$1" >>"$work/$1.out" 2>>"$work/$1.err" &
-    pids[$1]=$!
-}
-
-kill_hard() {
-    kill -9 "${pids[$1]}" 2>/dev/null || true
-    wait "${pids[$1]}" 2>/dev/null || true
-    unset "pids[$1]"
-}
-
-status() { "$program" status --json --timeout 2s --url "$urls" 2>/dev/null || true; }
-
-wait_until_whole() {
-    local what=$1 end=$(($(now_ms) + 60000)) name
-    while ! is_whole; do
-        for name in "${!pids[@]}"; do
-            kill -0 "${pids[$name]}" 2>/dev/null || fail "$name ended by itself"
-        done
-        [ "$(now_ms)" -lt "$end" ] || fail "after 60 s it had not happened: $what; status: $(status)"
-        sleep 0.1
-    done
-}
-
-# Counts the places where a field of the status has a value.
-count() { grep -cE "\"$1\": $2,?\$" <<<"$3" || true; }
-
-field() { sed -n "s/^ *\"$1\": \"\{0,1\}\([^\",]*\)\"\{0,1\},\{0,1\}\$/\1/p" <<<"$2" | head -n 1; }
-
-# Whether there is a quorum, all three nodes vote, every partition has all its copies, and every node holds some of them. A copy
-# that is still being filled doesn't count.
-is_whole() {
-    local now total
-    now=$(status)
-    total=$(field total "$now")
-    [ -n "$total" ] && [ "$total" -gt 0 ] && [ "$(field full "$now")" = "$total" ] && [ "$(field quorum "$now")" = true ] &&
-        [ "$(count voter true "$now")" -eq 3 ] && [ "$(count role '"(leader|follower)"' "$now")" -eq 3 ] &&
-        [ "$(count learning 0 "$now")" -eq 3 ] && [ "$(count in_sync 0 "$now")" -eq 0 ]
-}
-
 export_and_compare() {
     begin
     "$program" export --url "$urls" --output "$work/$1.ndjson" 2>"$work/export.err" || fail "the export failed: $(cat "$work/export.err")"
@@ -193,25 +126,10 @@ export_and_compare() {
     [ "$1" = first ] || cmp "$work/first.ndjson" "$work/$1.ndjson" || fail "the export differs from the first one: $2"
 }
 
-# The ports are below those for outgoing connections. Otherwise such a connection could take the port of a dead node.
-for attempt in 1 2 3 4 5; do
-    port=$((4000 + RANDOM % 950))
-    "$program" dev --print-config --port "$port" >"$work/cluster.toml"
-    # Long timeouts, so that other work on the machine causes no failover.
-    printf '\n[timing]\nheartbeat = "50ms"\nelection = "500ms"\nlease = "400ms"\ndown = "450ms"\n' >>"$work/cluster.toml"
-    urls="http://127.0.0.1:$((port + 1)),http://127.0.0.1:$((port + 2)),http://127.0.0.1:$((port + 3))"
-    begin
-    for node in n1 n2 n3; do start "$node"; done
-    sleep 0.3
-    taken=""
-    for node in n1 n2 n3; do
-        grep -q 'is taken' "$work/$node.err" && taken=yes
-    done
-    [ -n "$taken" ] || break
-    for node in n1 n2 n3; do kill_hard "$node"; rm "$work/$node.err"; done
-    [ "$attempt" -lt 5 ] || fail "no free ports were found"
-done
-wait_until_whole "the cluster is founded"
+begin
+# Long timeouts, so that other work on the machine causes no failover.
+JUMPGATE_TIMING_HEARTBEAT=50ms JUMPGATE_TIMING_ELECTION=500ms JUMPGATE_TIMING_LEASE=400ms JUMPGATE_TIMING_DOWN=450ms \
+    start_cluster 3
 row "three processes are a cluster" 0 0
 
 # ---- in, out, and out again --------------------------------------------------------------------------------------------
@@ -223,16 +141,16 @@ row "import" "$records" "$(wc -c <"$work/input.ndjson")"
 export_and_compare first "export"
 
 leader=$(field leader "$(status)")
-kill_hard "$leader"
+kill_node "$leader"
 export_and_compare second "export after kill -9 of the leader, $leader"
 
 begin
-start "$leader"
-wait_until_whole "$leader is back and holds its copies"
+start_node "$leader"
+wait_until "$leader is back and holds its copies" is_whole
 row "$leader is started again and filled" "$records" 0
 other=n1
 [ "$leader" != n1 ] || other=n2
-kill_hard "$other"
+kill_node "$other"
 export_and_compare third "export after kill -9 of $other"
 
 printf '\n%-42s %9s %12s %12s\n%s' "$program" records bytes time "$table"
