@@ -23,7 +23,7 @@ class Jumpgate:
 
     def url(self, node: int | None = None) -> str:
         """The leader's by default."""
-        return f"http://127.0.0.1:{self.cluster.first + (node or self.leader)}"
+        return self.cluster.url(node or self.leader)
 
     def get_all(self, paths: Iterable[str], node: int | None = None) -> list[str]:
         """Asks over one connection."""

@@ -32,7 +32,6 @@ import json
 import os
 import random
 import shutil
-import signal
 import socket
 import subprocess
 import sys
@@ -42,42 +41,30 @@ import time
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent))
+sys.path.append(str(Path(__file__).resolve().parents[1] / "redis_clients"))
 import chromium  # noqa: E402
+import servers  # noqa: E402
 from chromium import Browser, Failure  # noqa: E402
 
 NODES = 5
+# The number of each node, by the name that the page shows.
+NUMBERS = {f"n{nth}": nth for nth in range(1, NODES + 1)}
 PICTURE_BYTES_MAX = 200 << 10
 PATIENCE_S = 90
 
 
-class Cluster:
-    """Nodes on free ports, one process each."""
+class Cluster(servers.Cluster):
+    """The methods of this class take a node's name, and the inherited ones its number."""
 
     def __init__(self, program):
-        self.folder = Path(tempfile.mkdtemp(prefix="jumpgate-dashboard-"))
-        self.port = free_port()
-        printed = subprocess.run(
-            [program, "dev", "--print-config", "--nodes", str(NODES), "--port", str(self.port)], check=True, capture_output=True
-        )
+        super().__init__(program, tempfile.mkdtemp(prefix="jumpgate-dashboard-"), size=NODES)
+
+    def settings(self):
         # Long timeouts, so that other work on the machine causes no failover.
-        timing = b'\n[timing]\nheartbeat = "50ms"\nelection = "800ms"\nlease = "600ms"\ndown = "700ms"\n'
-        config = self.folder / "cluster.toml"
-        config.write_bytes(printed.stdout + timing)
-        self.program, self.processes = program, {}
-        for nth in range(1, NODES + 1):
-            self.start(f"n{nth}")
-        self.until("all nodes are ready", lambda: all(self.ask(name, "GET", "/readyz")[0] == 200 for name in self.processes))
-
-    def start(self, name):
-        with open(self.folder / f"{name}.log", "ab") as log:
-            command = [self.program, "serve", "--config", str(self.folder / "cluster.toml"), "--node", name]
-            self.processes[name] = subprocess.Popen(command, stdout=log, stderr=log)
-
-    def url(self, name):
-        return f"http://127.0.0.1:{self.port + int(name[1:])}"
+        return super().settings() + '\n[timing]\nheartbeat = "50ms"\nelection = "800ms"\nlease = "600ms"\ndown = "700ms"\n'
 
     def ask(self, name, method, path, body=None, headers=None):
-        connection = http.client.HTTPConnection("127.0.0.1", self.port + int(name[1:]), timeout=15)
+        connection = http.client.HTTPConnection("127.0.0.1", self.http_port(NUMBERS[name]), timeout=15)
         try:
             connection.request(method, path, body, headers or {})
             answer = connection.getresponse()
@@ -89,7 +76,7 @@ class Cluster:
 
     def redis(self, name, db, *commands):
         """A connection to a node's standalone port that has sent these commands. It doesn't read their answers."""
-        connection = socket.create_connection(("127.0.0.1", self.port + 60 + int(name[1:])))
+        connection = socket.create_connection(("127.0.0.1", self.standalone_port(NUMBERS[name])))
         for words in [("SELECT", str(db)), *commands]:
             connection.sendall(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in map(str.encode, words)))
         return connection
@@ -107,38 +94,8 @@ class Cluster:
         status, body = self.ask(name, "GET", "/v1/cluster")
         return json.loads(body) if status == 200 else {}
 
-    def kill(self, name):
-        self.processes[name].send_signal(signal.SIGKILL)
-        self.processes[name].wait()
-
     def alive(self):
-        return [name for name, process in self.processes.items() if process.poll() is None]
-
-    def stop(self):
-        for process in self.processes.values():
-            if process.poll() is None:
-                process.kill()
-                process.wait()
-
-
-def free_port():
-    """A port such that the next NODES ports are free, and those that --print-config uses for the planes, too."""
-    for _ in range(200):
-        port = random.randrange(12000, 28000)
-        wanted = [port + nth + plane for nth in range(1, NODES + 1) for plane in (0, 40, 60, 1000, 2000)]
-        taken = []
-        try:
-            for one in wanted:
-                probe = socket.socket()
-                taken.append(probe)
-                probe.bind(("127.0.0.1", one))
-            return port
-        except OSError:
-            continue
-        finally:
-            for probe in taken:
-                probe.close()
-    raise Failure("no ports are free")
+        return [name for name, nth in NUMBERS.items() if self.nodes[nth].poll() is None]
 
 
 class Load:
@@ -157,7 +114,7 @@ class Load:
             area, content_type = chance.choice(kinds)
             path = f"/v1/kv/{area}%2F{chance.randrange(4000):04}"
             try:
-                connection = connection or http.client.HTTPConnection("127.0.0.1", self.cluster.port + nth, timeout=10)
+                connection = connection or http.client.HTTPConnection("127.0.0.1", self.cluster.http_port(nth), timeout=10)
                 if chance.random() < 0.35:
                     if area == "sessions":
                         path += "?ttl=30m"
@@ -195,7 +152,7 @@ def leader(browser):
 
 
 def load(browser, cluster, home):
-    browser.open(cluster.url(home))
+    browser.open(cluster.url(NUMBERS[home]))
     browser.until("the cluster is healthy", "document.getElementById('verdict-text').textContent === 'Healthy'")
     check(browser.run("document.querySelectorAll('#nodes tr').length") == NODES, "a row for each node")
     colours = """(() => { const map = document.getElementById('map'), pen = map.getContext('2d');
@@ -483,7 +440,7 @@ def gossip(browser):
 
 def leader_dies(browser, cluster):
     before = leader(browser)
-    cluster.kill(before)
+    cluster.kill(NUMBERS[before])
     browser.until("the page names another leader", f"cluster.status.leader && cluster.status.leader !== {json.dumps(before)}")
     browser.until("the change is told", f"/Leader {before} → n\\d, term/.test(document.getElementById('events').textContent)")
     browser.until("the dead node is shown as dead", f"rows.get({json.dumps(before)}).line.className === 'dead'")
@@ -492,18 +449,18 @@ def leader_dies(browser, cluster):
 
 
 def own_node_dies(browser, cluster, home):
-    cluster.kill(home)
+    cluster.kill(NUMBERS[home])
     browser.until("the page says so", "!document.getElementById('banner').hidden")
-    browser.until("it has gone to another node", f"!location.origin.endsWith(':{cluster.port + int(home[1:])}')")
+    browser.until("it has gone to another node", f"!location.origin.endsWith(':{cluster.http_port(NUMBERS[home])}')")
     browser.until("it shows the cluster there", "cluster.status !== null && cluster.status.leader !== null")
     browser.until("it remembers what happened", f"/{home}, the node of this page, does not answer/.test(document.getElementById('events').textContent)")
     check(browser.run("location.hash") == "", "the story is not left in the address")
 
 
 def advice(browser, cluster):
-    for name in cluster.processes.keys() - cluster.alive():
-        cluster.start(name)
-    cluster.until("all have their copies", lambda: all(cluster.ask(name, "GET", "/readyz/copies")[0] == 200 for name in cluster.processes))
+    for name in NUMBERS.keys() - cluster.alive():
+        cluster.start(NUMBERS[name])
+    cluster.until("all have their copies", lambda: all(cluster.ask(name, "GET", "/readyz/copies")[0] == 200 for name in NUMBERS))
 
     def holders():
         place = json.loads(cluster.ask("n1", "GET", "/v1/db/3/locate/key")[1])
@@ -511,21 +468,21 @@ def advice(browser, cluster):
         return len(voters) == NODES and not place["learners"] and sorted(place["in_sync"]) == sorted(place["owners"]) and place["owners"]
 
     restarted = cluster.until("database 3 is at its owners", holders)
-    survivor = next(name for name in cluster.processes if name not in restarted)
-    browser.open(cluster.url(survivor))
+    survivor = next(name for name in NUMBERS if name not in restarted)
+    browser.open(cluster.url(NUMBERS[survivor]))
     browser.until("the cluster needs no advice", "cluster.status?.quorum && document.getElementById('advice').hidden")
     for name in restarted:
-        cluster.processes[name].kill()
+        cluster.nodes[NUMBERS[name]].kill()
     for name in restarted:
-        cluster.processes[name].wait()
-        cluster.start(name)
+        cluster.nodes[NUMBERS[name]].wait()
+        cluster.start(NUMBERS[name])
     browser.until("restarted nodes don't count", "document.getElementById('facts').textContent.includes('Nodes2 of 5, 3 restarted')")
     browser.until("it names the cure", "/^jumpgate unsafe-recover --url http/.test(document.querySelector('#advice code')?.textContent)")
     browser.until("it names the database", "/no complete copy.*database[^:]*\\b3\\b/.test(document.querySelector('#advice p').textContent)")
     browser.until("nothing is whole", "/^0 whole.* [1-9]\\d* without a copy$/.test(document.getElementById('map-summary').innerText.replace(/\\s+/g, ' '))")
 
     def says_the_same():
-        said = subprocess.run([cluster.program, "status", "--url", cluster.url(survivor)], capture_output=True, text=True).stdout
+        said = subprocess.run([cluster.program, "status", "--url", cluster.url(NUMBERS[survivor])], capture_output=True, text=True).stdout
         return set(browser.run("[...document.querySelectorAll('#advice p')].map((line) => line.textContent)")) <= set(said.splitlines())
 
     cluster.until("`jumpgate status` has the page's lines", says_the_same)
@@ -606,15 +563,15 @@ def main():
         print("  ok: advice", flush=True)
         if arguments.pictures:
             take(browser, arguments.pictures, "dashboard-advice.png", width=1280, height=800)
-        foreign = browser.hosts - {f"127.0.0.1:{cluster.port + nth}" for nth in range(1, NODES + 1)}
+        foreign = browser.hosts - {f"127.0.0.1:{cluster.http_port(nth)}" for nth in range(1, NODES + 1)}
         check(not foreign, f"the page sent requests to {foreign}")
         check(browser.complaints == [], f"the page logged errors: {browser.complaints}")
     except Failure as failure:
         print(f"the dashboard: {failure}", file=sys.stderr)
         if browser:
             print(f"errors of the page: {sorted(set(browser.complaints))[:5]}", file=sys.stderr)
-            browser.picture(cluster.folder / "failed.png")
-            print(f"a picture: {cluster.folder / 'failed.png'}; logs beside it", file=sys.stderr)
+            browser.picture(cluster.work / "failed.png")
+            print(f"a picture: {cluster.work / 'failed.png'}; logs beside it", file=sys.stderr)
         return 1
     finally:
         if traffic:
@@ -622,7 +579,7 @@ def main():
         if browser:
             browser.close()
         cluster.stop()
-    shutil.rmtree(cluster.folder, ignore_errors=True)
+    shutil.rmtree(cluster.work, ignore_errors=True)
     print(f"The dashboard was looked at in {time.monotonic() - began:.0f} s.")
     return 0
 

@@ -54,7 +54,7 @@ class Client:
 
     def request(self, method, key, body=None):
         """Over HTTP. Returns the version and the body; no version if the key is missing."""
-        self.connection = self.connection or http.client.HTTPConnection("127.0.0.1", self.nodes.first + self.node, timeout=60)
+        self.connection = self.connection or http.client.HTTPConnection("127.0.0.1", self.nodes.http_port(self.node), timeout=60)
         self.connection.request(method, f"/v1/kv/{key}", body)
         response = self.connection.getresponse()
         body = response.read().decode()

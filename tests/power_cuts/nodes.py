@@ -47,10 +47,6 @@ class Nodes(Cluster):
                 kinds.append(kind)
         return kinds
 
-    def start_all(self):
-        for node in self.disks:
-            self.start(node)
-
     def wait_until_ready(self, path="/readyz"):
         for node in self.nodes:
             try:

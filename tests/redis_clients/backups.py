@@ -87,7 +87,7 @@ def check(cluster, space):
 
 
 def url(cluster):
-    return ["--url", ",".join(f"http://127.0.0.1:{cluster.first + node}" for node in cluster.nodes), "--timeout", "60s"]
+    return ["--url", ",".join(cluster.url(node) for node in cluster.nodes), "--timeout", "60s"]
 
 
 def back_up(program, cluster, folder, fault):

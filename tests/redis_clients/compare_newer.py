@@ -199,7 +199,7 @@ def contents(port):
 
 def carry_over(program, redis, work, real, cluster):
     """Fields keep their deadlines and libraries arrive, in both directions."""
-    ours, url, theirs = cluster.standalone_port(1), f"http://127.0.0.1:{cluster.first + 1}", Connection(real.port)
+    ours, url, theirs = cluster.standalone_port(1), cluster.url(1), Connection(real.port)
     empty = lambda port: Connection(port).pipeline([["FLUSHALL"], ["FUNCTION", "FLUSH"]])
     run = lambda *words: subprocess.run([program, *map(str, words), "--url", url], check=True, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL).stdout
     empty(real.port)

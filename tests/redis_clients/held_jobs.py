@@ -30,7 +30,7 @@ def take(cluster, client, node, key):
 
 
 def exported(cluster):
-    command = [cluster.program, "export", "--url", f"http://127.0.0.1:{cluster.first + 1}"]
+    command = [cluster.program, "export", "--url", cluster.url(1)]
     lists = {}
     for line in map(json.loads, subprocess.run(command, check=True, capture_output=True).stdout.splitlines()):
         members = lists.setdefault(line["key"], [])
@@ -60,7 +60,7 @@ def main(program):
             workers = [take(cluster, client, 2, key) for key in ("q", "only")]
             expect(client.ask("DBSIZE").value, b"1")
             expect(exported(cluster), {"q": [JOB, b"second"], "only": [JOB]})
-            command = [program, "export", "--format", "redis", "--url", f"http://127.0.0.1:{cluster.first + 1}"]
+            command = [program, "export", "--format", "redis", "--url", cluster.url(1)]
             expect(subprocess.run(command, check=True, capture_output=True).stdout.count(JOB), 2)
             client.ask("FLUSHDB")
             expect(exported(cluster), {})

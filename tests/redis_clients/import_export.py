@@ -34,7 +34,7 @@ class Stage:
 
     def __init__(self, cluster, server_program, stack):
         self.cluster, self.server_program, self.stack = cluster, server_program, stack
-        self.url = f"http://127.0.0.1:{cluster.first + 1}"
+        self.url = cluster.url(1)
         self.databases, self.main = Connection(cluster.standalone_port(1)), Connection(cluster.redis_port(1))
         self.databases.ask("FLUSHALL")
         self.main.ask("FLUSHALL")

@@ -237,7 +237,7 @@ def main():
         for origin in (f"redis://127.0.0.1:{source.port}", f"{work}/dump.rdb"):
             cluster = Cluster(options.nodes or options.jumpgate, work, has_faults=False)
             try:
-                url = ["--url", f"http://127.0.0.1:{cluster.first + 1}", "--timeout", "60s"]
+                url = ["--url", cluster.url(1), "--timeout", "60s"]
                 told = subprocess.check_output([options.jumpgate, "import", origin, *url], text=True)
                 assert told.startswith(f"imported {options.keys} keys"), told
                 started = time.monotonic()

@@ -1,4 +1,4 @@
-"""Starts a cluster of processes, and a real redis-server. The benchmarks and the drills in tests use it, too."""
+"""Starts a cluster of processes, and a real redis-server. The benchmarks, the drills and the dashboard's test use it, too."""
 
 import contextlib
 import os
@@ -39,7 +39,10 @@ def free_port(count=3):
 
 
 class Cluster:
-    """Nodes of one process each. A cluster for tests without faults is small and patient."""
+    """Nodes of one process each, numbered from 1. A cluster for tests without faults is small and patient.
+
+    A subclass changes the configuration by overriding `settings`, and how a node is started by overriding `command`.
+    """
 
     def __init__(self, program, work, has_faults=True, variables=None, size=3):
         self.program, self.work, self.first, self.size = program, pathlib.Path(work), free_port(size), size
@@ -50,8 +53,7 @@ class Cluster:
         (self.work / "cluster.toml").write_text(settings)
         self.nodes = {}
         try:
-            for node in range(1, size + 1):
-                self.start(node)
+            self.start_all()
             for node in self.nodes:
                 self.wait(node, "/readyz/copies")
         except BaseException:
@@ -69,11 +71,15 @@ class Cluster:
         with open(self.work / f"n{node}.log", "ab") as log:
             self.nodes[node] = subprocess.Popen(self.command(node), stdout=log, stderr=log, env=self.environment)
 
+    def start_all(self):
+        for node in range(1, self.size + 1):
+            self.start(node)
+
     def wait(self, node, path):
         end = time.monotonic() + PATIENCE
         while True:
             try:
-                return urllib.request.urlopen(f"http://127.0.0.1:{self.first + node}{path}", timeout=2).read()
+                return urllib.request.urlopen(self.url(node) + path, timeout=2).read()
             except OSError:
                 if time.monotonic() > end or self.nodes[node].poll() is not None:
                     raise
@@ -87,6 +93,15 @@ class Cluster:
         self.nodes[node].send_signal(signal.SIGSTOP)
         time.sleep(seconds)
         self.nodes[node].send_signal(signal.SIGCONT)
+
+    def url(self, node):
+        return f"http://127.0.0.1:{self.http_port(node)}"
+
+    def http_port(self, node):
+        return self.first + node
+
+    def ftp_port(self, node):
+        return self.first + 20 + node
 
     def redis_port(self, node):
         return self.first + 40 + node

@@ -25,12 +25,6 @@ class Containers(Cluster):
     def command(self, node):
         return self.groups[node].wrap(super().command(node))
 
-    def http_port(self, node):
-        return self.first + node
-
-    def ftp_port(self, node):
-        return self.first + 20 + node
-
     def present(self):
         return [node for node in self.nodes if node != self.absent]
 
