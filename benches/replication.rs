@@ -16,15 +16,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant as WallInstant};
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use jumpgate::config::{Config, Ports};
-use jumpgate::server::{Server, Sockets};
+use jumpgate::config::TimingConfig;
 use jumpgate_gateway::service::Core;
+use jumpgate_testing::cluster::Builder;
+use jumpgate_testing::wait::until;
 use jumpgate_types::api::{Consistency, Key, Operation, Request};
-use jumpgate_types::base::Slot;
 use jumpgate_workloads::trio::{COPIES, Carrier, Trio, VALUE, put};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 const KEYS: usize = 10_000;
@@ -60,41 +59,6 @@ fn one_partition(criterion: &mut Criterion) {
 }
 
 // ---- three nodes -----------------------------------------------------------------------------------------------
-
-/// A cluster in this process.
-struct Cluster {
-    servers: Vec<Server>,
-    leader: Arc<dyn Core>,
-    leader_port: u16,
-}
-
-impl Cluster {
-    /// Starts three nodes, and waits until one of them leads and serves.
-    async fn start() -> Self {
-        let sockets: Vec<Sockets> =
-            (0..COPIES).map(|_| Sockets::bind_loopback(0).expect("free ports are to be had")).collect();
-        let ports: Vec<Ports> = sockets.iter().map(|bound| bound.ports().expect("they are bound")).collect();
-        let config = Config::loopback("bench", &ports);
-        let mut servers = Vec::new();
-        for (slot, sockets) in sockets.into_iter().enumerate() {
-            let server = Server::start(&config, Slot(slot as u8), sockets, Arc::new(|_, _| {}));
-            servers.push(server.expect("nothing is in the way of a loopback node"));
-        }
-        loop {
-            if let Some(at) = servers.iter().position(|server| server.core().health().leader) {
-                let leader = servers[at].core();
-                return Self { servers, leader, leader_port: ports[at].gateway };
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    }
-
-    async fn stop(self) {
-        for server in self.servers {
-            server.stop().await;
-        }
-    }
-}
 
 #[derive(Clone, Copy)]
 enum Kind {
@@ -203,22 +167,24 @@ fn is_complete(answer: &[u8]) -> io::Result<bool> {
 }
 
 fn three_nodes(criterion: &mut Criterion) {
-    let runtime = Runtime::new().expect("a runtime is to be had");
-    let cluster = runtime.block_on(Cluster::start());
+    let cluster = Builder::new("bench", COPIES).timing(TimingConfig::default()).start(|_| {});
+    let runtime = &cluster.runtime;
+    let leader = until("a node leads", || cluster.cores().position(|core| core.health().leader));
+    let core = cluster.core(leader);
     let mut connections: Vec<Connection> = runtime.block_on(async {
         let mut connections = Vec::new();
         for _ in 0..CLIENTS {
-            connections.push(Connection::open(cluster.leader_port).await.expect("the gateway listens"));
+            connections.push(Connection::open(cluster.ports[leader].gateway).await.expect("the gateway listens"));
         }
         connections
     });
     // Store all keys, so that reads find them.
-    runtime.block_on(time_calls(&cluster.leader, Kind::Put, KEYS as u64));
+    runtime.block_on(time_calls(&core, Kind::Put, KEYS as u64));
     let mut group = criterion.benchmark_group("three nodes, in the call");
     group.throughput(Throughput::Elements(1));
     for (name, kind) in [("put", Kind::Put), ("get", Kind::Get)] {
         group.bench_function(name, |bencher| {
-            bencher.iter_custom(|iterations| runtime.block_on(time_calls(&cluster.leader, kind, iterations)));
+            bencher.iter_custom(|iterations| runtime.block_on(time_calls(&core, kind, iterations)));
         });
     }
     group.finish();
@@ -230,8 +196,6 @@ fn three_nodes(criterion: &mut Criterion) {
         });
     }
     group.finish();
-    drop(connections);
-    runtime.block_on(cluster.stop());
 }
 
 fn short() -> Criterion {

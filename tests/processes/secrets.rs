@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use jumpgate::config::TimingConfig;
 use jumpgate_core::node::message::PulseMessage;
 use jumpgate_core::raft::{self, LogPosition};
+use jumpgate_testing::cluster::slow_timing;
 use jumpgate_testing::processes::{Cluster, Scratch, until};
 use jumpgate_types::base::{ClusterId, Generation, Incarnation, LogIndex, NodeId, Slot, Term};
 use jumpgate_types::codec::handshake::{ANSWER_BYTES, Dialer};
@@ -25,12 +25,7 @@ fn prepare(nodes: u16, secrets: &Path) -> Cluster {
     Cluster::prepare(nodes, |config| {
         config.security.secret_file = Some(secrets.to_owned());
         // Long times, so that only the change of secrets could cause an election, not a busy machine.
-        config.timing = TimingConfig {
-            heartbeat: Some(Duration::from_millis(50)),
-            election: Some(Duration::from_millis(3000)),
-            lease: Some(Duration::from_millis(2000)),
-            down: Some(Duration::from_millis(2800)),
-        };
+        config.timing = slow_timing(3000, 2000, 2800);
     })
 }
 

@@ -3,55 +3,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use jumpgate::config::{Config, TimingConfig};
-use jumpgate::server::{Server, Sockets};
-use jumpgate_testing::http::Http;
-use jumpgate_types::base::Slot;
+use jumpgate_testing::cluster::Builder;
+use jumpgate_testing::wait::until;
 
-const PATIENCE: Duration = Duration::from_secs(90);
-
-/// The metrics of a cluster of one node after a few requests.
+/// The metrics of one of two nodes after a few requests.
 fn scraped() -> String {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
-    let nodes: Vec<Sockets> = (0..2).map(|_| Sockets::bind_loopback(0).expect("free ports")).collect();
-    let ports: Vec<_> = nodes.iter().map(|sockets| sockets.ports().expect("they are bound")).collect();
-    let mut config = Config::loopback("metrics", &ports);
-    config.cluster.partitions = 16;
-    // Long times, so that a busy machine causes no failover.
-    config.timing = TimingConfig {
-        heartbeat: Some(Duration::from_millis(50)),
-        election: Some(Duration::from_millis(800)),
-        lease: Some(Duration::from_millis(600)),
-        down: Some(Duration::from_millis(700)),
-    };
-    let servers: Vec<Server> = {
-        let _inside = runtime.enter();
-        let start = |(slot, sockets)| Server::start(&config, Slot(slot as u8), sockets, Arc::new(|_, _| {}));
-        nodes.into_iter().enumerate().map(start).collect::<Result<_, _>>().expect("they start")
-    };
-    let mut client = Http::new(ports[0].gateway);
-    let end = Instant::now() + PATIENCE;
-    while client.ask("GET /readyz", b"").expect("it answers").status != 200 {
-        assert!(Instant::now() < end, "it was not ready in {PATIENCE:?}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    let cluster = Builder::new("metrics", 2).partitions(16).start(|_| {});
+    let mut client = cluster.http(0);
     assert_eq!(client.ask("PUT /v1/kv/a?timeout=30s", b"one").expect("it answers").status, 201);
     assert_eq!(client.ask("GET /v1/kv/b", b"").expect("it answers").status, 404);
-    let page = loop {
+    let page = until("the partitions are whole", || {
         let page = client.ask("GET /metrics", b"").expect("it answers");
         assert_eq!((page.status, page.header("content-type")), (200, "text/plain; version=0.0.4; charset=utf-8"));
         // This node's copies may lag behind.
         let text = String::from_utf8_lossy(&page.body);
-        if text.contains("jumpgate_partitions{state=\"full\"} 16\n") && text.contains("jumpgate_keys 1\n") {
-            break page;
-        }
-        assert!(Instant::now() < end, "the partitions are not whole in {PATIENCE:?}");
-        std::thread::sleep(Duration::from_millis(10));
-    };
-    runtime.block_on(futures_util::future::join_all(servers.into_iter().map(Server::stop)));
+        let is_whole = text.contains("jumpgate_partitions{state=\"full\"} 16\n") && text.contains("jumpgate_keys 1\n");
+        is_whole.then_some(page)
+    });
     String::from_utf8(page.body).expect("it is text")
 }
 

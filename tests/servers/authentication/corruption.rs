@@ -121,7 +121,7 @@ impl Wire {
 
 /// Writes until `enough` writes were acknowledged. Returns the last acknowledged value of each key.
 fn write(cluster: &Cluster, round: usize, enough: usize, known: &mut [usize]) {
-    let mut clients: Vec<_> = (0..NODES).map(|node| cluster.client(node)).collect();
+    let mut clients: Vec<_> = (0..NODES).map(|node| cluster.http(node)).collect();
     let mut acknowledged = 0;
     until(|| {
         let key = acknowledged % known.len();
@@ -140,7 +140,7 @@ fn a_wire_that_flips_bits(test: &str, secrets: Option<&Secrets>) {
     let (wire, mut rng) = (Arc::new(Wire::default()), Rng::new(18));
     let mut cluster = Cluster::prepare_behind(test, |ports| wire.attach(ports, &mut rng));
     (0..NODES).for_each(|node| cluster.start_with(node, secrets.map(|secrets| secrets.of(node))));
-    (0..NODES).for_each(|node| cluster.until_ready(node));
+    cluster.wait_until_ready();
     let mut known = vec![0; 10];
     for (round, (percent, writes)) in [(1, 60), (10, 10)].into_iter().enumerate() {
         wire.chance.store(percent * 10_000, Ordering::Relaxed);
@@ -152,7 +152,7 @@ fn a_wire_that_flips_bits(test: &str, secrets: Option<&Secrets>) {
     write(&cluster, 9, 20, &mut known);
     // No flipped bit was taken for data: every value is the acknowledged one, or that of a later attempt.
     for (key, acknowledged) in known.iter().enumerate() {
-        let read = cluster.client(key % NODES).ask(&format!("GET /v1/kv/k{key}"), b"").expect("it answers");
+        let read = cluster.http(key % NODES).ask(&format!("GET /v1/kv/k{key}"), b"").expect("it answers");
         let value: usize = std::str::from_utf8(&read.body).expect("digits").parse().expect("digits");
         assert!(value >= *acknowledged, "k{key} is {value} after {acknowledged} was acknowledged");
     }

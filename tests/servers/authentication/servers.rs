@@ -3,21 +3,17 @@
 use std::fs;
 use std::io::Read as _;
 use std::net::{TcpStream, UdpSocket};
+use std::ops::Deref;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use jumpgate::config::{Config, Ports, TimingConfig};
-use jumpgate::server::{Server, Sockets};
-use jumpgate_testing::http::Http;
-use jumpgate_types::base::Slot;
-use tokio::runtime::Runtime;
+use jumpgate::config::Ports;
+use jumpgate_testing::cluster::{Builder, InProcess, slow_timing};
+use jumpgate_testing::wait;
 
 pub(super) const NODES: usize = 3;
-/// Longer than a start takes on a busy machine. Reaching it is a failure.
-const PATIENCE: Duration = Duration::from_secs(90);
 pub(super) const OLD: &str = "the old secret, long enough\n";
 const NEW: &str = "the new secret, long enough\n";
 
@@ -53,13 +49,7 @@ impl Drop for Secrets {
 }
 
 /// Three servers, or fewer if a test starts some itself.
-pub(super) struct Cluster {
-    servers: Vec<Option<Server>>,
-    sockets: Vec<Option<Sockets>>,
-    config: Config,
-    ports: Vec<Ports>,
-    runtime: Runtime,
-}
+pub(super) struct Cluster(InProcess);
 
 impl Cluster {
     fn prepare() -> Self {
@@ -68,20 +58,10 @@ impl Cluster {
 
     /// The same with nodes that their peers reach on other ports than those they listen on.
     pub(super) fn prepare_behind(name: &str, place: impl FnMut(&Ports) -> Ports) -> Self {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
-        let sockets: Vec<Sockets> = (0..NODES).map(|_| Sockets::bind_loopback(0).expect("free ports")).collect();
-        let ports: Vec<Ports> = sockets.iter().map(|sockets| sockets.ports().expect("they are bound")).collect();
-        let mut config = Config::loopback(name, &ports.iter().map(place).collect::<Vec<_>>());
-        config.cluster.partitions = 64;
-        // Long times, so that a busy machine causes no failover.
-        config.timing = TimingConfig {
-            heartbeat: Some(Duration::from_millis(50)),
-            election: Some(Duration::from_millis(2000)),
-            lease: Some(Duration::from_millis(1500)),
-            down: Some(Duration::from_millis(1800)),
-        };
-        let sockets = sockets.into_iter().map(Some).collect();
-        Self { servers: (0..NODES).map(|_| None).collect(), sockets, config, ports, runtime }
+        let builder = Builder::new(name, NODES).partitions(64).timing(slow_timing(2000, 1500, 1800));
+        let mut nodes = builder.bind();
+        nodes.config = builder.config(&nodes.ports.iter().map(place).collect::<Vec<_>>());
+        Self(nodes)
     }
 
     fn start(&mut self, node: usize, secrets: &Path) {
@@ -89,35 +69,19 @@ impl Cluster {
     }
 
     pub(super) fn start_with(&mut self, node: usize, secret_file: Option<PathBuf>) {
-        let _inside = self.runtime.enter();
-        let sockets = self.sockets[node].take().expect("it runs already");
-        self.config.security.secret_file = secret_file;
-        let started = Server::start(&self.config, Slot(node as u8), sockets, Arc::new(|_, _| {}));
-        self.servers[node] = Some(started.expect("it starts"));
+        self.0.config.security.secret_file = secret_file;
+        self.0.start_node(node);
     }
 
     fn started(secrets: &Secrets) -> Self {
         let mut cluster = Self::prepare();
         (0..NODES).for_each(|node| cluster.start(node, &secrets.of(node)));
-        (0..NODES).for_each(|node| cluster.until_ready(node));
+        cluster.wait_until_ready();
         cluster
     }
 
-    pub(super) fn until_ready(&self, node: usize) {
-        let mut client = self.client(node);
-        until(|| client.ask("GET /readyz", b"").is_ok_and(|answer| answer.status == 200));
-    }
-
-    fn server(&self, node: usize) -> &Server {
-        self.servers[node].as_ref().expect("it runs")
-    }
-
-    pub(super) fn client(&self, node: usize) -> Http {
-        Http::new(self.ports[node].gateway)
-    }
-
     fn term(&self, node: usize) -> u64 {
-        self.client(node).ask("GET /v1/cluster", b"").expect("it answers").json()["term"].as_u64().expect("a number")
+        self.http(node).ask("GET /v1/cluster", b"").expect("it answers").json()["term"].as_u64().expect("a number")
     }
 
     fn rejections(&self, node: usize, reason: &str) -> u64 {
@@ -126,7 +90,7 @@ impl Cluster {
 
     /// The number of refused messages in the node's metrics.
     pub(super) fn rejected(&self, node: usize, plane: &str, reason: &str) -> u64 {
-        let page = self.client(node).ask("GET /metrics", b"").expect("it answers");
+        let page = self.http(node).ask("GET /metrics", b"").expect("it answers");
         assert_eq!(page.status, 200);
         let text = String::from_utf8(page.body).expect("text");
         let start = format!("jumpgate_rejected_total{{plane=\"{plane}\",reason=\"{reason}\"}} ");
@@ -135,22 +99,17 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        let servers = std::mem::take(&mut self.servers);
-        self.runtime.block_on(async {
-            futures_util::future::join_all(servers.into_iter().flatten().map(Server::stop)).await;
-        });
+impl Deref for Cluster {
+    type Target = InProcess;
+
+    fn deref(&self) -> &InProcess {
+        &self.0
     }
 }
 
 /// Waits until `condition` holds.
 pub(super) fn until(mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
-    while !condition() {
-        assert!(Instant::now() < end, "it did not happen in {PATIENCE:?}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait::until("the condition holds", || condition().then_some(()));
 }
 
 #[test]
@@ -162,7 +121,7 @@ fn a_secret_is_replaced_under_load_without_a_failed_write_or_an_election() {
     let (is_over, written) = (AtomicBool::new(false), AtomicU64::new(0));
     std::thread::scope(|scope| {
         for node in 0..NODES {
-            let (mut client, is_over, written) = (cluster.client(node), &is_over, &written);
+            let (mut client, is_over, written) = (cluster.http(node), &is_over, &written);
             scope.spawn(move || {
                 let mut number = 0;
                 while !is_over.load(Ordering::Relaxed) {
@@ -211,20 +170,20 @@ fn a_node_with_another_secret_cannot_join_and_does_no_harm() {
     until(|| cluster.rejections(0, "bad_code") >= 3 && cluster.rejections(1, "bad_code") >= 3);
     until(|| cluster.rejections(2, "bad_code") >= 3);
     for node in 0..NODES {
-        assert_eq!(cluster.client(node).ask("GET /readyz", b"").expect("it answers").status, 503);
+        assert_eq!(cluster.http(node).ask("GET /readyz", b"").expect("it answers").status, 503);
     }
     // The third node gets the right secret, so now there is a cluster.
     others.write(2, OLD);
-    (0..NODES).for_each(|node| cluster.until_ready(node));
+    cluster.wait_until_ready();
 
     // One node's secret is changed. It is cut off within seconds, and the others continue without it.
     others.write(2, NEW);
     let refused = cluster.rejections(0, "bad_code");
     until(|| cluster.rejections(0, "bad_code") >= refused + 3);
-    let mut client = cluster.client(0);
+    let mut client = cluster.http(0);
     until(|| client.ask("PUT /v1/kv/key", b"value").is_ok_and(|answer| matches!(answer.status, 201 | 204)));
     until(|| {
-        let status = cluster.client(0).ask("GET /v1/cluster", b"").expect("it answers").json();
+        let status = cluster.http(0).ask("GET /v1/cluster", b"").expect("it answers").json();
         status["nodes"][2]["role"] == "dead"
     });
 }

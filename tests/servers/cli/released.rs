@@ -11,21 +11,16 @@
 //! run left at its planned stop. The cluster had merged `merged.ndjson`; its ledger was changed to remember that for long.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
-use jumpgate::config::{Config, Ports, TimingConfig};
-use jumpgate::server::{Server, Sockets};
+use jumpgate::config::Config;
 use jumpgate_testing::bank::redis::{Redis, Reply};
-use jumpgate_testing::http::Http;
-use jumpgate_testing::processes::until_within;
-use jumpgate_types::base::{Level, Slot};
+use jumpgate_testing::cluster::{Builder, InProcess};
+use jumpgate_testing::wait::until;
+use jumpgate_types::base::Level;
 use serde_json::Value;
-use tokio::runtime::Runtime;
 
 use super::{Run, Scratch, program, run_command};
 
-/// Longer than anything here takes on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(90);
 /// The digest of `return 7`, which the clusters of 0.3.0 and 0.4.0 had loaded.
 const LOADED_SCRIPT: &str = "59b6ab2fbe0ee4b25733de0f62e6cda4899ef8e9";
 
@@ -38,13 +33,7 @@ fn released_name(release: &str, name: &str) -> String {
 }
 
 /// Three nodes that end when this value is dropped.
-struct Cluster {
-    servers: Vec<Server>,
-    url: String,
-    gateway_port: u16,
-    standalone_port: u16,
-    runtime: Runtime,
-}
+struct Cluster(InProcess);
 
 impl Cluster {
     fn start(keep: Option<&Path>) -> Self {
@@ -53,47 +42,19 @@ impl Cluster {
 
     /// Nodes that know levels up to `level_max`.
     fn start_with(level_max: Level, change: impl FnOnce(&mut Config)) -> Self {
-        let runtime = Runtime::new().expect("a runtime");
-        let bind = |_| Sockets::bind_loopback(0).and_then(|it| it.with_redis_standalone(0)).expect("free ports");
-        let sockets: Vec<Sockets> = (0..3).map(bind).collect();
-        let standalone_port = sockets[0].redis_standalone_port().expect("it is bound");
-        let ports: Vec<Ports> = sockets.iter().map(|sockets| sockets.ports().expect("they are bound")).collect();
-        let mut config = Config::loopback("released", &ports);
-        config.cluster.partitions = 4;
-        change(&mut config);
-        // Long times, so that a busy machine causes no failover.
-        config.timing = TimingConfig {
-            heartbeat: Some(Duration::from_millis(50)),
-            election: Some(Duration::from_millis(800)),
-            lease: Some(Duration::from_millis(600)),
-            down: Some(Duration::from_millis(700)),
-        };
-        let servers = {
-            let _inside = runtime.enter();
-            let start = |(slot, sockets)| Server::start_at_level(level_max, &config, Slot(slot), sockets);
-            (0..).zip(sockets).map(start).collect::<Result<_, _>>().expect("they start")
-        };
-        let gateway_port = ports[0].gateway;
-        let url = format!("http://127.0.0.1:{gateway_port}");
-        let cluster = Self { servers, url, gateway_port, standalone_port, runtime };
-        let end = Instant::now() + PATIENCE;
-        while cluster.run(&["health"]).code != 0 {
-            assert!(Instant::now() < end, "the cluster isn't ready in {PATIENCE:?}");
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        cluster
+        Self(Builder::new("released", 3).partitions(4).level(level_max).with_redis_standalone().start(change))
     }
 
     fn run(&self, arguments: &[&str]) -> Run {
         let mut command = program(arguments);
-        command.args(["--url", &self.url, "--timeout", "60s"]);
+        command.args(["--url", &self.0.config.nodes[0].advertise, "--timeout", "60s"]);
         run_command(command, b"")
     }
 
     /// The reply at the standalone port.
     fn ask(&self, database: u8, command: &[&str]) -> Reply {
-        let mut redis = Redis::new(self.standalone_port, Some(database));
-        until_within(PATIENCE, &format!("{command:?} is answered"), || redis.ask(command).ok())
+        let mut redis = Redis::new(self.0.redis_standalone_port(0), Some(database));
+        until(&format!("{command:?} is answered"), || redis.ask(command).ok())
     }
 
     /// Checks that the cluster has the records of the released export. Returns them.
@@ -115,7 +76,7 @@ impl Cluster {
 
     fn assert_has_the_records_of_0_3_0(&self) {
         let is_back = || (self.ask(0, &["LLEN", "jobs"]) == Reply::text("2")).then_some(());
-        until_within(PATIENCE, "the held job is in its list", is_back);
+        until("the held job is in its list", is_back);
         self.assert_exports_like("0.3.0");
         assert_eq!(self.run(&["get", "plain"]).code, 0);
         // An export would also find a row at the wrong address.
@@ -136,7 +97,7 @@ impl Cluster {
 
     fn assert_has_the_records_of_0_4_0(&self) {
         self.assert_exports_like("0.4.0");
-        let mut http = Http::new(self.gateway_port);
+        let mut http = self.0.http(0);
         let mut get = |path: &str| http.ask(&format!("GET /v1/{path}"), b"").expect("an answer").body;
         assert_eq!(get("files/docs/notes.txt"), b"an uploaded file\n");
         let bitmap = get("kv/bitmap");
@@ -169,19 +130,12 @@ impl Cluster {
         assert!(merge.code == 0 && merge.text().contains("1 were merged before"), "{merge:?}");
         self.assert_has_the_records_of_0_4_0();
         assert_eq!(self.ask(0, &["EVALSHA", LOADED_SCRIPT, "0"]), Reply::text("7"));
-        let status = until_within(PATIENCE, "the status has the last backup", || {
+        let status = until("the status has the last backup", || {
             let status: Value = serde_json::from_str(self.run(&["status", "--json"]).text()).ok()?;
             status["backup"].is_object().then_some(status)
         });
         assert_eq!(status["backup"]["keys"], 16);
         assert_eq!(status["level"], 4, "no operator has finished the upgrade");
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        let servers = std::mem::take(&mut self.servers);
-        self.runtime.block_on(futures_util::future::join_all(servers.into_iter().map(Server::stop)));
     }
 }
 
@@ -281,7 +235,7 @@ fn a_cluster_continues_with_the_journals_of_0_4_0() {
     let cluster = start_with_journals(&journals);
     cluster.assert_continues_the_cluster_of_0_4_0();
     // The other copies would hide a file that is read only in part. Its node would set it aside.
-    let names = until_within(PATIENCE, "the journals of 0.4.0 are replaced", || {
+    let names = until("the journals of 0.4.0 are replaced", || {
         let files = std::fs::read_dir(journals.folder()).ok()?.flatten();
         let mut names: Vec<_> = files.map(|file| file.file_name().to_string_lossy().into_owned()).collect();
         names.sort();

@@ -142,7 +142,7 @@ fn old_backups_are_deleted_but_not_the_last_before_a_flush_and_every_node_knows_
 
 #[test]
 fn below_level_4_there_is_no_backup_and_no_file() {
-    let (cluster, scratch) = (Cluster::start_at(Some(Level::THIRD), |_| {}), Scratch::new());
+    let (cluster, scratch) = (Cluster::start_at(Level::THIRD, |_| {}), Scratch::new());
     assert_eq!(cluster.run(&["backup", scratch.folder().to_str().expect("it is text")], "").0, 1);
     assert!(files_in(scratch.folder()).is_empty());
     assert_eq!(

@@ -302,7 +302,7 @@ fn a_part_may_come_twice_and_shows_only_with_the_last() {
 
 #[test]
 fn collections_need_level_3() {
-    let cluster = Cluster::start_at(Some(Level::SECOND), |_| {});
+    let cluster = Cluster::start_at(Level::SECOND, |_| {});
     for request in ["GET /v1/members/a", "POST /v1/restore"] {
         assert_eq!(cluster.ask(0, request, b"").json()["type"], "urn:jumpgate:problem:level-too-low");
     }

@@ -47,7 +47,7 @@ impl Cluster {
 
     /// What HTTP can't ask for.
     fn submit(&self, operation: Operation) {
-        let core = self.servers[0].core();
+        let core = self.core(0);
         self.retry(|| self.runtime.block_on(core.submit(Request::new(operation.clone(), 5000)).wait()).ok());
     }
 
@@ -283,7 +283,7 @@ fn an_export_has_every_scope_and_an_import_restores_it() {
 
 #[test]
 fn below_level_3_the_routes_say_what_to_do_and_exports_work() {
-    let cluster = Cluster::start_at(Some(Level::SECOND), |_| {});
+    let cluster = Cluster::start_at(Level::SECOND, |_| {});
     cluster.store(&["kv/a"]);
     for request in ["GET /v1/db/0/kv", "PUT /v1/db/0/kv/a", "POST /v1/binary/batch", "GET /v1/db/0/feed/sse"] {
         let answer = cluster.ask(1, request, b"");

@@ -6,9 +6,8 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jumpgate::config::Replicas;
-use jumpgate::server::{Server, Sockets};
 use jumpgate_testing::resp::Resp;
-use jumpgate_types::base::{Level, Slot};
+use jumpgate_types::base::Level;
 use serde_json::Value;
 use tokio::net::TcpSocket;
 
@@ -56,7 +55,7 @@ fn lists_with_job(export: &str) -> BTreeSet<String> {
 #[test]
 fn an_export_has_the_held_jobs_of_every_key_space() {
     for level in [Level::THIRD, Level::FOURTH, Level::NEWEST] {
-        let cluster = Cluster::start_at(Some(level), |_| {});
+        let cluster = Cluster::start_at(level, |_| {});
         let lists = [(None, "a"), (None, "b"), (None, "c"), (Some(0), "q"), (Some(1), "q"), (Some(15), "r")];
         let _workers = lists.map(|(database, list)| cluster.hold_job(database, list));
         let exported = |more: &[&str]| lists_with_job(&cluster.succeed(&[&["export", "--text"], more].concat(), ""));
@@ -95,10 +94,8 @@ fn held_jobs_are_listed_in_pages_for_all_key_spaces_or_one() {
 
 #[test]
 fn a_database_is_exported_with_its_held_jobs_while_other_partitions_are_lost() {
-    let mut settings = None;
     let mut cluster = Cluster::start(|config| {
         (config.cluster.replicas, config.cluster.min_copies) = (Replicas::Number(1), 1);
-        settings = Some(config.clone());
     });
     // The first three databases have different primaries, and clients talk to the first node.
     let primary =
@@ -106,14 +103,9 @@ fn a_database_is_exported_with_its_held_jobs_while_other_partitions_are_lost() {
     let (left, lost) =
         ((1..3).find(|it| primary(it) != "n3").expect("one of two"), (0..3).find(|it| primary(it) == "n3"));
     let lost = lost.expect("one of three");
-    let last = cluster.servers.pop().expect("three nodes");
-    // Its partitions are lost once it is back without them.
-    cluster.servers.push(cluster.runtime.block_on(async {
-        last.stop().await;
-        let config = settings.expect("the cluster has started");
-        let sockets = cluster.retry(|| Sockets::bind(&config, Slot(2)).ok());
-        Server::start_at_level(Level::NEWEST, &config, Slot(2), sockets).expect("it starts")
-    }));
+    // The third node's partitions are lost once it is back without them.
+    cluster.nodes.stop_nodes(&[2]);
+    cluster.nodes.start_node(2);
     let is_lost = |path: &str| {
         cluster
             .client(0)

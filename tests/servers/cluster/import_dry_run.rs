@@ -56,7 +56,7 @@ fn a_dry_run_refuses_broken_collections_and_what_exceeds_the_limits() {
 
 #[test]
 fn a_dry_run_refuses_what_the_level_lacks() {
-    let cluster = Cluster::start_at(Some(Level::SECOND), |_| {});
+    let cluster = Cluster::start_at(Level::SECOND, |_| {});
     cluster.agrees(&[], &[json!({"key": "a", "text": ""})], 0, "would import 1 keys");
     for line in
         [json!({"key": "a", "db": 0, "text": ""}), json!({"key_base64": "/w==", "text": ""}), set("s", 0, "a", false)]

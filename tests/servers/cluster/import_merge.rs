@@ -156,7 +156,7 @@ fn relative_ttl_revives_a_hash_whose_fields_have_ended() {
 
 #[test]
 fn a_merge_needs_level_4() {
-    let cluster = Cluster::start_at(Some(Level::THIRD), |_| {});
+    let cluster = Cluster::start_at(Level::THIRD, |_| {});
     let lines = json!({"key": "a", "db": 0, "text": "old"}).to_string() + "\n" + &list("q", 0..3);
     for options in [&["--merge"][..], &["--merge", "--dry-run"]] {
         let (code, text) = cluster.import(options, &lines);

@@ -12,71 +12,35 @@ mod long_strings;
 mod restore;
 mod search;
 
+use std::ops::Deref;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use jumpgate::config::{Address, Config, Ports, TimingConfig};
+use jumpgate::config::Config;
 use jumpgate::server::{Server, Sockets};
+use jumpgate_testing::cluster::{Builder, InProcess};
 use jumpgate_testing::http::{Answer, Http};
+use jumpgate_testing::wait::{PATIENCE, until};
 use jumpgate_types::base::{Level, Slot};
-use tokio::runtime::Runtime;
 
 const NODES: usize = 3;
-/// Longer than a start takes on a busy machine. Reaching it is a failure.
-const PATIENCE: Duration = Duration::from_secs(90);
 
-/// A cluster that ends when this value is dropped.
+/// Three nodes, with the requests that these tests send.
 struct Cluster {
-    servers: Vec<Server>,
-    ports: Vec<Ports>,
-    /// Those of the first node: for the main key space, and for databases.
+    nodes: InProcess,
+    /// The first node's ports: for the main key space, and for databases.
     redis_ports: [u16; 2],
-    runtime: Runtime,
 }
 
 impl Cluster {
     fn start(change: impl FnOnce(&mut Config)) -> Self {
-        Self::start_at(None, change)
+        Self::start_at(Level::NEWEST, change)
     }
 
     /// Its nodes know no higher level than `level`.
-    fn start_at(level: Option<Level>, change: impl FnOnce(&mut Config)) -> Self {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
-        let bind = || Sockets::bind_loopback(0).and_then(|sockets| sockets.with_redis(0)?.with_redis_standalone(0));
-        let sockets: Vec<Sockets> = (0..NODES).map(|_| bind().expect("free ports")).collect();
-        let ports: Vec<Ports> = sockets.iter().map(|sockets| sockets.ports().expect("they are bound")).collect();
-        let mut config = Config::loopback("cluster", &ports);
-        for (node, sockets) in config.nodes.iter_mut().zip(&sockets) {
-            let address = |port| Address { host: "127.0.0.1".to_owned(), port };
-            (node.redis, node.redis_standalone) =
-                (sockets.redis_port().map(address), sockets.redis_standalone_port().map(address));
-        }
-        let redis_ports =
-            [sockets[0].redis_port(), sockets[0].redis_standalone_port()].map(|port| port.expect("it is bound"));
-        config.cluster.partitions = 64;
-        // Long times, so that a busy machine causes no failover.
-        config.timing = TimingConfig {
-            heartbeat: Some(Duration::from_millis(50)),
-            election: Some(Duration::from_millis(800)),
-            lease: Some(Duration::from_millis(600)),
-            down: Some(Duration::from_millis(700)),
-        };
-        change(&mut config);
-        let servers = {
-            let _inside = runtime.enter();
-            let start = |(slot, sockets)| match level {
-                Some(level) => Server::start_at_level(level, &config, Slot(slot as u8), sockets),
-                None => Server::start(&config, Slot(slot as u8), sockets, Arc::new(|_, _| {})),
-            };
-            let started: Result<Vec<Server>, _> = sockets.into_iter().enumerate().map(start).collect();
-            started.expect("they start")
-        };
-        let cluster = Self { servers, ports, redis_ports, runtime };
-        for node in 0..NODES {
-            let mut client = cluster.client(node);
-            cluster.retry(|| client.ask("GET /readyz", b"").ok().filter(|answer| answer.status == 200));
-        }
-        cluster
+    fn start_at(level: Level, change: impl FnOnce(&mut Config)) -> Self {
+        let builder = Builder::new("cluster", NODES).partitions(64).level(level);
+        let nodes = builder.with_redis().with_redis_standalone().start(change);
+        Self { redis_ports: [nodes.redis_port(0), nodes.redis_standalone_port(0)], nodes }
     }
 
     fn new() -> Self {
@@ -84,19 +48,12 @@ impl Cluster {
     }
 
     fn client(&self, node: usize) -> Http {
-        Http::new(self.ports[node % NODES].gateway)
+        self.http(node % NODES)
     }
 
     /// Repeats `attempt` until it returns something.
-    fn retry<T>(&self, mut attempt: impl FnMut() -> Option<T>) -> T {
-        let end = Instant::now() + PATIENCE;
-        loop {
-            if let Some(found) = attempt() {
-                return found;
-            }
-            assert!(Instant::now() < end, "it did not happen in {PATIENCE:?}");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+    fn retry<T>(&self, attempt: impl FnMut() -> Option<T>) -> T {
+        until("an attempt succeeds", attempt)
     }
 
     /// Sends a request to `node`. If the node can't serve it now and nothing has happened, it is sent again.
@@ -110,12 +67,11 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        let servers = std::mem::take(&mut self.servers);
-        self.runtime.block_on(async {
-            futures_util::future::join_all(servers.into_iter().map(Server::stop)).await;
-        });
+impl Deref for Cluster {
+    type Target = InProcess;
+
+    fn deref(&self) -> &InProcess {
+        &self.nodes
     }
 }
 

@@ -37,7 +37,7 @@ impl Cluster {
 #[test]
 fn a_search_gives_each_match_once_at_every_level() {
     for level in [Level::FIRST, Level::NEWEST] {
-        let cluster = Cluster::start_at(Some(level), |_| {});
+        let cluster = Cluster::start_at(level, |_| {});
         let keys = ["a*b", "cart:7", "session:1", "session:7", "session:77", "user:7", "user:8"].map(str::to_owned);
         cluster.fill("/v1", &keys);
         assert_eq!(cluster.ask(0, "PUT /v1/kv/%F4%8F%BF%BFinternal:7", b"").status, 201);

@@ -277,7 +277,7 @@ fn a_random_name_is_told() {
 #[test]
 fn a_session_of_filezilla_gets_what_it_expects() {
     let cluster = Cluster::start(1, |_| {});
-    let mut ftp = Ftp::connect(cluster.ftp[0]);
+    let mut ftp = Ftp::connect(cluster.ftp_port(0));
     let upload = [("CWD /site", 250), ("PWD", 257), ("TYPE I", 200)];
     for (command, code) in [
         ("AUTH TLS", 502),

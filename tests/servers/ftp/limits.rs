@@ -11,7 +11,7 @@ use super::{Cluster, Ftp, PATIENCE};
 fn a_line_without_an_end_ends_the_session() {
     let cluster = Cluster::start(1, |_| {});
     for has_login in [false, true] {
-        let mut ftp = if has_login { cluster.ftp(0) } else { Ftp::connect(cluster.ftp[0]) };
+        let mut ftp = if has_login { cluster.ftp(0) } else { Ftp::connect(cluster.ftp_port(0)) };
         // Any number of commands is fine.
         for _ in 0..100 {
             ftp.send("NOOP\r\n".repeat(20).as_bytes());
@@ -40,7 +40,7 @@ fn a_line_without_an_end_ends_the_session() {
 fn there_are_as_many_sessions_as_the_configuration_allows() {
     let cluster = Cluster::start(1, |config| config.limits.connections = 3);
     let mut sessions: Vec<Ftp> = (0..3).map(|_| cluster.ftp(0)).collect();
-    let mut refused = Ftp::new(super::stream(cluster.ftp[0]));
+    let mut refused = Ftp::new(super::stream(cluster.ftp_port(0)));
     assert_eq!(refused.reply().expect("a reply").0, 421);
     assert!(refused.reply().is_err(), "and that was the last");
     for session in &mut sessions {
@@ -49,7 +49,7 @@ fn there_are_as_many_sessions_as_the_configuration_allows() {
     // An ended session makes room. The node learns of its end a moment later.
     assert_eq!(sessions.pop().expect("three").ask("QUIT").0, 221);
     let end = std::time::Instant::now() + PATIENCE;
-    while Ftp::new(super::stream(cluster.ftp[0])).reply().expect("a reply").0 != 220 {
+    while Ftp::new(super::stream(cluster.ftp_port(0))).reply().expect("a reply").0 != 220 {
         assert!(std::time::Instant::now() < end, "no session is accepted");
     }
 }

@@ -13,81 +13,36 @@ mod secured;
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use jumpgate::config::{Config, Ports, TimingConfig};
-use jumpgate::server::{Server, Sockets};
+use jumpgate::config::Config;
 use jumpgate_gateway::access::{self, Role};
 use jumpgate_gateway::files::CHUNK_BYTES;
+use jumpgate_testing::cluster::{Builder, InProcess};
 use jumpgate_testing::feed::Viewer;
-use jumpgate_testing::http::{Answer, Http};
+use jumpgate_testing::http::Answer;
 use jumpgate_testing::scratch::Scratch;
-use jumpgate_types::base::Slot;
-use tokio::runtime::Runtime;
+use jumpgate_testing::wait::PATIENCE;
 
-/// Longer than anything here takes on a busy machine. Reaching it is a failure.
-const PATIENCE: Duration = Duration::from_secs(90);
-
-/// A cluster that ends when this value is dropped.
-struct Cluster {
-    servers: Vec<Server>,
-    ports: Vec<Ports>,
-    ftp: Vec<u16>,
-    runtime: Runtime,
-}
+/// Nodes that serve FTP.
+struct Cluster(InProcess);
 
 impl Cluster {
     fn start(nodes: usize, change: impl FnOnce(&mut Config)) -> Self {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
-        let bind = |_| Sockets::bind_loopback(0).and_then(|sockets| sockets.with_ftp(0)).expect("free ports");
-        let sockets: Vec<Sockets> = (0..nodes).map(bind).collect();
-        let ports: Vec<Ports> = sockets.iter().map(|sockets| sockets.ports().expect("they are bound")).collect();
-        let ftp = sockets.iter().map(|sockets| sockets.ftp_port().expect("it is bound")).collect();
-        let mut config = Config::loopback("ftp", &ports);
-        config.cluster.partitions = 64;
-        // Long times, so that a busy machine causes no failover.
-        config.timing = TimingConfig {
-            heartbeat: Some(Duration::from_millis(50)),
-            election: Some(Duration::from_millis(800)),
-            lease: Some(Duration::from_millis(600)),
-            down: Some(Duration::from_millis(700)),
-        };
-        change(&mut config);
-        let servers = {
-            let _inside = runtime.enter();
-            let start = |(slot, sockets)| Server::start(&config, Slot(slot as u8), sockets, Arc::new(|_, _| {}));
-            let started: Result<Vec<Server>, _> = sockets.into_iter().enumerate().map(start).collect();
-            started.expect("they start")
-        };
-        let cluster = Self { servers, ports, ftp, runtime };
-        for node in 0..if config.speaks_http() { nodes } else { 0 } {
-            let mut client = Http::new(cluster.ports[node].gateway);
-            let end = Instant::now() + PATIENCE;
-            while !client.ask("GET /readyz", b"").is_ok_and(|answer| answer.status == 200) {
-                assert!(Instant::now() < end, "node {node} isn't ready in {PATIENCE:?}");
-                std::thread::sleep(Duration::from_millis(5));
-            }
-        }
-        cluster
+        Self(Builder::new("ftp", nodes).partitions(64).with_ftp().start(change))
     }
 
     fn http(&self, node: usize, head: &str, body: &[u8]) -> Answer {
-        Http::new(self.ports[node].gateway).ask(head, body).expect("a node of this process answers")
+        self.0.http(node).ask(head, body).expect("a node of this process answers")
+    }
+
+    fn ftp_port(&self, node: usize) -> u16 {
+        self.0.ftp_ports[node]
     }
 
     /// A session after its login.
     fn ftp(&self, node: usize) -> Ftp {
-        Ftp::log_in(self.ftp[node])
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        let servers = std::mem::take(&mut self.servers);
-        self.runtime.block_on(async {
-            futures_util::future::join_all(servers.into_iter().map(Server::stop)).await;
-        });
+        Ftp::log_in(self.ftp_port(node))
     }
 }
 
@@ -277,7 +232,7 @@ fn ftp_and_http_show_one_tree_at_every_node() {
 #[test]
 fn commands_out_of_order_and_odd_names_get_a_reply_and_nothing_else() {
     let cluster = Cluster::start(1, |_| {});
-    let mut stranger = Ftp::connect(cluster.ftp[0]);
+    let mut stranger = Ftp::connect(cluster.ftp_port(0));
     for command in ["STOR a", "DELE a", "LIST", "PASV", "MKD a", "RNTO a", "CWD /"] {
         assert_eq!(stranger.ask(command).0, 530, "{command} before a login");
     }
@@ -331,7 +286,7 @@ fn commands_out_of_order_and_odd_names_get_a_reply_and_nothing_else() {
 #[test]
 fn the_feed_shows_changes_made_over_ftp() {
     let cluster = Cluster::start(3, |_| {});
-    let mut viewer = Viewer::open(cluster.ports[2].gateway, "?prefix=files/&values=true").expect("the feed is there");
+    let mut viewer = Viewer::open(cluster.0.ports[2].gateway, "?prefix=files/&values=true").expect("the feed is there");
     let mut ftp = cluster.ftp(0);
     assert_eq!(ftp.give("STOR docs/a.txt", b"hello"), 226);
     let event = viewer.next_event();
@@ -350,7 +305,7 @@ fn clients_that_send_before_the_greeting_are_disconnected() {
     let cluster = Cluster::start(1, |_| {});
     assert_eq!(cluster.http(0, "PUT /v1/files/a", b"stays").status, 201);
     // A request that a web page can make a browser send.
-    let mut browser = TcpStream::connect(("127.0.0.1", cluster.ftp[0])).expect("it listens");
+    let mut browser = TcpStream::connect(("127.0.0.1", cluster.ftp_port(0))).expect("it listens");
     browser.set_read_timeout(Some(PATIENCE)).expect("a timeout");
     let lines = b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nUSER a\r\nPASS a\r\nDELE a\r\n";
     browser.write_all(lines).expect("it is connected");
@@ -370,7 +325,7 @@ fn an_upload_whose_token_is_taken_back_meanwhile_is_refused() {
     std::fs::set_permissions(&tokens, std::fs::Permissions::from_mode(0o600)).expect("a mode");
     let cluster = Cluster::start(1, |config| config.security.tokens_file = Some(tokens.clone()));
     let login = |password: &str| {
-        let mut ftp = Ftp::connect(cluster.ftp[0]);
+        let mut ftp = Ftp::connect(cluster.ftp_port(0));
         assert_eq!(ftp.ask("USER anybody").0, 331);
         let code = ftp.ask(&format!("PASS {password}")).0;
         (ftp, code)
@@ -404,7 +359,7 @@ fn a_token_is_the_password() {
     std::fs::set_permissions(&tokens, std::fs::Permissions::from_mode(0o600)).expect("a mode");
     let cluster = Cluster::start(1, |config| config.security.tokens_file = Some(tokens));
     let login = |password: &str| {
-        let mut ftp = Ftp::connect(cluster.ftp[0]);
+        let mut ftp = Ftp::connect(cluster.ftp_port(0));
         assert_eq!(ftp.ask("USER anybody").0, 331);
         let code = ftp.ask(&format!("PASS {password}")).0;
         (ftp, code)
@@ -440,10 +395,7 @@ fn without_a_leader_a_client_is_told_to_try_again() {
     let mut cluster = Cluster::start(3, |_| {});
     let mut ftp = cluster.ftp(0);
     assert_eq!(ftp.give("STOR a", b"before"), 226);
-    let others = cluster.servers.drain(1..).collect::<Vec<_>>();
-    cluster.runtime.block_on(async {
-        futures_util::future::join_all(others.into_iter().map(Server::stop)).await;
-    });
+    cluster.0.stop_nodes(&[1, 2]);
     // Each of these retries for a while before it fails, so all run at the same time.
     let acts: [fn(&mut Ftp) -> u16; 6] = [
         |ftp| ftp.ask("MKD b").0,

@@ -60,7 +60,7 @@ impl Made {
 fn commands_and_files_go_through_tls() {
     let made = Made::new();
     let cluster = made.cluster(true);
-    let mut ftp = made.connect(cluster.ftp[0]).logged_in();
+    let mut ftp = made.connect(cluster.ftp_port(0)).logged_in();
     assert_eq!(ftp.ask("PBSZ 0").0, 200);
     assert_eq!(ftp.ask("PROT P").0, 200);
     let whole = bytes(200_000);
@@ -87,11 +87,11 @@ fn commands_and_files_go_through_tls() {
 fn a_session_ends_with_close_notify() {
     let made = Made::new();
     let cluster = made.cluster(true);
-    let mut ftp = made.connect(cluster.ftp[0]).logged_in();
+    let mut ftp = made.connect(cluster.ftp_port(0)).logged_in();
     assert_eq!(ftp.ask("QUIT").0, 221);
     ftp.control.read_to_end(&mut Vec::new()).expect("TLS is closed after QUIT");
 
-    let mut ftp = made.connect(cluster.ftp[0]).logged_in();
+    let mut ftp = made.connect(cluster.ftp_port(0)).logged_in();
     drop(cluster);
     assert_eq!(ftp.reply().expect("a reply").0, 421);
     ftp.control.read_to_end(&mut Vec::new()).expect("TLS is closed when the node stops");
@@ -102,7 +102,7 @@ fn a_session_ends_with_close_notify() {
 fn an_upload_ends_with_the_last_word_of_both_sides() {
     let made = Made::new();
     let cluster = made.cluster(true);
-    let mut ftp = made.connect(cluster.ftp[0]).logged_in();
+    let mut ftp = made.connect(cluster.ftp_port(0)).logged_in();
     assert_eq!((ftp.ask("PBSZ 0").0, ftp.ask("PROT P").0), (200, 200));
     for nth in 0..3 {
         let mut data = made.secure(ftp.passive());
@@ -121,7 +121,7 @@ fn an_upload_ends_with_the_last_word_of_both_sides() {
 fn data_connections_resume_the_session_of_tls_1_3() {
     let made = Made::new();
     let cluster = made.cluster(true);
-    let mut ftp = made.connect(cluster.ftp[0]).logged_in();
+    let mut ftp = made.connect(cluster.ftp_port(0)).logged_in();
     assert_eq!((ftp.ask("PBSZ 0").0, ftp.ask("PROT P").0), (200, 200));
     let mut data = made.secure(ftp.passive());
     ftp.send(b"NLST\r\n");
@@ -136,12 +136,12 @@ fn data_connections_resume_the_session_of_tls_1_3() {
 fn tokens_are_refused_without_tls_if_plain_http_is_off() {
     let made = Made::new();
     let cluster = made.cluster(false);
-    let mut plain = Ftp::connect(cluster.ftp[0]);
+    let mut plain = Ftp::connect(cluster.ftp_port(0));
     for command in ["USER anybody", "PASS anything", "LIST"] {
         let (code, text) = plain.ask(command);
         assert!(code == 534 || code == 530, "{command}: {text}");
     }
-    let mut ftp = made.connect(cluster.ftp[0]).logged_in();
+    let mut ftp = made.connect(cluster.ftp_port(0)).logged_in();
     assert_eq!(ftp.ask("MKD made").0, 257);
     // Without PROT P, a data connection is opened but carries nothing.
     let (code, text) = ftp.ask("PASV");
@@ -151,7 +151,7 @@ fn tokens_are_refused_without_tls_if_plain_http_is_off() {
     let mut bytes = Vec::new();
     let _ = data.read_to_end(&mut bytes);
     assert_eq!(bytes, b"");
-    let mut ftp = made.connect(cluster.ftp[0]).logged_in();
+    let mut ftp = made.connect(cluster.ftp_port(0)).logged_in();
     let mut data = ftp.passive();
     ftp.send(b"STOR a\r\n");
     let _ = data.write_all(b"plain");
@@ -166,6 +166,6 @@ pub(super) fn is_late(error: &std::io::Error) -> bool {
 #[test]
 fn without_a_certificate_tls_is_refused() {
     let cluster = Cluster::start(1, |_| {});
-    let (code, text) = Ftp::connect(cluster.ftp[0]).ask("AUTH TLS");
+    let (code, text) = Ftp::connect(cluster.ftp_port(0)).ask("AUTH TLS");
     assert!((500..600).contains(&code), "{text}");
 }

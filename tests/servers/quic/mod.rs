@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use dialer::{Dialer, Shown};
-use jumpgate::config::{TimingConfig, Transport};
+use jumpgate::config::Transport;
+use jumpgate_testing::cluster::slow_timing;
 use jumpgate_testing::processes::{Cluster, Scratch, contents, program, until};
 use jumpgate_types::base::{ClusterId, Generation, Incarnation, NodeId, Slot};
 use jumpgate_types::codec::{Envelope, NameHash, Payload, frame};
@@ -25,12 +25,7 @@ fn prepare(nodes: u16, folder: &Path) -> Cluster {
         config.stream.key = Some(folder.join("node-{node}.key"));
         config.stream.authority = Some(folder.join("authority.pem"));
         // Long times, so that only the certificates could cause an election, not a busy machine.
-        config.timing = TimingConfig {
-            heartbeat: Some(Duration::from_millis(50)),
-            election: Some(Duration::from_millis(3000)),
-            lease: Some(Duration::from_millis(2000)),
-            down: Some(Duration::from_millis(2800)),
-        };
+        config.timing = slow_timing(3000, 2000, 2800);
     });
     make_certificates(&cluster, folder, &[]);
     cluster

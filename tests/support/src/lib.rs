@@ -1,8 +1,9 @@
-//! What the test programs and `tools/faults` share: clients, clusters of real processes, and bad networks.
+//! What the test programs and `tools/faults` share: clients, clusters, and bad networks.
 
 #![allow(missing_docs, reason = "only tests use it, and its names say enough")]
 
 pub mod bank;
+pub mod cluster;
 pub mod feed;
 pub mod history;
 pub mod http;
@@ -15,4 +16,5 @@ pub mod relay;
 pub mod resp;
 pub mod scratch;
 pub mod statistics;
+pub mod wait;
 pub mod weather;

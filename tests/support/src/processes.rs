@@ -10,37 +10,18 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use jumpgate::config::{Address, Config, Ports, TimingConfig};
+use jumpgate::config::{Address, Config, Ports};
 use jumpgate::harness::{self, Signal};
 use jumpgate_types::api::{ClusterStatus, Role};
 
+use crate::cluster::{Builder, slow_timing};
 use crate::http::Http;
 pub use crate::scratch::Scratch;
+pub use crate::wait::{until, until_within};
 
-/// Longer than anything here takes on a busy machine. Reaching it is a failure.
-const TIMEOUT: Duration = Duration::from_secs(90);
-/// The pause between two attempts.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The partitions of a test's cluster: enough for every node to lead many, and few enough for ten clusters on two
 /// cores.
 const PARTITIONS: u16 = 256;
-
-/// Repeats `attempt` until it returns something.
-pub fn until<T>(what: &str, attempt: impl FnMut() -> Option<T>) -> T {
-    until_within(TIMEOUT, what, attempt)
-}
-
-/// The same for something that takes longer than a test.
-pub fn until_within<T>(timeout: Duration, what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
-    let end = Instant::now() + timeout;
-    loop {
-        if let Some(found) = attempt() {
-            return found;
-        }
-        assert!(Instant::now() < end, "after {timeout:?} it had not happened: {what}");
-        std::thread::sleep(POLL_INTERVAL);
-    }
-}
 
 /// Ports that no other program uses while this value exists.
 ///
@@ -251,15 +232,8 @@ impl Cluster {
     /// Writes the configuration without starting a node.
     pub fn prepare(nodes: u16, change: impl FnOnce(&mut Config)) -> Self {
         let ports = PortBlock::claim();
-        let mut config = Config::loopback("processes", &ports.of_nodes(nodes));
-        config.cluster.partitions = PARTITIONS;
-        // Long times, so that a busy machine causes no failover.
-        config.timing = TimingConfig {
-            heartbeat: Some(Duration::from_millis(50)),
-            election: Some(Duration::from_millis(500)),
-            lease: Some(Duration::from_millis(400)),
-            down: Some(Duration::from_millis(450)),
-        };
+        let builder = Builder::new("processes", nodes.into()).partitions(PARTITIONS).timing(slow_timing(500, 400, 450));
+        let mut config = builder.config(&ports.of_nodes(nodes));
         change(&mut config);
         let scratch = Scratch::new();
         fs::write(scratch.file("cluster.toml"), config.to_toml()).expect("a file");
