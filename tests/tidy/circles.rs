@@ -15,10 +15,8 @@ pub(crate) type KnownCircle = (&'static str, &'static str, &'static str);
 pub(crate) const KNOWN_CIRCLES: &[KnownCircle] = &[
     ("crates/collections/src", "collection expiring_fields hash long_string members stream",
         "`Collection` is the one form of all types, and each type's file adds its encoding to it"),
-    ("crates/core/src/node/shard", "eviction memory",
-        "the check of memory evicts, and eviction counts keys as that check does"),
-    ("crates/core/src/replica", "collections peer_copies primary runs salvage verify writes",
-        "the primary's state has a part from each file, and each file has methods that use that state"),
+    ("crates/core/src/replica", "peer_copies verify",
+        "a peer's state includes its comparison, which reads the state of the peer's stream"),
     ("crates/gateway/src/redis", "connection execution inspection pubsub sentinel",
         "the executor owns the other parts' state, and they use its time slices and the connections' listener"),
     ("crates/gateway/src/redis/execution", "blocking executor functions gateway_execution local_draft pipeline scripts settlements",

@@ -128,11 +128,13 @@ use jumpgate_types::base::{
 pub(crate) use message::level_of;
 pub use message::{AttachId, Check, Finding, Fingerprint, Message, ScannedRecord};
 use ordered::Ordered;
+pub use ordered::RunClock;
+use peer_copies::ScanAck;
 pub use peer_copies::{CHUNK_COSTS, ScanPermit, ScanWaits};
-use primary::{Ack, Primary, ScanAck};
+use primary::{Ack, Primary};
 use reserve::{Newer, Reconciliation, Reserve, Wanted};
 pub use ring::{Ring, RingEntry, Stamp};
-pub use runs::{FinishedRun, ReadView, Reads, RunClock};
+pub use runs::{FinishedRun, ReadView, Reads};
 use tap::Tap;
 pub use tap::{Change, ImagePart};
 use thiserror::Error;

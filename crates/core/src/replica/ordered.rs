@@ -19,6 +19,24 @@ use crate::store::{Effect, IdempotentWrite, Record, Remembered, Stored, Table};
 /// each gateway first. Any further holds belong to pops that are being answered.
 const FLUSHED_HOLDS_MAX: usize = 256;
 
+/// The time of a run, which stands still.
+#[derive(Clone, Copy, Debug)]
+pub struct RunClock {
+    /// On the node's own clock.
+    pub now: Instant,
+    /// The time of day.
+    pub unix_micros: u64,
+}
+
+impl RunClock {
+    /// The moment from which times to live count: the end of the current millisecond of the time of day. So a key that
+    /// is set to expire at some millisecond always reports that millisecond, and no change of its value moves the
+    /// expiry.
+    pub(super) const fn base(self) -> Instant {
+        Instant((self.now.0 / 1000 + 999 - self.unix_micros % 1000) * 1000 + 999)
+    }
+}
+
 /// A table, overlaid with the uncommitted effects of its primary. On any other copy it shows only the table.
 #[derive(Clone, Copy)]
 pub(super) struct Ordered<'a> {

@@ -14,8 +14,7 @@ use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{Version, limits};
 
 use super::Replica;
-use super::ordered::Decided;
-use super::runs::RunClock;
+use super::ordered::{Decided, RunClock};
 use crate::store::Effect;
 
 impl Replica {

@@ -10,7 +10,6 @@ use jumpgate_types::base::{
 };
 
 use super::message::{AttachId, Message, ScannedRecord};
-use super::primary::ScanAck;
 use super::scan_window::ScanWindow;
 use super::tail::Tail;
 use super::verify::Verifying;
@@ -39,6 +38,15 @@ const LONG_ACK_WITHIN: Duration = Duration::from_secs(5);
 const EFFECTS_USUAL: u64 = 256;
 /// A scan that waits for a permit tries again after this time, even if no permit was announced.
 const WAITS_AT_MOST: Duration = Duration::from_secs(1);
+
+/// The fields of [`Message::ScanAck`].
+pub(super) struct ScanAck {
+    pub epoch: Epoch,
+    pub attach: AttachId,
+    pub heard: ChangeNumber,
+    pub after: Option<Key>,
+    pub done: bool,
+}
 
 /// Another copy, as the primary of an epoch sees it.
 ///

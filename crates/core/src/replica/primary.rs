@@ -28,7 +28,7 @@ use jumpgate_types::base::{
     Instant, Level, NodeId, PartitionId, PartitionRecord, Position, RequestId, Seq, Slot, SlotSet, Version, limits,
 };
 
-pub(super) use self::acks::{Ack, ScanAck};
+pub(super) use self::acks::Ack;
 pub(super) use self::answers::Answer;
 use self::answers::WaitingAnswers;
 use self::handback::Handback;

@@ -22,7 +22,7 @@ use jumpgate_types::base::{Instant, RequestId, Version, limits};
 use jumpgate_types::redis::{Attempt, Run, RunReplies};
 
 use super::collections::plan_rows;
-use super::ordered::{Current, Decided};
+use super::ordered::{Current, Decided, RunClock};
 use super::packed_runs::plan_pieces;
 use super::pending::newest_rows;
 use super::primary::Answer;
@@ -39,24 +39,6 @@ const EXPIRED_MAX: usize = 2048;
 const DEGRADED_ROWS_MAX: usize = 8192;
 /// A page of keys ends after this many bytes.
 const PAGE_BYTES_MAX: usize = 1 << 20;
-
-/// The time of a run, which stands still.
-#[derive(Clone, Copy, Debug)]
-pub struct RunClock {
-    /// On the node's own clock.
-    pub now: Instant,
-    /// The time of day.
-    pub unix_micros: u64,
-}
-
-impl RunClock {
-    /// The moment from which times to live count: the end of the current millisecond of the time of day. So a key that
-    /// is set to expire at some millisecond always reports that millisecond, and no change of its value moves the
-    /// expiry.
-    pub(super) const fn base(self) -> Instant {
-        Instant((self.now.0 / 1000 + 999 - self.unix_micros % 1000) * 1000 + 999)
-    }
-}
 
 /// Which data a draft sees. Only a draft with the view `Ordered` may change anything, or go on after the shard's lock
 /// was released.

@@ -17,7 +17,7 @@ use jumpgate_types::base::Version;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::index::Index;
-use super::table::Parts;
+use super::record::Parts;
 use super::walk::{Step, prefetched};
 use super::{Record, Stored};
 

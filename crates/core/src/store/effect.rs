@@ -7,7 +7,7 @@ use bincode::{Decode, Encode};
 use jumpgate_collections::RowChanges;
 use jumpgate_commands::packed::{Change, Pack};
 use jumpgate_types::api::{CollectionId, CollectionKind, ContentType, Done, Idempotency, IdempotencyKey, Key};
-use jumpgate_types::base::{Blob, Level, Version};
+use jumpgate_types::base::{Blob, Instant, Level, Version};
 use jumpgate_types::redis::Publication;
 
 use super::StoredRun;
@@ -312,6 +312,26 @@ impl Effect {
             Self::Packed { age_ms, .. } => *age_ms = age_ms.saturating_add(ms),
             _ => {}
         }
+    }
+}
+
+/// A dedup entry on its way to another copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Aged {
+    /// The write.
+    pub done: Remembered,
+    /// Milliseconds since its effect reached the sender.
+    pub age_ms: u64,
+}
+
+impl Aged {
+    /// The key that stands for this entry in a scan, if a gateway has made its idempotency key.
+    pub(crate) fn place(&self) -> Option<Key> {
+        self.done.marked.once.gateway_and_number().map(|(gateway, number)| Key::of_gateway_write(gateway, number))
+    }
+
+    pub(super) fn of(now: Instant, (arrived, done): (Instant, Remembered)) -> Self {
+        Self { done, age_ms: u64::try_from(now.since(arrived).as_millis()).unwrap_or(u64::MAX) }
     }
 }
 

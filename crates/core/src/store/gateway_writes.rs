@@ -12,8 +12,7 @@ use std::time::Duration;
 use jumpgate_types::api::{Done, Idempotency};
 use jumpgate_types::base::{Instant, Version, shrink_if_sparse};
 
-use super::effect::{IdempotentWrite, Remembered};
-use super::recent::Aged;
+use super::effect::{Aged, IdempotentWrite, Remembered};
 
 /// How long a write is remembered: twice as long as gateways retry a command.
 const KEPT_FOR: Duration = Duration::from_secs(3);

@@ -10,7 +10,8 @@
 //! | file | contents |
 //! |---|---|
 //! | `effect` | [`Effect`]: one decided change, as it is replicated |
-//! | `table` | [`Table`] and [`Record`] |
+//! | `table` | [`Table`] |
+//! | `record` | [`Record`]: a value with its version and expiry |
 //! | `records` | the records of one key space, and their [`Census`] |
 //! | `collections` | the rows of large collections |
 //! | `index` | finds records by key |
@@ -40,6 +41,7 @@ mod garbage;
 mod gateway_writes;
 mod index;
 mod recent;
+mod record;
 mod records;
 mod refill;
 mod sampling;
@@ -55,12 +57,13 @@ mod walk;
 pub(crate) mod tests;
 
 pub use digest::{BUCKETS, BucketSet, Buckets, Digest, RecordHash};
-pub use effect::{Effect, IdempotentWrite, Remembered};
+pub use effect::{Aged, Effect, IdempotentWrite, Remembered};
 pub use garbage::Garbage;
-pub use recent::{Aged, Recent};
+pub use recent::Recent;
+pub use record::Record;
 pub use records::Census;
 pub use stored::{RECORD_OVERHEAD_BYTES, Stored};
 pub use stored_replies::{Recalled, StoredRun};
-pub use table::{Record, Scrubbed, Table};
+pub use table::{Scrubbed, Table};
 pub use usage::LastUse;
 pub(crate) use walk::Step;

@@ -11,12 +11,11 @@ use std::collections::hash_map::Entry;
 use std::hint::black_box;
 use std::time::Duration;
 
-use bincode::{Decode, Encode};
 use jumpgate_types::api::{Decimal, Done, Fingerprint, Idempotency, IdempotencyKey, Key};
 use jumpgate_types::base::{Instant, Version, shrink_if_sparse};
 use rustc_hash::FxHashMap;
 
-use super::effect::{IdempotentWrite, Remembered};
+use super::effect::{Aged, IdempotentWrite, Remembered};
 use super::gateway_writes::GatewayWrites;
 use super::stored_replies::StoredReplies;
 
@@ -33,26 +32,6 @@ const KEPT_AT_LEAST_FOR: Duration = Duration::from_secs(30);
 const COUNT_MAX: usize = 1 << 14;
 /// The accounted size of one write: its places in the maps and in the order, and their unused parts.
 const BYTES_EACH: usize = 112;
-
-/// A dedup entry on its way to another copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Aged {
-    /// The write.
-    pub done: Remembered,
-    /// Milliseconds since its effect reached the sender.
-    pub age_ms: u64,
-}
-
-impl Aged {
-    /// The key that stands for this entry in a scan, if a gateway has made its idempotency key.
-    pub(crate) fn place(&self) -> Option<Key> {
-        self.done.marked.once.gateway_and_number().map(|(gateway, number)| Key::of_gateway_write(gateway, number))
-    }
-
-    fn of(now: Instant, (arrived, done): (Instant, Remembered)) -> Self {
-        Self { done, age_ms: u64::try_from(now.since(arrived).as_millis()).unwrap_or(u64::MAX) }
-    }
-}
 
 /// The dedup entries and stored replies of one partition.
 ///

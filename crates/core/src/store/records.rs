@@ -14,7 +14,7 @@ use super::collections::Collections;
 use super::digest::{Buckets, RecordHash, Sums, buckets_of};
 use super::expiry::Expiry;
 use super::index::{Index, Place};
-use super::table::Parts;
+use super::record::Parts;
 
 /// How much one table holds of a key space. Records that have expired count until they are deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -26,7 +26,7 @@ use jumpgate_types::api::{CollectionId, ContentType, Database, Key, KeySpace, Va
 use jumpgate_types::base::{Blob, Instant, Version, limits, touch};
 
 use super::digest::RecordHash;
-use super::table::{Parts, Record};
+use super::record::{Parts, Record};
 use super::usage::LastUse;
 
 /// Values up to this size are packed. Copying one takes about as long as sharing it.

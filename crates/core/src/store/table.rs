@@ -7,66 +7,19 @@ use std::panic::RefUnwindSafe;
 use std::time::Duration;
 
 use jumpgate_collections::RowChanges;
-use jumpgate_types::api::{CollectionId, ContentType, Database, Idempotency, Key, KeySpace};
+use jumpgate_types::api::{CollectionId, Database, Idempotency, Key, KeySpace};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
-use jumpgate_types::base::{Blob, Instant, Version};
+use jumpgate_types::base::{Instant, Version};
 
 use super::digest::{BucketSet, Buckets, Digest, RecordHash};
 use super::garbage::{Garbage, is_slow_to_free};
 use super::index::Index;
-use super::recent::{Aged, Recent, Share};
+use super::recent::{Recent, Share};
+use super::record::{Parts, Record};
 use super::records::{Census, Records};
 use super::refill::Refill;
 use super::tombstones::Tombstones;
-use super::{Effect, LastUse, Recalled, Remembered, Stored};
-
-/// The value stored under a key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
-    /// Its bytes.
-    pub value: Blob,
-    /// Its content type.
-    pub content_type: Option<ContentType>,
-    /// Its version.
-    pub version: Version,
-    /// When it expires, on this replica's own clock.
-    pub expires_at: Option<Instant>,
-}
-
-impl Record {
-    /// The record that `effect` creates, if it is a put. Its time to live counts from `received`.
-    #[must_use]
-    pub fn of(received: Instant, effect: &Effect) -> Option<Self> {
-        let Effect::Put { value, content_type, version, ttl_ms, .. } = effect else { return None };
-        Some(Self {
-            value: value.clone(),
-            content_type: content_type.clone(),
-            version: *version,
-            expires_at: ttl_ms.map(|left| received + Duration::from_millis(left)),
-        })
-    }
-
-    pub(super) const fn as_parts(&self) -> Parts<'_> {
-        let Self { value, content_type, version, expires_at } = self;
-        Parts { value, content_type: content_type.as_ref(), version: *version, expires_at: *expires_at }
-    }
-}
-
-/// A record's parts, borrowed from where they arrived.
-#[derive(Clone, Copy)]
-pub(super) struct Parts<'a> {
-    pub value: &'a Blob,
-    pub content_type: Option<&'a ContentType>,
-    pub version: Version,
-    pub expires_at: Option<Instant>,
-}
-
-impl Parts<'_> {
-    pub(super) fn to_record(self) -> Record {
-        let Self { value, content_type, version, expires_at } = self;
-        Record { value: value.clone(), content_type: content_type.cloned(), version, expires_at }
-    }
-}
+use super::{Aged, Effect, LastUse, Recalled, Remembered, Stored};
 
 /// The result of hashing a part of a table again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,11 +1,10 @@
 //! How a primary handles the answers of other copies.
 
-use jumpgate_types::api::Key;
-use jumpgate_types::base::{ChangeNumber, Epoch, Instant, NodeId, Position, Seq};
+use jumpgate_types::base::{Epoch, Instant, NodeId, Position, Seq};
 
 use super::PrimaryState;
 use crate::replica::message::AttachId;
-use crate::replica::peer_copies::Stream;
+use crate::replica::peer_copies::{ScanAck, Stream};
 use crate::replica::{Output, Replica};
 
 /// The fields of [`Message::Ack`].
@@ -14,15 +13,6 @@ pub(in crate::replica) struct Ack {
     pub attach: AttachId,
     pub seq: Seq,
     pub commit: Seq,
-}
-
-/// The fields of [`Message::ScanAck`].
-pub(in crate::replica) struct ScanAck {
-    pub epoch: Epoch,
-    pub attach: AttachId,
-    pub heard: ChangeNumber,
-    pub after: Option<Key>,
-    pub done: bool,
 }
 
 impl Replica {
