@@ -18,18 +18,20 @@ use super::{ServerError, keep_space, private_files};
 use crate::config::Config;
 use crate::runtime::{Engine, sweeps, unix_ms};
 
-/// How long changes gather after a step. A process that is killed loses them.
+/// How long the thread sleeps after a step, so that changes are written in batches. A process that is killed loses the
+/// changes of that time.
 const GATHERS_FOR: Duration = Duration::from_millis(4);
-/// So that little data under many writes isn't rewritten all the time.
+/// How much a file may exceed twice the size of the data. Without it, a small data set with many writes would be
+/// rewritten all the time.
 const SLACK_BYTES: u64 = 16 << 20;
 /// The most changes that may wait for the disk: a second of the fastest writes. A small pool gives a quarter of its size.
 const QUEUE_BYTES_MAX: u64 = 128 << 20;
-/// How often a start says that it still reads.
+/// How often a starting node logs that it is still reading its journal.
 const LOADING_LOGGED_EVERY: Duration = Duration::from_secs(10);
 /// How long an ending node waits for its disk.
 const CLOSES_WITHIN: Duration = Duration::from_secs(10);
 
-/// How much may wait for the journal of a node with this pool.
+/// How many bytes of changes may wait for the journal of a node with this memory pool.
 pub(super) fn queue_bytes(pool_bytes: u64) -> usize {
     (pool_bytes / 4).min(QUEUE_BYTES_MAX) as usize
 }
@@ -46,24 +48,24 @@ pub(super) struct Journaler {
 struct Running {
     thread: Thread,
     closes: Arc<AtomicBool>,
-    /// Whether the last changes are on the disk.
+    /// Receives whether the last changes are on the disk, when the thread ends.
     closed: Receiver<bool>,
 }
 
 impl Journaler {
-    /// That of the node in `slot`; `None` if `[cluster] journal` isn't set.
+    /// The journaler of the node in `slot`; `None` if `[cluster] journal` isn't set.
     pub(super) fn of(config: &Config, slot: Slot) -> Option<Self> {
         let node = config.nodes.get(slot.index())?.id.clone();
         Some(Self { paths: JournalPaths::new(config.journal_folder(slot)?, &node), node, running: Mutex::default() })
     }
 
-    /// Checks that its folder takes a file. Changes nothing.
+    /// Checks that a file can be created in the journal's folder. Changes nothing.
     ///
     /// # Errors
-    /// If it doesn't.
+    /// If no file can be created there.
     pub(super) fn check(&self) -> Result<(), ServerError> {
         let folder = &self.paths.folder;
-        // A folder that is made now might belong to the wrong user.
+        // Probe the nearest existing folder: one that the check created might belong to the wrong user.
         let existing = folder.ancestors().find(|folder| folder.symlink_metadata().is_ok()).unwrap_or(".".as_ref());
         let probe = existing.join(format!("check-{}.probe", std::process::id()));
         self.warn_of_memory(existing);
@@ -81,8 +83,8 @@ impl Journaler {
         }
     }
 
-    /// Gives `storage` the best copies of the kept file and the journal, and lets the journal go on. Also returns why the kept
-    /// file can't be used, if so.
+    /// Gives `storage` the best copies of the kept file and the journal, and starts the thread of a new journal. Also
+    /// returns why the kept file can't be used, if so.
     ///
     /// # Errors
     /// If a thread can't be started.
@@ -161,7 +163,8 @@ impl Journaler {
     }
 }
 
-/// The time of day, and the engine's time. In this order, a thread that is held up between them makes its marks claim less.
+/// Reads the time of day, and then the engine's time. If the thread is held up between the two, a checkpoint gets too
+/// early a time of day, which is the safe side.
 fn clocks(engine: &Engine) -> (u64, jumpgate_types::base::Instant) {
     (unix_ms(), engine.now())
 }

@@ -8,8 +8,9 @@
 //!
 //! A second thread syncs and deletes. Both may take long, and appends go on meanwhile.
 //!
-//! A volume may be mounted or swapped under a running node. So the node knows its files by their first bytes, not by their
-//! names. It touches no other one, and begins no file beside one.
+//! A volume may be mounted or swapped under a running node. So the node recognizes its files by their first bytes, not
+//! by their names. It never deletes or renames a file that it doesn't recognize, and begins no new file while one is
+//! there.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
@@ -28,16 +29,17 @@ use super::private_files;
 const ASIDE: &str = ".aside";
 const BEHIND: &str = "behind";
 const BUFFER_BYTES: usize = 1 << 20;
-/// So much of a file has its random number.
+/// How many bytes identify a file. They include the salt in its header.
 const BEGINNING_BYTES: usize = 64;
-/// Beyond so many, files that aren't there are forgotten. Until then they may come back with their volume.
+/// With more known files than this, those that have vanished are forgotten. Until then they are remembered, because
+/// they may come back with their volume.
 const KNOWN_FILES_MAX: usize = 1024;
 
 /// The names of one node's files.
 #[derive(Clone, Debug)]
 pub(super) struct JournalPaths {
     pub(super) folder: PathBuf,
-    /// What each name begins with.
+    /// The prefix of each file's name, such as `n1.journal.`.
     stem: String,
 }
 
@@ -58,7 +60,7 @@ impl JournalPaths {
         };
         Ok(entries
             .iter()
-            .filter_map(|it| Some(it.file_name().to_str()?.strip_prefix(&self.stem)?.to_owned()))
+            .filter_map(|entry| Some(entry.file_name().to_str()?.strip_prefix(&self.stem)?.to_owned()))
             .collect())
     }
 
@@ -67,15 +69,15 @@ impl JournalPaths {
         self.ends().iter().flatten().filter_map(|end| number(end)).collect()
     }
 
-    /// Whether a running process writes to one of them.
+    /// Whether a running process holds the lock on one of the files.
     pub(super) fn are_in_use(&self) -> bool {
         let is_locked = |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
         self.numbers().iter().any(|number| File::open(self.file(number)).is_ok_and(is_locked))
     }
 
-    /// Notes that the node has run on after the last entries in them.
+    /// Creates the `.behind` file, which says that the node has kept running after its journal's last entries.
     pub(super) fn note_behind(&self) {
-        // If even this fails, no later start can know.
+        // The error is dropped. A later start then can't know that the journal is behind.
         let _ = private_files::create(&self.file(BEHIND));
     }
 
@@ -94,7 +96,7 @@ impl JournalPaths {
     }
 }
 
-/// The number that a node would write as `digits`.
+/// Parses a file's number. `None` for any spelling that a node wouldn't write, such as `07`.
 fn number(digits: &str) -> Option<u64> {
     digits.parse().ok().filter(|number: &u64| number.to_string() == digits && (1..1 << 62).contains(number))
 }
@@ -104,7 +106,7 @@ fn number(digits: &str) -> Option<u64> {
 pub(super) struct JournalFolder {
     paths: JournalPaths,
     open: BTreeMap<u64, Arc<File>>,
-    /// The beginnings of the files that it has found at first, or written.
+    /// The first bytes of each file that was there at the start, or that this process has written.
     known: BTreeMap<u64, Vec<u8>>,
     jobs: Sender<Job>,
     results: Receiver<io::Result<()>>,
@@ -113,7 +115,7 @@ pub(super) struct JournalFolder {
 
 #[derive(Debug)]
 enum Job {
-    /// Sync these files and the folder, answer, and wake the thread.
+    /// Sync these files and the folder, send the result, and wake this thread.
     Sync(Vec<(PathBuf, Arc<File>)>, Thread),
     SyncFolder,
     Remove(PathBuf),
@@ -126,11 +128,12 @@ impl JournalFolder {
         let ((jobs, waiting), (done, results), folder) = (channel(), channel(), paths.folder.clone());
         let thread =
             thread::Builder::new().name("journal-sync".to_owned()).spawn(move || drive(&folder, &waiting, &done))?;
-        let known = paths.numbers().into_iter().map(|it| (it, paths.beginning(it).unwrap_or_default())).collect();
+        let known =
+            paths.numbers().into_iter().map(|number| (number, paths.beginning(number).unwrap_or_default())).collect();
         Ok(Self { paths, open: BTreeMap::new(), known, jobs, results, thread })
     }
 
-    /// Waits until its files are deleted.
+    /// Waits until the second thread has done all queued syncs and deletions.
     pub(super) fn finish(self) {
         drop(self.jobs);
         let _ = self.thread.join();
@@ -168,7 +171,8 @@ fn drive(folder: &Path, jobs: &Receiver<Job>, done: &Sender<io::Result<()>>) {
     }
 }
 
-/// A file that something was copied over would go on behind a hole, and hide it.
+/// Appends, unless another program has changed the file's length. The write would then leave a hole or overwrite data,
+/// and nobody would notice.
 fn append(mut file: &File, bytes: &[u8]) -> io::Result<()> {
     if file.metadata()?.len() != file.stream_position()? {
         return Err(io::Error::other("another program has changed its file"));
@@ -176,7 +180,8 @@ fn append(mut file: &File, bytes: &[u8]) -> io::Result<()> {
     file.write_all(bytes)
 }
 
-/// Writes to a file that was deleted, or whose volume is gone, succeed. So this also looks whether its path still leads to it.
+/// Syncs a file, and checks that its path still leads to it. Writes succeed even if the file was deleted or its volume
+/// is gone.
 fn sync(path: &Path, file: &File) -> io::Result<()> {
     file.sync_data()?;
     let place = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());

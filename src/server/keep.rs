@@ -29,7 +29,8 @@ use crate::runtime::{ControlInput, Engine, unix_ms};
 /// The buffer size for reading and writing the file.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// The end of the name of an empty file that shows that a process runs, or was killed.
+/// The suffix of an empty file that exists while a process without a journal runs. If a start finds it, the last
+/// process was killed.
 const RUNNING: &str = ".running";
 
 /// Warns if the node ends while its file is being written. Returns whether it warned.
@@ -52,7 +53,7 @@ pub(super) struct Keeper {
     cluster: String,
     file: PathBuf,
     journaler: Option<Journaler>,
-    /// The most that its tables may take.
+    /// The most memory that the node's tables may take.
     memory_bytes_max: u64,
     /// The file is being written.
     is_writing: AtomicBool,
@@ -68,7 +69,9 @@ impl Keeper {
     pub(super) fn of(config: &Config, slot: Slot) -> Result<Option<Arc<Self>>, ServerError> {
         let Some(file) = config.kept_file(slot) else { return Ok(None) };
         let keeper = Self::new(config, slot, file);
-        if let Some(Journaler { paths, .. }) = keeper.journaler.as_ref().filter(|it| it.paths.are_in_use()) {
+        if let Some(Journaler { paths, .. }) =
+            keeper.journaler.as_ref().filter(|journaler| journaler.paths.are_in_use())
+        {
             return Err(ServerError::Refused(format!(
                 "[cluster] journal: another process runs as {} with its journal in {}. Stop it, or choose another folder",
                 keeper.node,
@@ -81,15 +84,16 @@ impl Keeper {
         Ok(Some(Arc::new(keeper)))
     }
 
-    /// Checks the folder of the node in `slot`, and the beginning of the file that a start would read. Changes neither.
+    /// Checks the folder of the node in `slot`, and the beginning of the file that a start would read. Changes nothing.
     ///
     /// # Errors
-    /// If one of them can't be used.
+    /// If the folder or the file can't be used.
     pub(super) fn check(config: &Config, slot: Slot) -> Result<(), ServerError> {
         let Some(file) = config.kept_file(slot) else { return Ok(()) };
         let keeper = Self::new(config, slot, file);
         keeper.journaler.as_ref().map_or(Ok(()), Journaler::check)?;
-        // A folder that is made now might belong to the wrong user. And a running node needs the name of its own probe.
+        // Probe the nearest existing folder: one that the check created might belong to the wrong user. The probe gets
+        // a name of its own, because a running node may be using the usual one.
         let existing = keeper.folder().ancestors().find(|folder| fs::symlink_metadata(folder).is_ok());
         let stand_in = existing.unwrap_or(Path::new(".")).join(format!("check-{}", std::process::id()));
         Self::new(config, slot, stand_in).require_folder(keeper.folder())?;
@@ -111,14 +115,15 @@ impl Keeper {
         }
     }
 
-    /// Refuses a folder that takes no file, and warns of a small one. The error calls it `configured`.
+    /// Refuses a folder in which no file can be created, and warns of a small one. The error names the path
+    /// `configured`.
     fn require_folder(&self, configured: &Path) -> Result<(), ServerError> {
         self.probe(0).map_err(|error| {
             ServerError::Refused(format!("[cluster] keep: {} can't be used: {error}", configured.display()))
         })?;
-        if let Some(doubt) = Space::of(self.folder()).doubt(self.memory_bytes_max) {
+        if let Some(shortage) = Space::of(self.folder()).shortage(self.memory_bytes_max) {
             warn!(
-                "[cluster] keep: {} may not be able to keep all of its data when all nodes are stopped: {doubt}",
+                "[cluster] keep: {} may not be able to keep all of its data when all nodes are stopped: {shortage}",
                 self.node
             );
         }
@@ -148,7 +153,8 @@ impl Keeper {
         let entries = fs::read_dir(self.folder()).into_iter().flatten().flatten();
         let listed =
             entries.filter_map(|entry| FileName::from_suffix(entry.file_name().to_str()?.strip_prefix(&*stem)?));
-        // These must be found even if the folder can't be listed. If in doubt they are there, and can't be used.
+        // `Kept` and `Used` must be found even if the folder can't be listed. After any error but "not found" they
+        // count as present, and then as unusable.
         let may_exist = |name: &FileName| match fs::symlink_metadata(self.path(*name)) {
             Ok(_) => true,
             Err(error) => error.kind() != io::ErrorKind::NotFound,
@@ -175,9 +181,9 @@ impl Keeper {
     /// If the journal's threads can't be started.
     pub(super) fn load(&self, engine: &Arc<Engine>) -> io::Result<ControlInput> {
         let bytes = self.file.metadata().map_or(0, |metadata| metadata.len());
-        if let Some(doubt) = self.file.parent().and_then(|folder| keep_space::doubt_of_loading(folder, bytes)) {
+        if let Some(shortage) = self.file.parent().and_then(|folder| keep_space::shortage_of_loading(folder, bytes)) {
             warn!(
-                "[cluster] keep: the kernel may kill this node while it loads {}: {doubt}. The file stays. Start the \
+                "[cluster] keep: the kernel may kill this node while it loads {}: {shortage}. The file stays. Start the \
                  node in a new container, or with more memory",
                 self.file.display()
             );
@@ -211,8 +217,8 @@ impl Keeper {
         }
     }
 
-    /// Notes that a process without a journal runs, until [`Self::close`]. Returns what to add to the warning if the next
-    /// cluster is empty; `None` if there is no sign that a process was killed.
+    /// Notes that a process without a journal runs, until [`Self::close`]. If an earlier process may have been killed,
+    /// returns a sentence for the warning that the next cluster is empty.
     pub(super) fn note_start(&self) -> Option<&'static str> {
         let marker = self.with_end(RUNNING);
         let was_killed = fs::remove_file(&marker).is_ok();
@@ -238,7 +244,8 @@ impl Keeper {
     /// Marks the file as used. Returns whether it could.
     pub(super) fn mark_used(&self) -> bool {
         let renamed = self.make_way(FileName::Used).and_then(|()| self.rename(FileName::Kept, FileName::Used));
-        // No start reads a file that is gone, and this process may have the only copy of its data now.
+        // A file that has vanished is no error: no start will read it, and this process may have the only copy of its
+        // data, so it must not end.
         let marked = renamed.or_else(unless_missing);
         if let Err(error) = &marked {
             error!("[cluster] keep: {} can't be renamed: {error}", self.file.display());
@@ -299,23 +306,23 @@ impl Keeper {
         paths.filter_map(|path| fs::symlink_metadata(&path).ok().map(|metadata| (path, metadata))).collect()
     }
 
-    /// The files that are set aside, at a node whose tables take `table_bytes`. Warns if they leave no room and
-    /// `may_warn` is set.
+    /// Measures the files that are set aside, at a node whose tables take `table_bytes`. With `may_warn`, it warns if
+    /// they leave no room for the next kept file.
     pub(super) fn measure_set_aside(&self, table_bytes: u64, may_warn: bool) -> SetAside {
         let sizes: Vec<u64> = self.aside().iter().map(|(_, metadata)| metadata.len()).collect();
         let (files, bytes) = (sizes.len() as u32, sizes.iter().sum());
-        let doubt =
-            (files > 0).then(|| Space::of(self.folder()).doubt_beside(bytes, table_bytes, self.memory_bytes_max));
-        let doubt = doubt.flatten();
-        if let Some(doubt) = doubt.as_ref().filter(|_| may_warn) {
+        let shortage =
+            (files > 0).then(|| Space::of(self.folder()).shortage_beside(bytes, table_bytes, self.memory_bytes_max));
+        let shortage = shortage.flatten();
+        if let Some(shortage) = shortage.as_ref().filter(|_| may_warn) {
             warn!(
-                "[cluster] keep: files that {} has set aside take {}, and leave no room for the next stop: {doubt}. Move \
+                "[cluster] keep: files that {} has set aside take {}, and leave no room for the next stop: {shortage}. Move \
                  them away, or delete them: jumpgate delete-set-aside, at this node",
                 self.node,
                 HumanBytes(bytes)
             );
         }
-        SetAside { files, bytes, leave_no_room: doubt.is_some() }
+        SetAside { files, bytes, leave_no_room: shortage.is_some() }
     }
 
     /// Deletes the files that are set aside, for an operator, or only names them.
@@ -344,7 +351,7 @@ impl Keeper {
         self.journaler.as_ref().is_some_and(Journaler::close)
     }
 
-    /// The process ends in order.
+    /// Closes the journal, and notes that the process wasn't killed.
     pub(super) fn close(&self) {
         self.close_journal();
         let _ = fs::remove_file(self.with_end(RUNNING));

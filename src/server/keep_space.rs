@@ -38,24 +38,25 @@ impl Space {
         Self { free: Some(free), memory: limit.map(|limit| limit.bytes) }
     }
 
-    /// Why the next file may not fit beside older ones that take `taken`: tables of `bytes` don't fit, or full tables of
-    /// `bytes_max` would fit only without those files.
-    pub(super) fn doubt_beside(self, taken: u64, bytes: u64, bytes_max: u64) -> Option<String> {
+    /// Why the next kept file may not fit beside set-aside files of `taken` bytes: either the present tables of `bytes`
+    /// don't fit, or full tables of `bytes_max` would fit only without those files.
+    pub(super) fn shortage_beside(self, taken: u64, bytes: u64, bytes_max: u64) -> Option<String> {
         let with = Self { memory: self.memory.map(|memory| memory.saturating_sub(taken)), ..self };
         let without = Self { free: self.free.map(|free| free.saturating_add(taken)), ..self };
-        let is_to_blame = with.doubt(bytes).is_some() || without.doubt(bytes_max).is_none();
-        with.doubt(bytes_max.max(bytes)).filter(|_| is_to_blame)
+        let is_to_blame = with.shortage(bytes).is_some() || without.shortage(bytes_max).is_none();
+        with.shortage(bytes_max.max(bytes)).filter(|_| is_to_blame)
     }
 
-    /// Why tables of `bytes` don't fit into a group that has `taken` so much, with their file.
-    fn doubt_of_loading(self, taken: u64, bytes: u64) -> Option<String> {
+    /// Why tables of `bytes` don't fit into a cgroup that is already charged `taken` bytes, their file on tmpfs
+    /// included.
+    fn shortage_of_loading(self, taken: u64, bytes: u64) -> Option<String> {
         let memory = HumanBytes(self.memory.filter(|memory| *memory < taken + bytes)?);
         let (taken, bytes) = (HumanBytes(taken), HumanBytes(bytes));
         Some(format!("it has {bytes}, and {taken} of the limit of {memory} are taken already"))
     }
 
     /// Why `bytes` may not fit; `None` if they do.
-    pub(super) fn doubt(self, bytes: u64) -> Option<String> {
+    pub(super) fn shortage(self, bytes: u64) -> Option<String> {
         let full = HumanBytes(bytes);
         if let Some(free) = self.free.filter(|free| *free < bytes) {
             let free = HumanBytes(free);
@@ -72,9 +73,9 @@ impl Space {
 }
 
 /// Why loading a file of `bytes` from `folder` may get the process killed.
-pub(super) fn doubt_of_loading(folder: &Path, bytes: u64) -> Option<String> {
+pub(super) fn shortage_of_loading(folder: &Path, bytes: u64) -> Option<String> {
     let taken = MemoryLimit::find_enforced()?.cgroup()?.charged_bytes()?;
-    Space::of(folder).doubt_of_loading(taken, bytes)
+    Space::of(folder).shortage_of_loading(taken, bytes)
 }
 
 /// Preallocates `bytes` for `file` in `folder`. On tmpfs it takes only spare memory: the tables still hold the rest.
@@ -105,16 +106,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_in_memory_is_doubted_if_it_still_counts_against_the_limit() {
-        let doubt = |memory, taken| Space { free: None, memory }.doubt_of_loading(taken, 600).is_some();
-        assert_eq!([doubt(Some(1000), 610), doubt(Some(1000), 10), doubt(None, 610)], [true, false, false]);
+    fn loading_from_tmpfs_is_warned_of_if_the_file_still_counts_against_the_limit() {
+        let shortage = |memory, taken| Space { free: None, memory }.shortage_of_loading(taken, 600).is_some();
+        assert_eq!([shortage(Some(1000), 610), shortage(Some(1000), 10), shortage(None, 610)], [true, false, false]);
     }
 
     #[test]
     fn older_files_are_blamed_if_they_take_the_room() {
         let gib = 1 << 30;
         let is_blamed =
-            |free, memory, bytes| Space { free: Some(free), memory }.doubt_beside(gib, bytes, 2 * gib).is_some();
+            |free, memory, bytes| Space { free: Some(free), memory }.shortage_beside(gib, bytes, 2 * gib).is_some();
         assert!(!is_blamed(2 * gib, None, gib));
         assert!(is_blamed(gib, None, gib / 2), "full tables would fit without them");
         assert!(!is_blamed(gib / 2, None, gib / 4), "the folder is too small for full tables anyway");
@@ -126,15 +127,15 @@ mod tests {
     fn what_may_not_fit_is_said_with_its_reason() {
         let space = |free, memory| Space { free: Some(free), memory };
         let gib = 1 << 30;
-        assert_eq!(space(gib, None).doubt(gib), None);
-        assert_eq!(space(8 * gib, Some(4 * gib)).doubt(gib), None);
-        let doubt = |space: Space| space.doubt(gib).unwrap_or_default();
+        assert_eq!(space(gib, None).shortage(gib), None);
+        assert_eq!(space(8 * gib, Some(4 * gib)).shortage(gib), None);
+        let shortage = |space: Space| space.shortage(gib).unwrap_or_default();
         assert!(
-            doubt(space(gib - 1, None))
+            shortage(space(gib - 1, None))
                 .starts_with("its folder has room for 1024.00 MiB, and tables may take 1.00 GiB")
         );
         assert!(
-            doubt(space(gib, Some(2 * gib)))
+            shortage(space(gib, Some(2 * gib)))
                 .ends_with("tables of 1.00 GiB need 2.06 GiB with their file, and the process is limited to 2.00 GiB")
         );
     }

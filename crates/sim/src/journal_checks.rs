@@ -195,7 +195,7 @@ impl World {
         {
             self.check_restored(slot, copy, origin);
         }
-        // Its first marks may name a moment shortly before its copies serve.
+        // Its first checkpoints may name a moment shortly before its copies serve.
         let founded_ms = *self.histories.founded_ms.entry(cluster).or_insert(at.0) - 100;
         let history = self.histories.partitions.entry(partition).or_default();
         // The writes after it are lost, and no later founding owes them.

@@ -30,7 +30,7 @@ pub(super) struct JournalHost {
     due_at: Option<Instant>,
     /// Its thread hangs in a write until then.
     pub(super) hangs_until: Instant,
-    /// Whether images take seconds, as those of much data do.
+    /// Whether journal snapshots take seconds, as those of much data do.
     pub(super) scans_slowly: bool,
 }
 
@@ -152,14 +152,15 @@ impl World {
             self.complain(format!("journal: a file of {slot} was left alone, and {flaw}"));
         }
         for (partition, copy) in copies.0 {
-            let until_ms = holdings.copies[partition.index()].and_then(|copy| copy.mark).map(|mark| mark.unix_ms);
+            let until_ms =
+                holdings.copies[partition.index()].and_then(|copy| copy.checkpoint).map(|moment| moment.unix_ms);
             let cluster = holdings.copies[partition.index()].map(|copy| copy.cluster);
             let is_sound = match self.options.keeps {
                 true => cluster == self.histories.cluster_of(partition) && !self.histories.has_accepted_loss,
                 false => !self.may_have_lost(partition) && !self.decayed.contains(&partition),
             };
             if is_sound {
-                self.count("image checked");
+                self.count("journal snapshot checked");
                 self.check_digest(partition, copy.table.digest(), until_ms);
             }
         }

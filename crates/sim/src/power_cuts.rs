@@ -142,7 +142,7 @@ impl<'a> Operator<'a> {
             self.world.count("cut again");
             let most = [300, 500, 1000, 3000][self.rng.below(4) as usize];
             self.work_for(most);
-            // Until its images are whole, a journal may continue a kept file that the cut takes.
+            // Until its snapshots are whole, a journal may continue a kept file that the cut takes.
             let rests_on_kept_file =
                 |it: &super::process::Process| it.journal.scans_slowly && it.host.files().next().is_some();
             self.world.histories.is_gentle &=
@@ -532,7 +532,7 @@ mod tests {
         let cases = [
             (Rule::LateJournalsAreNoWitnesses, 3, 3),
             (Rule::JournalsNeedMajority, 3, 3),
-            (Rule::StaleImagesNeedOperator, 5, 2),
+            (Rule::StaleSnapshotsNeedOperator, 5, 2),
         ];
         for (rule, nodes, full) in cases {
             assert_needed(rule, nodes, |operator| {
@@ -551,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn images_from_long_before_a_planned_stop_need_an_operator_if_a_cut_takes_the_kept_files() {
+    fn snapshots_from_long_before_a_planned_stop_need_an_operator_if_a_cut_takes_the_kept_files() {
         assert_needed(Rule::UnwitnessedTimeCounts, 5, |operator| {
             operator.keeps_in_memory = true;
             work_with_full_disks(operator, 5, Duration::from_secs(8));
@@ -674,10 +674,10 @@ mod tests {
             for life in 0..8 {
                 operator.kill_all();
                 operator.start_all();
-                let has_new_images = |world: &World| {
+                let has_new_snapshots = |world: &World| {
                     world.nodes[0].journal.journal.as_ref().is_some_and(|it| it.report().has_replaced_inherited)
                 };
-                assert!(operator.work_until(ANSWERS_WITHIN, |world| serves(world) && has_new_images(world)));
+                assert!(operator.work_until(ANSWERS_WITHIN, |world| serves(world) && has_new_snapshots(world)));
                 let files = operator.world.nodes[0].journal.disk.list().expect("the disk works").numbers;
                 assert!((2..=3).contains(&files.len()), "life {life}: {files:?}");
             }
@@ -901,8 +901,8 @@ mod tests {
     }
 
     #[test]
-    fn the_images_of_a_copy_that_is_filled_again_are_points_of_its_history() {
-        assert_needed(Rule::EndedImagesStayAsTheyAre, 3, |operator| {
+    fn the_snapshots_of_a_copy_that_is_filled_again_are_points_of_its_history() {
+        assert_needed(Rule::EndedSnapshotsStayAsTheyAre, 3, |operator| {
             let slot = operator.any_slot();
             operator.world.nodes[slot.index()].journal.scans_slowly = true;
             operator.cut_power(slot);

@@ -1,4 +1,4 @@
-//! Where the journal's thread meets the shards and the control core. None of them waits for it.
+//! Connects the journal's thread with the shards and the control core. Neither of those ever waits for the journal.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ use jumpgate_types::base::{Instant, ShardId};
 
 use super::Engine;
 
-/// The latest word of each side.
+/// The latest values that the control core and the journal's thread have published for each other.
 #[derive(Debug, Default)]
 pub(crate) struct JournalLink {
     pub(crate) briefing: ArcSwap<Briefing>,
@@ -42,7 +42,8 @@ impl Engine {
         &self.journal
     }
 
-    /// Lets the control core and the journal tell each other their news. The shards have the core's view.
+    /// Gives the journal's report to the control core, and publishes the core's briefing. The shards must have the
+    /// core's view already.
     pub(in crate::runtime) fn brief_journal(&self, core: &mut ControlCore, now: Instant) {
         if self.options.journal_queue_bytes.is_some() {
             core.handle_disk(DiskReport::clone(&self.journal.report.load()));

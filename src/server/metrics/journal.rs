@@ -3,7 +3,7 @@
 use jumpgate_gateway::telemetry::metrics::Family;
 use jumpgate_types::api::JournalStatus;
 
-/// Those of the node `name`.
+/// The journal's metrics at the node `name`.
 pub(super) fn families(status: &JournalStatus, name: &str) -> Vec<Family> {
     let own = status.nodes.iter().find(|node| node.node == name);
     let seconds = |milliseconds: u64| milliseconds as f64 / 1000.0;

@@ -119,7 +119,7 @@ pub struct Origin {
     pub taken: SlotSet,
     /// The slots in `taken` whose files are suspect: they may hold data that an earlier cluster gave up later. Such
     /// files are set aside instead of deleted.
-    pub doubtful: SlotSet,
+    pub suspect: SlotSet,
     /// Whether the founding lacked the files of a node of the previous cluster. Those files may hold data that this
     /// cluster doesn't have.
     pub lacks_files: bool,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use jumpgate_types::base::{Options, SlotSet};
 
 use crate::control::Recovery;
-use crate::journal::{Cost, describe_cost, describe_doubt};
+use crate::journal::{Cost, describe_cost, describe_shortfall};
 
 /// An event about a founding, or about the files that a node has loaded for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -163,7 +163,7 @@ impl KeptEvent {
         match self {
             Self::JournalsIncomplete { missing, others, is_certain, found, cost } => format!(
                 "nodes have journals, but {}. With what there is, {}. To go on with that: {}",
-                describe_doubt(*missing, *others, *is_certain, options.slots, names),
+                describe_shortfall(*missing, *others, *is_certain, options.slots, names),
                 describe_cost(cost, found),
                 command_without(*missing, options)
             ),

@@ -1,4 +1,4 @@
-//! What the control core and the journal tell each other. Each reads only the other's latest word.
+//! What the control core and the journal tell each other. Each side reads only the latest value from the other.
 
 use std::sync::Arc;
 
@@ -12,61 +12,65 @@ use crate::placement::PartitionSet;
 /// What the control core tells the journal.
 #[derive(Clone, Debug, Default)]
 pub struct Briefing {
-    /// The [journal](super::Files::journal) that it is for. A process makes another one whenever it loads its files.
+    /// The [id of the journal](super::Files::journal) that this briefing is for. A process begins a new journal
+    /// whenever it loads its files.
     pub journal: u64,
     /// The identity of this process.
     pub me: NodeId,
-    /// Whether it has known a founded cluster since it loaded its files.
+    /// Whether this process has known a founded cluster since it loaded its files.
     pub is_founded: bool,
-    /// That cluster; `None` below level 4.
+    /// The state of that cluster; `None` below level 4, and while the journal must record no state.
     pub state: Option<Arc<RecordedState>>,
-    /// The shards know all that was decided before this instant. With it comes the cluster's clock at that instant.
+    /// An instant before which the shards know every decision of the control log, and the cluster's clock at that
+    /// instant.
     pub current_at: Option<(Instant, u64)>,
     /// The version that this node's clock would give to a write.
     pub version: Version,
     /// The partitions that this node has in sync.
     pub held: PartitionSet,
-    /// For each of the others: until when it is on the disks of the nodes that have it; [`Instant::ZERO`] if these are too few.
+    /// By partition: the instant up to which its in-sync nodes have it on their disks; [`Instant::ZERO`] if too few
+    /// nodes are in sync. The journal reads this only for partitions that aren't in `held`.
     pub elsewhere: Vec<Instant>,
-    /// What becomes of the files that were there when it loaded.
+    /// What to do with the journal files that this process found when it loaded.
     pub inherited: Fate,
 }
 
-/// What a node knows about its cluster.
+/// What a node knows about its cluster, as its journal records it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct RecordedState {
-    /// As in a kept file, without copies.
+    /// The members and the holders of each partition, as in a kept file. Its `copies` are filled in only by the loader.
     pub offer: Offer,
     /// The cluster's level.
     pub level: Level,
-    /// The clusters before it.
+    /// The clusters that this cluster was founded from.
     pub origin: Origin,
-    /// No loss was accepted after this entry.
+    /// No operator has accepted a loss after this entry of the control log.
     pub lossless_after: LogIndex,
-    /// When data was last given up for certain. Entry 0 stands for the beginning of the generation.
+    /// The last log entry that has given up data for certain. Entry 0 stands for the beginning of the generation.
     pub certain_loss: (Generation, LogIndex),
     /// Whether the node's earlier files are to be set aside once they are replaced.
-    pub has_doubtful_files: bool,
+    pub has_suspect_files: bool,
 }
 
 impl RecordedState {
-    /// The [`Origin::last_loss`] of a cluster that goes on from here.
+    /// The [`Origin::last_loss`] of a cluster that is founded from this state: this cluster's own possible loss, or
+    /// else that of an ancestor.
     pub(super) fn last_loss(&self) -> Option<(ClusterId, LogIndex)> {
-        let at_founding = self.origin.is_agreed || self.origin.lacks_files || !self.origin.doubtful.is_empty();
+        let at_founding = self.origin.is_agreed || self.origin.lacks_files || !self.origin.suspect.is_empty();
         let is_own = at_founding || self.lossless_after > LogIndex::default();
         is_own.then_some((self.offer.cluster, self.lossless_after)).or(self.origin.last_loss)
     }
 }
 
-/// What becomes of files.
+/// What to do with the journal files that a process has loaded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Fate {
-    /// They stay for now.
+    /// Keep the files for now.
     #[default]
     Stay,
-    /// They are deleted, except those that weren't read to their end.
+    /// Delete the files, but set aside those that are damaged or of another lineage.
     Delete,
-    /// They are set aside.
+    /// Set all files aside.
     SetAside,
 }
 
@@ -75,16 +79,17 @@ pub enum Fate {
 pub struct DiskReport {
     /// See [`Briefing::journal`].
     pub journal: u64,
-    /// The instant of the last synced mark, and the partitions whose own images it covers.
+    /// The instant of the last synced checkpoint, and the partitions whose whole snapshots it covers. Continued copies
+    /// don't count.
     pub on_disk: Option<(Instant, PartitionSet)>,
     /// When the last sync ended, or nothing was left to sync.
     pub synced_at: Instant,
-    /// The size of the files that it has written and still has.
+    /// The size of the files that this journal has written and not yet deleted.
     pub bytes: u64,
-    /// Why it can't write.
+    /// Why the journal can't write.
     pub trouble: Option<String>,
-    /// Whether some copies lack their image in the newest file.
+    /// Whether some copies lack their snapshot in the newest file.
     pub is_rewriting: bool,
-    /// Whether each copy that it has loaded has a successor on a disk.
+    /// Whether a later snapshot on some disk has replaced each copy that the process loaded.
     pub has_replaced_inherited: bool,
 }

@@ -1,4 +1,4 @@
-//! What the journal needs of its process: a folder, and the shards.
+//! What the journal needs from its process: a folder, and the shards.
 
 use std::io::{self, Read};
 
@@ -6,12 +6,12 @@ use jumpgate_types::base::{ClusterId, PartitionId, ShardId};
 
 use crate::replica::{Change, Replica};
 
-/// What a node's folder has.
+/// The journal files in a node's folder.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listing {
     /// The numbers of its files, except those that are set aside.
     pub numbers: Vec<u64>,
-    /// The highest number of any of its files.
+    /// The highest number of any file, also of one that is set aside.
     pub highest: u64,
     /// See [`Disk::set_behind`].
     pub is_behind: bool,
@@ -20,25 +20,26 @@ pub struct Listing {
 /// A node's folder. Its files have numbers, and only grow. Each function that can fail returns the system's error.
 #[allow(clippy::missing_errors_doc, reason = "it is said once, above")]
 pub trait Disk {
-    /// What is there. A folder that doesn't exist has nothing.
+    /// Lists the files. A folder that doesn't exist is empty.
     fn list(&self) -> io::Result<Listing>;
 
-    /// Opens a file for reading. What it returns survives a power cut from now on, unless the disk is in trouble.
+    /// Syncs a file and opens it for reading, so that the bytes read survive a power cut. A failed sync is ignored.
     fn open(&mut self, number: u64) -> io::Result<Box<dyn Read>>;
 
     /// Creates a file, which is open until [`Disk::close`].
     fn create(&mut self, number: u64) -> io::Result<()>;
 
-    /// Appends to an open file. After an error, any part may be there.
+    /// Appends to an open file. After an error, any part of `bytes` may have been written.
     fn append(&mut self, number: u64, bytes: &[u8]) -> io::Result<()>;
 
     /// Closes a file.
     fn close(&mut self, number: u64);
 
-    /// Begins to make the open files and the folder survive a power cut, as they are now. One sync is under way at a time.
+    /// Begins to sync the folder, and what has been appended to the open files so far. Only one sync is under way at a
+    /// time.
     fn begin_sync(&mut self);
 
-    /// The result of that, once. `waits` says whether to wait for it.
+    /// Takes the result of the sync; `None` while it is under way. With `waits`, it blocks until the sync has ended.
     fn poll_sync(&mut self, waits: bool) -> Option<io::Result<()>>;
 
     /// Deletes a closed file.
@@ -47,7 +48,8 @@ pub trait Disk {
     /// Gives a closed file a name under which only an operator deletes it.
     fn set_aside(&mut self, number: u64);
 
-    /// Notes whether the node has run on after its last mark. That must take no room, because the disk may be full.
+    /// Records whether the node has kept running after its last checkpoint. This must take no room, because the disk
+    /// may be full.
     fn set_behind(&mut self, is_behind: bool);
 }
 
@@ -59,14 +61,14 @@ pub trait Shards {
 
 /// The copies of one shard.
 pub trait Copies {
-    /// Moves what its tapped copies have done in `cluster` to `changes`, which is empty. Returns whether there was no room
-    /// for more. Then no copy is tapped any more.
+    /// Moves the queued changes of `cluster` to `changes`, which must be empty. Returns whether the queue has
+    /// overflowed, which removes the taps of all copies.
     fn take_changes(&mut self, cluster: ClusterId, changes: &mut Vec<(PartitionId, Change)>) -> bool;
 
-    /// Its copy of `partition`, if that is in sync in `cluster`.
+    /// The shard's copy of `partition`, if that copy is in sync in `cluster`.
     fn in_sync(&mut self, cluster: ClusterId, partition: PartitionId) -> Option<&mut Replica>;
 
-    /// The accounted size of its tables. The old values that it keeps for the feed don't count.
+    /// The accounted size of the shard's tables, without the old values that it keeps for the feed.
     fn table_bytes(&self) -> u64;
 
     /// Removes all taps, and drops their changes.

@@ -18,7 +18,7 @@ const UNIX_MS_MAX: u64 = 253_402_300_799_999;
 pub enum JournalEvent {
     /// This node's journal falls behind, for this reason.
     Trouble(String),
-    /// That has ended.
+    /// This node's journal has caught up after trouble.
     CaughtUp,
     /// The cluster is founded with journals.
     Restored {
@@ -27,12 +27,12 @@ pub enum JournalEvent {
         /// The time since then, by this node's clock.
         age: Duration,
     },
-    /// This node's journal has so many partitions that the cluster has lost.
+    /// This node's journal holds this number of partitions that the cluster has lost.
     HasLostPartitions(u32),
 }
 
 impl JournalEvent {
-    /// Whether an operator should look at it.
+    /// Whether the event is logged as a warning.
     #[must_use]
     pub const fn is_warning(&self) -> bool {
         !matches!(self, Self::CaughtUp)
@@ -85,7 +85,8 @@ pub(crate) fn describe_cost(cost: &Cost, found: &Recovery) -> String {
     parts.join("; ")
 }
 
-/// The keys in some of `count` partitions. A database is a small part of them, but may be most of the data.
+/// Describes which keys `partitions` hold, of `count` partitions in all. It names databases, because a single partition
+/// with a database may hold most of the data.
 fn describe_keys(partitions: &[PartitionId], count: usize) -> String {
     // The place of a database doesn't depend on the hash.
     let places = KeyPlaces::Xxh3(count as u16);
@@ -100,7 +101,7 @@ fn describe_keys(partitions: &[PartitionId], count: usize) -> String {
 }
 
 /// Why journals aren't enough, as the beginning of a sentence. `names` gives the names of the first `slots` slots.
-pub(crate) fn describe_doubt(
+pub(crate) fn describe_shortfall(
     missing: SlotSet,
     others: SlotSet,
     is_certain: bool,

@@ -4,13 +4,13 @@
 //! |---|---|
 //! | 8 | `jgjrnl` and a line break, which shows if the file was transferred as text |
 //! | 4 | [`FORMAT`] |
-//! | 8 | a number that enters each checksum, so that no block of a deleted file passes for one of this |
+//! | 8 | a salt for each checksum, so that a leftover block of a deleted file is never taken for a block of this file |
 //! | … | blocks |
 //!
 //! | bytes of a block | content |
 //! |---|---|
 //! | 8 | its own offset, by which a reader finds blocks behind damage |
-//! | 8 | how much of the file was synced when it was written. That tells damage from the torn end after a power cut |
+//! | 8 | how much of the file was synced when it was written. With that, a reader tells damage from the torn end that a power cut leaves |
 //! | 8 | the time of day in milliseconds, from which its times to live count |
 //! | 4, 4 | the length of its entries; a CRC-32 of all else |
 //! | … | entries: 4 bytes for the length, 2 for the partition, and an `Entry` in bincode |
@@ -38,36 +38,39 @@ const MAGIC: [u8; 8] = *b"jgjrnl\r\n";
 const FILE_HEADER_BYTES: usize = 20;
 const BLOCK_HEADER_BYTES: usize = 32;
 const ENTRY_HEADER_BYTES: usize = 6;
-/// The size of a block, except for its last entry.
+/// A block ends with the entry that brings it to this size.
 const BLOCK_BYTES: usize = 256 << 10;
 const BLOCK_BYTES_MAX: usize = BLOCK_BYTES + ENTRY_HEADER_BYTES + FRAME_BYTES_MAX;
 /// The entries with data come first, so that a survey can skip them by their first byte.
 const KINDS_WITH_DATA: u8 = 2;
 
-/// One entry. The first seven are about a partition.
+/// One entry of a file. The variants up to `Released` are about the partition in the entry's header.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
 pub(super) enum Entry {
-    /// It counts with the next `Commit`. Its time to live began `age_ms` before the block's time.
+    /// A change, which is applied when the next `Commit` follows. Its time to live began `age_ms` before the block's
+    /// time.
     Effect { age_ms: u64, effect: Arc<Effect> },
     /// The next part of a scan.
     Records(Vec<ScannedRecord>),
-    /// The effects so far end with a whole write.
+    /// The effects up to `last` end with a whole write, so a reader applies them.
     Commit { last: Position, version_max: Version },
-    /// An image begins after `last`. If it `overlaps`, the one before goes on until this one is whole.
+    /// A snapshot begins, of a copy whose last effect is `last`. If it `overlaps`, commits also extend the previous
+    /// snapshot until this one is whole.
     Begin { last: Position, overlaps: bool, recent: Vec<Aged> },
-    /// Its scan has ended.
+    /// The snapshot's scan has ended, and its records must add up to `digest`.
     Whole { digest: Digest, version_max: Version },
-    /// An image begins with the copy that ended at `last` in `cluster`, in an earlier file.
+    /// A snapshot begins without a scan. Its base is the copy that ended at `last` in `cluster`, in an earlier file.
     Continue { cluster: ClusterId, last: Position },
-    /// Other nodes have later images than this file.
+    /// The partition has moved, and its new nodes have later snapshots. A reader ignores this file's snapshot.
     Released,
-    /// The images of `partitions` have every write that was acknowledged before `moment`.
-    Mark { moment: Moment, partitions: PartitionSet, version_max: Version },
-    /// What the node knows. A file has one cluster.
+    /// The snapshots of `partitions` have every write that was acknowledged before `moment`.
+    Checkpoint { moment: Moment, partitions: PartitionSet, version_max: Version },
+    /// What the node knows about its cluster. All states in a file are of the same cluster.
     State(Box<RecordedState>),
-    /// The process has this identity.
+    /// The identity of the writing process. A new identity gets a new entry.
     Life(NodeId),
-    /// The first entry: the cluster's name, the process whose kept file this one has loaded, and the version by its clock.
+    /// The first entry. `name` is the cluster's, `follows` is the earlier process whose kept file the writer has
+    /// loaded, and `version` is what the writer's clock would have given a write when it loaded.
     Head { name: String, follows: Option<NodeId>, version: Version },
 }
 
@@ -80,7 +83,7 @@ pub enum Flaw {
     /// A part differs from what was synced.
     #[error("it is damaged at byte {0}")]
     Damaged(u64),
-    /// An image differs from the table that it was made of.
+    /// A snapshot differs from the table that it was made of.
     #[error("its copy of {0} doesn't match its digest")]
     Mismatch(PartitionId),
     /// The operating system reports an error.
@@ -98,7 +101,7 @@ pub enum Flaw {
 }
 
 impl Flaw {
-    /// Whether the file may have had more than was read, besides what was never synced.
+    /// Whether synced data may be missing from what was read. A torn end was never synced.
     #[must_use]
     pub const fn hides_data(&self) -> bool {
         !matches!(self, Self::Torn(_))
@@ -109,12 +112,12 @@ impl Flaw {
 #[derive(Debug)]
 pub(super) struct BlockWriter {
     salt: u64,
-    /// The bytes before `buffer`.
+    /// How many bytes of the file were written before `buffer`.
     written: u64,
-    /// How many of them are synced.
+    /// How many bytes of the file are synced.
     pub(super) synced: u64,
     buffer: Vec<u8>,
-    /// Where the unfinished block begins in it.
+    /// Where the unfinished block begins in `buffer`.
     block_at: Option<usize>,
 }
 
@@ -128,13 +131,13 @@ impl BlockWriter {
         self.written
     }
 
-    /// Adds an entry, and returns its size. All entries until [`Self::write`] have the same `unix_ms`.
+    /// Adds an entry, and returns its size. Pass the same `unix_ms` for all entries until the next [`Self::write`].
     pub(super) fn add(&mut self, unix_ms: u64, partition: PartitionId, entry: &Entry) -> usize {
         let block_at = self.block_at.unwrap_or_else(|| {
             let at = self.buffer.len();
             [self.written + at as u64, self.synced, unix_ms, 0]
                 .iter()
-                .for_each(|it| self.buffer.extend(it.to_le_bytes()));
+                .for_each(|field| self.buffer.extend(field.to_le_bytes()));
             *self.block_at.insert(at)
         });
         let at = self.buffer.len();
@@ -157,7 +160,7 @@ impl BlockWriter {
         header[28..].copy_from_slice(&sum.to_le_bytes());
     }
 
-    /// Passes all that it has gathered to `append`, if there is anything.
+    /// Ends the block, and passes the buffered bytes to `append`, if there are any.
     pub(super) fn write(&mut self, append: impl FnOnce(&[u8]) -> io::Result<()>) -> io::Result<()> {
         self.end_block();
         if !self.buffer.is_empty() {
@@ -200,7 +203,7 @@ impl RawEntry<'_> {
     }
 }
 
-/// Passes each entry of a file to `visit`, as far as the file is sound and that returns true.
+/// Passes each entry of a file to `visit`, until the file has a flaw or `visit` returns false.
 pub(super) fn read(
     mut source: impl Read,
     visit: &mut dyn FnMut(RawEntry<'_>) -> Result<bool, Flaw>,
@@ -239,7 +242,8 @@ pub(super) fn read(
     }
 }
 
-/// Reads the block at `offset`, or what stands in its place. Returns whether it is sound.
+/// Reads the block at `offset` into `block`, and returns whether it is sound. If not, `block` has the bytes that were
+/// read.
 fn read_block(source: &mut impl Read, block: &mut Vec<u8>, offset: u64, salt: u64) -> io::Result<bool> {
     if !read_more(source, block, BLOCK_HEADER_BYTES)? || number_at(block, 0) != offset {
         return Ok(false);
@@ -255,7 +259,8 @@ fn read_more(source: &mut impl Read, bytes: &mut Vec<u8>, count: usize) -> io::R
     Ok(source.take(count as u64).read_to_end(bytes)? == count)
 }
 
-/// What is wrong at `offset`, where `window` begins: it is damage if a later block says that this part was synced.
+/// Classifies the bad block at `offset`, whose first bytes are in `window`. It is damage if a later block says that
+/// `offset` had been synced, and otherwise a torn end.
 fn flaw_at(offset: u64, mut window: Vec<u8>, mut source: impl Read) -> Flaw {
     let mut begins_at = offset;
     loop {

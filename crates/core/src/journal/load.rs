@@ -1,7 +1,13 @@
-//! The start of a node with a journal: the best copy of each partition, from the journal's files and the kept file.
+//! The start of a node with a journal: [`load`] picks its best copy of each partition from the journal and the kept file.
 //!
-//! Only the files of one *descent* count: those of the last cluster that the node knew, and of the clusters that it was
-//! founded from. A later cluster's copy is better than an earlier one's, and in one cluster the higher position is.
+//! 1. Survey each journal file, as far as it is sound.
+//! 2. Find the last cluster that the node knew (`last_known_state`). Only the files of its lineage count: those of that
+//!    cluster, and of the clusters that it was founded from.
+//! 3. Choose each partition's best copy (`choose_copies`). A later cluster's copy beats an earlier cluster's, and within
+//!    one cluster the higher position wins. The kept file wins a tie.
+//! 4. Replay the chosen snapshots, delete the files that later files replace, and begin the next file.
+//!
+//! Whether the cluster uses these copies is decided later, by [`choose`](super::choose).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -14,43 +20,44 @@ use jumpgate_types::base::{ClusterId, Instant, Level, PartitionId, Position, Ver
 use super::disk::{Disk, Listing};
 use super::file::{self, Entry, Flaw, RawEntry};
 use super::plan::VERSION_LEAP_MICROS;
-use super::report::{HeldCopy, Holdings, JournalReport};
-use super::survey::{Image, Survey};
+use super::report::{Holdings, JournalReport, LoadedCopy};
+use super::survey::{Snapshot, Survey};
 use super::writer::{Inheritance, Journal, JournalOptions};
 use crate::keep::{FileName, Folder, KeptData, KeptError, Report, Storage};
 use crate::replica::KeptCopy;
 use crate::store::{Aged, Effect};
 
-/// The most earlier processes in a report, the latest ones.
+/// A report names at most so many earlier processes, the latest ones.
 const LIVES_MAX: usize = 16;
 
 /// What a start has found.
 #[derive(Debug)]
 pub struct Loaded {
-    /// For the control core.
+    /// What the control core needs to know.
     pub files: Files,
     /// Why the kept file can't be used.
     pub kept_error: Option<KeptError>,
     /// The journal's files that weren't read to their end, by number; 0 stands for the folder.
     pub flaws: Vec<(u64, Flaw)>,
-    /// The journal that goes on from here.
+    /// The new journal, which has begun its first file.
     pub journal: Journal,
 }
 
 /// What the control core needs to know of a node's files.
 #[derive(Clone, Debug)]
 pub struct Files {
-    /// The kept file.
+    /// What was found of the kept file.
     pub folder: Folder,
-    /// All files together.
+    /// What was loaded from the journal and the kept file together.
     pub report: JournalReport,
-    /// What tells the journal that goes on from here from the others of this process.
+    /// The id of the new journal. A process may load its files several times, and each time begins a journal with
+    /// another id.
     pub journal: u64,
-    /// Whether there are files of an earlier one.
+    /// Whether the folder had files of an earlier journal.
     pub has_inherited: bool,
 }
 
-/// Gives the shards the best copy of each partition, and begins the next file. `unix_ms` is the time of day `now`.
+/// Gives the shards the best copy of each partition, and begins the next file. `unix_ms` is the time of day at `now`.
 pub fn load(
     storage: &mut dyn Storage,
     disk: &mut dyn Disk,
@@ -58,9 +65,9 @@ pub fn load(
     now: Instant,
     unix_ms: u64,
 ) -> Loaded {
-    let mut held = Held { storage, copies: BTreeMap::new() };
-    let (mut folder, kept_error) = Folder::load(&mut held, &options.cluster_name, now, unix_ms);
-    let Held { storage, mut copies } = held;
+    let mut staging = StagingStorage { storage, copies: BTreeMap::new() };
+    let (mut folder, kept_error) = Folder::load(&mut staging, &options.cluster_name, now, unix_ms);
+    let StagingStorage { storage, mut copies } = staging;
     let mut flaws = Vec::new();
     let mut listing = disk.list().unwrap_or_else(|error| {
         flaws.push((0, Flaw::Io(error)));
@@ -68,39 +75,44 @@ pub fn load(
     });
     listing.numbers.sort_unstable();
     let mut surveys: Vec<Survey> =
-        listing.numbers.iter().map(|it| Survey::of(disk, *it, &options.cluster_name)).collect();
+        listing.numbers.iter().map(|number| Survey::of(disk, *number, &options.cluster_name)).collect();
 
     let follows = folder.report.offer().map(|offer| offer.life);
-    let mut holdings = merge(&mut folder.report, &surveys);
+    let mut holdings = last_known_state(&mut folder.report, &surveys);
     let mut replaced = Vec::new();
     if let Some(holdings) = &mut holdings {
         let chains = choose_copies(holdings, &mut folder.report, &surveys, &mut copies);
         replay_all(disk, &mut surveys, &chains, &mut copies, now, unix_ms);
         holdings.note_loaded(&copies);
-        holdings.note_traceless_runs(&surveys);
+        holdings.leap_for_unrecorded_runs(&surveys);
         replaced = replaced_files(holdings, &surveys, &chains, &copies);
     }
     let loaded = match &holdings {
-        Some(holdings) => holdings.copies.iter().map(|copy| copy.map(|it| (it.cluster, it.last))).collect(),
+        Some(holdings) => holdings.copies.iter().map(|copy| copy.map(|copy| (copy.cluster, copy.last))).collect(),
         None => Vec::new(),
     };
     copies.into_iter().for_each(|(partition, copy)| storage.give(partition, copy));
 
     let hides_data = |survey: &Survey| survey.flaw.as_ref().is_some_and(Flaw::hides_data);
-    let is_doubtful = !flaws.is_empty() || surveys.iter().any(hides_data);
-    // The cluster may have run on long after the marks of such a node.
+    let is_damaged = !flaws.is_empty() || surveys.iter().any(hides_data);
+    // If the journal was behind or is damaged, the cluster may have run on long after its last checkpoint. So the
+    // node's earlier processes are no witnesses of the cluster's end.
     let lives = surveys.iter().rev().flat_map(|survey| survey.lives.iter().rev().copied());
-    let lives = lives.filter(|_| !forbids(Rule::LateJournalsAreNoWitnesses, listing.is_behind || is_doubtful));
+    let lives = lives.filter(|_| !forbids(Rule::LateJournalsAreNoWitnesses, listing.is_behind || is_damaged));
     let report = JournalReport { lives: lives.take(LIVES_MAX).collect(), holdings };
-    if folder.report.offer().is_none() && (report.holdings.is_some() || is_doubtful) {
-        // For a leader that knows no journals, and for this node's own wait.
+    if folder.report.offer().is_none() && (report.holdings.is_some() || is_damaged) {
+        // The report must show that this node had data, even without a usable kept file. Otherwise a leader that knows
+        // no journals would found an empty cluster, and this node wouldn't wait.
         (folder.report.data, folder.report.level) = (KeptData::Unusable, Level::FOURTH);
     }
-    let is_stray = |survey: &Survey| {
-        survey.cluster().is_some_and(|it| report.holdings.as_ref().is_none_or(|holdings| holdings.depth(it).is_none()))
+    let is_of_other_lineage = |survey: &Survey| {
+        survey
+            .cluster()
+            .is_some_and(|cluster| report.holdings.as_ref().is_none_or(|holdings| holdings.depth(cluster).is_none()))
     };
-    let mut files: Vec<_> = surveys.iter().map(|it| (it.number, hides_data(it) || is_stray(it))).collect();
-    for (number, _) in files.extract_if(.., |(number, _)| !is_doubtful && replaced.contains(number)) {
+    let mut files: Vec<_> =
+        surveys.iter().map(|survey| (survey.number, hides_data(survey) || is_of_other_lineage(survey))).collect();
+    for (number, _) in files.extract_if(.., |(number, _)| !is_damaged && replaced.contains(number)) {
         disk.remove(number);
     }
     flaws.extend(surveys.into_iter().filter_map(|survey| Some((survey.number, survey.flaw?))));
@@ -110,23 +122,25 @@ pub fn load(
     Loaded { files, kept_error, flaws, journal }
 }
 
-/// What the node knew last, by the journal or the kept file, and the copies of the latter. A kept file of another descent
-/// leaves `kept`, and one that a later process has loaded counts as outdated.
-fn merge(kept: &mut Report, surveys: &[Survey]) -> Option<Holdings> {
+/// The last state that the node has recorded, in its journal or its kept file, with only the kept file's copies so far.
+/// `None` below level 4. This also changes `kept`: an older kept file of another lineage becomes unusable, and a kept
+/// file that a later process has loaded becomes outdated.
+fn last_known_state(kept: &mut Report, surveys: &[Survey]) -> Option<Holdings> {
     let last = surveys.iter().rev().find(|survey| survey.state.is_some());
     let of_kept = Holdings::of_kept(kept);
-    let is_followed = |it: &Holdings| surveys.iter().any(|survey| survey.follows == Some(it.state.offer.life));
-    let of_kept = of_kept.map(|it| Holdings { knows_later_run: it.knows_later_run && !is_followed(&it), ..it });
-    if let Some(of_kept) = of_kept.as_ref().filter(|it| it.state.level >= Level::FOURTH && is_followed(it))
+    let is_followed = |file: &Holdings| surveys.iter().any(|survey| survey.follows == Some(file.state.offer.life));
+    let of_kept = of_kept.map(|file| Holdings { knows_later_run: file.knows_later_run && !is_followed(&file), ..file });
+    if let Some(of_kept) = of_kept.as_ref().filter(|file| file.state.level >= Level::FOURTH && is_followed(file))
         && is_enforced(Rule::LoadedFilesAreOutdated)
     {
-        // The file's new name may not have reached the disk.
+        // A power cut may have undone the renaming of the kept file to `.used`.
         kept.superseded.push(of_kept.cluster());
     }
     let of_journal = last.and_then(|last| {
         let mut state = last.state.clone()?;
-        // Without earlier files the doubt is over. A power cut may have taken the entry that says so.
-        state.has_doubtful_files &= surveys[0].number != last.number || of_kept.is_some();
+        // The flag is about earlier files, so it ends when none is left. A power cut may have taken the entry that
+        // clears it.
+        state.has_suspect_files &= surveys[0].number != last.number || of_kept.is_some();
         let copies = vec![None; state.offer.holders.len()];
         let recorded = (state.offer.generation, state.offer.index);
         Some(Holdings { recorded, state, copies, unix_ms: last.unix_ms, ..Holdings::default() })
@@ -156,11 +170,12 @@ fn merge(kept: &mut Report, surveys: &[Survey]) -> Option<Holdings> {
     (holdings.state.level >= Level::FOURTH).then_some(holdings)
 }
 
-/// The images that make up a copy, the earliest first, each with the place of its file among the surveys.
-type Chain = Vec<(usize, Image)>;
+/// The snapshots that make up a copy, the earliest first. Each comes with the index of its file's survey.
+type Chain = Vec<(usize, Snapshot)>;
 
-/// Chooses the best copy of each partition. Returns the images to replay for those that the kept file lacks, and drops what is
-/// not needed of its `copies`.
+/// Chooses the best copy of each partition, and notes it in `holdings`. Returns the snapshots to replay wherever the
+/// journal beats the kept file. `copies` has the kept file's copies, and loses those that are neither chosen nor
+/// continued.
 fn choose_copies(
     holdings: &mut Holdings,
     kept: &mut Report,
@@ -171,25 +186,28 @@ fn choose_copies(
     copies.retain(|partition, _| holdings.copies.get(partition.index()).is_some_and(Option::is_some));
     for partition in (0..holdings.copies.len()).map(|number| PartitionId(number as u16)) {
         let of_kept = holdings.copies[partition.index()];
-        let mut images: Vec<(HeldCopy, Chain)> = Vec::new();
+        let mut snapshots: Vec<(LoadedCopy, Chain)> = Vec::new();
         for (place, survey) in surveys.iter().enumerate() {
             let cluster = survey.cluster().filter(|cluster| holdings.depth(*cluster).is_some());
-            let Some((cluster, image)) = cluster.zip(survey.images.get(&partition)) else { continue };
-            let is_base = |copy: &HeldCopy| Some((copy.cluster, copy.last)) == image.base;
-            let mut chain = match images.iter().find(|(copy, _)| is_base(copy)) {
-                _ if image.base.is_none() || of_kept.as_ref().is_some_and(is_base) => Vec::new(),
+            let Some((cluster, snapshot)) = cluster.zip(survey.snapshots.get(&partition)) else { continue };
+            let is_base = |copy: &LoadedCopy| Some((copy.cluster, copy.last)) == snapshot.base;
+            let mut chain = match snapshots.iter().find(|(copy, _)| is_base(copy)) {
+                _ if snapshot.base.is_none() || of_kept.as_ref().is_some_and(is_base) => Vec::new(),
                 Some((_, chain)) => chain.clone(),
                 None => continue,
             };
-            chain.push((place, *image));
-            images.push((HeldCopy { cluster, last: image.last, is_whole: true, mark: image.mark }, chain));
+            chain.push((place, *snapshot));
+            snapshots.push((
+                LoadedCopy { cluster, last: snapshot.last, is_whole: true, checkpoint: snapshot.checkpoint },
+                chain,
+            ));
         }
-        let mark = images.iter().filter_map(|(copy, _)| copy.mark).max();
-        let rank = |copy: &HeldCopy| copy.rank(holdings.depth(copy.cluster));
-        let best = images.into_iter().max_by_key(|(copy, _)| rank(copy));
+        let checkpoint = snapshots.iter().filter_map(|(copy, _)| copy.checkpoint).max();
+        let rank = |copy: &LoadedCopy| copy.rank(holdings.depth(copy.cluster));
+        let best = snapshots.into_iter().max_by_key(|(copy, _)| rank(copy));
         let best = best.filter(|(copy, _)| of_kept.is_none_or(|of_kept| rank(&of_kept) < rank(copy)));
         let copy = best.as_ref().map(|(copy, _)| *copy).or(of_kept);
-        holdings.copies[partition.index()] = copy.map(|copy| HeldCopy { mark, ..copy });
+        holdings.copies[partition.index()] = copy.map(|copy| LoadedCopy { checkpoint, ..copy });
         let Some((_, chain)) = best else { continue };
         if chain[0].1.base.is_none() {
             copies.remove(&partition);
@@ -202,18 +220,19 @@ fn choose_copies(
     chains
 }
 
-/// The files without which the next start would load and report the same. Only a process that lives for some seconds deletes
-/// what it has inherited, so they would pile up in a crash loop.
+/// The files that can be deleted at once, because the next start would load and report the same without them. Otherwise
+/// only a process that lives for some seconds deletes earlier files, and they would pile up in a crash loop.
 fn replaced_files(
     holdings: &Holdings,
     surveys: &[Survey],
     chains: &BTreeMap<PartitionId, Chain>,
     copies: &BTreeMap<PartitionId, KeptCopy>,
 ) -> Vec<u64> {
-    // A kept file may lie in memory, so it replaces none.
-    let stands_alone = |chain: &Chain| chain[0].1.base.is_none() && chain.last().is_some_and(|it| it.1.mark.is_some());
-    let is_doubtful = holdings.state.origin.is_agreed || holdings.state.has_doubtful_files;
-    let suffice = chains.keys().eq(copies.keys()) && chains.values().all(stands_alone) && !is_doubtful;
+    // A kept file may be on tmpfs and vanish in a power cut, so no file is deleted while a copy depends on a kept file.
+    let stands_alone =
+        |chain: &Chain| chain[0].1.base.is_none() && chain.last().is_some_and(|(_, last)| last.checkpoint.is_some());
+    let is_suspect = holdings.state.origin.is_agreed || holdings.state.has_suspect_files;
+    let suffice = chains.keys().eq(copies.keys()) && chains.values().all(stands_alone) && !is_suspect;
     let used: BTreeSet<usize> = chains.values().flatten().map(|(place, _)| *place).collect();
     let Some(&last) = used.last().filter(|_| suffice) else { return Vec::new() };
     let next = &surveys[last];
@@ -227,7 +246,7 @@ fn replaced_files(
     unused.filter(is_replaced).map(|survey| survey.number).collect()
 }
 
-/// Replays `chains` into `copies`. A copy whose images can't be read to their ends is dropped.
+/// Replays `chains` into `copies`. A copy whose snapshots can't be read to their ends is dropped.
 fn replay_all(
     disk: &mut dyn Disk,
     surveys: &mut [Survey],
@@ -239,18 +258,18 @@ fn replay_all(
     for (place, survey) in surveys.iter_mut().enumerate() {
         let mut replays = BTreeMap::new();
         for (partition, chain) in chains {
-            let Some((_, image)) = chain.iter().find(|(of, _)| *of == place) else { continue };
-            let copy = if image.base.is_some() { copies.remove(partition) } else { Some(KeptCopy::default()) };
-            let replay = |copy| Replay { image: *image, copy, effects: Vec::new(), has_ended: false };
+            let Some((_, snapshot)) = chain.iter().find(|(of, _)| *of == place) else { continue };
+            let copy = if snapshot.base.is_some() { copies.remove(partition) } else { Some(KeptCopy::default()) };
+            let replay = |copy| Replay { snapshot: *snapshot, copy, effects: Vec::new(), has_ended: false };
             replays.extend(copy.map(|copy| (*partition, replay(copy))));
         }
-        let Some(ends_at) = replays.values().map(|replay| replay.image.ends_at).max() else { continue };
+        let Some(ends_at) = replays.values().map(|replay| replay.snapshot.ends_at).max() else { continue };
         let mut mismatch = None;
         let mut visit = |raw: RawEntry<'_>| {
             if let Some(replay) = replays.get_mut(&raw.partition)
-                && (replay.image.begins_at..=replay.image.ends_at).contains(&raw.at)
+                && (replay.snapshot.begins_at..=replay.snapshot.ends_at).contains(&raw.at)
             {
-                replay.has_ended = raw.at == replay.image.ends_at;
+                replay.has_ended = raw.at == replay.snapshot.ends_at;
                 if !replay.apply(raw.decode()?, now, unix_ms.saturating_sub(raw.unix_ms)) {
                     replays.remove(&raw.partition);
                     mismatch = Some(Flaw::Mismatch(raw.partition));
@@ -260,15 +279,15 @@ fn replay_all(
         };
         let read = disk.open(survey.number).map_err(Flaw::Io).and_then(|source| file::read(source, &mut visit));
         survey.flaw = read.err().or(mismatch).or(survey.flaw.take());
-        for (partition, Replay { image, copy, .. }) in replays.into_iter().filter(|(_, replay)| replay.has_ended) {
-            copies.insert(partition, KeptCopy { last: image.last, ..copy });
+        for (partition, Replay { snapshot, copy, .. }) in replays.into_iter().filter(|(_, replay)| replay.has_ended) {
+            copies.insert(partition, KeptCopy { last: snapshot.last, ..copy });
         }
     }
 }
 
-/// An image that is being read.
+/// A snapshot that is being read.
 struct Replay {
-    image: Image,
+    snapshot: Snapshot,
     copy: KeptCopy,
     /// The effects since its last commit.
     effects: Vec<Effect>,
@@ -276,7 +295,8 @@ struct Replay {
 }
 
 impl Replay {
-    /// Applies an entry that was written `age_ms` before `now`. Returns false if the image is wrong.
+    /// Applies an entry that was written `age_ms` before `now`. Returns false if the table doesn't match the snapshot's
+    /// digest.
     fn apply(&mut self, entry: Entry, now: Instant, age_ms: u64) -> bool {
         let age_ms = if is_enforced(Rule::OutagesCountForExpiry) { age_ms } else { 0 };
         let KeptCopy { table, version_max, .. } = &mut self.copy;
@@ -285,7 +305,7 @@ impl Replay {
                 let mut effect = Arc::unwrap_or_clone(effect);
                 effect.age_by(age_ms.saturating_add(waited_ms));
                 if let Effect::Put { marked, .. } | Effect::Delete { marked, .. } = &mut effect {
-                    // The gateways that would repeat their writes have ended.
+                    // Only the gateway that named a write would repeat it, and all gateways have ended since.
                     marked.take_if(|marked| marked.once.gateway_and_number().is_some());
                 }
                 self.effects.push(effect);
@@ -294,8 +314,8 @@ impl Replay {
                 self.effects.drain(..).for_each(|effect| table.apply(now, &effect));
                 *version_max = newest.max(*version_max);
             }
-            // They belong to the image that overlaps this one.
-            _ if self.image.base.is_some() => {}
+            // A continued copy takes no scan: those entries belong to the new snapshot that overlaps it.
+            _ if self.snapshot.base.is_some() => {}
             Entry::Begin { recent, .. } => {
                 let older = |aged: Aged| Aged { age_ms: aged.age_ms.saturating_add(age_ms), ..aged };
                 recent.into_iter().for_each(|aged| table.remember_aged(now, older(aged)));
@@ -319,7 +339,7 @@ impl Replay {
 }
 
 impl Holdings {
-    /// How many clusters of its descent were before `cluster`; `None` if that is of another one.
+    /// How many clusters of the node's lineage came before `cluster`; `None` if it isn't in the lineage.
     fn depth(&self, cluster: ClusterId) -> Option<usize> {
         self.state.origin.ancestors.iter().chain([&self.cluster()]).position(|known| *known == cluster)
     }
@@ -328,43 +348,44 @@ impl Holdings {
         self.depth(earlier.cluster()).is_some() && self.copies.len() == earlier.copies.len()
     }
 
-    /// Leaves only the copies that were loaded.
+    /// Drops the copies that couldn't be replayed, and raises the highest version to that of the `loaded` ones.
     fn note_loaded(&mut self, loaded: &BTreeMap<PartitionId, KeptCopy>) {
         for (number, copy) in self.copies.iter_mut().enumerate() {
             let loaded = loaded.get(&PartitionId(number as u16));
-            self.version_max = self.version_max.max(loaded.map(|it| it.version_max).unwrap_or_default());
+            self.version_max = self.version_max.max(loaded.map(|copy| copy.version_max).unwrap_or_default());
             copy.take_if(|_| loaded.is_none());
         }
         self.state.offer.copies =
-            self.copies.iter().map(|copy| copy.map(|it| it.last)).collect::<Vec<Option<Position>>>();
+            self.copies.iter().map(|copy| copy.map(|copy| copy.last)).collect::<Vec<Option<Position>>>();
     }
 
-    /// A process may have taken part in a founding, and have lost its power before it recorded that. The next founding would
-    /// find the same files, and leap to the same versions. So each such process counts as one more leap.
-    fn note_traceless_runs(&mut self, surveys: &[Survey]) {
+    /// Leaps the version once more for each of the last files that records no cluster. Its process may have taken part
+    /// in a founding, and lost power before it recorded that. The next founding would find the same files, and leap to
+    /// the same versions.
+    fn leap_for_unrecorded_runs(&mut self, surveys: &[Survey]) {
         self.version_max = self.version_max.max(self.state.origin.version_floor);
         for survey in surveys.iter().rev().take_while(|survey| survey.state.is_none()) {
-            if is_enforced(Rule::TracelessRunsCount) {
+            if is_enforced(Rule::UnrecordedRunsCount) {
                 self.version_max =
                     Version(self.version_max.max(survey.version_max).0.saturating_add(VERSION_LEAP_MICROS));
             }
         }
     }
 
-    /// The time since the last thing in its files.
+    /// The time since the files were last written.
     #[must_use]
     pub const fn age(&self, unix_ms: u64) -> Duration {
         Duration::from_millis(unix_ms.saturating_sub(self.unix_ms))
     }
 }
 
-/// A folder whose copies wait until they are compared with the journal's.
-struct Held<'a> {
+/// Wraps a folder, and holds the kept file's copies back from the shards until they are compared with the journal's.
+struct StagingStorage<'a> {
     storage: &'a mut dyn Storage,
     copies: BTreeMap<PartitionId, KeptCopy>,
 }
 
-impl Storage for Held<'_> {
+impl Storage for StagingStorage<'_> {
     fn names(&self) -> Vec<FileName> {
         self.storage.names()
     }
@@ -394,9 +415,9 @@ mod tests {
     #[test]
     fn a_partition_that_is_only_in_an_old_file_does_not_keep_the_files_after_it() {
         let surveys: Vec<_> = (1..=6).map(|number| Survey { number, ..Survey::default() }).collect();
-        let mut image = Image::default();
-        image.mark = Some(Moment::default());
-        let chains = BTreeMap::from([(PartitionId(0), vec![(1, image)]), (PartitionId(1), vec![(4, image)])]);
+        let mut snapshot = Snapshot::default();
+        snapshot.checkpoint = Some(Moment::default());
+        let chains = BTreeMap::from([(PartitionId(0), vec![(1, snapshot)]), (PartitionId(1), vec![(4, snapshot)])]);
         let copies = chains.keys().map(|partition| (*partition, KeptCopy::default())).collect();
         assert_eq!(replaced_files(&Holdings::default(), &surveys, &chains, &copies), [1, 3, 4]);
     }

@@ -1,34 +1,43 @@
-//! The journal: what a node appends to its disk while it runs, so that the death of all nodes loses only a second.
+//! The journal: what a node appends to its disk while it runs, so that the death of all nodes loses only a second or two.
+//!
+//! **Which journal counts** after all nodes have died is decided in two steps. Each node picks its best copy of each
+//! partition from its own files: [`load`], in `load.rs`. The first leader then picks among the nodes, and decides
+//! whether an operator must agree: [`choose`], in `plan.rs`.
 //!
 //! ```text
-//! a file:   Head  Life  State │ Begin p  Records p  Effect p  Commit p  Records p  Whole p │ Effect p  Commit p │ Mark …
-//!                             └───────────────────── an image of p ────────────────────────┴─ it goes on
+//! a file:  Head Life State │ Begin p  Records p  Effect p  Commit p  Whole p │ Effect p  Commit p │ Checkpoint …
+//!                          └─────────── a snapshot of partition p ───────────┴─── later writes ───┘
 //! ```
 //!
-//! An *image* is one in-sync copy: a scan of its table and the effects that were committed meanwhile, in the order of the
-//! shard. Once it is whole, it is the partition at one point of its history, and stays so with each further commit. A *mark*
-//! says that some images have every write that was acknowledged before some moment. A rewrite makes new images in a new file,
-//! while the old ones go on in theirs, so each file can be read alone.
+//! - A *snapshot* (outside of this module a *journal snapshot*; Raft's snapshots are unrelated) records one in-sync
+//!   copy: a scan of its table, and the effects that were committed meanwhile, in the shard's order. When the scan has
+//!   ended, the snapshot is *whole*: it is the partition at one point of its history. Each further commit extends it.
+//! - A *checkpoint* says that the snapshots it names have every write that was acknowledged before some moment.
+//! - A *rewrite* makes new snapshots in a new file. The old file still gets changes, so each file can be read alone.
+//!   The exception is the first file of a cluster that was founded from files: until its new snapshots are whole, it
+//!   *continues* the loaded copies, and has only their changes.
+//! - Each founding makes a cluster with a new id. A cluster's *lineage* is that cluster and those it was founded from.
+//! - Files are *suspect* if they may hold data that the cluster has given up. They are set aside, not deleted.
 //!
-//! The exception is the first file of a cluster that was founded from files. Until their new images are whole, its copies
-//! *continue* those from which they were loaded.
+//! The three rules of [kept files](crate::keep) hold, and a planned stop writes a kept file. Besides:
 //!
-//! The three rules of [kept files](crate::keep) hold, and a planned stop writes such a file. Besides:
-//!
-//! 1. An image is given up only when a later one is on a disk.
-//! 2. A cluster is founded by itself only if it lacks no more than [`LOST_MS_MAX`] of any partition.
+//! 1. A node gives up a snapshot only when a later snapshot of that partition is on a disk.
+//! 2. A cluster is founded without an operator only if no partition lacks more than the last [`LOST_MS_MAX`].
 //!
 //! | file | has |
 //! |---|---|
 //! | `file` | the format |
-//! | `disk` | [`Disk`], [`Shards`]: what the journal needs of its process |
-//! | `briefing` | [`Briefing`], [`DiskReport`]: what it and the control core tell each other |
-//! | `writer` | [`Journal`]: images, marks, syncs, rewrites, and a disk in trouble |
-//! | `survey` | which images a node's files have |
-//! | `load` | [`load`]: the best copy of each partition, from these and the kept file |
-//! | `report` | [`JournalReport`]: what a founder says about them |
-//! | `plan` | [`choose`]: which copies a cluster is founded with, and up to when they are complete |
+//! | `disk` | [`Disk`], [`Shards`]: what the journal needs from its process |
+//! | `briefing` | [`Briefing`], [`DiskReport`]: what the journal and the control core tell each other |
+//! | `writer` | [`Journal`]: writes snapshots and checkpoints, syncs, rewrites, and retries after a disk error |
+//! | `survey` | the first pass over a file, which finds its snapshots |
+//! | `load` | [`load`]: a node's best copy of each partition, from its journal and its kept file |
+//! | `report` | [`JournalReport`]: what a node tells the first leader about those copies |
+//! | `plan` | [`choose`]: whose copies a cluster is founded with, and up to when they are complete |
 //! | `event` | [`JournalEvent`]: what operators are told about journals |
+//! | `tests` | tables of cases for the loader, the planner and the writer |
+//!
+//! The control core's `Keeper` decides when the files that a node has loaded are deleted or set aside.
 
 mod briefing;
 mod disk;
@@ -38,14 +47,16 @@ mod load;
 mod plan;
 mod report;
 mod survey;
+#[cfg(test)]
+pub(crate) mod tests;
 mod writer;
 
 pub use briefing::{Briefing, DiskReport, Fate, RecordedState};
 pub use disk::{Copies, Disk, Listing, Shards};
 pub use event::JournalEvent;
-pub(crate) use event::{describe_cost, describe_doubt};
+pub(crate) use event::{describe_cost, describe_shortfall};
 pub use file::{FORMAT, Flaw};
 pub use load::{Files, Loaded, load};
 pub use plan::{Cost, LOST_MS_MAX, Outcome, choose};
-pub use report::{HeldCopy, Holdings, JournalReport, Moment};
+pub use report::{Holdings, JournalReport, LoadedCopy, Moment};
 pub use writer::{Journal, JournalOptions};

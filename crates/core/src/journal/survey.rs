@@ -1,4 +1,4 @@
-//! Which images a node's files have. A survey reads all of them, and decodes no record or effect.
+//! The first pass over a journal file, which finds its snapshots and checkpoints. It decodes no record or effect.
 
 use std::collections::BTreeMap;
 
@@ -10,36 +10,38 @@ use super::disk::Disk;
 use super::file::{self, Entry, Flaw, RawEntry};
 use super::report::Moment;
 
-/// What one file has.
+/// The summary of one file.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     pub(super) number: u64,
     /// See [`Entry::Head`].
     pub(super) follows: Option<NodeId>,
     pub(super) lives: Vec<NodeId>,
-    /// The last one.
+    /// The last state in the file.
     pub(super) state: Option<RecordedState>,
-    /// The last whole image of each partition.
-    pub(super) images: BTreeMap<PartitionId, Image>,
+    /// The last snapshot of each partition that is whole, or continues a loaded copy.
+    pub(super) snapshots: BTreeMap<PartitionId, Snapshot>,
+    /// The last checkpoint in the file.
     pub(super) newest: Option<Moment>,
-    /// The time of its last block.
+    /// The time of day of the last sound block.
     pub(super) unix_ms: u64,
     pub(super) version_max: Version,
     pub(super) flaw: Option<Flaw>,
 }
 
-/// One image in a file.
+/// One snapshot in a file.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Image {
-    /// The offsets of its first entry, and of the last one that counts.
+pub(super) struct Snapshot {
+    /// The file offsets of the snapshot's first entry, and of its last `Whole` or `Commit`.
     pub(super) begins_at: u64,
     pub(super) ends_at: u64,
-    /// The copy that it continues.
+    /// The copy in an earlier file that this snapshot continues, if it has no scan of its own.
     pub(super) base: Option<(ClusterId, Position)>,
     pub(super) last: Position,
-    pub(super) mark: Option<Moment>,
-    /// Whether further commits belong to it.
-    goes_on: bool,
+    /// The last checkpoint that covers the snapshot.
+    pub(super) checkpoint: Option<Moment>,
+    /// Whether further commits extend this snapshot.
+    is_open: bool,
 }
 
 impl Survey {
@@ -58,47 +60,55 @@ impl Survey {
         survey
     }
 
-    /// The cluster of its images.
+    /// The cluster that the file was written in; `None` if its process never recorded one.
     pub(super) fn cluster(&self) -> Option<ClusterId> {
         self.state.as_ref().map(|state| state.offer.cluster)
     }
 
-    /// Notes one entry. `scanned` has the images that aren't whole yet.
-    fn note(&mut self, raw: &RawEntry<'_>, name: &str, scanned: &mut BTreeMap<PartitionId, Image>) -> Result<(), Flaw> {
+    /// Notes one entry. `scanned` has the snapshots that aren't whole yet.
+    fn note(
+        &mut self,
+        raw: &RawEntry<'_>,
+        name: &str,
+        scanned: &mut BTreeMap<PartitionId, Snapshot>,
+    ) -> Result<(), Flaw> {
         let (at, partition) = (raw.at, raw.partition);
-        let image = |last, base| Image { begins_at: at, ends_at: at, base, last, mark: None, goes_on: true };
+        let snapshot =
+            |last, base| Snapshot { begins_at: at, ends_at: at, base, last, checkpoint: None, is_open: true };
         let is_known = self.state.as_ref().is_some_and(|state| partition.index() < state.offer.holders.len());
         match raw.decode()? {
             Entry::Head { name: other, .. } if other != name => return Err(Flaw::OtherCluster(other)),
             Entry::Head { follows, version, .. } => (self.follows, self.version_max) = (follows, version),
             Entry::Life(life) => self.lives.push(life),
             Entry::State(state) if state.offer.is_sound() && state.origin.is_sound() => self.state = Some(*state),
-            Entry::Mark { moment, partitions, version_max } => {
+            Entry::Checkpoint { moment, partitions, version_max } => {
                 (self.newest, self.version_max) = (self.newest.max(Some(moment)), self.version_max.max(version_max));
-                let marked = self.images.iter_mut().filter(|(partition, _)| partitions.contains(**partition));
-                marked.for_each(|(_, image)| image.mark = Some(moment));
+                let covered = self.snapshots.iter_mut().filter(|(partition, _)| partitions.contains(**partition));
+                covered.for_each(|(_, snapshot)| snapshot.checkpoint = Some(moment));
             }
             Entry::Commit { last, version_max } => {
                 self.version_max = self.version_max.max(version_max);
-                let images = self.images.get_mut(&partition).into_iter().chain(scanned.get_mut(&partition));
-                images.filter(|image| image.goes_on).for_each(|image| (image.last, image.ends_at) = (last, at));
+                let snapshots = self.snapshots.get_mut(&partition).into_iter().chain(scanned.get_mut(&partition));
+                snapshots
+                    .filter(|snapshot| snapshot.is_open)
+                    .for_each(|snapshot| (snapshot.last, snapshot.ends_at) = (last, at));
             }
             Entry::Begin { last, overlaps, .. } if is_known => {
-                let overlaps = requires(Rule::EndedImagesStayAsTheyAre, overlaps);
-                self.images.entry(partition).and_modify(|earlier| earlier.goes_on &= overlaps);
-                scanned.insert(partition, image(last, None));
+                let overlaps = requires(Rule::EndedSnapshotsStayAsTheyAre, overlaps);
+                self.snapshots.entry(partition).and_modify(|earlier| earlier.is_open &= overlaps);
+                scanned.insert(partition, snapshot(last, None));
             }
             Entry::Whole { version_max, .. } => {
                 self.version_max = self.version_max.max(version_max);
                 let whole = scanned.remove(&partition).ok_or(Flaw::Damaged(at))?;
-                // It has all that the image before it has.
-                let mark = self.images.get(&partition).and_then(|earlier| earlier.mark);
-                self.images.insert(partition, Image { ends_at: at, mark, ..whole });
+                // The new snapshot has every write of the previous one, so it inherits that checkpoint.
+                let checkpoint = self.snapshots.get(&partition).and_then(|earlier| earlier.checkpoint);
+                self.snapshots.insert(partition, Snapshot { ends_at: at, checkpoint, ..whole });
             }
             Entry::Continue { cluster, last } if is_known => {
-                self.images.insert(partition, image(Position::new(Epoch::ZERO, last.seq), Some((cluster, last))));
+                self.snapshots.insert(partition, snapshot(Position::new(Epoch::ZERO, last.seq), Some((cluster, last))));
             }
-            Entry::Released => _ = self.images.remove(&partition),
+            Entry::Released => _ = self.snapshots.remove(&partition),
             _ => return Err(Flaw::Damaged(at)),
         }
         Ok(())

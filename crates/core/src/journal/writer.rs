@@ -1,12 +1,13 @@
-//! The running journal: it takes what the shards have committed, makes images, and marks, syncs and deletes its files.
+//! The running journal: it appends what the shards have committed, writes snapshots and checkpoints, and syncs and
+//! deletes its files. Its thread calls [`Journal::step`] again and again.
 //!
-//! Nothing waits for it. The shards queue their changes up to a limit. If they pass it, or the disk fails, all images end
-//! where they are, and new ones begin in a new file after a pause.
+//! No client waits for the journal. The shards queue their changes up to a limit. If a queue overflows or the disk
+//! fails, all snapshots end where they are. After a pause, new snapshots begin in a new file.
 //!
 //! Invariants:
-//! - A file is deleted only when each image that a synced mark names in it has a successor: in a later file, under a synced
-//!   mark, or on the disks of the nodes that have the partition now.
-//! - Changes are taken under the same hold of a shard as each step of a scan, so a file has both in the shard's order.
+//! - A file is deleted only when each of its snapshots under a synced checkpoint has a successor: in a later file
+//!   under a synced checkpoint, or on the disks of the nodes that hold the partition now.
+//! - Each step of a scan takes the shard's changes under the same lock, so a file has both in the shard's order.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,28 +23,31 @@ use super::disk::{Copies, Disk, Shards};
 use super::file::{BlockWriter, Entry};
 use super::report::Moment;
 use crate::placement::PartitionSet;
-use crate::replica::{Change, ImagePart};
+use crate::replica::{Change, JournalSnapshotPart};
 use crate::store::Effect;
 
-/// How often a mark is written and synced.
-const MARK_EVERY: Duration = Duration::from_secs(1);
-/// How long a mark waits for backups to learn that what they had is committed.
+/// How often a checkpoint is written and synced.
+const CHECKPOINT_EVERY: Duration = Duration::from_secs(1);
+/// How long a checkpoint waits for backups to learn that the writes in their tails are committed.
 const BACKUPS_AWAITED_FOR: Duration = Duration::from_millis(250);
-/// The pause between two steps while images are made, while a mark or a sync is awaited, and otherwise.
+/// The pause between two steps while snapshots are scanned.
 const SCAN_EVERY: Duration = Duration::from_millis(1);
+/// The pause between two steps while a checkpoint or a sync is pending.
 const AWAIT_EVERY: Duration = Duration::from_millis(10);
+/// The pause between other steps, and between two searches for copies without a snapshot.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// The first pause after a failure, and the longest.
 const RETRY_AFTER_MIN: Duration = Duration::from_millis(500);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(8);
-/// The most holds of a shard for images in one step, and the bytes after which no further one begins.
+/// One step locks a shard at most so often for scans, and stops scanning once it has so many bytes.
 const SCANS_PER_STEP: usize = 16;
 const SCANNED_BYTES_PER_STEP: usize = 512 << 10;
-/// A rewrite scans so many bytes each millisecond, and so many more for each byte of changes. Faster ones would delay clients,
-/// and slower ones let the files grow.
+/// A rewrite scans so many bytes each millisecond, and so many more for each byte of changes. A faster rewrite would
+/// delay clients, and a slower one would let the files grow.
 const REWRITTEN_BYTES_PER_MS: u64 = 32 << 10;
 const REWRITTEN_PER_CHANGED_BYTE: u64 = 4;
-/// Images wait while so much of them isn't synced. Otherwise a slow disk would take seconds for the sync of the next mark.
+/// Scans pause while so many of their bytes aren't synced. Otherwise a slow disk would take seconds to sync the next
+/// checkpoint.
 const UNSYNCED_BYTES_MAX: usize = 16 << 20;
 /// For entries that are about no partition.
 const NO_PARTITION: PartitionId = PartitionId(u16::MAX);
@@ -53,20 +57,20 @@ const NO_PARTITION: PartitionId = PartitionId(u16::MAX);
 pub struct JournalOptions {
     /// The cluster's name.
     pub cluster_name: String,
-    /// The identity with which the process begins.
+    /// The identity of the process when it loads its files.
     pub me: NodeId,
-    /// The version that its clock would give to a write.
+    /// The version that the node's clock would give to a write.
     pub version: Version,
-    /// The number of its shards.
+    /// The number of the node's shards.
     pub shards: u16,
     /// A file is rewritten when it has twice the size of the data, and this much more.
     pub slack_bytes: u64,
-    /// The most holds of a shard for images in one step.
+    /// How often one step may lock a shard for scans.
     pub scans_per_step: usize,
 }
 
 impl JournalOptions {
-    /// Those of the process `me`, which loads its files `now`.
+    /// The options for the process `me`, which loads its files `now`.
     #[must_use]
     pub fn of(options: &Options, me: NodeId, now: Instant, slack_bytes: u64) -> Self {
         let version = Version(options.unix_micros_at_zero + now.0 / 1000);
@@ -75,13 +79,14 @@ impl JournalOptions {
     }
 }
 
-/// What was there when the process loaded its files.
+/// What the process found of earlier journals when it loaded its files.
 #[derive(Debug)]
 pub(super) struct Inheritance {
-    /// The journal's files, each with whether it may have data that wasn't loaded.
+    /// The numbers of the earlier files, each with whether it may have data that wasn't loaded. Such a file is never
+    /// deleted, only set aside.
     pub(super) files: Vec<(u64, bool)>,
     pub(super) highest: u64,
-    /// The cluster and the last effect of each loaded copy, until that has a successor on a disk.
+    /// By partition: the cluster and the last effect of the loaded copy, until a later snapshot is on a disk.
     pub(super) loaded: Vec<Option<(ClusterId, Position)>>,
     /// See [`Entry::Head`].
     pub(super) follows: Option<NodeId>,
@@ -93,34 +98,37 @@ pub(super) struct Inheritance {
 pub struct Journal {
     options: JournalOptions,
     inherited: Inheritance,
-    /// Its own files, the oldest first. Two are open during a rewrite, and none after a failure.
+    /// The files that this journal has written, the oldest first. Two are open during a rewrite, and none after a
+    /// failure.
     files: Vec<File>,
     next_number: u64,
-    /// The last state of its cluster.
+    /// The cluster's state in the last briefing that had one.
     state: Option<Arc<RecordedState>>,
-    /// When the last image of each partition ended, if not before the journal began.
+    /// When the last snapshot of each partition stopped getting changes. For loaded copies, `began_at` stands in.
     ended_at: BTreeMap<PartitionId, Instant>,
     began_at: Instant,
     scan: Option<Scan>,
-    /// The copies that get their images next, from the end, and when to look for more.
-    lacking: Vec<PartitionId>,
+    /// The partitions that wait for a snapshot; the last one is scanned first.
+    scan_queue: Vec<PartitionId>,
+    /// When to look again for copies that lack a snapshot, or have moved away.
     looks_at: Instant,
     unsynced_scan_bytes: usize,
     /// How much a rewrite has scanned ahead of its pace.
     ahead_bytes: u64,
-    round: Option<Round>,
-    round_at: Instant,
-    /// The last mark that no sync has taken yet, and whether a sync is due.
-    unsynced_mark: Option<WrittenMark>,
+    pending: Option<PendingCheckpoint>,
+    checkpoint_at: Instant,
+    /// The last checkpoint that was written after the last sync began.
+    unsynced_checkpoint: Option<WrittenCheckpoint>,
     wants_sync: bool,
     sync: Option<Sync>,
+    /// After a failure: when to try a new file, and the length of that pause.
     retry: Option<(Instant, Duration)>,
-    /// The size of each shard's tables at the last look.
+    /// The size of each shard's tables when the shard was last locked.
     table_bytes: Vec<u64>,
-    /// The size of the newest file without its changes, and that of the tables, when its images were complete.
-    rewritten: Option<(u64, u64)>,
+    /// The sizes when the newest file's first pass of snapshots ended, without its changes; `None` until then.
+    rewritten: Option<Sizes>,
     wants_rewrite: bool,
-    /// The time of the present step.
+    /// The time of the current step.
     now: Instant,
     unix_ms: u64,
     changes: Vec<(PartitionId, Change)>,
@@ -134,23 +142,40 @@ struct File {
     is_open: bool,
     life: NodeId,
     state: Option<Arc<RecordedState>>,
-    /// The partitions whose effects it gets.
-    live: BTreeMap<PartitionId, ImageState>,
-    /// The partitions whose marked images have no successor yet.
+    /// The snapshots in this file that still get changes.
+    live: BTreeMap<PartitionId, SnapshotState>,
+    /// The partitions whose snapshots in this file are under a synced checkpoint, and have no successor yet.
     needed: PartitionSet,
-    /// How much of it is changes, which a rewrite leaves out.
+    /// How many bytes of the file are changes, which a rewrite leaves out.
     change_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ImageState {
+enum SnapshotState {
     Scanning,
-    /// It continues a loaded copy. A scan may overlap it.
+    /// The snapshot continues a loaded copy, without a scan of its own. The scan for its successor may be under way.
     Continuing,
     Whole,
 }
 
-/// The image that is being made.
+/// The size of a file, and of the tables that it records.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sizes {
+    pub(super) file_bytes: u64,
+    pub(super) table_bytes: u64,
+}
+
+impl Sizes {
+    /// Whether a file of this size should be rewritten. `rewritten` has the sizes after the last rewrite.
+    pub(super) const fn call_for_rewrite(self, rewritten: Self, slack_bytes: u64) -> bool {
+        // Some data is much larger in a file than in its tables, and would otherwise be rewritten without end.
+        let would_shrink = self.file_bytes > rewritten.file_bytes + rewritten.file_bytes / 2
+            || self.table_bytes < rewritten.table_bytes / 2;
+        self.file_bytes > 2 * self.table_bytes + slack_bytes && would_shrink
+    }
+}
+
+/// The scan for the snapshot that is being written.
 #[derive(Debug)]
 struct Scan {
     partition: PartitionId,
@@ -158,30 +183,32 @@ struct Scan {
     after: Option<Key>,
 }
 
-/// A mark that is being prepared.
+/// A checkpoint that is being prepared.
 #[derive(Debug)]
-struct Round {
+struct PendingCheckpoint {
     at: Instant,
     clock_ms: u64,
     ends_at: Instant,
-    /// The copies that haven't applied all that may have been acknowledged, each with its last such effect once it is known.
+    /// The copies that may not have applied every acknowledged write yet. Each comes with the last effect that it must
+    /// apply, once that is known.
     awaited: Vec<(PartitionId, Option<Seq>)>,
+    /// The copies that have applied every write that was acknowledged before `at`.
     complete: PartitionSet,
     version_max: Version,
 }
 
 #[derive(Debug)]
-struct WrittenMark {
+struct WrittenCheckpoint {
     at: Instant,
-    /// The marked images, by the numbers of their files.
-    images: Vec<(u64, PartitionId, ImageState)>,
+    /// The snapshots that the checkpoint covers, each with the number of its file.
+    snapshots: Vec<(u64, PartitionId, SnapshotState)>,
 }
 
 /// A sync that is under way.
 #[derive(Debug)]
 struct Sync {
     sizes: Vec<(u64, u64)>,
-    mark: Option<WrittenMark>,
+    checkpoint: Option<WrittenCheckpoint>,
     scan_bytes: usize,
 }
 
@@ -209,13 +236,13 @@ impl Journal {
             ended_at: BTreeMap::new(),
             began_at: now,
             scan: None,
-            lacking: Vec::new(),
+            scan_queue: Vec::new(),
             looks_at: now,
             unsynced_scan_bytes: 0,
             ahead_bytes: 0,
-            round: None,
-            round_at: now,
-            unsynced_mark: None,
+            pending: None,
+            checkpoint_at: now,
+            unsynced_checkpoint: None,
             wants_sync: false,
             sync: None,
             retry: None,
@@ -241,12 +268,13 @@ impl Journal {
         &self.report
     }
 
-    /// Lets it make new images, unless it is making some.
+    /// Asks for a rewrite. A rewrite that is under way satisfies the request.
     pub const fn handle_rewrite(&mut self) {
         self.wants_rewrite = true;
     }
 
-    /// Does what is due. Returns when to call it again; also do that a few milliseconds after a shard has queued changes.
+    /// Does what is due, and returns when to call it again. Also call it a few milliseconds after a shard has queued
+    /// changes.
     pub fn step(
         &mut self,
         now: Instant,
@@ -259,7 +287,7 @@ impl Journal {
         (self.now, self.unix_ms, self.ahead_bytes) = (now, unix_ms, self.ahead_bytes.saturating_sub(due_bytes));
         let blank = Briefing { me: self.options.me, ..Briefing::default() };
         let briefing = if briefing.journal == self.id() { briefing } else { &blank };
-        self.heed(briefing, disk);
+        self.apply_briefing(briefing, disk);
         let is_scanning = self.try_step(briefing, shards, disk).unwrap_or_else(|error| {
             self.fail(error.to_string(), disk);
             false
@@ -269,7 +297,7 @@ impl Journal {
         }
         self.report.bytes = self.files.iter().map(|file| file.blocks.written()).sum();
         self.report.has_replaced_inherited = self.inherited.loaded.iter().all(Option::is_none);
-        match (is_scanning, self.round.is_some() || self.sync.is_some()) {
+        match (is_scanning, self.pending.is_some() || self.sync.is_some()) {
             (true, _) => now + SCAN_EVERY,
             (false, true) => now + AWAIT_EVERY,
             (false, false) => now + LOOK_EVERY,
@@ -295,14 +323,16 @@ impl Journal {
         is_written
     }
 
-    fn heed(&mut self, briefing: &Briefing, disk: &mut dyn Disk) {
+    /// Takes the identity and the state from `briefing`, and deletes the inherited files or sets them aside if it says
+    /// so.
+    fn apply_briefing(&mut self, briefing: &Briefing, disk: &mut dyn Disk) {
         self.options.me = briefing.me;
         if briefing.state.is_some() {
             self.state.clone_from(&briefing.state);
         }
         if briefing.inherited != Fate::Stay {
-            for (number, is_doubtful) in self.inherited.files.drain(..) {
-                if is_doubtful || briefing.inherited == Fate::SetAside {
+            for (number, has_unloaded_data) in self.inherited.files.drain(..) {
+                if has_unloaded_data || briefing.inherited == Fate::SetAside {
                     disk.set_aside(number)
                 } else {
                     disk.remove(number)
@@ -312,7 +342,7 @@ impl Journal {
         }
     }
 
-    /// Returns whether images wait for the next step.
+    /// The part of a step that can fail. Returns whether a scan should go on in the next step.
     fn try_step(&mut self, briefing: &Briefing, shards: &mut dyn Shards, disk: &mut dyn Disk) -> io::Result<bool> {
         self.poll_sync(disk, false)?;
         if self.files.iter().all(|file| !file.is_open) {
@@ -324,21 +354,21 @@ impl Journal {
         } else if self.is_rewrite_due() {
             self.open_file(disk)?;
         }
-        self.record_identity(false);
+        self.record_identity_and_state(false);
         let mut is_scanning = false;
         if let Some(cluster) = self.state.as_ref().map(|state| state.offer.cluster) {
-            self.maybe_begin_round(briefing);
+            self.maybe_begin_checkpoint(briefing);
             (0..self.options.shards)
-                .try_for_each(|shard| self.pull(cluster, ShardId(shard), false, shards).map(drop))?;
+                .try_for_each(|shard| self.visit_shard(cluster, ShardId(shard), false, shards).map(drop))?;
             if self.now >= self.looks_at && briefing.state.is_some() {
                 self.looks_at = self.now + LOOK_EVERY;
-                self.look_for_lacking(briefing);
-                self.release(briefing);
+                self.queue_missing_snapshots(briefing);
+                self.release_moved(briefing);
             }
-            is_scanning = self.make_images(cluster, shards)?;
-            self.maybe_end_round();
+            is_scanning = self.scan_snapshots(cluster, shards)?;
+            self.maybe_write_checkpoint();
         }
-        // Only now: times to live count from the time of this step, and the disk may take long.
+        // The disk comes last: it may take long, and times to live count from the time of this step.
         self.write(disk)?;
         self.remove_replaced(disk);
         Ok(is_scanning)
@@ -368,12 +398,13 @@ impl Journal {
         let (live, needed) = Default::default();
         self.files.push(File { number, blocks, is_open: true, life, state: None, live, needed, change_bytes: 0 });
         (self.rewritten, self.wants_rewrite, self.wants_sync) = (None, false, true);
-        (self.lacking, self.looks_at, self.report.is_rewriting) = (Vec::new(), self.now, false);
+        (self.scan_queue, self.looks_at, self.report.is_rewriting) = (Vec::new(), self.now, false);
         Ok(())
     }
 
-    /// Records a new identity, a file's first state and a change of doubt at once, and `is_due` later states.
-    fn record_identity(&mut self, is_due: bool) {
+    /// Records what must not wait: a new identity, a file's first state, and a state that changes `has_suspect_files`.
+    /// With `is_due`, it records any new state.
+    fn record_identity_and_state(&mut self, is_due: bool) {
         let (me, unix_ms) = (self.options.me, self.unix_ms);
         let Some(file) = self.files.last_mut().filter(|file| file.is_open) else { return };
         if std::mem::replace(&mut file.life, me) != me {
@@ -381,8 +412,8 @@ impl Journal {
             self.wants_sync = true;
         }
         let is_new = |state: &&Arc<RecordedState>| {
-            let recorded = file.state.as_ref().filter(|it| it.has_doubtful_files == state.has_doubtful_files);
-            recorded.is_none_or(|it| is_due && !Arc::ptr_eq(it, state))
+            let recorded = file.state.as_ref().filter(|recorded| recorded.has_suspect_files == state.has_suspect_files);
+            recorded.is_none_or(|recorded| is_due && !Arc::ptr_eq(recorded, state))
         };
         if let Some(state) = self.state.as_ref().filter(is_new) {
             file.blocks.add(unix_ms, NO_PARTITION, &Entry::State(Box::new(RecordedState::clone(state))));
@@ -391,18 +422,15 @@ impl Journal {
     }
 
     fn is_rewrite_due(&self) -> bool {
-        let (Some((file, older)), Some((bytes_then, tables_then))) = (self.files.split_last(), self.rewritten) else {
-            return false;
-        };
-        let (bytes, table_bytes) = (file.blocks.written(), self.table_bytes.iter().sum::<u64>());
-        // The images of some data are larger than its tables.
-        let would_shrink = bytes > bytes_then + bytes_then / 2 || table_bytes < tables_then / 2;
-        let is_large = bytes > 2 * table_bytes + self.options.slack_bytes && would_shrink;
-        let awaits_mark =
-            |older: &File| older.live.keys().any(|partition| file.live.get(partition) == Some(&ImageState::Whole));
-        (self.wants_rewrite || is_large) && self.scan.is_none() && !older.iter().any(awaits_mark)
+        let (Some((file, older)), Some(rewritten)) = (self.files.split_last(), self.rewritten) else { return false };
+        let sizes = Sizes { file_bytes: file.blocks.written(), table_bytes: self.table_bytes.iter().sum() };
+        let is_large = sizes.call_for_rewrite(rewritten, self.options.slack_bytes);
+        let awaits_checkpoint =
+            |older: &File| older.live.keys().any(|partition| file.live.get(partition) == Some(&SnapshotState::Whole));
+        (self.wants_rewrite || is_large) && self.scan.is_none() && !older.iter().any(awaits_checkpoint)
     }
 
+    /// Appends what the open files have buffered, and begins a sync if one is due and none is under way.
     fn write(&mut self, disk: &mut dyn Disk) -> io::Result<()> {
         self.open_files()
             .try_for_each(|File { number, blocks, .. }| blocks.write(|bytes| disk.append(*number, bytes)))?;
@@ -414,7 +442,8 @@ impl Journal {
         }
         if std::mem::take(&mut self.wants_sync) || self.unsynced_scan_bytes >= UNSYNCED_BYTES_MAX / 2 {
             let sizes = self.open_files().map(|file| (file.number, file.blocks.written())).collect();
-            self.sync = Some(Sync { sizes, mark: self.unsynced_mark.take(), scan_bytes: self.unsynced_scan_bytes });
+            self.sync =
+                Some(Sync { sizes, checkpoint: self.unsynced_checkpoint.take(), scan_bytes: self.unsynced_scan_bytes });
             disk.begin_sync();
         }
         Ok(())
@@ -422,7 +451,7 @@ impl Journal {
 
     fn write_and_wait(&mut self, disk: &mut dyn Disk) -> io::Result<()> {
         self.poll_sync(disk, true)?;
-        self.record_identity(true);
+        self.record_identity_and_state(true);
         self.wants_sync = true;
         self.write(disk)?;
         self.poll_sync(disk, true)
@@ -430,28 +459,28 @@ impl Journal {
 
     fn poll_sync(&mut self, disk: &mut dyn Disk, waits: bool) -> io::Result<()> {
         let Some(result) = self.sync.as_ref().and_then(|_| disk.poll_sync(waits)) else { return Ok(()) };
-        let Some(Sync { sizes, mark, scan_bytes }) = self.sync.take() else { return Ok(()) };
+        let Some(Sync { sizes, checkpoint, scan_bytes }) = self.sync.take() else { return Ok(()) };
         result?;
         self.report.synced_at = self.now;
         self.unsynced_scan_bytes = self.unsynced_scan_bytes.saturating_sub(scan_bytes);
         for (number, bytes) in sizes {
             self.files.iter_mut().filter(|file| file.number == number).for_each(|file| file.blocks.synced = bytes);
         }
-        mark.into_iter().for_each(|mark| self.on_mark_synced(&mark, disk));
+        checkpoint.into_iter().for_each(|checkpoint| self.on_checkpoint_synced(&checkpoint, disk));
         Ok(())
     }
 
-    /// The marked images count from now on, and replace those in earlier files.
-    fn on_mark_synced(&mut self, mark: &WrittenMark, disk: &mut dyn Disk) {
+    /// The covered snapshots count from now on, and the whole ones replace the snapshots in earlier files.
+    fn on_checkpoint_synced(&mut self, checkpoint: &WrittenCheckpoint, disk: &mut dyn Disk) {
         let mut whole = PartitionSet::default();
-        for &(number, partition, image) in &mark.images {
+        for &(number, partition, snapshot) in &checkpoint.snapshots {
             self.files.iter_mut().filter(|file| file.number == number).for_each(|file| file.needed.insert(partition));
-            if requires(Rule::ContinuedCopiesStay, image == ImageState::Whole) {
+            if requires(Rule::ContinuedCopiesStay, snapshot == SnapshotState::Whole) {
                 whole.insert(partition);
                 self.give_up(partition, number);
             }
         }
-        self.report.on_disk = Some((mark.at, whole));
+        self.report.on_disk = Some((checkpoint.at, whole));
         if self.rewritten.is_some() {
             if std::mem::take(&mut self.inherited.is_behind) {
                 disk.set_behind(false);
@@ -460,7 +489,7 @@ impl Journal {
         }
     }
 
-    /// Gives up the images of `partition` in the files before `number`.
+    /// Gives up the snapshots of `partition` in the files before `number`.
     fn give_up(&mut self, partition: PartitionId, number: u64) {
         self.inherited.loaded.get_mut(partition.index()).into_iter().for_each(|loaded| *loaded = None);
         for file in self.files.iter_mut().filter(|file| file.number < number) {
@@ -469,15 +498,16 @@ impl Journal {
         }
     }
 
-    /// Gives up the images of partitions that have moved, once they are on the disks of their new nodes.
-    fn release(&mut self, briefing: &Briefing) {
-        let loaded = (0..).zip(&self.inherited.loaded).filter(|(_, it)| it.is_some()).map(|(it, _)| PartitionId(it));
+    /// Gives up the snapshots of partitions that have moved, once they are on the disks of their new nodes.
+    fn release_moved(&mut self, briefing: &Briefing) {
+        let loaded =
+            (0..).zip(&self.inherited.loaded).filter(|(_, copy)| copy.is_some()).map(|(number, _)| PartitionId(number));
         let is_released = |partition: &PartitionId| {
             let ended_at = self.ended_at.get(partition).copied().unwrap_or(self.began_at);
             let is_elsewhere = briefing.elsewhere.get(partition.index()).is_some_and(|until| *until > ended_at);
             !briefing.held.contains(*partition)
                 && self.files.iter().all(|file| !file.live.contains_key(partition))
-                && requires(Rule::MovedImagesAwaitDisks, is_elsewhere)
+                && requires(Rule::MovedSnapshotsAwaitDisks, is_elsewhere)
         };
         let released: Vec<_> = self.ended_at.keys().copied().chain(loaded).filter(is_released).collect();
         for partition in released {
@@ -489,16 +519,22 @@ impl Journal {
         }
     }
 
+    /// Deletes this journal's older files once none of their snapshots is needed.
     fn remove_replaced(&mut self, disk: &mut dyn Disk) {
-        // The newest file must have the node's state and a mark first, even if the node holds nothing.
+        // The newest file must be synced once before any file goes, even if the node holds nothing: it has the node's
+        // state.
         let Some(newest) = self.files.last().filter(|file| file.blocks.synced > 0).map(|file| file.number) else {
             return;
         };
-        let awaits_sync =
-            self.sync.iter().flat_map(|sync| &sync.mark).chain(&self.unsynced_mark).flat_map(|it| &it.images);
+        let awaits_sync = self
+            .sync
+            .iter()
+            .flat_map(|sync| &sync.checkpoint)
+            .chain(&self.unsynced_checkpoint)
+            .flat_map(|checkpoint| &checkpoint.snapshots);
         let is_replaced = |file: &mut File| {
             file.number < newest
-                && requires(Rule::ImagesAwaitSuccessors, file.live.is_empty() && file.needed.is_empty())
+                && requires(Rule::SnapshotsAwaitSuccessors, file.live.is_empty() && file.needed.is_empty())
                 && awaits_sync.clone().all(|(number, ..)| *number != file.number)
         };
         for file in self.files.extract_if(.., is_replaced) {
@@ -507,29 +543,29 @@ impl Journal {
         }
     }
 
-    /// Ends all images, and pauses.
+    /// Handles a disk error or an overflow: ends all snapshots, notes that the journal is behind, and pauses.
     fn fail(&mut self, why: String, disk: &mut dyn Disk) {
         for file in self.files.iter_mut().filter(|file| file.is_open) {
             self.ended_at.extend(std::mem::take(&mut file.live).into_keys().map(|partition| (partition, self.now)));
             file.is_open = false;
             disk.close(file.number);
         }
-        // Its files may be deleted now.
-        self.sync.iter_mut().for_each(|sync| sync.mark = None);
-        // They may be what has filled the disk.
+        // The checkpoint of a running sync must not count, because the next statement may delete its files.
+        self.sync.iter_mut().for_each(|sync| sync.checkpoint = None);
+        // Files without a needed snapshot may be what has filled the disk.
         self.files.extract_if(.., |file| file.needed.is_empty()).for_each(|file| disk.remove(file.number));
         disk.set_behind(true);
         self.inherited.is_behind = true;
         let pause = self.retry.map_or(RETRY_AFTER_MIN, |(_, pause)| (2 * pause).min(RETRY_AFTER_MAX));
         (self.retry, self.report.trouble) = (Some((self.now + pause, pause)), Some(why));
-        (self.scan, self.round, self.unsynced_mark, self.unsynced_scan_bytes) = (None, None, None, 0);
+        (self.scan, self.pending, self.unsynced_checkpoint, self.unsynced_scan_bytes) = (None, None, None, 0);
     }
 
     // ---- the shards --------------------------------------------------------------------------------------------
 
-    /// Takes the changes of one shard. With `scans` it also reads the next part of the scan, and returns the bytes of that;
-    /// `None` if the copy can't have an image now.
-    fn pull(
+    /// Takes the changes of one shard. With `scans`, it also writes the next part of the scan, and returns that part's
+    /// size, or `None` if the copy can't be scanned now. Without, it checks the copies that a checkpoint waits for.
+    fn visit_shard(
         &mut self,
         cluster: ClusterId,
         shard: ShardId,
@@ -543,9 +579,9 @@ impl Journal {
             self.table_bytes[usize::from(shard.0)] = copies.table_bytes();
             if let Some(Scan { partition, has_begun, after }) = self.scan.as_ref().filter(|_| scans) {
                 let replica = copies.in_sync(cluster, *partition);
-                part = replica.and_then(|replica| replica.read_image(now, !has_begun, after.as_ref()));
-            } else if let Some(round) = &mut self.round {
-                round.look(cluster, copies, |partition| ShardId::of(partition, count) == shard);
+                part = replica.and_then(|replica| replica.read_journal_snapshot(now, !has_begun, after.as_ref()));
+            } else if let Some(pending) = &mut self.pending {
+                pending.check_copies(cluster, copies, |partition| ShardId::of(partition, count) == shard);
             }
         });
         self.add_changes(&mut changes);
@@ -557,6 +593,7 @@ impl Journal {
         Ok(part.map(|part| self.add_part(part)))
     }
 
+    /// Appends `entry` to each open file in which the snapshot of `partition` gets changes.
     fn add(&mut self, partition: PartitionId, entry: &Entry) {
         let unix_ms = self.unix_ms;
         let files = self.open_files().filter(|file| file.live.contains_key(&partition));
@@ -571,7 +608,8 @@ impl Journal {
                     commits.insert(partition, Entry::Commit { last: position, version_max: effect.version() });
                     self.ahead_bytes =
                         self.ahead_bytes.saturating_sub(REWRITTEN_PER_CHANGED_BYTE * effect.bytes() as u64);
-                    // The others change no table. Nobody asks for stored replies after all nodes have died.
+                    // Other effects change no record. Stored replies are left out, because nobody asks for them after
+                    // all nodes have died.
                     let is_pack = matches!(&*effect, Effect::Packed { pack, .. } if pack.has_changes());
                     if effect.key().is_some() || is_pack || matches!(*effect, Effect::Rows { .. }) {
                         self.add(
@@ -585,7 +623,7 @@ impl Journal {
                     if let Some(((cluster, last), file)) = loaded.zip(self.files.last_mut())
                         && is_enforced(Rule::LoadedCopiesAreContinued)
                     {
-                        file.live.insert(partition, ImageState::Continuing);
+                        file.live.insert(partition, SnapshotState::Continuing);
                         self.add(partition, &Entry::Continue { cluster, last });
                     }
                 }
@@ -599,41 +637,45 @@ impl Journal {
         commits.iter().for_each(|(partition, commit)| self.add(*partition, commit));
     }
 
-    // ---- images ------------------------------------------------------------------------------------------------
+    // ---- snapshots ---------------------------------------------------------------------------------------------
 
-    /// Finds the copies without a whole image in the newest file, once all that it had found have had their turn.
-    fn look_for_lacking(&mut self, briefing: &Briefing) {
-        let Some(newest) = self.files.last().filter(|_| self.lacking.is_empty() && self.scan.is_none()) else { return };
+    /// Queues the copies that lack a whole snapshot in the newest file, once the previous queue has been worked off.
+    fn queue_missing_snapshots(&mut self, briefing: &Briefing) {
+        let Some(newest) = self.files.last().filter(|_| self.scan_queue.is_empty() && self.scan.is_none()) else {
+            return;
+        };
         if self.report.is_rewriting || briefing.held.is_empty() {
-            // Even if some copy can't have an image now. Otherwise the file could grow for ever.
-            let image_bytes = newest.blocks.written().saturating_sub(newest.change_bytes);
-            self.rewritten.get_or_insert((image_bytes, self.table_bytes.iter().sum()));
+            // The rewrite counts as done even if some copy can't be scanned now. Otherwise no further rewrite could
+            // begin, and the file would grow for ever.
+            let file_bytes = newest.blocks.written().saturating_sub(newest.change_bytes);
+            self.rewritten.get_or_insert(Sizes { file_bytes, table_bytes: self.table_bytes.iter().sum() });
         }
-        self.lacking
-            .extend(briefing.held.iter().filter(|partition| newest.live.get(partition) != Some(&ImageState::Whole)));
-        // First those that no file follows.
-        self.lacking.sort_by_cached_key(|partition| self.files.iter().all(|file| !file.live.contains_key(partition)));
-        if std::mem::replace(&mut self.report.is_rewriting, !self.lacking.is_empty()) && self.lacking.is_empty() {
-            (self.round_at, self.wants_rewrite) = (self.now, false);
+        self.scan_queue
+            .extend(briefing.held.iter().filter(|partition| newest.live.get(partition) != Some(&SnapshotState::Whole)));
+        // Copies whose changes go to no file sort last, so they are scanned first.
+        self.scan_queue
+            .sort_by_cached_key(|partition| self.files.iter().all(|file| !file.live.contains_key(partition)));
+        if std::mem::replace(&mut self.report.is_rewriting, !self.scan_queue.is_empty()) && self.scan_queue.is_empty() {
+            (self.checkpoint_at, self.wants_rewrite) = (self.now, false);
         }
     }
 
-    /// Goes on with these images. Returns whether the next step can go on at once.
-    fn make_images(&mut self, cluster: ClusterId, shards: &mut dyn Shards) -> io::Result<bool> {
+    /// Scans the queued copies, within the limits of one step. Returns whether the next step should go on at once.
+    fn scan_snapshots(&mut self, cluster: ClusterId, shards: &mut dyn Shards) -> io::Result<bool> {
         let mut bytes = 0;
         for _ in 0..self.options.scans_per_step {
-            let next = || self.lacking.pop().map(|partition| Scan { partition, has_begun: false, after: None });
+            let next = || self.scan_queue.pop().map(|partition| Scan { partition, has_begun: false, after: None });
             self.scan = self.scan.take().or_else(next);
             let may_go_on = self.unsynced_scan_bytes < UNSYNCED_BYTES_MAX;
             let Some(partition) = self.scan.as_ref().filter(|_| may_go_on).map(|scan| scan.partition) else {
                 return Ok(false);
             };
-            // Any other image is urgent: the disk lacks that copy.
-            let is_rewritten = self.files.iter().any(|file| file.live.get(&partition) == Some(&ImageState::Whole));
+            // Only rewrites are paced. Any other snapshot is urgent, because the disk lacks that copy.
+            let is_rewritten = self.files.iter().any(|file| file.live.get(&partition) == Some(&SnapshotState::Whole));
             if is_rewritten && self.ahead_bytes > REWRITTEN_BYTES_PER_MS {
                 break;
             }
-            let scanned = self.pull(cluster, ShardId::of(partition, self.options.shards), true, shards)?;
+            let scanned = self.visit_shard(cluster, ShardId::of(partition, self.options.shards), true, shards)?;
             self.ahead_bytes += scanned.filter(|_| is_rewritten).unwrap_or_default() as u64;
             match scanned {
                 Some(more) if bytes + more >= SCANNED_BYTES_PER_STEP => break,
@@ -644,13 +686,13 @@ impl Journal {
         Ok(true)
     }
 
-    fn add_part(&mut self, ImagePart { begins, records, reached, ends }: ImagePart) -> usize {
+    fn add_part(&mut self, JournalSnapshotPart { begins, records, reached, ends }: JournalSnapshotPart) -> usize {
         let (Some(scan), Some(file)) = (&mut self.scan, self.files.last_mut()) else { return 0 };
         let (partition, mut bytes) = (scan.partition, 0);
         let mut add = |entry: Entry| bytes += file.blocks.add(self.unix_ms, partition, &entry);
         if let Some((last, recent)) = begins {
-            let image = file.live.entry(partition).or_insert(ImageState::Scanning);
-            add(Entry::Begin { last, overlaps: *image == ImageState::Continuing, recent });
+            let snapshot = file.live.entry(partition).or_insert(SnapshotState::Scanning);
+            add(Entry::Begin { last, overlaps: *snapshot == SnapshotState::Continuing, recent });
         }
         if !records.is_empty() {
             add(Entry::Records(records));
@@ -658,25 +700,27 @@ impl Journal {
         (scan.has_begun, scan.after) = (true, reached);
         if let Some((digest, version_max)) = ends {
             add(Entry::Whole { digest, version_max });
-            file.live.insert(partition, ImageState::Whole);
+            file.live.insert(partition, SnapshotState::Whole);
             self.scan = None;
         }
         self.unsynced_scan_bytes += bytes;
         bytes
     }
 
-    // ---- marks -------------------------------------------------------------------------------------------------
+    // ---- checkpoints -------------------------------------------------------------------------------------------
 
-    fn maybe_begin_round(&mut self, briefing: &Briefing) {
-        if self.round.is_some() || self.now < self.round_at {
+    /// Begins a checkpoint if one is due. A node that hasn't confirmed its view with the leader for a second may have
+    /// been expelled, so it only records its state.
+    fn maybe_begin_checkpoint(&mut self, briefing: &Briefing) {
+        if self.pending.is_some() || self.now < self.checkpoint_at {
             return;
         }
-        self.round_at = self.now + MARK_EVERY;
-        let Some((at, clock_ms)) = briefing.current_at.filter(|(at, _)| self.now.since(*at) < MARK_EVERY) else {
-            self.record_identity(true);
+        self.checkpoint_at = self.now + CHECKPOINT_EVERY;
+        let Some((at, clock_ms)) = briefing.current_at.filter(|(at, _)| self.now.since(*at) < CHECKPOINT_EVERY) else {
+            self.record_identity_and_state(true);
             return self.wants_sync = true;
         };
-        self.round = Some(Round {
+        self.pending = Some(PendingCheckpoint {
             at,
             clock_ms,
             ends_at: self.now + BACKUPS_AWAITED_FOR,
@@ -686,39 +730,43 @@ impl Journal {
         });
     }
 
-    fn maybe_end_round(&mut self) {
-        let Some(round) = self.round.take_if(|round| round.awaited.is_empty() || self.now >= round.ends_at) else {
+    /// Writes the pending checkpoint once all copies have caught up, or without the late ones after
+    /// [`BACKUPS_AWAITED_FOR`].
+    fn maybe_write_checkpoint(&mut self) {
+        let Some(pending) = self.pending.take_if(|pending| pending.awaited.is_empty() || self.now >= pending.ends_at)
+        else {
             return;
         };
-        self.record_identity(true);
-        let before_ms = self.now.since(round.at).as_millis() as u64 + 1;
-        let (unix_ms, version_max) = (self.unix_ms, round.version_max);
-        let moment = Moment { clock_ms: round.clock_ms, unix_ms: unix_ms.saturating_sub(before_ms) };
-        let mut images = Vec::new();
+        self.record_identity_and_state(true);
+        let before_ms = self.now.since(pending.at).as_millis() as u64 + 1;
+        let (unix_ms, version_max) = (self.unix_ms, pending.version_max);
+        let moment = Moment { clock_ms: pending.clock_ms, unix_ms: unix_ms.saturating_sub(before_ms) };
+        let mut snapshots = Vec::new();
         for file in self.open_files() {
             let mut partitions = PartitionSet::default();
-            for (&partition, &image) in &file.live {
-                if image != ImageState::Scanning && round.complete.contains(partition) {
+            for (&partition, &snapshot) in &file.live {
+                if snapshot != SnapshotState::Scanning && pending.complete.contains(partition) {
                     partitions.insert(partition);
-                    images.push((file.number, partition, image));
+                    snapshots.push((file.number, partition, snapshot));
                 }
             }
-            file.blocks.add(unix_ms, NO_PARTITION, &Entry::Mark { moment, partitions, version_max });
+            file.blocks.add(unix_ms, NO_PARTITION, &Entry::Checkpoint { moment, partitions, version_max });
         }
-        (self.unsynced_mark, self.wants_sync) = (Some(WrittenMark { at: round.at, images }), true);
+        (self.unsynced_checkpoint, self.wants_sync) = (Some(WrittenCheckpoint { at: pending.at, snapshots }), true);
     }
 }
 
-impl Round {
-    /// Looks at the awaited copies of one shard.
-    fn look(&mut self, cluster: ClusterId, copies: &mut dyn Copies, is_here: impl Fn(PartitionId) -> bool) {
+impl PendingCheckpoint {
+    /// Moves the awaited copies of one shard to `complete` if they have caught up, and forgets those that aren't in
+    /// sync.
+    fn check_copies(&mut self, cluster: ClusterId, copies: &mut dyn Copies, is_here: impl Fn(PartitionId) -> bool) {
         self.awaited.retain_mut(|(partition, through)| {
             if !is_here(*partition) {
                 return true;
             }
             let Some(replica) = copies.in_sync(cluster, *partition) else { return false };
             let through = *through.get_or_insert_with(|| replica.acknowledged_at_most());
-            let has_all = requires(Rule::MarksAwaitCommits, replica.has_applied(through));
+            let has_all = requires(Rule::CheckpointsAwaitCommits, replica.has_applied(through));
             if has_all {
                 self.complete.insert(*partition);
                 self.version_max = self.version_max.max(replica.version_max());

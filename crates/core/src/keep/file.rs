@@ -7,7 +7,7 @@
 //! | … | blocks: 4 bytes for the length, a CRC-32 of the block's number and payload in 4 bytes, the payload |
 //!
 //! A payload is a `Block` in bincode. The first one is the head, and in format 2 the next one has the level. Each copy
-//! follows with its records, and the last block is an end mark, without which the file is incomplete. Integers outside
+//! follows with its records, and the last block is an end marker, without which the file is incomplete. Integers outside
 //! of payloads are little-endian.
 
 use std::io::{self, ErrorKind, Read, Write};
@@ -28,7 +28,7 @@ pub const FORMAT: u32 = 1;
 /// The version of the format from level 3 on.
 pub const FORMAT_WITH_LEVEL: u32 = 2;
 const MAGIC: [u8; 8] = *b"jgkept\r\n";
-/// The size of the records in a block, except for the last one.
+/// A block ends with the record that brings it to this size.
 const BLOCK_BYTES: usize = 1 << 20;
 /// The largest overhead of a record, besides its key, value and content type.
 const RECORD_BYTES: usize = 64;
@@ -122,7 +122,7 @@ impl<W: Write> Writer<W> {
         if records.is_empty() { Ok(()) } else { self.write(&Block::Records(records)) }
     }
 
-    /// Writes the end mark. A file without it is refused.
+    /// Writes the end marker. A file without it is refused.
     ///
     /// # Errors
     /// As for [`Writer::begin`].
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_comes_back_and_ages_have_grown() {
+    fn copies_are_read_back_with_the_outage_taken_off_their_times_to_live() {
         let copies = [copy(2000), copy(0)];
         let found = read(&written(&copies), "store").expect("it is sound");
         assert_eq!(found.len(), 2);

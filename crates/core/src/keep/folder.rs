@@ -24,9 +24,9 @@ const SUPERSEDED_MAX: usize = 16;
 pub enum FileName {
     /// What the node had when it ended.
     Kept,
-    /// Another cluster has run since.
+    /// A kept file after whose writing another cluster has run, so it may lack writes.
     Used,
-    /// It waits for an operator.
+    /// A file that no start loads, and that only an operator deletes.
     Aside {
         /// Later files have higher numbers.
         number: u32,
@@ -60,7 +60,7 @@ impl FileName {
         matches!(self, Self::Aside { .. })
     }
 
-    /// The name that this file gets when it is set aside. None of `present` has its number.
+    /// The name that this file gets when it is set aside, with a number that no file in `present` has.
     #[must_use]
     pub fn aside(self, present: &[Self]) -> Self {
         let number = |name: &Self| if let Self::Aside { number, .. } = name { Some(*number) } else { None };
@@ -95,7 +95,7 @@ pub trait Storage {
 /// What a process has found in its folder.
 #[derive(Clone, Debug, Default)]
 pub struct Folder {
-    /// What it says to the first leader.
+    /// What the process reports to the first leader.
     pub report: Report,
     /// The file that the report is about.
     pub read: Option<FileName>,
@@ -109,7 +109,8 @@ impl Folder {
     /// Loads the newest file of a node in the cluster `name`. Also returns why that file can't be used, if so.
     pub fn load(storage: &mut dyn Storage, name: &str, now: Instant, unix_ms: u64) -> (Self, Option<KeptError>) {
         if is_enforced(Rule::UnfinishedFilesCount) {
-            // Unless its end is there, it can't be used. But it shows that there was data.
+            // An unfinished file can be used only if its end was written. Even without the end, it shows that the node
+            // had data.
             let present = storage.names();
             let is_alone = present.iter().all(|file| file.is_aside());
             storage.rename_unfinished(if is_alone { FileName::Kept } else { FileName::Kept.aside(&present) });

@@ -1,4 +1,4 @@
-//! What nodes keep while none of them runs, so that stopping all of them loses nothing.
+//! Kept files: each node writes its copies to a file when all nodes are stopped, so that a planned stop loses nothing.
 //!
 //! ```text
 //! all nodes are told to stop ─▶ they ack nothing more ─▶ Offer and copies ─▶ a file
@@ -7,9 +7,9 @@
 //!
 //! Three rules hold:
 //!
-//! 1. A file is deleted only when its data, or what became of it, is on `min_copies` nodes. Any other file is set aside.
+//! 1. A file is deleted only when its data, or a later state of that data, is on `min_copies` nodes. Any other file is set aside.
 //! 2. No cluster is founded with less than the files hold, unless an operator was told the cost and has agreed.
-//! 3. What a report calls complete is complete.
+//! 3. A partition that is reported to operators as complete has every acknowledged write.
 //!
 //! | file | has |
 //! |---|---|
@@ -18,8 +18,9 @@
 //! | `file` | [`Writer`] and [`Reader`]: the format |
 //! | `folder` | [`FileName`], [`Folder`]: a node's files, and which of them a start reads |
 //!
-//! `node` decides about a plan, and when a file is written, renamed or deleted. `jumpgate::server` and the
-//! simulator carry that out.
+//! The first leader decides about a plan, and the control core's `Keeper` about when a file is renamed or deleted.
+//! `jumpgate::server` and the simulator carry that out. If nodes have journals, [`crate::journal::choose`] decides
+//! whether the kept files count.
 
 mod file;
 mod folder;

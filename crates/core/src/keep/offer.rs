@@ -1,4 +1,4 @@
-//! What a node knew when it ended.
+//! What a kept file says about its cluster, and what a node reports about that file to the first leader.
 
 use bincode::{Decode, Encode};
 use jumpgate_types::base::{
@@ -10,7 +10,7 @@ use crate::raft::Membership;
 /// What a node knew about its cluster, with its whole log applied, and which copies it has kept.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Offer {
-    /// The node's identity at that time.
+    /// The identity of the process that wrote the file.
     pub life: NodeId,
     /// The cluster.
     pub cluster: ClusterId,
@@ -39,32 +39,32 @@ pub struct Holders {
     pub in_sync: SlotSet,
     /// Incomplete copies.
     pub learners: SlotSet,
-    /// The best of the other copies. They count if no in-sync copy is left.
+    /// The best of the copies that aren't in sync. A founding uses them if no in-sync copy is left.
     pub counting: SlotSet,
 }
 
 /// What a process without a cluster says about its kept data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum KeptData {
-    /// It has kept nothing.
+    /// The node has no kept file.
     #[default]
     Nothing,
-    /// It has kept something that can't be used.
+    /// The node had data, but has no kept file that can be used.
     Unusable,
-    /// It has kept this.
+    /// The node has loaded a kept file with this offer.
     Offer(Box<Offer>),
 }
 
 /// What a founder says about its folder.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Report {
-    /// The file that it has read.
+    /// The file that the founder has read.
     pub data: KeptData,
     /// The level at which a cluster continues with that file.
     pub level: Level,
     /// The Unix time at which that file was written; 0 if it is unknown.
     pub unix_ms: u64,
-    /// Clusters after whose stop this node has run in another one. Their files may lack acknowledged writes.
+    /// The stopped clusters after which this node has run in a later cluster. Their files may lack acknowledged writes.
     pub superseded: Vec<ClusterId>,
 }
 
@@ -103,9 +103,9 @@ impl Offer {
     /// learners without an incarnation. Release 0.2.0 ignores the learners of an offer.
     #[must_use]
     pub fn outside(&self) -> SlotSet {
-        let is_mark =
+        let is_placeholder =
             |node: &&NodeId| node.incarnation == Incarnation::default() && node.slot.index() < limits::NODES_MAX;
-        self.members.learners.iter().filter(is_mark).map(|node| node.slot).collect()
+        self.members.learners.iter().filter(is_placeholder).map(|node| node.slot).collect()
     }
 
     /// The same offer with `slots` as [`Offer::outside`].

@@ -26,7 +26,8 @@ pub struct Plan {
     pub key_hash: KeyHash,
     /// The slots that continue with their kept copies, by partition; empty if there is none.
     pub in_sync: Vec<SlotSet>,
-    /// The other slots whose copies have every acknowledged write, by partition. They are filled again, and count until then.
+    /// By partition: the other slots whose copies have every acknowledged write. They are filled again, and serve as a
+    /// reserve until then.
     pub complete: Vec<SlotSet>,
     /// Partitions that may lack acknowledged writes.
     pub lossy: Vec<PartitionId>,
@@ -47,9 +48,9 @@ pub struct Choice {
     pub cluster: ClusterId,
     /// The level at which the cluster continues.
     pub level: Level,
-    /// The Unix time of its newest file; 0 if it is unknown.
+    /// The Unix time of the cluster's newest file; 0 if it is unknown.
     pub unix_ms: u64,
-    /// The configured slots that didn't belong to it.
+    /// The configured slots that didn't belong to the cluster.
     pub outside: SlotSet,
     /// Whether another cluster may have acknowledged writes after this one had stopped.
     pub is_superseded: bool,
@@ -61,7 +62,8 @@ pub struct Choice {
 type Offers<'a> = BTreeMap<NodeId, &'a Offer>;
 
 impl Choice {
-    /// The choice for these reports, without the files of the slots `given_up`; `None` if no other node has a file.
+    /// Chooses the cluster whose kept files count, and plans its founding. The files of the slots `given_up` are
+    /// ignored. `None` if no other node has a file.
     #[must_use]
     pub fn of(reports: &BTreeMap<NodeId, Report>, given_up: SlotSet) -> Option<Self> {
         let mut clusters: BTreeMap<ClusterId, Offers<'_>> = BTreeMap::new();
@@ -101,7 +103,8 @@ impl Choice {
         Some(best)
     }
 
-    /// The choice of `cluster`, which has made `offers`. All `reports` say whether another cluster stopped later.
+    /// The choice that continues `cluster`, whose nodes have made `offers`. The `reports` of all nodes show whether
+    /// another cluster stopped later.
     fn of_cluster(cluster: ClusterId, offers: &Offers<'_>, reports: &BTreeMap<NodeId, Report>) -> Self {
         let own = || offers.keys().filter_map(|node| reports.get(node));
         let unix_ms = own().map(|report| report.unix_ms).max().unwrap_or_default();

@@ -256,13 +256,13 @@ pub struct JournalNote {
 /// The state of a journal.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct DiskNote {
-    /// The age of its last synced mark.
+    /// The age of the last synced checkpoint.
     pub age_ms: Option<u64>,
-    /// The partitions that are on the disk up to that mark.
+    /// The partitions that are on the disk up to that checkpoint.
     pub partitions: PartitionSet,
     /// The size of its files.
     pub bytes: u64,
-    /// Whether it is making images.
+    /// Whether the journal is writing snapshots.
     pub is_rewriting: bool,
     /// Why it falls behind.
     pub trouble: Option<String>,

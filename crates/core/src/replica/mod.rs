@@ -136,7 +136,7 @@ use reserve::{Newer, Reconciliation, Reserve, Wanted};
 pub use ring::{Ring, RingEntry, Stamp};
 pub use runs::{FinishedRun, ReadView, Reads};
 use tap::Tap;
-pub use tap::{Change, ImagePart};
+pub use tap::{Change, JournalSnapshotPart};
 use thiserror::Error;
 use verify::Verifying;
 pub use verify::{Damage, Fault};

@@ -13,8 +13,8 @@ use super::message::ScannedRecord;
 use super::{Replica, ReplicaRole};
 use crate::store::{Aged, Digest, Effect};
 
-/// A step of an image reads this many times fewer records than other long work, and a quarter of a chunk at most. It runs beside
-/// all ordinary load, and clients would notice longer holds.
+/// A step of a journal snapshot reads this many times fewer records than other long work, and a quarter of a chunk at
+/// most. It runs beside all ordinary load, and clients would notice if the shard were locked for longer.
 const STEP_DIVISOR: usize = 8;
 
 /// What a tapped copy has done.
@@ -35,9 +35,9 @@ pub enum Change {
     Ended,
 }
 
-/// A part of an image.
+/// A part of a journal snapshot.
 #[derive(Clone, Debug)]
-pub struct ImagePart {
+pub struct JournalSnapshotPart {
     /// In the first part: the last effect that was applied before it, and the dedup entries of clients.
     pub begins: Option<(Position, Vec<Aged>)>,
     /// The next records.
@@ -114,9 +114,14 @@ impl Replica {
         self.tap.drain(self.holds_all(), take);
     }
 
-    /// Reads the next part of an image of this in-sync copy. The first part (`begins`) also taps the copy. Returns
-    /// `None` if an image can't begin now, or if the tap has ended.
-    pub fn read_image(&mut self, now: Instant, begins: bool, after: Option<&Key>) -> Option<ImagePart> {
+    /// Reads the next part of a journal snapshot of this in-sync copy. The first part (`begins`) also taps the copy.
+    /// Returns `None` if a snapshot can't begin now, or if the tap has ended.
+    pub fn read_journal_snapshot(
+        &mut self,
+        now: Instant,
+        begins: bool,
+        after: Option<&Key>,
+    ) -> Option<JournalSnapshotPart> {
         if begins && self.is_at_point_of_history() {
             self.tap.0.get_or_insert_default();
         } else if begins {
@@ -134,7 +139,7 @@ impl Replica {
         }
         let is_last = step.reached().is_none() && is_between_writes;
         let recent = || self.table.recent().map(|recent| recent.aged_of_clients(now)).unwrap_or_default();
-        Some(ImagePart {
+        Some(JournalSnapshotPart {
             begins: begins.then(|| (self.log.applied(), recent())),
             reached: records.last().map(|record| &record.key).or(after).cloned(),
             records,
@@ -150,10 +155,10 @@ impl Replica {
             || next.is_some_and(|entry| matches!(*entry.effect, Effect::Rows { .. } | Effect::Packed { .. }));
         let has_caught_up = match self.role {
             ReplicaRole::Primary => self.is_serving(),
-            _ => requires(Rule::ImagesAwaitTheFill, self.has_applied(self.following.filled_through())),
+            _ => requires(Rule::JournalSnapshotsAwaitTheFill, self.has_applied(self.following.filled_through())),
         };
-        // A primary from the reserve is at a position of epoch 0 until its first commit. An image from then would rank
-        // below older copies.
+        // A primary from the reserve is at a position of epoch 0 until its first commit. A snapshot from then would
+        // rank below older copies.
         has_caught_up && !is_inside_a_write && self.log.applied().epoch > Epoch::ZERO
     }
 

@@ -37,15 +37,15 @@ fn power_cuts_lose_seconds_and_tear_nothing() {
 }
 
 #[test]
-fn images_of_all_operations_are_points_of_their_history() {
+fn journal_snapshots_of_all_operations_are_points_of_their_history() {
     let outcomes: Vec<Outcome> = (0..12).map(write_journals).collect();
     outcomes.iter().zip(0..).for_each(|(outcome, seed)| assert_eq!(outcome.complaints, [""; 0], "seed {seed}"));
-    assert!(count(&outcomes, "image checked") > 100);
+    assert!(count(&outcomes, "journal snapshot checked") > 100);
 }
 
 #[test]
 fn the_rules_that_every_cut_needs_are_noticed_when_broken() {
-    let rare = [Rule::TracelessRunsCount, Rule::EarlierLossesCount, Rule::LoadedCopiesAreContinued];
+    let rare = [Rule::UnrecordedRunsCount, Rule::EarlierLossesCount, Rule::LoadedCopiesAreContinued];
     for rule in Rule::OF_JOURNALS.into_iter().filter(|rule| !rare.contains(rule)) {
         let is_noticed = (0..150).any(|seed| !with_broken(rule, || cut_power(seed)).complaints.is_empty());
         assert!(is_noticed, "{rule:?} is broken, and all goes well");

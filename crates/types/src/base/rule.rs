@@ -426,23 +426,23 @@ rules! {
     OwnShardsKnowFirst,
     /// A journal gets the effects of a transaction as they are applied, and may end between them.
     JournalsHaveWholeWrites,
-    /// A copy that was just filled begins an image while its table is ahead of its position.
-    ImagesAwaitTheFill,
-    /// An image that has ended gets the effects of the next one.
-    EndedImagesStayAsTheyAre,
-    /// A backup's mark claims writes that it has only in its tail.
-    MarksAwaitCommits,
-    /// A node writes marks without knowing that it is still in sync.
-    MarksNeedTheNewestState,
-    /// A rewrite deletes the old file before the new images are on the disk.
-    ImagesAwaitSuccessors,
-    /// The image of a partition that has moved is given up before its new nodes have it on their disks.
-    MovedImagesAwaitDisks,
+    /// A copy that was just filled begins a journal snapshot while its table is ahead of its position.
+    JournalSnapshotsAwaitTheFill,
+    /// A journal snapshot that has ended gets the effects of the next one.
+    EndedSnapshotsStayAsTheyAre,
+    /// A backup's checkpoint claims writes that it has only in its tail.
+    CheckpointsAwaitCommits,
+    /// A node writes checkpoints without knowing that it is still in sync.
+    CheckpointsNeedTheNewestState,
+    /// A rewrite deletes the old file before the new journal snapshots are on the disk.
+    SnapshotsAwaitSuccessors,
+    /// The journal snapshot of a partition that has moved is given up before its new nodes have it on their disks.
+    MovedSnapshotsAwaitDisks,
     /// The files that a node has loaded are deleted before their successors are on a disk.
-    LoadedFilesAwaitImages,
-    /// After a founding, a journal has no write until the new images are whole.
+    LoadedFilesAwaitSnapshots,
+    /// After a founding, a journal has no write until the new journal snapshots are whole.
     LoadedCopiesAreContinued,
-    /// An image that continues a loaded copy counts as its successor.
+    /// A journal snapshot that continues a loaded copy counts as its successor.
     ContinuedCopiesStay,
     /// A kept file counts as complete if the power was cut before its new name was on the disk.
     LoadedFilesAreOutdated,
@@ -450,18 +450,18 @@ rules! {
     LateJournalsAreNoWitnesses,
     /// A cluster is founded by itself with the journals of a minority.
     JournalsNeedMajority,
-    /// A cluster is founded by itself with images of any age.
-    StaleImagesNeedOperator,
-    /// The time for which a cluster has run on without its journals counts for the age of no image.
+    /// A cluster is founded by itself with journal snapshots of any age.
+    StaleSnapshotsNeedOperator,
+    /// The time for which a cluster has run on without its journals counts for the age of no journal snapshot.
     UnwitnessedTimeCounts,
-    /// All images of a partition count as equal.
-    LongestImageCounts,
+    /// All journal snapshots of a partition count as equal.
+    LongestSnapshotCounts,
     /// Positions of different clusters are compared.
     LaterClustersOutrank,
     /// After a power cut, versions go on right above those in the files.
     VersionsLeapAfterLoss,
     /// Two foundings with the same files begin with the same versions.
-    TracelessRunsCount,
+    UnrecordedRunsCount,
     /// After two cuts in a row, data is called complete up to a time before which the first one has lost writes.
     EarlierLossesCount,
     /// Times to live stand still while no node runs.
@@ -696,16 +696,16 @@ mod switch {
 
         /// `mutants --journals` notices these. They need disks, and power cuts.
         pub const OF_JOURNALS: [Self; 14] = [
-            Self::TracelessRunsCount,
+            Self::UnrecordedRunsCount,
             Self::EarlierLossesCount,
-            Self::MarksAwaitCommits,
-            Self::MarksNeedTheNewestState,
-            Self::ImagesAwaitSuccessors,
-            Self::MovedImagesAwaitDisks,
-            Self::LoadedFilesAwaitImages,
+            Self::CheckpointsAwaitCommits,
+            Self::CheckpointsNeedTheNewestState,
+            Self::SnapshotsAwaitSuccessors,
+            Self::MovedSnapshotsAwaitDisks,
+            Self::LoadedFilesAwaitSnapshots,
             Self::LoadedCopiesAreContinued,
             Self::ContinuedCopiesStay,
-            Self::LongestImageCounts,
+            Self::LongestSnapshotCounts,
             Self::LaterClustersOutrank,
             Self::VersionsLeapAfterLoss,
             Self::OutagesCountForExpiry,

@@ -1,16 +1,20 @@
-//! The control core's part in the [journal](crate::journal): what nodes ask each other about theirs, and what it tells its own.
+//! The control core's part in the [journal](crate::journal): nodes ask each other how far their disks are, and the core
+//! briefs its own journal.
 //!
 //! ```text
 //! a node with a journal, five times a second          each other node
-//!   │ AskJournal(its instant) ──────────────────────▶   │
-//!   │ ◀──── JournalNote(that instant, age of its last synced mark, the log's index if it leads)
+//!   │ AskJournal(the asker's instant) ──────────────▶   │
+//!   │ ◀──── JournalNote(that instant, the age of the last synced checkpoint, the commit index if it leads)
 //! ```
 //!
-//! An answer is made after the question. So the asker knows by its own clock until when the other's disk has each partition,
-//! and, once it has applied the leader's index, since when it can have missed no change of an in-sync set. A lease doesn't show
-//! that: an expelled backup keeps its own. Both messages carry the cluster's clock, and the later one counts.
+//! An answer is always made after its question. So the asker learns two things by its own clock:
 //!
-//! Nodes without a journal ask only while they are asked, to show the others' state. So a cluster without one sends nothing.
+//! - Up to when the other node's disk has each partition.
+//! - Once it has applied the leader's commit index: that it knows every change of an in-sync set from before the
+//!   question. Checkpoints need that. A lease wouldn't show it, because an expelled backup keeps its lease.
+//!
+//! Both messages carry the cluster's clock, and the receiver adopts it if it is ahead. A node without a journal asks
+//! only while others ask it, so that its status can show their journals. A cluster without journals sends nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,9 +30,9 @@ use crate::node::message::{ControlMessage, DiskNote, JournalNote};
 use crate::node::{ControlEvent, JournalEvent};
 use crate::placement::PartitionSet;
 
-/// How often a node asks. A mark claims up to this much less than it could.
+/// How often a node asks. The time of a checkpoint is up to this much earlier than it could be.
 const ASK_EVERY: Duration = Duration::from_millis(200);
-/// How long a node without a journal goes on asking.
+/// How long a node without a journal goes on asking after a node with a journal has asked it.
 const ASKED_FOR: Duration = Duration::from_secs(5);
 /// A disk that confirms no sync for this long is in trouble.
 const SLOW_AFTER: Duration = Duration::from_secs(5);
@@ -38,19 +42,21 @@ const LOG_EVERY: Duration = Duration::from_secs(60);
 /// What a node knows about the journals of its cluster.
 #[derive(Debug, Default)]
 pub(super) struct JournalWatch {
-    /// The cluster that the next four are about.
+    /// The cluster that is watched. In another cluster, all fields but `disk` and `logged_at` begin anew.
     cluster: ClusterId,
-    /// An instant, and the cluster's clock at it.
+    /// An instant, and the cluster's clock at that instant.
     clock: (Instant, u64),
-    /// The leader had applied this entry after that instant, and this node hasn't yet.
+    /// The instant of a question, and the commit index in the leader's answer, until this node has applied that entry.
     awaited: Option<(Instant, LogIndex)>,
+    /// This node knows every decision of the control log from before this instant.
     current_at: Option<Instant>,
     peers: BTreeMap<Slot, Peer>,
     asks_at: Instant,
     asks_until: Instant,
+    /// The state for the journal, cached by the sum of the last and the applied log index, which grows with either.
     state: Option<(LogIndex, Arc<RecordedState>)>,
     pub(super) disk: DiskReport,
-    /// When it last logged a trouble that may still last.
+    /// When this node last logged its journal's trouble; `None` once the journal has caught up.
     logged_at: Option<Instant>,
 }
 
@@ -58,7 +64,7 @@ pub(super) struct JournalWatch {
 struct Peer {
     node: NodeId,
     asked_at: Instant,
-    /// `None` if it has no journal.
+    /// `None` if the node has no journal.
     disk: Option<DiskNote>,
 }
 
@@ -69,14 +75,14 @@ impl JournalWatch {
     }
 
     fn advance_clock(&mut self, now: Instant, clock_ms: u64) {
-        // A number that no run reaches would overflow.
+        // No real run reaches the limit. A larger number from a peer would overflow the clock.
         if clock_ms > self.clock_ms(now) && clock_ms < 1 << 62 {
             self.clock = (now, clock_ms);
         }
     }
 }
 
-/// Until when a disk has its partitions, if `note` was made after `asked_at`.
+/// The instant up to which a node's disk has its partitions, given that `note` was made after `asked_at`.
 fn on_disk_until(note: &DiskNote, asked_at: Instant) -> Instant {
     note.age_ms.map_or(Instant::ZERO, |age_ms| asked_at - Duration::from_millis(age_ms))
 }
@@ -126,13 +132,14 @@ impl ControlCore {
         None
     }
 
-    /// The last decided entry, if this node leads and no other can.
+    /// The commit index, if this node leads and its lease rules out another leader.
     fn decided(&self, now: Instant) -> Option<LogIndex> {
         let member = self.member().filter(|member| member.raft().is_ready_leader() && now < member.lease_until())?;
         Some(member.raft().commit_index())
     }
 
-    /// Asks the others, if that is due. The view is the newest.
+    /// Notes up to when this node knows all decisions, and asks the other nodes if that is due. Call it after the view
+    /// is updated.
     pub(super) fn advance_journals(&mut self, now: Instant) {
         self.log_trouble(now);
         let view = Arc::clone(&self.view);
@@ -156,7 +163,7 @@ impl ControlCore {
             return self.journals.peers.clear();
         }
         let own = self.decided(now).map(|index| (now, index));
-        let own = if is_enforced(Rule::MarksNeedTheNewestState) { own } else { Some((now, view.applied)) };
+        let own = if is_enforced(Rule::CheckpointsNeedTheNewestState) { own } else { Some((now, view.applied)) };
         let journals = &mut self.journals;
         if let Some((at, _)) = own.or(journals.awaited).filter(|(_, index)| *index <= view.applied) {
             (journals.current_at, journals.awaited) = (journals.current_at.max(Some(at)), None);
@@ -219,13 +226,14 @@ impl ControlCore {
         let (journal, me) = (self.keeper.journal(), self.me);
         let (is_founded, inherited) = (self.keeper.has_known_cluster(), self.keeper.journal_fate());
         let blank = Briefing { journal, me, is_founded, inherited, ..Briefing::default() };
-        // With a newer state in its files, the next process couldn't tell what the cluster has lost since the older ones.
+        // A rejoining node records no state until it has judged its loaded files. From a newer state, the next process
+        // couldn't tell what the cluster has lost since those files were written.
         let may_record = self.journals.cluster == view.cluster && !self.keeper.is_rejoining();
         let Some(member) = self.member().filter(|_| may_record) else { return blank };
         let index = LogIndex(member.raft().last_index().0 + view.applied.0);
-        let has_doubtful_files = self.keeper.has_doubtful_files(member);
+        let has_suspect_files = self.keeper.has_suspect_files(member);
         let known = self.journals.state.as_ref();
-        if known.is_none_or(|(known, state)| *known != index || state.has_doubtful_files != has_doubtful_files) {
+        if known.is_none_or(|(known, state)| *known != index || state.has_suspect_files != has_suspect_files) {
             let origin = member.state().origin().cloned().unwrap_or_default();
             let state = member.offer(&self.options).map(|(offer, level)| RecordedState {
                 offer,
@@ -233,7 +241,7 @@ impl ControlCore {
                 origin,
                 lossless_after: member.last_loss_after(LogIndex::default()).unwrap_or_default(),
                 certain_loss: member.certain_loss(),
-                has_doubtful_files,
+                has_suspect_files,
             });
             self.journals.state = state.map(|state| (index, Arc::new(state)));
         }
@@ -251,7 +259,8 @@ impl ControlCore {
         }
     }
 
-    /// Until when `partition` is on the disks of all its in-sync nodes that have a journal.
+    /// The instant up to which `partition` is on the disks of all its in-sync nodes that have a journal;
+    /// [`Instant::ZERO`] if too few of its copies are up, or its primary comes from the reserve.
     fn elsewhere_until(&self, partition: PartitionId) -> Instant {
         let (view, record) = (&self.view, &self.view.table[partition.index()]);
         if record.in_sync.intersection(view.up).len() < view.copies_required() || record.reserve.is_called_back {
@@ -287,11 +296,14 @@ impl ControlCore {
             (node.behind_ms, node.lost_partitions) = (behind_ms(until), note.lost_partitions);
             status.nodes.push(node);
         }
-        // From the disk that is least behind on: each time that every partition is on one more, this is how far that holds.
+        // `behind_ms[n]` says how old a write must be to be on n + 1 disks. Add the disks, the most current first, and
+        // note the lag whenever every partition has gained another disk.
         notes.sort_by_key(|(.., until)| std::cmp::Reverse(*until));
         let mut disks = vec![0; if notes.is_empty() { 0 } else { self.view.table.len() }];
         for (_, note, until) in notes {
-            note.partitions.iter().for_each(|it| disks.get_mut(it.index()).into_iter().for_each(|count| *count += 1));
+            note.partitions
+                .iter()
+                .for_each(|partition| disks.get_mut(partition.index()).into_iter().for_each(|count| *count += 1));
             if disks.iter().min().is_some_and(|count| *count > status.behind_ms.len()) {
                 status.behind_ms.extend(behind_ms(until));
             }
@@ -301,7 +313,9 @@ impl ControlCore {
         status.loss_at_start = origin.map(|origin| LossAtStart::new(origin.complete_until_ms));
         status.has_lost_nothing = origin.is_none()
             && self.view.generation == jumpgate_types::base::Generation::ZERO
-            && founding.and_then(|state| state.recovery()).is_some_and(|it| it.lossy.is_empty() && it.lost.is_empty());
+            && founding
+                .and_then(|state| state.recovery())
+                .is_some_and(|found| found.lossy.is_empty() && found.lost.is_empty());
         status
     }
 }

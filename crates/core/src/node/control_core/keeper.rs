@@ -1,4 +1,5 @@
-//! What becomes of a node's kept files, and how they affect a founding.
+//! The keeper: decides when the kept file and the journal files that a node has loaded are deleted or set aside. It also
+//! says what a node with files waits for, and when the survivors of a lost majority start over with their files.
 //!
 //! ```text
 //! loaded ─┬─ the cluster continues with it and lacks nothing ─▶ used ─┬─ enough nodes have its data ─▶ deleted
@@ -7,14 +8,18 @@
 //!         └─ anything else ─────────────────────────────────────────────────────────────────────────┴─▶ set aside
 //! ```
 //!
-//! The files of a journal share the fate of the kept file. But if the cluster comes from them, they stay until the new journal
-//! has replaced them on a disk, and while they have a partition that is lost. Those that are set aside then are *doubtful*.
+//! A journal's earlier files share the fate of the kept file, with one difference. If the cluster comes from them, they
+//! stay until the new journal has replaced them on a disk, and for as long as they have a partition that the cluster has
+//! lost. If the cluster may have given up some of their data, they are *suspect*, and are then set aside, not deleted.
 //!
 //! Invariants:
-//! - No file is replaced, and no file is deleted for any other reason.
+//! - No file is overwritten, and no file is deleted for any other reason.
 //! - Before a node acknowledges anything in another cluster, its file is no longer [`FileName::Kept`].
 
-use std::collections::BTreeMap;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,12 +30,14 @@ use jumpgate_types::base::{
 };
 
 use super::{ControlCore, ControlOutput, HostAction, Phase};
+use crate::control::Origin;
 use crate::founding::Announcement;
 use crate::journal::{Fate, Files, Holdings, JournalReport};
 use crate::keep::{FileName, Folder, KeptData, Offer, Report};
 use crate::node::member::Member;
 use crate::node::message::{FolderNote, SetAside};
 use crate::node::{ControlEvent, JournalEvent, KeptEvent, View};
+use crate::raft::Membership;
 
 /// How often files and peers are checked.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -38,30 +45,33 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 const ANNOUNCED_FOR: Duration = Duration::from_secs(1);
 /// Older notes are ignored. Members repeat theirs every two seconds.
 const NOTED_FOR: Duration = Duration::from_secs(5);
-/// How long a process listens for nodes that were outside of its cluster. If they run, they take part in the founding.
+/// How long a process waits to hear from configured nodes that weren't part of its files' cluster. If they run, they
+/// take part in the founding.
 const OUTSIDERS_AWAITED_FOR: Duration = Duration::from_millis(300);
-/// How long a process with a file waits for others before it logs that.
+/// How long a process with a file waits for other nodes before it logs the reason.
 const WAIT_LOGGED_AFTER: Duration = Duration::from_secs(3);
 /// For so long, silent nodes are taken to be starting, and an operator isn't told how to go on without them.
 const START_AWAITED_FOR: Duration = Duration::from_secs(30);
-/// How often a node tries to start over if its file has no room.
+/// How often a node tries again to start over if its folder has no room for a kept file.
 const STARTS_OVER_EVERY: Duration = Duration::from_secs(10);
 
-/// How long survivors that may have every write try to go on without those that have restarted, before they start over.
+/// How long survivors that may have every write try to go on without the restarted nodes, before they start over.
 const OUTLASTING_AWAITED_FOR: Duration = Duration::from_secs(3);
 
-/// A node's files, and what it knows about those of the others.
+/// The state of a node's files, and what the node knows about the files of other nodes.
 #[derive(Debug, Default)]
 pub(super) struct Keeper {
+    /// What this node tells the first leader about its kept file.
     report: Arc<Report>,
     /// The file that the report is about, under its present name.
     file: Option<FileName>,
     /// Whether an older file is there as [`FileName::Used`].
     has_older: bool,
     journal: Option<JournalFiles>,
+    /// The age of the kept file when it was loaded.
     age: Duration,
     file_state: FileState,
-    /// When the process began to look for a cluster with this file.
+    /// When the process began to look for a cluster with these files.
     since: Option<Instant>,
     looks_at: Instant,
     starts_over_at: Instant,
@@ -79,26 +89,28 @@ struct JournalFiles {
     /// See [`Files::journal`].
     id: u64,
     report: Arc<JournalReport>,
-    /// What becomes of the earlier files; `None` if there are none.
+    /// What to do with the files of earlier journals; `None` if there are none.
     fate: Option<Fate>,
-    /// The last mark in them, with its cluster.
+    /// The files' last cluster, and that cluster's clock at their last checkpoint.
     clock: (ClusterId, u64),
     /// Whether the files are set aside once they are replaced.
-    are_doubtful: bool,
-    /// The number of lost partitions in them that was last logged.
+    are_suspect: bool,
+    /// How many of the files' partitions the cluster had lost at the last check. A rise is logged.
     logged_lost: u32,
 }
 
+/// How far the decision about the loaded files has come.
 #[derive(Clone, Copy, Debug, Default)]
 enum FileState {
-    /// No founded cluster is known.
+    /// No founded cluster is known yet, so the files may still take part in a founding.
     #[default]
     Offered,
     /// The node joins the cluster that it left, and isn't registered yet.
     Rejoining,
-    /// The cluster has had the file's data since the entry `since`. No loss was accepted through `checked`.
+    /// The cluster has had the files' data since the log entry `since`. The log has been searched for accepted losses
+    /// up to the entry `checked`.
     Continued { generation: Generation, since: LogIndex, checked: LogIndex },
-    /// The file is deleted or set aside, or there was none.
+    /// The files are deleted or set aside, or there were none.
     Decided,
 }
 
@@ -112,6 +124,28 @@ struct Announced {
 }
 
 impl Keeper {
+    /// Begins anew with a folder that was just loaded.
+    fn take_folder(&mut self, Folder { report, read, has_used, age }: Folder) {
+        let has_older = has_used && read != Some(FileName::Used);
+        let set_aside = self.set_aside;
+        *self = Self { report: Arc::new(report), file: read, has_older, age, set_aside, ..Self::default() };
+    }
+
+    /// Like [`Self::take_folder`], for a process with a journal.
+    fn take_files(&mut self, Files { folder, report, journal: id, has_inherited }: Files) {
+        self.take_folder(folder);
+        let holdings = report.holdings.as_ref();
+        let clock = holdings.map(|holdings| (holdings.cluster(), holdings.newest.unwrap_or_default().clock_ms));
+        self.journal = Some(JournalFiles {
+            id,
+            fate: has_inherited.then_some(Fate::Stay),
+            clock: clock.unwrap_or_default(),
+            are_suspect: holdings.is_some_and(|holdings| holdings.state.has_suspect_files),
+            logged_lost: 0,
+            report: Arc::new(report),
+        });
+    }
+
     pub(super) const fn report(&self) -> &Arc<Report> {
         &self.report
     }
@@ -125,7 +159,7 @@ impl Keeper {
         self.journal.as_ref().map_or(0, |journal| journal.id)
     }
 
-    /// What becomes of the journal's earlier files.
+    /// What the journal should do with the files that this process has loaded.
     pub(super) fn journal_fate(&self) -> Fate {
         self.journal.as_ref().and_then(|journal| journal.fate).unwrap_or_default()
     }
@@ -134,11 +168,12 @@ impl Keeper {
         self.journal.as_ref().is_some_and(|journal| journal.fate == Some(Fate::Stay))
     }
 
-    /// Whether the loaded files wait to be set aside. The journal records that, for the next process. It also records entries
-    /// that aren't applied yet, so those count.
-    pub(super) fn has_doubtful_files(&self, member: &Member) -> bool {
+    /// Whether the loaded files are suspect, so that they will be set aside. The journal records this for the next
+    /// process. The state that it records includes log entries that aren't applied yet, so a loss in such an entry
+    /// counts too.
+    pub(super) fn has_suspect_files(&self, member: &Member) -> bool {
         let FileState::Continued { checked, .. } = self.file_state else { return false };
-        self.journal.as_ref().is_some_and(|journal| journal.are_doubtful || member.may_have_accepted_loss(checked))
+        self.journal.as_ref().is_some_and(|journal| journal.are_suspect || member.may_have_accepted_loss(checked))
     }
 
     /// Whether the node has yet to find out if the cluster has lost data since its files were written.
@@ -146,10 +181,11 @@ impl Keeper {
         matches!(self.file_state, FileState::Rejoining)
     }
 
-    /// Lets the loaded files be set aside once the journal has replaced them. Returns false if no journal uses them.
-    fn doubt_files(&mut self) -> bool {
+    /// Marks the loaded files as suspect, so that they are set aside once the journal has replaced them. Returns false
+    /// if nothing was loaded with a journal: then there is no successor to wait for.
+    fn mark_suspect(&mut self) -> bool {
         let are_used = self.holdings().is_some();
-        self.journal.iter_mut().for_each(|journal| journal.are_doubtful |= are_used);
+        self.journal.iter_mut().for_each(|journal| journal.are_suspect |= are_used);
         are_used
     }
 
@@ -157,17 +193,17 @@ impl Keeper {
         self.journal_report()?.holdings.as_ref()
     }
 
-    /// What the node knew by all its files, and the copies that it has loaded.
+    /// What the node's files say about its last cluster, and which copies it has loaded.
     fn offer(&self) -> Option<&Offer> {
         self.holdings().map(|holdings| &holdings.state.offer).or_else(|| self.report.offer())
     }
 
-    /// The clock of `cluster` at the last mark in the files; 0 if they are of another one.
+    /// The clock of `cluster` at the last checkpoint in the files; 0 if the files are of another cluster.
     pub(super) fn clock_ms_in(&self, cluster: ClusterId) -> u64 {
         self.journal.as_ref().filter(|journal| journal.clock.0 == cluster).map_or(0, |journal| journal.clock.1)
     }
 
-    /// How many lost partitions the files of its journal have.
+    /// How many partitions in the loaded journal the cluster has lost.
     pub(super) fn lost_partitions(&self, view: &View) -> u32 {
         let holdings = self.holdings().filter(|_| matches!(self.file_state, FileState::Continued { .. }));
         let is_lost = |partition: &PartitionId| view.record(*partition).is_some_and(PartitionRecord::is_lost);
@@ -184,22 +220,24 @@ impl Keeper {
         self.ended_at_level
     }
 
-    /// Whether a file is there whose copies the shards have given up for a cluster.
+    /// Whether the node must load its files again before it looks for another cluster, because the shards have handed
+    /// the loaded copies to a cluster, or the journal has recorded one.
     pub(super) const fn has_to_reload(&self) -> bool {
         matches!(self.file_state, FileState::Rejoining | FileState::Continued { .. })
             || self.journal.is_some() && self.has_known_cluster()
     }
 
-    /// Whether a file is deleted once enough nodes have its data.
+    /// Whether the kept file waits to be deleted until enough nodes have its data.
     pub(super) const fn awaits_deletion(&self) -> bool {
         matches!(self.file_state, FileState::Continued { .. }) && self.file.is_some()
     }
 
-    /// What other nodes should know; `None` if there is nothing.
+    /// What other nodes should know about this node's files; `None` if there is nothing to tell.
     pub(super) fn note(&self) -> Option<FolderNote> {
         let kept = self.report.offer().filter(|_| !self.report.is_outdated()).map(|offer| (offer.cluster, offer.life));
-        // A journal may have several processes of its slot.
-        let of_journal = self.holdings().map(|it| (it.cluster(), any_process(it.state.offer.life.slot)));
+        // A journal may span several processes of its slot, so the note names none of them.
+        let of_journal =
+            self.holdings().map(|holdings| (holdings.cluster(), any_process(holdings.state.offer.life.slot)));
         let loaded = of_journal.or(kept).filter(|_| matches!(self.file_state, FileState::Offered));
         let note = FolderNote { loaded, set_aside: self.set_aside };
         (note != FolderNote::default()).then_some(note)
@@ -224,18 +262,14 @@ impl ControlCore {
     /// Tells what this process has found in its folder. Call it before the process finds a cluster, or when a
     /// [`HostAction`] says so.
     pub fn handle_folder(&mut self, now: Instant, folder: Folder) {
-        self.take_folder(folder);
+        self.keeper.take_folder(folder);
         self.go_on_after_loading(now);
     }
 
     /// Like [`ControlCore::handle_folder`], for a process with a journal.
     pub fn handle_files(&mut self, now: Instant, files: Files) {
-        let Files { folder, report, journal: id, has_inherited } = files;
-        self.take_folder(folder);
-        let clock = report.holdings.as_ref().map(|it| (it.cluster(), it.newest.unwrap_or_default().clock_ms));
-        let are_doubtful = report.holdings.as_ref().is_some_and(|it| it.state.has_doubtful_files);
-        let (report, fate, clock) = (Arc::new(report), has_inherited.then_some(Fate::Stay), clock.unwrap_or_default());
-        self.keeper.journal = Some(JournalFiles { id, report, fate, clock, are_doubtful, logged_lost: 0 });
+        let id = files.journal;
+        self.keeper.take_files(files);
         self.journals = super::JournalWatch::default();
         self.handle_disk(crate::journal::DiskReport { journal: id, synced_at: now, ..Default::default() });
         self.go_on_after_loading(now);
@@ -252,13 +286,7 @@ impl ControlCore {
     /// Like [`ControlCore::handle_folder`] at the start, for a folder with at most one file of format 1.
     pub fn handle_kept(&mut self, data: KeptData) {
         let read = (data != KeptData::Nothing).then_some(FileName::Kept);
-        self.take_folder(Folder { report: data.into(), read, ..Folder::default() });
-    }
-
-    fn take_folder(&mut self, Folder { report, read, has_used, age }: Folder) {
-        let has_older = has_used && read != Some(FileName::Used);
-        let set_aside = self.keeper.set_aside;
-        self.keeper = Keeper { report: Arc::new(report), file: read, has_older, age, set_aside, ..Keeper::default() };
+        self.keeper.take_folder(Folder { report: data.into(), read, ..Folder::default() });
     }
 
     /// Tells which files of this node are set aside.
@@ -266,12 +294,13 @@ impl ControlCore {
         self.keeper.set_aside = set_aside;
     }
 
-    /// Ends this process, and returns the data to write down, or `None` if none of it counts. From now on the node is
-    /// silent, so every later decision or acknowledgement is made without its copies. Its view has the file's level.
+    /// Ends this process, and returns the offer for its kept file, or `None` if none of its data counts. From now on
+    /// the node is silent, so every later decision or acknowledgement is made without its copies. The view keeps the
+    /// level for the file.
     pub fn handle_end(&mut self, now: Instant) -> Option<Offer> {
         let offer = self.member().and_then(|member| member.offer(&self.options));
         if offer.is_some() && self.keeper.file == Some(FileName::Kept) {
-            self.set_kept_file_aside("the node writes a newer file");
+            self.keeper.set_kept_file_aside("the node writes a newer file", &mut self.actions);
         }
         if is_enforced(Rule::NoAcksWhileKeeping) {
             self.fall_silent();
@@ -281,7 +310,7 @@ impl ControlCore {
         offer.map(|(offer, _)| offer)
     }
 
-    /// The next order to the process, until there is none. Take them before [`ControlCore::poll_output`].
+    /// Takes the next order for the process. Take all orders before [`ControlCore::poll_output`].
     pub fn poll_action(&mut self) -> Option<HostAction> {
         self.actions.pop_front()
     }
@@ -308,7 +337,7 @@ impl ControlCore {
         }
     }
 
-    /// Leaves the cluster without a word.
+    /// Leaves the cluster without telling any other node.
     pub(super) fn fall_silent(&mut self) {
         if let Phase::Member(member) = &mut self.phase {
             self.outputs.extend(member.give_up_requests());
@@ -350,8 +379,8 @@ impl ControlCore {
         self.hold_founding(now);
     }
 
-    /// A process with a file founds no cluster with a release that can't continue with it. As the leader, that release
-    /// would found an empty one.
+    /// Holds the founding back while a node runs a release that can't continue with this process's file. As the leader,
+    /// such a node would found an empty cluster.
     fn hold_founding(&mut self, now: Instant) {
         let is_too_old = self.keeper.announced(now).any(|announced| !self.can_resume(announced.node));
         if let Phase::Bootstrapping(bootstrap) = &mut self.phase {
@@ -363,7 +392,7 @@ impl ControlCore {
         self.keeper.report.data == KeptData::Nothing || self.releases.of(node).newest >= self.keeper.report.level
     }
 
-    /// Why this process, which has a file and no cluster, finds none.
+    /// Why this process, which has files and no cluster yet, can neither found nor join one.
     fn obstacle(&self, now: Instant) -> Option<KeptEvent> {
         let Phase::Bootstrapping(bootstrap) = &self.phase else { return None };
         if self.keeper.report.data == KeptData::Nothing {
@@ -383,10 +412,11 @@ impl ControlCore {
             .find(|event| !event.awaited().is_empty())
     }
 
-    /// The nodes that a process without a file or a cluster waits for, and what to do about them.
+    /// The silent nodes that a process without files or a cluster waits for, and the advice for operators.
     fn silent_founders(&self, now: Instant) -> Option<(SlotSet, String)> {
         let Phase::Bootstrapping(bootstrap) = &self.phase else { return None };
-        let (silent, has_members) = (bootstrap.silent(now), self.keeper.announced(now).any(|it| it.is_member));
+        let (silent, has_members) =
+            (bootstrap.silent(now), self.keeper.announced(now).any(|announced| announced.is_member));
         if silent.is_empty() || has_members || self.keeper.report.data != KeptData::Nothing {
             return None;
         }
@@ -410,10 +440,10 @@ impl ControlCore {
                 let outside: SlotSet = SlotSet::first(self.options.slots).iter().filter(has_other_file).collect();
                 let silent = member
                     .silent_voters(now, ANNOUNCED_FOR)
-                    .difference(self.keeper.announced(now).map(|it| it.node.slot).collect());
+                    .difference(self.keeper.announced(now).map(|announced| announced.node.slot).collect());
                 // A survivor whose disk takes nothing would lose its memory by a restart.
                 let journals = self.journal_status(now).nodes;
-                let are_healthy = self.keeper.journal.is_some() && journals.iter().all(|it| it.trouble.is_none());
+                let are_healthy = self.keeper.journal.is_some() && journals.iter().all(|node| node.trouble.is_none());
                 if outside.is_empty() && are_healthy {
                     KeptEvent::MajoritySilent(silent)
                 } else {
@@ -434,8 +464,9 @@ impl ControlCore {
         outside.intersection(SlotSet::first(self.options.slots))
     }
 
-    /// Stops waiting for nodes that were outside of the cluster. That is safe even if the file is old and they belong to
-    /// a running cluster by now: then the files that are here are no majority, and only an operator can found with them.
+    /// Stops waiting for nodes that weren't part of the files' cluster, and logs any other reason for waiting. Not
+    /// waiting is safe even if the file is old and those nodes belong to a running cluster by now: the files that are
+    /// here are then no majority, so only an operator can found a cluster with them.
     fn look_for_founders(&mut self, now: Instant) {
         let outside = self.outside();
         let Phase::Bootstrapping(bootstrap) = &mut self.phase else { return self.keeper.since = None };
@@ -461,56 +492,21 @@ impl ControlCore {
 impl ControlCore {
     /// Decides what becomes of the files, by a new view.
     pub(super) fn update_file_state(&mut self, now: Instant) {
-        let view = Arc::clone(&self.view);
-        let Some(member) = self.member().filter(|_| view.settings.is_some()) else { return };
-        let (offer, has_journal) = (self.keeper.offer(), self.keeper.holdings().is_some());
-        let is_whole = || member.state().recovery().is_some_and(|it| it.lossy.is_empty() && it.lost.is_empty());
-        match self.keeper.file_state {
-            FileState::Offered => {
-                let (is_taken, may_have_lost) = match (offer, member.state().origin()) {
-                    (Some(offer), Some(origin)) => {
-                        let is_taken = origin.taken.contains(view.me.slot) && origin.ancestors.contains(&offer.cluster);
-                        let may_have_lost = origin.is_agreed
-                            || origin.doubtful.contains(view.me.slot)
-                            || view.generation != Generation::ZERO
-                            || member.may_have_accepted_loss(LogIndex::default());
-                        (is_taken, may_have_lost)
-                    }
-                    (offer, _) => (offer.is_some_and(|offer| is_whole() && is_taken(&view, offer)), false),
-                };
-                let is_taken = is_taken && (!may_have_lost || self.keeper.doubt_files());
-                self.report_restoration(now);
-                self.decide_on_loaded_files(now, &view, requires(Rule::UnusedFilesAreSetAside, is_taken));
-            }
-            FileState::Rejoining if view.registered(view.me.slot) == Some(view.me) => {
-                // Survivors that go on without restarted nodes begin a generation, and lose nothing.
-                let goes_on = |offer: &Offer| offer.generation == view.generation || has_journal && is_whole();
-                // A journal's last state may be a second older than its copies, and lack their newest holders.
-                let is_unbroken = |offer: &Offer| {
-                    has_journal && offer.generation == view.generation && !member.may_have_accepted_loss(offer.index)
-                };
-                let lacks_nothing = offer.is_some_and(|offer| {
-                    is_unbroken(offer) || goes_on(offer) && has_outlived(&view, offer, has_journal)
-                });
-                if lacks_nothing || self.keeper.doubt_files() {
-                    self.keeper.file_state = FileState::continued(&view);
-                } else {
-                    self.set_aside("the cluster went on without this node, and may lack some of its data");
-                }
-            }
-            FileState::Continued { generation, since, checked } => {
-                let is_lost = |partition| view.record(partition).is_none_or(PartitionRecord::is_lost);
-                let has_lost = generation != view.generation && !(has_journal && is_whole())
-                    || member.may_have_accepted_loss(checked)
-                    || !has_journal && offer.is_some_and(|offer| held(offer).any(is_lost));
-                if forbids(Rule::UnusedFilesAreSetAside, has_lost) && !self.keeper.doubt_files() {
-                    self.set_aside("the cluster has lost data that may be in it");
-                } else {
-                    self.keeper.file_state = FileState::Continued { generation, since, checked: view.applied };
-                }
-            }
-            FileState::Rejoining | FileState::Decided => {}
+        if self.view.settings.is_none() {
+            return;
         }
+        if !self.keeper.has_known_cluster() {
+            self.report_restoration(now);
+        }
+        let Phase::Member(member) = &self.phase else { return };
+        let cluster = ClusterFacts {
+            view: &self.view,
+            origin: member.state().origin(),
+            is_lossless: member.state().recovery().is_some_and(|found| found.lossy.is_empty() && found.lost.is_empty()),
+            may_have_accepted_loss: &|index| member.may_have_accepted_loss(index),
+        };
+        let events = self.keeper.update(&cluster, &mut self.actions);
+        self.outputs.extend(events.into_iter().map(|event| ControlOutput::Event(ControlEvent::Kept(event))));
     }
 
     /// Tells operators what a founding with journals has lost, if this process has taken part in it.
@@ -524,103 +520,16 @@ impl ControlCore {
         self.outputs.extend(may_lack_writes.then_some(ControlOutput::Event(event)));
     }
 
-    /// Decides by the first view of a founded cluster.
-    fn decide_on_loaded_files(&mut self, now: Instant, view: &View, is_taken: bool) {
-        if std::mem::take(&mut self.keeper.has_older) {
-            self.actions.push_back(HostAction::SetAside { file: FileName::Used, why: "the node has a newer file" });
-        }
-        let kept = self.keeper.report.offer().map(|offer| offer.cluster);
-        if self.keeper.offer().is_none() && !(is_taken && self.keeper.file.is_some()) {
-            // The journal sets aside what it couldn't read. The rest of its files has no data.
-            self.forget_journal_files(Fate::Delete);
-        } else if kept.is_none() && self.keeper.holdings().is_some() {
-            self.set_kept_file_aside("it can't be used with the journal");
-        }
-        if self.keeper.file.is_none() && !self.keeper.has_journal_files() {
-            return self.forget_files(Fate::Delete);
-        }
-        // At the next founding, the newer files of its own cluster outrank a file. So that needn't be renamed.
-        if self.keeper.file == Some(FileName::Kept) && kept != Some(view.cluster) && (kept.is_some() || is_taken) {
-            self.actions.push_back(HostAction::MarkUsed);
-            self.keeper.file = Some(FileName::Used);
-        }
-        let may_rejoin = self.keeper.file == Some(FileName::Kept) || self.keeper.holdings().is_some();
-        if may_rejoin && self.keeper.offer().is_some_and(|offer| offer.cluster == view.cluster) {
-            self.keeper.file_state = FileState::Rejoining;
-            return self.update_file_state(now);
-        }
-        let mut events = vec![KeptEvent::OutOfUse];
-        events.extend(is_taken.then_some(KeptEvent::Continued(self.keeper.age)));
-        events.retain(|_| self.keeper.file.is_some());
-        self.outputs.extend(events.into_iter().map(|event| ControlOutput::Event(ControlEvent::Kept(event))));
-        if is_taken {
-            self.keeper.file_state = FileState::continued(view);
-        } else {
-            self.set_aside(if kept.is_some() {
-                "the cluster may lack some or all of its data"
-            } else {
-                "it can't be used"
-            });
-        }
-    }
-
-    fn set_aside(&mut self, why: &'static str) {
-        self.actions.extend(self.keeper.file.map(|file| HostAction::SetAside { file, why }));
-        self.forget_files(Fate::SetAside);
-    }
-
-    fn set_kept_file_aside(&mut self, why: &'static str) {
-        if self.keeper.has_journal_files() {
-            self.actions.extend(self.keeper.file.take().map(|file| HostAction::SetAside { file, why }));
-        } else {
-            self.set_aside(why);
-        }
-    }
-
-    fn forget_files(&mut self, of_journal: Fate) {
-        let mut superseded = self.keeper.report.superseded.clone();
-        if self.keeper.file.take() == Some(FileName::Used) {
-            superseded.extend(self.keeper.report.offer().map(|offer| offer.cluster));
-        }
-        (self.keeper.report, self.keeper.file_state) =
-            (Arc::new(Report { superseded, ..Report::default() }), FileState::Decided);
-        self.forget_journal_files(of_journal);
-    }
-
-    fn forget_journal_files(&mut self, fate: Fate) {
-        if let Some(journal) = &mut self.keeper.journal {
-            journal.fate = journal.fate.map(|known| if known == Fate::Stay { fate } else { known });
-            journal.report = Arc::default();
-        }
-    }
-
-    /// Deletes the files once enough nodes have their data.
+    /// Deletes the files, or sets suspect files aside, once enough nodes have their data.
     fn maybe_delete(&mut self) {
         let (FileState::Continued { since, .. }, Some(member)) = (self.keeper.file_state, self.member()) else {
             return;
         };
-        let view = &self.view;
-        let informed = informed(member, view, since);
-        let is_safe = |record: &PartitionRecord| {
-            record.in_sync.intersection(informed).len() >= view.copies_required() && !record.reserve.is_called_back
-        };
-        let may_go = |offer: &Offer| {
-            // A used file shows that the files of its cluster are outdated. That matters while nodes that haven't
-            // renamed theirs are a majority.
-            let is_evidence = offer.members.is_quorum(|voter| !informed.contains(voter.slot));
-            !is_evidence && held(offer).all(|partition| view.record(partition).is_some_and(is_safe))
-        };
-        let is_replaced = self.keeper.holdings().is_none() || self.journals.disk.has_replaced_inherited;
-        if !requires(Rule::UsedFilesAwaitCopies, self.keeper.offer().is_none_or(may_go))
-            || !requires(Rule::LoadedFilesAwaitImages, is_replaced)
-        {
-            return self.log_lost_partitions();
-        }
-        if self.keeper.journal.as_ref().is_some_and(|journal| journal.are_doubtful) {
-            self.set_aside("the cluster may lack some of its data");
+        let informed = informed(member, &self.view, since);
+        if self.keeper.are_files_needed(&self.view, informed, self.journals.disk.has_replaced_inherited) {
+            self.log_lost_partitions();
         } else {
-            self.actions.extend(self.keeper.file.map(HostAction::Delete));
-            self.forget_files(Fate::Delete);
+            self.keeper.release_files(&mut self.actions);
         }
     }
 
@@ -632,46 +541,251 @@ impl ControlCore {
         }
     }
 
-    /// Leaves a cluster that can never have a leader again, because so many voters have ended, if their files and the
-    /// remaining nodes are a majority. Until then the new processes can neither join it nor found another one.
+    /// Writes a kept file and looks for a new cluster, if [`Keeper::should_start_over`] says so.
     fn maybe_start_over(&mut self, now: Instant) {
-        let (keeper, me) = (&self.keeper, self.me);
-        let is_due = self.view.is_degraded(now) && self.departure.is_none() && now >= keeper.starts_over_at;
+        let is_due = self.view.is_degraded(now) && self.departure.is_none() && now >= self.keeper.starts_over_at;
         let Some(member) = self.member().filter(|_| is_due && is_enforced(Rule::StragglersStartOver)) else { return };
-        let has_ended = |voter: NodeId| {
-            let is_successor = |it: &Announced| it.node.slot == voter.slot && it.node != voter && !it.is_member;
-            voter.slot == me.slot && voter != me || keeper.announced(now).any(is_successor)
+        let cluster = LeaderlessCluster {
+            id: member.cluster(),
+            ancestors: member.state().origin().map_or(&[], |origin| &origin.ancestors),
+            voters: member.raft().membership(),
+            may_commit_without: &|nodes| member.raft().may_commit_without(nodes),
         };
-        let loaded = |voter: NodeId| keeper.note_of(now, voter.slot).and_then(|note| note.loaded);
-        let ancestors = member.state().origin().map_or(&[][..], |origin| &origin.ancestors);
-        let has_journal = |voter: NodeId| {
-            let is_related = |cluster| cluster == member.cluster() || ancestors.contains(&cluster);
-            loaded(voter).is_some_and(|(cluster, life)| is_related(cluster) && life == any_process(voter.slot))
-                || voter.slot == me.slot && keeper.journal.is_some()
-        };
-        let has_file = |voter: NodeId| {
-            loaded(voter) == Some((member.cluster(), voter))
-                || keeper.report.offer().is_some_and(|offer| offer.life == voter)
-                || forbids(Rule::SurvivorsJoinJournals, has_journal(voter))
-        };
-        let voters = member.raft().membership();
-        if voters.is_quorum(|voter| !has_ended(voter))
-            || !voters.is_quorum(|voter| !has_ended(voter) || has_file(voter))
-        {
+        if !self.keeper.should_start_over(now, self.me, &cluster) {
             return;
         }
-        let survivors: Vec<NodeId> = voters.all_voters().into_iter().filter(|voter| !has_ended(*voter)).collect();
-        let is_new = |it: &Announced| has_journal(it.node) && now.since(it.since) < OUTLASTING_AWAITED_FOR;
-        if !member.raft().may_commit_without(&survivors) && keeper.announced(now).any(is_new) {
-            return;
-        }
-        if keeper.is_rejoining() {
-            // The copies that count are still those in its file.
+        if self.keeper.is_rejoining() {
+            // The node isn't registered yet, so the copies that count are still those in its files.
             self.end_and_reload();
         } else {
             self.keeper.starts_over_at = now + STARTS_OVER_EVERY;
             self.actions.push_back(HostAction::KeepAndReload);
         }
+    }
+}
+
+// ---- the decisions --------------------------------------------------------------------------------------------------
+
+/// What a member knows about its founded cluster.
+struct ClusterFacts<'a> {
+    view: &'a View,
+    origin: Option<&'a Origin>,
+    /// The cluster was founded from files, or has recovered, and no partition was lossy or lost then.
+    is_lossless: bool,
+    /// Whether an operator may have accepted a loss after this log entry.
+    may_have_accepted_loss: &'a dyn Fn(LogIndex) -> bool,
+}
+
+/// What a member knows about its cluster while that has no leader.
+struct LeaderlessCluster<'a> {
+    id: ClusterId,
+    ancestors: &'a [ClusterId],
+    voters: &'a Membership,
+    /// Whether the cluster may have committed log entries without these nodes.
+    may_commit_without: &'a dyn Fn(&[NodeId]) -> bool,
+}
+
+impl Keeper {
+    /// Advances the [`FileState`] by a new view. Adds orders for the process to `actions`, and returns events to log.
+    fn update(&mut self, cluster: &ClusterFacts<'_>, actions: &mut VecDeque<HostAction>) -> Vec<KeptEvent> {
+        let view = cluster.view;
+        match self.file_state {
+            FileState::Offered => {
+                let (is_taken, may_have_lost) = self.part_in_founding(cluster);
+                let is_taken = is_taken && (!may_have_lost || self.mark_suspect());
+                return self.on_first_view(cluster, requires(Rule::UnusedFilesAreSetAside, is_taken), actions);
+            }
+            FileState::Rejoining if view.registered(view.me.slot) == Some(view.me) => {
+                if self.is_data_still_in(cluster) || self.mark_suspect() {
+                    self.file_state = FileState::continued(view);
+                } else {
+                    self.set_aside("the cluster went on without this node, and may lack some of its data", actions);
+                }
+            }
+            FileState::Continued { generation, since, checked } => {
+                let has_lost = self.has_lost_since(cluster, generation, checked);
+                if forbids(Rule::UnusedFilesAreSetAside, has_lost) && !self.mark_suspect() {
+                    self.set_aside("the cluster has lost data that may be in it", actions);
+                } else {
+                    self.file_state = FileState::Continued { generation, since, checked: view.applied };
+                }
+            }
+            FileState::Rejoining | FileState::Decided => {}
+        }
+        Vec::new()
+    }
+
+    /// Whether the founding has taken this node's files into account, and whether the cluster may have given up some
+    /// of their data nevertheless.
+    fn part_in_founding(&self, cluster: &ClusterFacts<'_>) -> (bool, bool) {
+        let view = cluster.view;
+        let Some(offer) = self.offer() else { return (false, false) };
+        let Some(origin) = cluster.origin else { return (cluster.is_lossless && is_taken(view, offer), false) };
+        let is_taken = origin.taken.contains(view.me.slot) && origin.ancestors.contains(&offer.cluster);
+        let may_have_lost = origin.is_agreed
+            || origin.suspect.contains(view.me.slot)
+            || view.generation != Generation::ZERO
+            || (cluster.may_have_accepted_loss)(LogIndex::default());
+        (is_taken, may_have_lost)
+    }
+
+    /// Whether the cluster that this node has rejoined has lost nothing that the loaded files hold.
+    fn is_data_still_in(&self, cluster: &ClusterFacts<'_>) -> bool {
+        let Some(offer) = self.offer() else { return false };
+        let has_journal = self.holdings().is_some();
+        let is_same_generation = offer.generation == cluster.view.generation;
+        // A journal's last state may be a second older than its copies, and lack their newest holders. So the log
+        // decides first.
+        let is_unbroken = has_journal && is_same_generation && !(cluster.may_have_accepted_loss)(offer.index);
+        // Survivors that go on without restarted nodes begin a generation, and lose nothing.
+        let goes_on = is_same_generation || has_journal && cluster.is_lossless;
+        is_unbroken || goes_on && has_outlived(cluster.view, offer, has_journal)
+    }
+
+    /// Whether the cluster may have given up data of the loaded files since `generation` and the log entry `checked`.
+    fn has_lost_since(&self, cluster: &ClusterFacts<'_>, generation: Generation, checked: LogIndex) -> bool {
+        let has_journal = self.holdings().is_some();
+        let is_lost = |partition| cluster.view.record(partition).is_none_or(PartitionRecord::is_lost);
+        generation != cluster.view.generation && !(has_journal && cluster.is_lossless)
+            || (cluster.may_have_accepted_loss)(checked)
+            || !has_journal && self.offer().is_some_and(|offer| held(offer).any(is_lost))
+    }
+
+    /// Leaves [`FileState::Offered`], at the first view of a founded cluster. `is_taken` says whether that cluster
+    /// continues with the loaded files.
+    fn on_first_view(
+        &mut self,
+        cluster: &ClusterFacts<'_>,
+        is_taken: bool,
+        actions: &mut VecDeque<HostAction>,
+    ) -> Vec<KeptEvent> {
+        let view = cluster.view;
+        if std::mem::take(&mut self.has_older) {
+            actions.push_back(HostAction::SetAside { file: FileName::Used, why: "the node has a newer file" });
+        }
+        let kept = self.report.offer().map(|offer| offer.cluster);
+        if self.offer().is_none() && !(is_taken && self.file.is_some()) {
+            // The journal sets aside the files that it couldn't read. Its other files have no data.
+            self.forget_journal_files(Fate::Delete);
+        } else if kept.is_none() && self.holdings().is_some() {
+            self.set_kept_file_aside("it can't be used with the journal", actions);
+        }
+        if self.file.is_none() && !self.has_journal_files() {
+            self.forget_files(Fate::Delete);
+            return Vec::new();
+        }
+        // A kept file of this very cluster needn't be renamed: at the next founding, its newer files outrank it.
+        if self.file == Some(FileName::Kept) && kept != Some(view.cluster) && (kept.is_some() || is_taken) {
+            actions.push_back(HostAction::MarkUsed);
+            self.file = Some(FileName::Used);
+        }
+        let may_rejoin = self.file == Some(FileName::Kept) || self.holdings().is_some();
+        if may_rejoin && self.offer().is_some_and(|offer| offer.cluster == view.cluster) {
+            self.file_state = FileState::Rejoining;
+            return self.update(cluster, actions);
+        }
+        let mut events = vec![KeptEvent::OutOfUse];
+        events.extend(is_taken.then_some(KeptEvent::Continued(self.age)));
+        events.retain(|_| self.file.is_some());
+        if is_taken {
+            self.file_state = FileState::continued(view);
+        } else {
+            let why = if kept.is_some() { "the cluster may lack some or all of its data" } else { "it can't be used" };
+            self.set_aside(why, actions);
+        }
+        events
+    }
+
+    /// Whether the files that the cluster continues with must stay. `informed` are the nodes that know that it does.
+    /// `is_replaced` says whether the new journal has replaced each loaded copy on a disk.
+    fn are_files_needed(&self, view: &View, informed: SlotSet, is_replaced: bool) -> bool {
+        let is_safe = |record: &PartitionRecord| {
+            record.in_sync.intersection(informed).len() >= view.copies_required() && !record.reserve.is_called_back
+        };
+        let may_go = |offer: &Offer| {
+            // A used file shows that the other files of its cluster are outdated. That evidence is needed while the
+            // nodes that may not have renamed their files are a majority.
+            let is_evidence = offer.members.is_quorum(|voter| !informed.contains(voter.slot));
+            !is_evidence && held(offer).all(|partition| view.record(partition).is_some_and(is_safe))
+        };
+        !requires(Rule::UsedFilesAwaitCopies, self.offer().is_none_or(may_go))
+            || !requires(Rule::LoadedFilesAwaitSnapshots, self.holdings().is_none() || is_replaced)
+    }
+
+    /// Deletes the files that aren't needed any more, or sets them aside if they are suspect.
+    fn release_files(&mut self, actions: &mut VecDeque<HostAction>) {
+        if self.journal.as_ref().is_some_and(|journal| journal.are_suspect) {
+            self.set_aside("the cluster may lack some of its data", actions);
+        } else {
+            actions.extend(self.file.map(HostAction::Delete));
+            self.forget_files(Fate::Delete);
+        }
+    }
+
+    /// Sets the kept file and the journal's earlier files aside.
+    fn set_aside(&mut self, why: &'static str, actions: &mut VecDeque<HostAction>) {
+        actions.extend(self.file.map(|file| HostAction::SetAside { file, why }));
+        self.forget_files(Fate::SetAside);
+    }
+
+    /// Sets the kept file aside. Journal files that are still undecided stay.
+    fn set_kept_file_aside(&mut self, why: &'static str, actions: &mut VecDeque<HostAction>) {
+        if self.has_journal_files() {
+            actions.extend(self.file.take().map(|file| HostAction::SetAside { file, why }));
+        } else {
+            self.set_aside(why, actions);
+        }
+    }
+
+    /// Ends the decision. From now on the node reports no data, only which clusters it knows to be superseded.
+    fn forget_files(&mut self, of_journal: Fate) {
+        let mut superseded = self.report.superseded.clone();
+        if self.file.take() == Some(FileName::Used) {
+            superseded.extend(self.report.offer().map(|offer| offer.cluster));
+        }
+        self.report = Arc::new(Report { superseded, ..Report::default() });
+        self.file_state = FileState::Decided;
+        self.forget_journal_files(of_journal);
+    }
+
+    /// Gives the journal's earlier files this `fate`, unless theirs is decided already.
+    fn forget_journal_files(&mut self, fate: Fate) {
+        if let Some(journal) = &mut self.journal {
+            journal.fate = journal.fate.map(|known| if known == Fate::Stay { fate } else { known });
+            journal.report = Arc::default();
+        }
+    }
+
+    /// Whether the member `me` should leave its cluster: so many voters have ended that it can never have a leader
+    /// again, and the files of ended voters and the surviving voters together are a majority. Until the survivors
+    /// leave, the restarted nodes can neither join the cluster nor found another one.
+    fn should_start_over(&self, now: Instant, me: NodeId, cluster: &LeaderlessCluster<'_>) -> bool {
+        let has_ended = |voter: NodeId| {
+            let is_successor =
+                |other: &Announced| other.node.slot == voter.slot && other.node != voter && !other.is_member;
+            voter.slot == me.slot && voter != me || self.announced(now).any(is_successor)
+        };
+        let loaded = |voter: NodeId| self.note_of(now, voter.slot).and_then(|note| note.loaded);
+        let has_journal = |voter: NodeId| {
+            let is_related = |id| id == cluster.id || cluster.ancestors.contains(&id);
+            loaded(voter).is_some_and(|(id, life)| is_related(id) && life == any_process(voter.slot))
+                || voter.slot == me.slot && self.journal.is_some()
+        };
+        let has_file = |voter: NodeId| {
+            loaded(voter) == Some((cluster.id, voter))
+                || self.report.offer().is_some_and(|offer| offer.life == voter)
+                || forbids(Rule::SurvivorsJoinJournals, has_journal(voter))
+        };
+        let voters = cluster.voters;
+        if voters.is_quorum(|voter| !has_ended(voter))
+            || !voters.is_quorum(|voter| !has_ended(voter) || has_file(voter))
+        {
+            return false;
+        }
+        // Survivors that took part in every decision first try to go on without the restarted nodes.
+        let survivors: Vec<NodeId> = voters.all_voters().into_iter().filter(|voter| !has_ended(*voter)).collect();
+        let is_new = |other: &Announced| has_journal(other.node) && now.since(other.since) < OUTLASTING_AWAITED_FOR;
+        (cluster.may_commit_without)(&survivors) || !self.announced(now).any(is_new)
     }
 }
 
@@ -691,15 +805,16 @@ fn held(offer: &Offer) -> impl Iterator<Item = PartitionId> {
     (0..).zip(&offer.copies).filter(|(_, last)| last.is_some()).map(|(number, _)| PartitionId(number))
 }
 
-/// Whether the cluster was founded with the files of the offer's cluster. The plan names only nodes with such a file.
+/// Whether a cluster without an [`Origin`] was founded with this node's kept file. A plan names only nodes whose files
+/// count, so the partition table shows it.
 fn is_taken(view: &View, offer: &Offer) -> bool {
     let is_named = |record: &PartitionRecord| record.in_sync.union(record.reserve.complete).contains(view.me.slot);
     let is_founder = view.registered(view.me.slot) == Some(view.me) && view.generation == Generation::ZERO;
     is_founder && (view.table.iter().any(is_named) || held(offer).next().is_none())
 }
 
-/// Whether each partition in the file is still in sync on another process that had it in sync back then, or
-/// is lost and `may_be_lost`.
+/// Whether each partition in the file is still in sync on a process that had it in sync when the file was written. With
+/// `may_be_lost`, a lost partition passes too.
 fn has_outlived(view: &View, offer: &Offer, may_be_lost: bool) -> bool {
     let is_same = |slot: &Slot| offer.registered.get(slot.index()).is_some_and(|then| *then == view.registered(*slot));
     let lives_on = |partition: PartitionId| {
@@ -710,12 +825,15 @@ fn has_outlived(view: &View, offer: &Offer, may_be_lost: bool) -> bool {
     held(offer).all(lives_on)
 }
 
-/// The nodes that are up and have applied the entry at `index`, by their own word.
+/// The nodes that are up, and whose gossip says that they have applied the log entry at `index`.
 fn informed(member: &Member, view: &View, index: LogIndex) -> SlotSet {
     let has_applied = |slot: &Slot| {
         let told = member.gossip().entry(*slot).filter(|(entry, _)| entry.commit_index >= index);
-        let node =
-            if *slot == view.me.slot { Some(view.me) } else { told.map(|(it, _)| NodeId::new(*slot, it.incarnation)) };
+        let node = if *slot == view.me.slot {
+            Some(view.me)
+        } else {
+            told.map(|(entry, _)| NodeId::new(*slot, entry.incarnation))
+        };
         node.is_some() && node == view.registered(*slot)
     };
     view.up.iter().filter(has_applied).collect()

@@ -6,10 +6,11 @@ use super::ShardCore;
 use crate::journal::Copies;
 use crate::replica::{Change, Replica};
 
-/// The changes that wait. If there are too many, all taps are removed.
+/// The changes that the journal hasn't taken yet. If they exceed the shard's share of the limit, all taps are removed.
 #[derive(Debug, Default)]
 pub(super) struct ChangeQueue {
-    /// Their cluster. They outlast it, so that the journal can write them after the node has ended.
+    /// The cluster of the changes. The queue outlasts the node's membership, so that the journal can write the last
+    /// changes after the node has ended.
     cluster: ClusterId,
     changes: Vec<(PartitionId, Change)>,
     bytes: usize,
@@ -46,7 +47,8 @@ impl ShardCore {
             }
             queue.changes.push((partition, change));
         });
-        // One huge write is no sign of a slow disk, and shares most of its memory with the table.
+        // One input counts for at most an eighth of the limit: a huge write is no sign of a slow disk, and shares most
+        // of its memory with the table.
         queue.bytes += bytes.min(bytes_max / 8);
         if queue.bytes > bytes_max {
             queue.has_overflowed = true;

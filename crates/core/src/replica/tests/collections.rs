@@ -182,7 +182,7 @@ fn a_tap_passes_on_whole_writes_only() {
 }
 
 #[test]
-fn a_copy_that_was_just_filled_has_no_image_until_it_has_applied_its_tail() {
+fn a_copy_that_was_just_filled_has_no_journal_snapshot_until_it_has_applied_its_tail() {
     let run = || {
         let mut net = with_learner(Net::with_lists(&[0, 1]));
         net.deliver();
@@ -190,12 +190,12 @@ fn a_copy_that_was_just_filled_has_no_image_until_it_has_applied_its_tail() {
         net.deliver_if(|to, _| to == 2);
         net.change(|record| (record.in_sync, record.learners) = (set(&[0, 1, 2]), SlotSet::EMPTY));
         net.tell_all();
-        let at_first = net.replicas[2].read_image(net.now, true, None).is_some();
+        let at_first = net.replicas[2].read_journal_snapshot(net.now, true, None).is_some();
         net.settle();
-        (at_first, net.replicas[2].read_image(net.now, true, None).is_some())
+        (at_first, net.replicas[2].read_journal_snapshot(net.now, true, None).is_some())
     };
     assert_eq!(run(), (false, true));
-    assert_eq!(with_broken(Rule::ImagesAwaitTheFill, run), (true, true));
+    assert_eq!(with_broken(Rule::JournalSnapshotsAwaitTheFill, run), (true, true));
 }
 
 #[test]

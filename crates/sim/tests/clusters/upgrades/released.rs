@@ -55,10 +55,20 @@ pub(super) fn encoded<T: Encode>(value: &T) -> Vec<u8> {
     bytes
 }
 
+/// Types and fields that were renamed since their meaning was recorded: the old name, and the present one. Names are
+/// not on the wire.
+const RENAMED: [(&str, &str); 4] = [
+    ("(HeldCopy {", "(LoadedCopy {"),
+    (" doubtful: ", " suspect: "),
+    (" mark: ", " checkpoint: "),
+    (" has_doubtful_files: ", " has_suspect_files: "),
+];
+
 /// Decodes a message, compares its meaning, and encodes it again.
 fn decoded<T: Encode + Decode<()> + Debug>(digits: &str, says: &str) -> T {
     let bytes = from_hex(digits);
     let message: T = codec::decode(&bytes).unwrap_or_else(|error| panic!("{says} isn't understood: {error}"));
+    let says = RENAMED.iter().fold(says.to_owned(), |says, (old, new)| says.replace(old, new));
     assert_eq!(format!("{message:?}"), says, "the bytes {digits} mean something else");
     assert_eq!(encoded(&message), bytes, "{says} is written in another way");
     message
