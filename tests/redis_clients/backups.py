@@ -1,7 +1,7 @@
 """Takes backups under transfers, moving jobs and faults, and restores each into a cluster of another size.
 
 A restore must have the exact sum of all accounts, and every job once. So many keys lie between the accounts, and between the lists,
-that an image reads them in different parts.
+that a snapshot reads them in different parts.
 """
 
 import argparse
@@ -30,7 +30,7 @@ def key(name):
 
 ACCOUNT_KEYS = [key(f"{nth * FILLERS // ACCOUNTS:06}:account") for nth in range(ACCOUNTS)]
 LISTS = [key(f"{nth * FILLERS // 3:06}:list") for nth in range(3)]
-# A job is in a list or here, where transactions move it. Its members are rows, which an image reads after all keys.
+# A job is in a list or here, where transactions move it. Its members are rows, which a snapshot reads after all keys.
 RUNNING = key("running")
 TAKE = "local job = redis.call('RPOP', KEYS[1]) if job then redis.call('SADD', KEYS[2], job) end"
 FINISH = "local job = redis.call('SPOP', KEYS[2]) if job then redis.call('LPUSH', KEYS[1], job) end"
@@ -91,7 +91,7 @@ def url(cluster):
 
 
 def back_up(program, cluster, folder, fault):
-    """The fault strikes when the image of database 0, which comes first, is begun and not ended."""
+    """The fault strikes when the snapshot of database 0, which comes first, is begun and not ended."""
     primary = int(cluster.wait(1, "/v1/db/0/locate/any").split(b'"primary":"n')[1][:1])
     backup = subprocess.Popen([program, "backup", folder, *url(cluster)], stdout=subprocess.PIPE, text=True)
     while backup.poll() is None and not any(size(it) > 1 << 20 for it in folder.glob("*.new-*")):

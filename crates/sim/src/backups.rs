@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_backup::image::{self, Answer, Changes, Contents, Cursor, Damaged, Entries, Entry, Part, Progress};
+use jumpgate_backup::snapshot::{self, Answer, Changes, Contents, Cursor, Damaged, Entries, Entry, Part, Progress};
 use jumpgate_core::node::Submitted;
 use jumpgate_core::store::{Digest, Table};
 use jumpgate_types::api::members::Member;
@@ -60,7 +60,7 @@ impl World {
             None => self.ask_for_part(&mut backup),
         };
         if let Some(Ok(Response::Run(replies))) = answer
-            && let Some(answer) = image::answer_in(&replies)
+            && let Some(answer) = snapshot::answer_in(&replies)
         {
             self.take_part(&mut backup, codec::decode::<Answer>(answer).expect("a primary's answer is sound").progress);
         }
@@ -75,7 +75,7 @@ impl World {
         let (life, is_paused) = (process.lives, process.paused_until > self.now);
         self.node(slot).filter(|node| node.view().level >= Level::FOURTH && !is_paused)?;
         backup.asked_at_ms = self.unix_ms();
-        let run = Arc::new(image::run(backup.route.clone(), backup.cursor.as_ref()));
+        let run = Arc::new(snapshot::run(backup.route.clone(), backup.cursor.as_ref()));
         match self.submit(slot, Request::new(Operation::Run(Attempt::Read, run), 300))? {
             (_, Submitted::Now(answer)) => return Some(answer),
             (shard, Submitted::Later(id)) => backup.asked = Some((slot, shard, id, life)),
@@ -93,16 +93,16 @@ impl World {
             }
             Progress::Whole(part, digest) => {
                 backup.parts.push(part);
-                self.check_image(backup, digest);
+                self.check_snapshot(backup, digest);
                 backup.route = draw_route(&mut backup.rng);
             }
-            Progress::OtherPrimary => self.count("image begun again at another primary"),
-            Progress::Overrun => self.count("image overrun"),
+            Progress::OtherPrimary => self.count("snapshot begun again at another primary"),
+            Progress::Overrun => self.count("snapshot overrun"),
         }
         (backup.parts, backup.cursor) = (Vec::new(), None);
     }
 
-    fn check_image(&mut self, backup: &Backup, digest: image::Digest) {
+    fn check_snapshot(&mut self, backup: &Backup, digest: snapshot::Digest) {
         let partition = self.partition_of(&backup.route);
         // Repairs and losses change a table without effects. A real backup begins again then.
         if self.decayed.contains(&partition) || self.may_have_lost(partition) {
@@ -110,12 +110,12 @@ impl World {
         }
         let keys = match restored(&backup.parts, digest) {
             Ok(keys) => keys,
-            Err(damaged) => return self.complain(format!("backup: in an image of {partition}, {damaged}")),
+            Err(damaged) => return self.complain(format!("backup: in a snapshot of {partition}, {damaged}")),
         };
         self.count(if backup.parts.iter().any(|part| !part.changes.is_empty()) {
-            "changing image"
+            "changing snapshot"
         } else {
-            "still image"
+            "still snapshot"
         });
         let digest = Digest { sum: digest.sum, records: digest.records };
         self.check_digest(partition, digest, Some(backup.asked_at_ms));
@@ -123,7 +123,7 @@ impl World {
         let Some(expected) = copies.find(|it| it.table().digest() == digest).map(|it| keys_of(it.table())) else {
             return;
         };
-        self.count("image compared with a copy");
+        self.count("snapshot compared with a copy");
         if let Some(key) = keys.keys().chain(expected.keys()).find(|key| keys.get(*key) != expected.get(*key)) {
             self.complain(format!(
                 "backup: {key:?} is restored as {:?}, not as {:?}",
@@ -141,8 +141,8 @@ fn draw_route(rng: &mut Rng) -> Key {
     Key::in_space(space, name.as_bytes()).expect("it is short")
 }
 
-/// What a restore makes of an image.
-fn restored(parts: &[Part], digest: image::Digest) -> Result<Keys, Damaged> {
+/// What a restore makes of a snapshot.
+fn restored(parts: &[Part], digest: snapshot::Digest) -> Result<Keys, Damaged> {
     let (mut changes, mut keys) = (Changes::default(), Keys::new());
     parts.iter().try_for_each(|part| changes.add(part, 0))?;
     let mut take = |Entry { key, contents, .. }| match contents {
@@ -152,7 +152,7 @@ fn restored(parts: &[Part], digest: image::Digest) -> Result<Keys, Damaged> {
         Contents::Lost(_) => {}
     };
     let (mut replay, mut entries) = (changes.replay(), Entries::new(&changes, &|_| true));
-    let mut visit = |record: image::Record<'_>, _| entries.add(record, 0, &mut take);
+    let mut visit = |record: snapshot::Record<'_>, _| entries.add(record, 0, &mut take);
     parts.iter().try_for_each(|part| replay.add(part, 0, &mut visit))?;
     replay.finish(digest, &mut visit)?;
     entries.finish(0, &mut take);

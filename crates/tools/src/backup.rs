@@ -1,4 +1,4 @@
-//! `jumpgate backup`: saves a [snapshot](jumpgate_backup::image) of each partition in one dated file.
+//! `jumpgate backup`: saves a [snapshot](jumpgate_backup::snapshot) of each partition in one dated file.
 //!
 //! ```text
 //! for each partition:  parts ─▶ FILE.new-… ─▶ read back, compared with the partition's digest

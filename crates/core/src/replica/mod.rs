@@ -74,11 +74,12 @@
 //! | `salvage` | mending collections after writes were lost |
 //! | `verify` | anti-entropy: comparing copies and repairing damage |
 //! | `message` | [`Message`] |
-//! | `image` | what `jumpgate backup` gets: a scan, and the changes behind it |
+//! | `backup_snapshot` | what `jumpgate backup` gets: a scan, and the changes behind it |
 //! | `tap` | what the journal gets: whole writes, and scans |
 //! | `simulation` | for tests: the copies of one partition under faults from a seed |
 
 mod backup;
+mod backup_snapshot;
 mod collections;
 mod dedup;
 mod effect_log;
@@ -86,7 +87,6 @@ mod eviction;
 mod expiry;
 mod following;
 mod history;
-mod image;
 mod long_strings;
 mod message;
 mod ordered;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_backup::image::{self, Answer, Cursor, Progress};
+use jumpgate_backup::snapshot::{self, Answer, Cursor, Progress};
 use jumpgate_sim::{Outcome, Scenario, World, WorldOptions, is_whole};
 use jumpgate_types::api::{Key, Operation, Request, Response};
 use jumpgate_types::base::Slot;
@@ -18,30 +18,30 @@ fn back_up(seed: u64) -> Outcome {
 }
 
 #[test]
-fn images_are_of_one_moment_and_restore_what_clients_had() {
+fn snapshots_are_of_one_moment_and_restore_what_clients_had() {
     let outcomes: Vec<Outcome> = (0..24).map(back_up).collect();
     outcomes.iter().zip(0..).for_each(|(outcome, seed)| assert_eq!(outcome.complaints, [""; 0], "seed {seed}"));
-    for what in ["changing image", "image compared with a copy", "image begun again at another primary"] {
+    for what in ["changing snapshot", "snapshot compared with a copy", "snapshot begun again at another primary"] {
         assert!(outcomes.iter().any(|outcome| outcome.counts.contains_key(what)), "no seed has had this: {what}");
     }
 }
 
 #[test]
-fn the_rules_of_images_are_noticed_when_broken() {
-    for rule in Rule::OF_BACKUPS.into_iter().filter(|rule| *rule != Rule::RingsAwaitImages) {
+fn the_rules_of_snapshots_are_noticed_when_broken() {
+    for rule in Rule::OF_BACKUPS.into_iter().filter(|rule| *rule != Rule::RingsAwaitBackupSnapshots) {
         let is_noticed = (0..100).any(|seed| !with_broken(rule, || back_up(seed)).complaints.is_empty());
         assert!(is_noticed, "{rule:?} is broken, and all goes well");
     }
 }
 
 fn part_after(world: &mut World, key: &Key, cursor: Option<&Cursor>) -> Progress {
-    let run = Arc::new(image::run(key.clone(), cursor));
+    let run = Arc::new(snapshot::run(key.clone(), cursor));
     let answer = world.ask(Slot(0), Request::new(Operation::Run(Attempt::Read, run), 1000));
     let Some(Ok(Response::Run(replies))) = answer else { panic!("{answer:?}") };
-    codec::decode::<Answer>(image::answer_in(&replies).expect("a primary answers")).expect("it is sound").progress
+    codec::decode::<Answer>(snapshot::answer_in(&replies).expect("a primary answers")).expect("it is sound").progress
 }
 
-/// Whether an image is overrun if its partition gets so many writes, after its reader has paused for so long.
+/// Whether a snapshot is overrun if its partition gets so many writes, after its reader has paused for so long.
 fn is_overrun(pause: Duration, writes: usize) -> bool {
     let mut world = World::new(WorldOptions { has_tiny_steps: true, ..WorldOptions::default() }, 1);
     assert!(world.run_until(Duration::from_secs(5), is_whole));
@@ -62,17 +62,17 @@ fn is_overrun(pause: Duration, writes: usize) -> bool {
 fn a_primary_keeps_changes_for_a_backup_but_not_many_and_not_for_long() {
     let second = Duration::from_secs(1);
     assert!(!is_overrun(second, 800));
-    assert!(with_broken(Rule::RingsAwaitImages, || is_overrun(second, 800)));
+    assert!(with_broken(Rule::RingsAwaitBackupSnapshots, || is_overrun(second, 800)));
     assert!(is_overrun(second, 1200), "the limit of the rings holds");
     assert!(is_overrun(10 * second, 800), "a reader that has gone costs no memory");
 }
 
 #[test]
-fn an_image_ends_although_more_than_a_part_changes_between_all_of_its_requests() {
+fn a_snapshot_ends_although_more_than_a_part_changes_between_all_of_its_requests() {
     let mut world = World::new(WorldOptions { has_tiny_steps: true, ..WorldOptions::default() }, 1);
     assert!(world.run_until(Duration::from_secs(5), is_whole));
     let key: Key = "{a}".parse().expect("a key");
-    let hot: String = (0..3).map(|nth| format!(" {{a}}{nth} {}", "v".repeat(image::PART_BYTES * 2 / 3))).collect();
+    let hot: String = (0..3).map(|nth| format!(" {{a}}{nth} {}", "v".repeat(snapshot::PART_BYTES * 2 / 3))).collect();
     let mut cursor = None;
     for _ in 0..10 {
         let request = world.run_of(&key, &format!("MSET{hot} {{a}}x 1 {{a}}y 1"));

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
-use jumpgate_backup::image::{self, Answer, Cursor, PART_BYTES, Progress};
+use jumpgate_backup::snapshot::{self, Answer, Cursor, PART_BYTES, Progress};
 use jumpgate_client::client::Client;
 use jumpgate_types::base::ClusterId;
 use jumpgate_types::codec;
@@ -98,7 +98,7 @@ impl<'a> Fetcher<'a> {
     }
 
     async fn ask(&mut self, partition: u16, cursor: Option<&Cursor>) -> Result<Progress, Failure> {
-        let bytes = match self.client.backup_part(partition, cursor.map(image::encoded).as_deref()).await {
+        let bytes = match self.client.backup_part(partition, cursor.map(snapshot::encoded).as_deref()).await {
             Err(error) if is_unknown_scope(&error) => return Err(needs_upgrade()),
             answer => answer?,
         };

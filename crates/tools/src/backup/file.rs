@@ -14,7 +14,7 @@
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use bincode::{Decode, Encode};
-use jumpgate_backup::image::{self, Changes, Damaged, Digest, Entries, Entry, Part, Record};
+use jumpgate_backup::snapshot::{self, Changes, Damaged, Digest, Entries, Entry, Part, Record};
 use jumpgate_types::api::Key;
 use jumpgate_types::base::limits::FRAME_BYTES_MAX;
 use jumpgate_types::codec;
@@ -123,7 +123,7 @@ impl<F: Read + Write + Seek> BackupFile<F> {
     }
 
     fn write(&mut self, block: &Block) -> io::Result<()> {
-        let bytes = image::encoded(block);
+        let bytes = snapshot::encoded(block);
         let header = [bytes.len() as u32, checksum(self.salt, self.end, &bytes)].map(u32::to_le_bytes);
         self.file.seek(SeekFrom::Start(self.end))?;
         self.file.write_all(header.as_flattened())?;

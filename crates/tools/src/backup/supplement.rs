@@ -10,7 +10,7 @@ use std::fs::File;
 use std::path::Path;
 
 use futures_util::{StreamExt as _, stream};
-use jumpgate_backup::image::{Digest, Part, Record};
+use jumpgate_backup::snapshot::{Digest, Part, Record};
 use jumpgate_client::client::{Client, ClientError};
 use jumpgate_types::api::json::from_base64;
 use jumpgate_types::api::{Consistency, ContentType, FILES, Key, Scope, Value};

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Seek};
 
-use jumpgate_backup::image::Record;
+use jumpgate_backup::snapshot::Record;
 use jumpgate_commands::functions::{Library, libraries_in};
 use jumpgate_commands::loaded_scripts::Request;
 use jumpgate_types::api::members::STAGING;

@@ -5,7 +5,7 @@
 use std::time::Instant;
 
 use indicatif::BinaryBytes;
-use jumpgate_backup::image::{Contents, Entry};
+use jumpgate_backup::snapshot::{Contents, Entry};
 use jumpgate_rdb::{FileWriter, Value};
 use jumpgate_types::api::{ContentType, Database, Key, KeySpace};
 

@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jumpgate_backup::image::{Contents, Entry};
+use jumpgate_backup::snapshot::{Contents, Entry};
 use jumpgate_client::client::PutOptions;
 use jumpgate_types::api::members::take_page;
 use jumpgate_types::api::{Database, Key, KeySpace, UPLOADS};

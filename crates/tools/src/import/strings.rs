@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use jumpgate_backup::image::LongString;
+use jumpgate_backup::snapshot::LongString;
 use jumpgate_client::client::{BatchOptions, Client, ClientError};
 use jumpgate_types::api::batch::BatchResultJson;
 use jumpgate_types::api::json::to_base64;

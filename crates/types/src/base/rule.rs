@@ -52,12 +52,12 @@ macro_rules! rules {
 rules! {
     /// Reads are answered without a lease.
     ReadsNeedLease,
-    /// A backup's image lacks the changes of keys that its scan has passed.
-    ImagesFollowChanges,
-    /// A backup's image keeps the keys of a database that was flushed meanwhile.
-    ImagesFollowFlushes,
-    /// Effects are dropped before a backup has read them, so its image of a busy partition begins again and again.
-    RingsAwaitImages,
+    /// A backup's snapshot lacks the changes of keys that its scan has passed.
+    BackupSnapshotsFollowChanges,
+    /// A backup's snapshot keeps the keys of a database that was flushed meanwhile.
+    BackupSnapshotsFollowFlushes,
+    /// Effects are dropped before a backup has read them, so its snapshot of a busy partition begins again and again.
+    RingsAwaitBackupSnapshots,
     /// A backup lacks the jobs that were on their way to workers.
     BackupsHaveHeldJobs,
     /// A draft changes the committed rows of a collection, although newer ones are ordered.
@@ -728,8 +728,12 @@ mod switch {
         pub const OF_FIELDS: [Self; 1] = [Self::ExpiredFieldsAreCommitted];
 
         /// `crates/sim/tests/clusters/backups.rs` notices these.
-        pub const OF_BACKUPS: [Self; 4] =
-            [Self::ImagesFollowChanges, Self::ImagesFollowFlushes, Self::RingsAwaitImages, Self::BackupsHaveHeldJobs];
+        pub const OF_BACKUPS: [Self; 4] = [
+            Self::BackupSnapshotsFollowChanges,
+            Self::BackupSnapshotsFollowFlushes,
+            Self::RingsAwaitBackupSnapshots,
+            Self::BackupsHaveHeldJobs,
+        ];
 
         /// `crates/sim/tests/clusters/jobs.rs` notices these. They need a job queue.
         pub const OF_JOBS: [Self; 3] =

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use jumpgate_backup::image;
+use jumpgate_backup::snapshot;
 use jumpgate_commands::internal::memory_use::ShardMemory;
 use jumpgate_commands::source::MemoryQuota;
 use jumpgate_types::api::{Change, Consistency, Key, Operation, Response, UPLOADS};
@@ -61,7 +61,7 @@ impl Memory<'_> {
     /// The answer to the run that asks how full this node is.
     #[cold]
     pub(super) fn report(self, evicted_keys: u64) -> Response {
-        let answer = image::encoded(&ShardMemory {
+        let answer = snapshot::encoded(&ShardMemory {
             node: self.context.view.me,
             shard: self.context.id.0,
             evicted_keys,

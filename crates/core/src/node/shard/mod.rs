@@ -46,7 +46,7 @@
 //! | `verify` | [`Verifier`] | compares copies and hashes records, to find damage |
 //! | `kept_copies` | [`KeptCopies`] | copies that outlive their process |
 //! | `journal` | [`ChangeQueue`] | changes that the journal hasn't taken yet |
-//! | `images` | [`ImageReaders`] | the parts of snapshots, for backups |
+//! | `backup_snapshots` | [`SnapshotReaders`] | the parts of snapshots, for backups |
 //! | `listings` | [`Listings`] | pages of keys, from all shards of all nodes |
 //! | `census` | [`Censuses`] | the numbers of keys, from all shards of all nodes |
 //! | `feed_events` | [`Feed`] | sends and receives the change feed |
@@ -56,6 +56,7 @@
 //! | `pace` | [`Pace`] | slows down writes and fills for processes with little room |
 //! | `eviction`, `candidates` | [`Evictor`] | which shard evicts for a write, and which value |
 
+mod backup_snapshots;
 mod candidates;
 mod census;
 mod context;
@@ -67,7 +68,6 @@ mod feed_events;
 mod field_expiry;
 mod handback;
 mod holds;
-mod images;
 mod in_flight;
 mod journal;
 mod kept_copies;
@@ -94,6 +94,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backup_snapshots::SnapshotReaders;
 use census::Censuses;
 use context::Context;
 use cursors::Cursors;
@@ -102,7 +103,6 @@ use eviction::Evictor;
 use feed_events::Feed;
 use field_expiry::FieldExpiry;
 use holds::Holds;
-use images::ImageReaders;
 pub use in_flight::Path;
 use in_flight::{InFlightRequests, Origin, WaitingRequests, Work};
 use journal::ChangeQueue;
@@ -240,7 +240,7 @@ pub struct ShardCore {
     feed: Feed,
     publications: Publications,
     rings: Rings,
-    image_readers: ImageReaders,
+    snapshot_readers: SnapshotReaders,
     journal: ChangeQueue,
 
     // Copies and memory.
@@ -282,7 +282,7 @@ impl ShardCore {
             feed: Feed::default(),
             publications: Publications::new(id),
             rings: Rings::default(),
-            image_readers: ImageReaders::default(),
+            snapshot_readers: SnapshotReaders::default(),
             journal: ChangeQueue::default(),
             scans: Scans::new(options.filling_bytes_max, options.moving_bytes_per_second),
             unresponsive: Unresponsive::default(),

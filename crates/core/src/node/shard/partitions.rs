@@ -127,7 +127,7 @@ impl ShardCore {
         publications.send_commits(&replicas[index], before, outbox);
         feed.send_commits(&replicas[index], before, context, outbox);
         let has_readers = feed.expects_viewers(now) || publications.has_listeners();
-        self.rings.trim(now, index, has_readers, &self.image_readers, context, replicas);
+        self.rings.trim(now, index, has_readers, &self.snapshot_readers, context, replicas);
     }
 
     /// Lets the replicas send the effects and acks that they have gathered.

@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{Instant, limits};
 
+use super::backup_snapshots::SnapshotReaders;
 use super::context::Context;
-use super::images::ImageReaders;
 use super::replicas::Replicas;
 use crate::replica::{Changes, Ring};
 
@@ -56,7 +56,7 @@ impl Rings {
         now: Instant,
         index: usize,
         has_readers: bool,
-        image_readers: &ImageReaders,
+        snapshot_readers: &SnapshotReaders,
         context: &Context,
         replicas: &mut Replicas,
     ) {
@@ -74,7 +74,7 @@ impl Rings {
         }
         while self.order.held() > effects_max
             || self.bytes > bytes_max
-            || self.order.held() > effects_enough && !self.is_oldest_awaited(now, image_readers, replicas)
+            || self.order.held() > effects_enough && !self.is_oldest_awaited(now, snapshot_readers, replicas)
         {
             let busy = self.busy.filter(|busy| is_busy(replicas[*busy].ring()));
             let Some(oldest) = busy.inspect(|busy| self.order.forget(*busy, 1)).or_else(|| self.order.pop()) else {
@@ -85,10 +85,13 @@ impl Rings {
     }
 
     /// Whether the reader of a backup snapshot still needs the oldest effect of all rings.
-    fn is_oldest_awaited(&mut self, now: Instant, image_readers: &ImageReaders, replicas: &Replicas) -> bool {
-        !image_readers.is_empty()
+    fn is_oldest_awaited(&mut self, now: Instant, snapshot_readers: &SnapshotReaders, replicas: &Replicas) -> bool {
+        !snapshot_readers.is_empty()
             && self.order.oldest().is_some_and(|index| {
-                forbids(Rule::RingsAwaitImages, image_readers.need(now, index, replicas[index].ring().base()))
+                forbids(
+                    Rule::RingsAwaitBackupSnapshots,
+                    snapshot_readers.need(now, index, replicas[index].ring().base()),
+                )
             })
     }
 

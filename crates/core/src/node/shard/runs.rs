@@ -16,7 +16,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_backup::image;
+use jumpgate_backup::snapshot;
 use jumpgate_commands::internal::memory_use;
 use jumpgate_commands::packed::Packing;
 use jumpgate_commands::run::{self, Outcome};
@@ -310,9 +310,9 @@ impl ShardCore {
         let run = Arc::clone(run);
         let index = self.replicas.index_of(partition);
         if attempt == Attempt::Read
-            && let Some(cursor) = image::cursor_in(&run)
+            && let Some(cursor) = snapshot::cursor_in(&run)
         {
-            return self.read_image(now, partition, work, cursor);
+            return self.read_backup_snapshot(now, partition, work, cursor);
         }
         if attempt == Attempt::Read && memory_use::is_asked_by(&run) {
             return self.outbox.reply(work.origin, Ok(self.memory().report(self.evictor.evicted_keys())));

@@ -1,5 +1,5 @@
 //! `/v1/backup/part` and `/v1/backup/done`, for `jumpgate backup`. The first returns a part of a partition's
-//! [snapshot](jumpgate_backup::image), and the second records that a backup is complete.
+//! [snapshot](jumpgate_backup::snapshot), and the second records that a backup is complete.
 //!
 //! Both routes take a form, and need a token that may read all keys. So the machine that takes backups needs no token
 //! that can write.
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Buf;
 use futures_util::Stream;
-use jumpgate_backup::image::{self, Cursor, PART_BYTES};
+use jumpgate_backup::snapshot::{self, Cursor, PART_BYTES};
 use jumpgate_types::api::{self, Error, LastBackup, Operation};
 use jumpgate_types::codec;
 use jumpgate_types::redis::Attempt;
@@ -67,13 +67,13 @@ async fn part(
     let route = route.ok_or_else(|| Problem::bad_request(format!("the cluster has no partition {partition}")))?;
     let mut charge = shared.pages.reserve_bytes(2 * PART_BYTES, true, timeout).await?;
     let timeout = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
-    let run = Arc::new(image::run(route, cursor.as_ref()));
+    let run = Arc::new(snapshot::run(route, cursor.as_ref()));
     let response = shared.submit(Operation::Run(Attempt::Read, run), timeout).await?;
     call.confirm(shared)?;
     let api::Response::Run(replies) = &response else { return Err(unexpected(&response)) };
     let no_primary =
         || Error::NoQuorum("a backup needs one; `jumpgate export` saves what the survivors have".to_owned());
-    let answer = image::answer_in(replies).ok_or_else(no_primary)?;
+    let answer = snapshot::answer_in(replies).ok_or_else(no_primary)?;
     charge.resize(answer.len()).map_err(Error::from)?;
     Ok(compress::page("application/octet-stream", answer.0.clone(), charge))
 }

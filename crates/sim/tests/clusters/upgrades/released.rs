@@ -26,7 +26,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bincode::{Decode, Encode};
-use jumpgate_backup::image;
+use jumpgate_backup::snapshot;
 use jumpgate_core::control::{Command, ControlState};
 use jumpgate_core::node::message::{PeerMessage, PulseMessage};
 use jumpgate_types::api::Key;
@@ -171,12 +171,12 @@ fn requests_and_answers_for_backups_of_0_4_0_are_understood_and_written_as_befor
         match name {
             "Run" => {
                 let run = decoded::<Run>(digits, says);
-                let cursor = image::cursor_in(&run).expect("it asks for a part");
-                assert_eq!(encoded(&image::run(run.key, cursor.as_ref())), from_hex(digits), "{says}");
+                let cursor = snapshot::cursor_in(&run).expect("it asks for a part");
+                assert_eq!(encoded(&snapshot::run(run.key, cursor.as_ref())), from_hex(digits), "{says}");
             }
-            "Cursor" => _ = decoded::<image::Cursor>(digits, says),
-            "Answer" => _ = decoded::<image::Answer>(digits, says),
-            "Part" => assert_eq!(decoded::<image::Part>(digits, says), part_of_an_image()),
+            "Cursor" => _ = decoded::<snapshot::Cursor>(digits, says),
+            "Answer" => _ = decoded::<snapshot::Answer>(digits, says),
+            "Part" => assert_eq!(decoded::<snapshot::Part>(digits, says), part_of_a_snapshot()),
             other => panic!("there is no type called {other}"),
         }
         types.insert(name);
@@ -185,14 +185,14 @@ fn requests_and_answers_for_backups_of_0_4_0_are_understood_and_written_as_befor
 }
 
 /// A delete, and records with and without their optional fields.
-fn part_of_an_image() -> image::Part {
+fn part_of_a_snapshot() -> snapshot::Part {
     let (mut changes, mut scanned) = (Vec::new(), Vec::new());
     let plain =
-        image::Record { key: b"b", value: b"value", content_type: None, ttl_ms: None, hash: 0x01_0203_0405_0607 };
-    image::Record::write_delete(&Key::new("a").expect("a key"), &mut changes);
+        snapshot::Record { key: b"b", value: b"value", content_type: None, ttl_ms: None, hash: 0x01_0203_0405_0607 };
+    snapshot::Record::write_delete(&Key::new("a").expect("a key"), &mut changes);
     plain.write(&mut changes);
-    image::Record { key: b"c", content_type: Some(b"text/plain"), ttl_ms: Some(300), ..plain }.write(&mut scanned);
-    image::Part { changes: changes.into(), scanned: scanned.into() }
+    snapshot::Record { key: b"c", content_type: Some(b"text/plain"), ttl_ms: Some(300), ..plain }.write(&mut scanned);
+    snapshot::Part { changes: changes.into(), scanned: scanned.into() }
 }
 
 /// Applies one log and compares the states. Returns its commands.

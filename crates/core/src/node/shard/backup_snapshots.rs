@@ -1,10 +1,10 @@
-//! Answers the runs with which a backup reads the [snapshot](jumpgate_backup::image) of a partition, part by part. A
+//! Answers the runs with which a backup reads the [snapshot](jumpgate_backup::snapshot) of a partition, part by part. A
 //! reader also needs the effects that are committed while it reads, so the rings keep those for a while.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_backup::image::{self, Answer, Cursor, Progress};
+use jumpgate_backup::snapshot::{self, Answer, Cursor, Progress};
 use jumpgate_types::api::{Error, Response};
 use jumpgate_types::base::{Instant, PartitionId, Seq, limits};
 use jumpgate_types::redis::{Reply, RunReplies};
@@ -20,7 +20,7 @@ const READERS_MAX: usize = 16;
 
 /// The snapshots that are being read, in the order of their last requests.
 #[derive(Debug, Default)]
-pub(super) struct ImageReaders(Vec<Reader>);
+pub(super) struct SnapshotReaders(Vec<Reader>);
 
 #[derive(Debug)]
 struct Reader {
@@ -32,7 +32,7 @@ struct Reader {
     until: Instant,
 }
 
-impl ImageReaders {
+impl SnapshotReaders {
     /// Whether a reader needs the effect after `seq` of the partition at `index`.
     #[inline]
     pub(super) fn need(&self, now: Instant, index: usize, seq: Seq) -> bool {
@@ -57,18 +57,24 @@ impl ImageReaders {
 
 impl ShardCore {
     /// Answers with the part after `cursor`. This node serves `partition`, and has a lease.
-    pub(super) fn read_image(&mut self, now: Instant, partition: PartitionId, mut work: Work, cursor: Option<Cursor>) {
+    pub(super) fn read_backup_snapshot(
+        &mut self,
+        now: Instant,
+        partition: PartitionId,
+        mut work: Work,
+        cursor: Option<Cursor>,
+    ) {
         let index = self.replicas.index_of(partition);
         let number = self.cursors.random_bits();
-        let cursor = cursor.unwrap_or_else(|| self.replicas[index].begin_image(number));
+        let cursor = cursor.unwrap_or_else(|| self.replicas[index].begin_backup_snapshot(number));
         let Cursor { reader, seq, .. } = cursor;
-        let Ok(progress) = self.replicas[index].image_part(now, cursor) else {
+        let Ok(progress) = self.replicas[index].backup_snapshot_part(now, cursor) else {
             let detail = "a record is damaged; the next comparison of its copies repairs it".to_owned();
             return self.outbox.reply(work.origin, Err(Error::Unavailable { partition, detail }));
         };
         // The effects of this part stay needed, too: its answer may get lost, and then the same cursor comes again.
-        self.image_readers.note(now, reader, index, seq, matches!(progress, Progress::More(..)));
-        let answer = image::encoded(&Answer {
+        self.snapshot_readers.note(now, reader, index, seq, matches!(progress, Progress::More(..)));
+        let answer = snapshot::encoded(&Answer {
             cluster: self.context.view.cluster,
             partitions: self.context.partition_count(),
             progress,

@@ -1,14 +1,14 @@
-//! Images for backups: one partition at one moment, read in parts while it changes.
+//! Backup snapshots: one partition at one moment, read in parts while it changes.
 //!
 //! A reader asks the primary for one [`Part`] after the other. Each has the *changes* to what earlier parts have brought, and then
-//! the next records of a scan. The last one has the table's digest. The image is the partition at the moment of that part.
+//! the next records of a scan. The last one has the table's digest. The snapshot is the partition at the moment of that part.
 //!
 //! ```text
 //! part 1: a b c │ part 2: b changed, d e f │ part 3: a deleted, g h, digest      is      b' c d e f g h
 //! ```
 //!
 //! The cursor is with the reader, and the changes come from the effects that every copy keeps for the feed. So a primary's
-//! memory for an image doesn't grow with its table. If those effects are gone, or the primary has changed, the reader begins again.
+//! memory for a snapshot doesn't grow with its table. If those effects are gone, or the primary has changed, the reader begins again.
 //!
 //! Backups store parts as they are, so this format is released with them:
 //!
@@ -21,7 +21,7 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `replay` | [`Replay`]: the records of an image, each once and in their order |
+//! | `replay` | [`Replay`]: the records of a snapshot, each once and in their order |
 //! | `entries` | [`Entries`]: keys as clients know them, from these records |
 
 mod entries;
@@ -49,10 +49,10 @@ const HAS_CONTENT_TYPE: u8 = 2;
 const EXPIRES: u8 = 4;
 const HASH_BYTES: usize = 7;
 
-/// The position at which the reading of an image continues.
+/// The position at which the reading of a snapshot continues.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Cursor {
-    /// The primary that has begun the image.
+    /// The primary that has begun the snapshot.
     pub primary: NodeId,
     /// That primary's epoch.
     pub epoch: Epoch,
@@ -80,7 +80,7 @@ pub struct Answer {
 pub enum Progress {
     /// A part, and the cursor for the next one.
     More(Part, Cursor),
-    /// The last part, and the digest that the whole image must have.
+    /// The last part, and the digest that the whole snapshot must have.
     Whole(Part, Digest),
     /// The cursor is that of another primary.
     OtherPrimary,
@@ -88,7 +88,7 @@ pub enum Progress {
     Overrun,
 }
 
-/// A part of an image.
+/// A part of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Part {
     /// Records and deletes that replace what earlier parts have. The delete of [a database](Key::all_of) or of

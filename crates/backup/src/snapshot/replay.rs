@@ -1,7 +1,7 @@
-//! The records of an image, each once and in the order of their keys.
+//! The records of a snapshot, each once and in the order of their keys.
 //!
 //! The parts are read twice. [`Changes`] gathers what replaces scanned records, and a [`Replay`] then puts that in their place. So
-//! a reader needs memory for what has changed while the image was made, and not for its table.
+//! a reader needs memory for what has changed while the snapshot was made, and not for its table.
 
 use std::collections::{BTreeMap, btree_map};
 use std::fmt;
@@ -14,13 +14,13 @@ use jumpgate_types::redis::Hold;
 
 use super::{Digest, Part, Record};
 
-/// What is wrong with an image.
+/// What is wrong with a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Damaged(pub &'static str);
 
 pub(super) const BAD_RECORD: Damaged = Damaged("a record can't be read");
 
-/// The changes in the parts of one image.
+/// The changes in the parts of one snapshot.
 #[derive(Debug, Default)]
 pub struct Changes {
     /// The last change of each key, as it is in its part, and when that was read. By the stored bytes of the keys.
@@ -33,7 +33,7 @@ pub struct Changes {
 
 type ChangesInOrder<'a> = btree_map::Iter<'a, Vec<u8>, (Vec<u8>, u64)>;
 
-/// The second reading of an image.
+/// The second reading of a snapshot.
 #[derive(Debug)]
 pub struct Replay<'a> {
     changes: &'a Changes,
@@ -57,7 +57,7 @@ impl Changes {
         while !rest.is_empty() {
             let before = rest;
             let key = Record::take(&mut rest).and_then(|(key, _)| Key::from_stored(key)).ok_or(BAD_RECORD)?;
-            if let Some(database) = key.whole_database().filter(|_| is_enforced(Rule::ImagesFollowFlushes)) {
+            if let Some(database) = key.whole_database().filter(|_| is_enforced(Rule::BackupSnapshotsFollowFlushes)) {
                 self.flushed.insert(database, self.parts);
                 self.newest.retain(|key, _| Database::of_stored(key) != Some(database));
             } else if let Some(id) = key.whole_collection() {
@@ -81,7 +81,7 @@ impl Changes {
         Replay { changes: self, waiting, reached: Vec::new(), parts: 0, digest: Digest::default() }
     }
 
-    /// The jobs that were on their way to workers at the image's moment.
+    /// The jobs that were on their way to workers at the snapshot's moment.
     pub(super) fn holds(&self) -> impl Iterator<Item = Hold> {
         let prefix = Database::HOLDS.prefix();
         let changes = self.newest.range(prefix.to_vec()..).take_while(move |(key, _)| key.starts_with(&prefix));

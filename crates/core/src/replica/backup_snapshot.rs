@@ -1,10 +1,10 @@
-//! The parts of an [image](jumpgate_backup::image) for a backup, from a primary's table and its ring.
+//! The parts of a [snapshot](jumpgate_backup::snapshot) for a backup, from a primary's table and its ring.
 //!
 //! An effect in the ring only says which record has changed. The part gets that record from the table, unless a later
 //! effect has changed it again and will bring it anyway. So a hot key is sent only once in a part, and with its present
 //! time to live.
 
-use jumpgate_backup::image::{self, Cursor, PART_BYTES, PART_BYTES_MAX, Part, Progress, Record};
+use jumpgate_backup::snapshot::{self, Cursor, PART_BYTES, PART_BYTES_MAX, Part, Progress, Record};
 use jumpgate_types::api::{Database, Key};
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, Version};
@@ -12,7 +12,7 @@ use jumpgate_types::base::{Instant, Version};
 use super::{NotServing, Replica};
 use crate::store::{Effect, Stored};
 
-/// A part looks at so many times more changes than records. Most are about keys that the scan hasn't reached, and an image ends
+/// A part looks at so many times more changes than records. Most are about keys that the scan hasn't reached, and a snapshot ends
 /// only if its parts outrun the writers.
 const CHANGES_PER_RECORD: usize = 8;
 /// A part takes no further changes beyond this size. It is large, because the scan goes on only in a part that has
@@ -20,9 +20,9 @@ const CHANGES_PER_RECORD: usize = 8;
 const CHANGES_BYTES_ENOUGH: usize = 16 << 20;
 
 impl Replica {
-    /// The cursor with which an image begins now.
+    /// The cursor with which a snapshot begins now.
     #[must_use]
-    pub fn begin_image(&self, reader: u64) -> Cursor {
+    pub fn begin_backup_snapshot(&self, reader: u64) -> Cursor {
         Cursor { primary: self.options.me, epoch: self.epoch, reader, seq: self.log.applied().seq, reached: None }
     }
 
@@ -30,7 +30,7 @@ impl Replica {
     ///
     /// # Errors
     /// If one of its records is damaged.
-    pub fn image_part(&self, now: Instant, mut cursor: Cursor) -> Result<Progress, NotServing> {
+    pub fn backup_snapshot_part(&self, now: Instant, mut cursor: Cursor) -> Result<Progress, NotServing> {
         if (cursor.primary, cursor.epoch) != (self.options.me, self.epoch) || cursor.seq > self.log.applied().seq {
             return Ok(Progress::OtherPrimary);
         }
@@ -42,11 +42,11 @@ impl Replica {
         {
             let before = changes.len();
             let more_work = match &*entry.effect {
-                // A pack without keys has only publications, which aren't part of an image.
+                // A pack without keys has only publications, which aren't part of a snapshot.
                 Effect::Packed { pack, .. } => pack.bounds().map_or(0, |_| pack.work()),
                 effect => 1 + effect.row_count(),
             };
-            if let Some(reached) = cursor.reached.as_ref().filter(|_| is_enforced(Rule::ImagesFollowChanges)) {
+            if let Some(reached) = cursor.reached.as_ref().filter(|_| is_enforced(Rule::BackupSnapshotsFollowChanges)) {
                 self.write_changes(now, &entry.effect, reached, &mut changes)?;
             }
             if before >= PART_BYTES && changes.len() > PART_BYTES_MAX {
@@ -82,7 +82,7 @@ impl Replica {
             return Ok(Progress::More(part, cursor));
         }
         let digest = self.table.digest();
-        Ok(Progress::Whole(part, image::Digest { sum: digest.sum, records: digest.records }))
+        Ok(Progress::Whole(part, snapshot::Digest { sum: digest.sum, records: digest.records }))
     }
 
     /// Appends what `effect` has changed of the records up to `reached`.

@@ -1,4 +1,4 @@
-//! Keys as clients know them, from the records of an image: collections get their rows, and held jobs go back to their lists.
+//! Keys as clients know them, from the records of a snapshot: collections get their rows, and held jobs go back to their lists.
 //!
 //! Rows follow all other records, so large collections come last. One of them is in memory at a time.
 
@@ -13,7 +13,7 @@ use jumpgate_types::redis::Hold;
 use super::Record;
 use super::replay::{BAD_RECORD, Changes, Damaged};
 
-/// A key of an image.
+/// A key of a snapshot.
 #[derive(Clone, Debug)]
 pub struct Entry {
     /// The key.
@@ -40,7 +40,7 @@ pub enum Contents {
     Lost(&'static str),
 }
 
-/// Puts the entries of one image together.
+/// Puts the entries of one snapshot together.
 pub struct Entries<'a> {
     is_wanted: &'a dyn Fn(&Key) -> bool,
     /// By their lists.
@@ -52,7 +52,7 @@ pub struct Entries<'a> {
 }
 
 impl<'a> Entries<'a> {
-    /// For an image with these `changes`. It leaves out the databases that no client can select.
+    /// For a snapshot with these `changes`. It leaves out the databases that no client can select.
     pub fn new(changes: &Changes, is_wanted: &'a dyn Fn(&Key) -> bool) -> Self {
         let mut holds: BTreeMap<Key, Vec<Hold>> = BTreeMap::new();
         for hold in changes.holds().filter(|hold| is_wanted(&hold.list) && is_enforced(Rule::BackupsHaveHeldJobs)) {
