@@ -5,6 +5,7 @@
 
 mod authentication;
 mod cli;
+mod clock;
 mod cluster;
 mod config;
 mod ftp;

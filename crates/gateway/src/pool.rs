@@ -467,7 +467,7 @@ mod tests {
         assert!(pool.reserve_passage(8 * MIB).is_ok() && pool.reserve_passage(33 * MIB).is_err());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn of_charges_that_need_each_others_room_one_gives_up_and_the_others_grow() {
         let (pool, begun) = (Pool::new(40 * MIB), Instant::now());
         let charges = [(); 3].map(|()| pool.reserve(Purpose::Request, 10 * MIB).expect("room"));

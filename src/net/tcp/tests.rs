@@ -272,6 +272,10 @@ async fn unauthenticated_connections_take_no_place_from_peers_and_are_cut_off_in
     let sender = Sender::with_secrets(receiver.address, Slot(1), OLD);
     sender.push(1, 1);
     assert_eq!(receiver.numbers().await.1, [1]);
+    // The listener has accepted the silent connections before the peer's, so their time runs already.
+    tokio::time::pause();
+    tokio::time::advance(options.first_frame).await;
+    tokio::time::resume();
     for _ in 0..19 {
         assert_eq!(in_time(receiver.rejected.recv()).await, Some("no_proof"));
     }

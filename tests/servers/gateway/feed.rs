@@ -12,6 +12,8 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
+use crate::clock::FastClock;
+
 pub(super) type Viewer<'a> = WebSocketStream<&'a mut tokio::net::TcpStream>;
 
 pub(super) async fn upgrade<'a>(client: &'a mut Client, target: &str) -> Viewer<'a> {
@@ -172,10 +174,11 @@ async fn messages_from_a_viewer_are_bounded_and_ignored() {
 
 #[tokio::test]
 async fn only_a_viewer_that_answers_no_pings_is_disconnected() {
+    let _clock = FastClock::start();
     let options = GatewayOptions {
-        ping_interval: Duration::from_millis(30),
-        idle_timeout: Duration::from_millis(30),
-        header_timeout: Duration::from_millis(200),
+        ping_interval: Duration::from_secs(1),
+        idle_timeout: Duration::from_secs(1),
+        header_timeout: Duration::from_secs(6),
         ..Default::default()
     };
     let served = Served::start(options).await;

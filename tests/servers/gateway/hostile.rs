@@ -7,6 +7,8 @@ use jumpgate_gateway::GatewayOptions;
 use jumpgate_testing::raw_http::{Client, Served, soon};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use crate::clock::FastClock;
+
 /// Reads until the connection ends.
 async fn drain(client: &mut Client) -> Vec<u8> {
     let mut all = Vec::new();
@@ -41,8 +43,10 @@ async fn an_endless_body_is_refused_and_then_cut_off() {
 
 #[tokio::test]
 async fn a_body_that_crawls_is_given_up_however_steadily_it_comes() {
+    let _clock = FastClock::start();
     let served = Served::start(GatewayOptions { body_timeout: Duration::from_secs(1), ..Default::default() }).await;
     let mut client = served.connect().await;
+    client.stream.set_nodelay(true).expect("it can be set");
     client.send(b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100000\r\n\r\n").await;
     // One byte now and then keeps every pause short, so the minimum rate must end it.
     let answer = soon(async {
@@ -62,8 +66,10 @@ async fn a_body_that_crawls_is_given_up_however_steadily_it_comes() {
 
 #[tokio::test]
 async fn a_head_that_crawls_is_cut_off_however_steadily_it_comes() {
+    let _clock = FastClock::start();
     let served = Served::start(GatewayOptions { header_timeout: Duration::from_secs(1), ..Default::default() }).await;
     let mut client = served.connect().await;
+    client.stream.set_nodelay(true).expect("it can be set");
     client.send(b"GET /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n").await;
     let mut buffer = [0; 64];
     soon(async {

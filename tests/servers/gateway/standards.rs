@@ -7,6 +7,7 @@ use jumpgate_gateway::service::Health;
 use jumpgate_testing::raw_http::Served;
 
 use super::feed::read_until;
+use crate::clock::FastClock;
 
 #[tokio::test]
 async fn a_cache_asks_before_it_gives_an_answer_again() {
@@ -201,7 +202,8 @@ async fn people_find_their_way_through_folders() {
 
 #[tokio::test]
 async fn a_connection_may_rest_as_long_as_is_configured() {
-    let served = Served::start(GatewayOptions { idle_timeout: Duration::from_millis(50), ..Default::default() }).await;
+    let _clock = FastClock::start();
+    let served = Served::start(GatewayOptions { idle_timeout: Duration::from_secs(1), ..Default::default() }).await;
     let mut client = served.connect().await;
     assert_eq!(client.ask("GET /v1/kv/a", b"").await.status, 404);
     client.ended().await;

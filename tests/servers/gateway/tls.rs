@@ -20,6 +20,8 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use crate::clock::FastClock;
+
 /// An authority, and a certificate that it made for `localhost` and 127.0.0.1.
 pub(super) struct Made {
     pub authority: String,
@@ -145,6 +147,7 @@ async fn a_handshake_that_stalls_gives_its_permit_back() {
     for start in [&b""[..], b"\x16\x03\x01\x02\x00\x01", b"\x16\x03\x01\x00\x02hi", b"\x16\x03\x01\xff\xff"] {
         let mut client = served.connect().await;
         client.send(start).await;
+        let _clock = FastClock::start();
         let mut thrown_away = [0; 256];
         while soon(client.stream.read(&mut thrown_away)).await.is_ok_and(|read| read > 0) {}
     }

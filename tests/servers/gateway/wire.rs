@@ -10,6 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_tungstenite::tungstenite::Message;
 
 use super::feed::{closed, next, upgrade};
+use crate::clock::FastClock;
 
 #[tokio::test]
 async fn values_up_to_the_limit_come_back_as_they_were() {
@@ -172,9 +173,10 @@ async fn foreign_hosts_and_origins_are_refused() {
 
 #[tokio::test]
 async fn connections_that_say_nothing_or_half_a_head_are_cut_off() {
+    let _clock = FastClock::start();
     let options = GatewayOptions {
-        header_timeout: Duration::from_millis(50),
-        idle_timeout: Duration::from_millis(50),
+        header_timeout: Duration::from_secs(1),
+        idle_timeout: Duration::from_secs(1),
         ..Default::default()
     };
     let served = Served::start(options).await;
@@ -194,7 +196,8 @@ async fn connections_that_say_nothing_or_half_a_head_are_cut_off() {
 
 #[tokio::test]
 async fn half_a_head_is_cut_off_after_a_rest_too() {
-    let options = GatewayOptions { header_timeout: Duration::from_millis(50), ..Default::default() };
+    let _clock = FastClock::start();
+    let options = GatewayOptions { header_timeout: Duration::from_secs(1), ..Default::default() };
     let served = Served::start(options).await;
     let mut client = served.connect().await;
     assert_eq!(client.ask("GET /v1/kv/a", b"").await.status, 404);

@@ -1,14 +1,16 @@
 //! Limits of Redis clients: no token, long commands, slow ones, web pages, and errors.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use jumpgate_gateway::access::{self, Access, Role};
 use jumpgate_gateway::{GatewayOptions, Guard};
 use jumpgate_testing::resp::Resp;
 use jumpgate_types::api::Error;
+use tokio::time::Instant;
 
 use super::{Mocked, Served, talk};
+use crate::clock::FastClock;
 
 /// Longer than anything here takes.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -263,6 +265,7 @@ async fn only_an_unfinished_command_runs_out_of_time() {
     let body_timeout = Duration::from_secs(2);
     let served = Served::start(GatewayOptions { body_timeout, ..Default::default() }).await;
     let mut client = served.connect().await;
+    let _clock = FastClock::start();
     client.send_raw(b"PI").await;
     let begun = Instant::now();
     while begun.elapsed() < body_timeout * 3 / 2 {
@@ -297,6 +300,7 @@ async fn both_ports_share_the_limit_on_connections() {
 
 #[tokio::test]
 async fn errors_avoid_the_codes_that_libraries_retry() {
+    let _clock = FastClock::start();
     let served = Mocked::new().await;
     let mut client = served.connect().await;
     served.core.state().failures = vec![Error::MemoryFull { bytes_max: 1 }];
@@ -314,6 +318,7 @@ async fn errors_avoid_the_codes_that_libraries_retry() {
 
 #[tokio::test]
 async fn commands_pipelined_behind_an_unanswered_one_are_not_tried() {
+    let _clock = FastClock::start();
     let served = Mocked::new().await;
     let mut client = served.connect().await;
     assert_eq!(client.ask("MULTI").await, "OK");

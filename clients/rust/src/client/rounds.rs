@@ -210,7 +210,7 @@ mod tests {
     use super::*;
     use crate::client::Client;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_write_is_not_made_again_when_its_key_may_be_forgotten() {
         let urls = ["http://127.0.0.1:7401", "http://127.0.0.1:7402"].map(str::to_owned).to_vec();
         let client = Client::new(urls).expect("URLs");
@@ -229,12 +229,46 @@ mod tests {
         rounds.failed(unknown()).expect("another may be made");
         rounds.next().await.expect("the second");
         assert!(rounds.attempt_ends(Safety::IdempotentWrite, 0) < rounds.attempt_begun + REPEATS_WITHIN);
-        rounds.repeats_end = Some(begun);
+        tokio::time::advance(REPEATS_WITHIN).await;
         assert!(matches!(rounds.next().await, Err(ClientError::OutcomeUnknown { .. })));
     }
 
+    /// The times from the start of a call at which it tries its only gateway, if each attempt fails with `error`.
+    async fn attempt_times(timeout: Duration, error: ClientError) -> Vec<Duration> {
+        let client = Client::new(vec!["http://127.0.0.1:7401".to_owned()]).expect("a URL");
+        let begun = Instant::now();
+        let mut rounds = Rounds::new(&client.inner, timeout);
+        let mut times = Vec::new();
+        while rounds.next().await.is_ok() {
+            times.push(begun.elapsed());
+            rounds.failed(Failure::Definite(error.clone())).expect("another could be made");
+        }
+        times
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pauses_double_up_to_their_limit_until_the_deadline() {
+        let timeout = Duration::from_secs(60);
+        let times = attempt_times(timeout, ClientError::NoAnswer { url: String::new(), reason: String::new() }).await;
+        let mut mean = PAUSE_FIRST;
+        for pair in times.windows(2) {
+            let pause = pair[1] - pair[0];
+            assert!(mean / 2 <= pause && pause <= mean * 3 / 2, "{pause:?} instead of about {mean:?}");
+            mean = (mean * 2).min(PAUSE_LONGEST);
+        }
+        let last = times[times.len() - 1];
+        assert!(timeout - 2 * PAUSE_LONGEST < last && last + ATTEMPT_MIN <= timeout, "the last attempt: {last:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_ends_early_if_no_gateway_accepts_a_connection() {
+        let refused = ClientError::Unreachable { urls: String::new(), reason: String::new() };
+        let times = attempt_times(Duration::from_secs(60), refused).await;
+        assert!(times.len() >= 5 && times[times.len() - 1] <= CONNECT_PATIENCE, "{times:?}");
+    }
+
     /// An answer would come too late, so the outcome of a refused write would be unknown.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn no_attempt_begins_that_has_no_time_for_an_answer() {
         let urls = ["http://127.0.0.1:7401", "http://127.0.0.1:7402"].map(str::to_owned).to_vec();
         let client = Client::new(urls).expect("URLs");
@@ -246,13 +280,11 @@ mod tests {
         assert!(matches!(rounds.next().await, Err(ClientError::NoAnswer { .. })));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_short_call_goes_on_after_a_refused_connection() {
         let urls = ["http://127.0.0.1:7401", "http://127.0.0.1:7402"].map(str::to_owned).to_vec();
         let client = Client::new(urls).expect("URLs");
         let mut rounds = Rounds::new(&client.inner, ATTEMPT_MIN);
-        // However slow this machine is.
-        rounds.early_until += Duration::from_secs(600);
         let first = rounds.next().await.expect("the first is made in any case").to_string();
         let unreachable = ClientError::Unreachable { urls: String::new(), reason: String::new() };
         rounds.failed(Failure::Definite(unreachable)).expect("another could be made");
@@ -260,7 +292,7 @@ mod tests {
     }
 
     /// Its silence would hide why the earlier ones have failed, such as a wrong certificate.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_unreachable_gateway_is_not_tried_again_just_before_the_deadline() {
         let client = Client::new(vec!["http://127.0.0.1:7401".to_owned()]).expect("a URL");
         let mut rounds = Rounds::new(&client.inner, ATTEMPT_MIN);
@@ -270,7 +302,7 @@ mod tests {
         assert!(matches!(rounds.next().await, Err(ClientError::Unreachable { .. })));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn refusal_by_a_gateway_outranks_silence_and_refused_connections() {
         let client = Client::new(vec!["http://127.0.0.1:7401".to_owned()]).expect("a URL");
         let mut rounds = Rounds::new(&client.inner, Duration::from_secs(1));

@@ -8,7 +8,8 @@ use tokio::time::Instant as Moment;
 
 /// The monotonic clock of this process.
 pub(crate) fn now() -> Instant {
-    static BEGUN: LazyLock<Moment> = LazyLock::new(Moment::now);
+    // All runtimes share the start, so it is read from the real clock: a test may have moved that of its own runtime.
+    static BEGUN: LazyLock<Moment> = LazyLock::new(|| std::time::Instant::now().into());
     Instant::ZERO + BEGUN.elapsed()
 }
 

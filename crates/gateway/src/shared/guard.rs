@@ -284,7 +284,7 @@ mod tests {
         matches!(login, Login::Decided(Err(Refused::Throttled(_))))
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_password_is_hashed_once_and_lasts_as_long_as_its_line() {
         let guard = Arc::new(Guard::new(file(Role::Write)));
         let crowd: Vec<Login> = (0..100).map(|_| log_in(&guard, 1, "right")).collect();
@@ -302,7 +302,7 @@ mod tests {
         assert!(guard.decide(log_in(&guard, 1, "other")).await.is_ok());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn guesses_count_at_once_and_stop_all_but_generated_tokens() {
         let guard = Arc::new(Guard::new(file(Role::Write)));
         assert!(guard.decide(log_in(&guard, 1, "right")).await.is_ok());
@@ -317,7 +317,7 @@ mod tests {
         assert!(matches!(log_in(&guard, 2, "right"), Login::Decided(Ok(_))));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_client_that_repeats_an_old_password_blocks_no_other() {
         let guard = Arc::new(Guard::new(file(Role::Write)));
         for old in ["old", &token_of([2; 32])].repeat(20) {
@@ -326,7 +326,7 @@ mod tests {
         assert!(guard.decide(log_in(&guard, 1, "right")).await.is_ok());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_full_queue_refuses_new_passwords_and_counts_them() {
         let guard = Arc::new(Guard::new(file(Role::Write)));
         assert!(guard.decide(log_in(&guard, 1, "right")).await.is_ok());

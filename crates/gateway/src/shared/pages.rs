@@ -107,7 +107,7 @@ mod tests {
 
     const SOON: Duration = Duration::from_millis(10);
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn pages_that_are_under_way_have_a_bound_in_bytes() {
         let pool = Pool::new(41 << 20);
         let (pages, all_bytes) = (Pages::new(&pool), pool.charge_bytes_max(Purpose::Unread));
