@@ -6,7 +6,7 @@
 //! waits, and a fast one makes large batches. A record that is too large for a batch is sent alone, and so is the record of a
 //! file's chunks, which the cluster may have changed since the export.
 //!
-//! `strings` and `collections` send the records, `memory` lets the keys fit into a cluster as large as their source,
+//! `strings` and `collections` send the records, `memory` and `cache_room` let the keys fit into a cluster as large as their source,
 //! and `outcome` holds each record's result.
 //!
 //! `redis_server` reads a running Redis and `rdb` reads its file; `redis_keys` turns the keys of both into records.
@@ -27,6 +27,7 @@
 //! the import. A backup goes on after errors, too, unless its token is refused or nothing is stored for long.
 
 mod backup;
+mod cache_room;
 mod collections;
 mod dry_run;
 mod encoding;
@@ -48,6 +49,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cache_room::CacheRoom;
 use clap::{Args, ValueEnum};
 use collections::Upload;
 use dry_run::DryRun;
@@ -220,6 +222,7 @@ impl Import {
             destination: None,
             memory_before: None,
             ledger: None,
+            cache_room: None,
             failing_since: None,
             continue_on_error: self.continue_on_error || self.dry_run,
             relative_ttl: self.relative_ttl,
@@ -385,6 +388,8 @@ struct Importer {
     memory_before: Option<MemoryUse>,
     /// `None` if a merge remembers all collections.
     ledger: Option<LedgerBudget>,
+    /// `None` unless a backup is restored into a cache that still has room.
+    cache_room: Option<CacheRoom>,
     /// When the first failure since the last success came.
     failing_since: Option<Instant>,
     continue_on_error: bool,
@@ -477,6 +482,7 @@ impl Importer {
             Ok(to) => to,
             Err(error) => return self.note_failed(Some((number, record.key, 0, NotStored::of(&error)))),
         };
+        self.wait_for_cache_room(&record).await;
         if !collections::is_whole(&record) {
             return self.take_chunk(&to, number, record).await;
         }
@@ -500,6 +506,17 @@ impl Importer {
             self.send_gathered().await;
         }
         self.gathered.add(number, record);
+    }
+
+    /// If `record` might make a cache evict, waits until all earlier records are stored and take only their own memory.
+    async fn wait_for_cache_room(&mut self, record: &Record) {
+        let Some(room) = self.cache_room.take_if(|room| !room.take(record)) else { return };
+        self.send_gathered().await;
+        while self.wait_for_one().await {}
+        self.cache_room = room.renewed(&self.client).await;
+        if let Some(room) = &mut self.cache_room {
+            room.take(record);
+        }
     }
 
     /// The first call asks the cluster for its memory. It fails only if an import can't reach the cluster.
@@ -543,6 +560,8 @@ impl Importer {
         });
         self.ledger =
             memory.as_ref().filter(|_| self.merge.is_some()).map(|memory| LedgerBudget::new(memory, backup_bytes));
+        self.cache_room =
+            memory.as_ref().filter(|_| backup_bytes.is_some() && self.dry_run.is_none()).and_then(CacheRoom::new);
         self.memory_before = memory;
         Ok(Arc::clone(self.destination.insert(to)))
     }

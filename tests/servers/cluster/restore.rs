@@ -144,7 +144,9 @@ fn small_hashes_that_have_fitted_into_a_cache_fit_again_and_a_queue_is_still_mer
     cluster.redis(DATABASE, "RPUSH work a b");
     let file = cluster.back_up(scratch.folder(), &[]);
     cluster.flush();
-    assert!(cluster.restores(&file).contains("imported 20001 keys"));
+    // All keys at once would take several times their memory.
+    let (code, said) = cluster.run(&["import", &file, RUNBOOK, "--concurrency", "20"], "");
+    assert!(code == 0 && said.contains("imported 20001 keys"), "{said:.2000}");
     assert_eq!(cluster.contents().len(), 20_001);
     cluster.redis(DATABASE, "LPOP work");
     cluster.restores(&file);

@@ -23,6 +23,8 @@ pub struct ShardMemory {
     pub memory_bytes: u64,
     /// The node's `[limits] memory`.
     pub memory_limit_bytes: u64,
+    /// Whether the node evicts keys when it is full.
+    pub evicts: bool,
 }
 
 /// The run that asks the primary of `route`.

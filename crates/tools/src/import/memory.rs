@@ -151,7 +151,12 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     fn remembered(held_bytes: u64, source_bytes: Option<u64>) -> LedgerBudget {
-        let memory = MemoryUse { memory_bytes: held_bytes, memory_limit_bytes: 100 * MIB, evicted_keys: [].into() };
+        let memory = MemoryUse {
+            memory_bytes: held_bytes,
+            memory_limit_bytes: 100 * MIB,
+            evicts: false,
+            evicted_keys: [].into(),
+        };
         let mut budget = LedgerBudget::new(&memory, source_bytes);
         (0..500_000).for_each(|_| _ = budget.take(CollectionKind::Hash));
         budget

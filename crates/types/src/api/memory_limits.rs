@@ -52,6 +52,8 @@ pub struct MemoryUse {
     pub memory_bytes: u64,
     /// The lowest `[limits] memory`.
     pub memory_limit_bytes: u64,
+    /// Whether a full node evicts keys, instead of refusing writes.
+    pub evicts: bool,
     /// The number of keys that each shard of each process has evicted. The names are opaque.
     pub evicted_keys: BTreeMap<String, u64>,
 }

@@ -67,6 +67,7 @@ impl Memory<'_> {
             evicted_keys,
             memory_bytes: self.node_bytes,
             memory_limit_bytes: self.context.memory_bytes_max(),
+            evicts: self.context.options.when_full == WhenFull::Evict,
         });
         Response::Run(RunReplies { replies: Arc::new(vec![Reply::Text(answer.into())]), ..RunReplies::default() })
     }

@@ -38,6 +38,7 @@ pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
     json(&MemoryUse {
         memory_bytes: shards().map(|shard| shard.memory_bytes).max().unwrap_or(0),
         memory_limit_bytes: limit.ok_or_else(|| Problem::not_ready("no primary has answered in time"))?,
+        evicts: shards().any(|shard| shard.evicts),
         evicted_keys: shards().map(|shard| (format!("{}/{}", shard.node, shard.shard), shard.evicted_keys)).collect(),
     })
 }
