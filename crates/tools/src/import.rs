@@ -324,8 +324,8 @@ struct Destination {
     /// Collections are merged, and lists at this end.
     merge: Option<ListEnd>,
     merge_upload: MergeUpload,
-    /// Whether the cluster takes strings in parts, as from level 5 on.
-    has_parts: bool,
+    /// Whether the cluster has level 5 or higher. Then it takes strings in parts, and parts in binary.
+    is_level_5: bool,
     shortcuts: Shortcuts,
     may_overdraw: bool,
 }
@@ -489,7 +489,7 @@ impl Importer {
         if let Some((chunk, ledger)) = record.chunk.as_mut().zip(self.ledger.as_mut()) {
             chunk.is_remembered = ledger.take(chunk.kind);
         }
-        if to.has_parts {
+        if to.is_level_5 {
             strings::maybe_cut(&mut record);
         }
         self.abandon_upload().await;
@@ -553,7 +553,7 @@ impl Importer {
             client: self.client.clone(),
             merge: self.merge,
             merge_upload: self.merge_upload,
-            has_parts: memory.is_some(),
+            is_level_5: memory.is_some(),
             // Only a part can tell a value that was there from that of a create whose answer was lost.
             shortcuts: Shortcuts::new(self.mode == PutMode::Upsert || memory.is_some()),
             may_overdraw: memory.is_some() && backup_bytes.is_some(),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
-use jumpgate_types::api::members::{ExpiringPart, PAGE_BYTES_MAX, PartResult};
+use jumpgate_types::api::members::{ENCODED_PART, ExpiringPart, PAGE_BYTES_MAX, PartResult};
 use jumpgate_types::api::string_parts::StringPart;
 use jumpgate_types::api::{MemoryUse, Scope};
 use jumpgate_types::codec;
@@ -33,7 +33,7 @@ impl Client {
             && part.members.iter().any(|member| member.bytes() > PAGE_BYTES_MAX)
             && codec::encode_into(&(part, fields_expire_at_ms), &mut encoded).is_ok()
         {
-            let headers = vec![(CONTENT_TYPE, HeaderValue::from_static("application/vnd.jumpgate.part"))];
+            let headers = vec![(CONTENT_TYPE, HeaderValue::from_static(ENCODED_PART))];
             let body = Bytes::from(encoded);
             return self
                 .send_parts_by(parts, |_| Call {

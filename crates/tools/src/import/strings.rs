@@ -57,12 +57,12 @@ pub(super) async fn store(to: &Destination, records: Vec<Record>) -> Results {
     let mut whole = store_whole(&to.client, &whole, &to.shortcuts).await.into_iter();
     let mut results: Vec<_> = records.iter().map(|record| is_whole(&record).then(|| whole.next()).flatten()).collect();
     let is_open = |result: &Option<Result<Stored, NotStored>>| match result {
-        Some(Err(NotStored { cause: Cause::Full | Cause::Unknown, .. })) => to.has_parts,
+        Some(Err(NotStored { cause: Cause::Full | Cause::Unknown, .. })) => to.is_level_5,
         result => result.is_none(),
     };
     let (places, open): (Vec<usize>, Vec<&Record>) =
         records.iter().enumerate().filter(|(nth, _)| is_open(&results[*nth])).unzip();
-    let newer = if to.has_parts { store_in_parts(to, &open).await } else { put_one_by_one(&to.client, &open).await };
+    let newer = if to.is_level_5 { store_in_parts(to, &open).await } else { put_one_by_one(&to.client, &open).await };
     for (nth, newer) in places.into_iter().zip(newer) {
         // A refusal says nothing about an earlier attempt.
         let is_in_doubt = matches!(results[nth], Some(Err(NotStored { cause: Cause::Unknown, .. })));

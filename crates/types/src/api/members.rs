@@ -19,6 +19,8 @@ use crate::codec;
 pub const PAGE_BYTES_MAX: usize = 512 << 10;
 /// The prefix of the keys under which unfinished restores gather their parts.
 pub const STAGING: &str = "\u{10FFFF}import/";
+/// The content type of a body that is one [`Part`] in the binary encoding of the nodes. Since level 5.
+pub const ENCODED_PART: &str = "application/vnd.jumpgate.part";
 
 /// One member of a collection.
 #[derive(Clone, Debug, PartialEq, Encode, Decode, Serialize, Deserialize)]

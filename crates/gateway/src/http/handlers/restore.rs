@@ -19,7 +19,9 @@ use jumpgate_requests::lane::{Client, Lane, Numbering, Queued};
 use jumpgate_requests::uploads::{LastPart, upload_number};
 use jumpgate_types::api::batch::BatchResultJson;
 use jumpgate_types::api::json::{from_base64, read_body};
-use jumpgate_types::api::members::{ExpiringPart, Part, PartResult, PartResultsJson, STAGING, check_deadlines};
+use jumpgate_types::api::members::{
+    ENCODED_PART, ExpiringPart, Part, PartResult, PartResultsJson, STAGING, check_deadlines,
+};
 use jumpgate_types::api::string_parts::StringPart;
 use jumpgate_types::api::{Key, KeySpace};
 use jumpgate_types::base::{Level, limits};
@@ -45,9 +47,6 @@ const PARTS_AT_ONCE: usize = 64;
 const MEMBERS_AT_ONCE: usize = 40_000;
 /// The largest body, in percent of the largest field with its value: base64 adds a third.
 const BODY_PERCENT: usize = 150;
-
-/// The content type of a body that is one encoded part.
-const ENCODED_PART: &str = "application/vnd.jumpgate.part";
 
 /// What a request does with its parts.
 #[derive(Clone, Copy, PartialEq, Eq)]
