@@ -47,7 +47,7 @@ fn the_longest_values_of_redis_clients_are_read_over_http_exported_and_backed_up
         };
         cluster.retry(|| Some(cluster.runtime.block_on(answer())).filter(|it| !it.starts_with("!UN")))
     };
-    assert_eq!(ask(&cluster, MAIN, &[b"SET", b"s", &value, b"EX", b"5000"]), "OK");
+    assert_eq!(ask(&cluster, MAIN, &[b"SET", b"s", &value, b"EX", b"4900"]), "OK");
     assert_eq!(ask(&cluster, DATABASE, &[b"SET", b"s", &value]), "OK");
     assert!(ask(&cluster, DATABASE, &[b"HSET", b"h", b"f", &value]).starts_with(':'));
     assert!(cluster.ask(1, "GET /v1/kv/s", b"").body == value);

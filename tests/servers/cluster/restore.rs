@@ -200,7 +200,7 @@ fn bitmaps_are_restored_without_their_zeros() {
         cluster.fill_with(port, |nth| {
             (nth < 8).then(|| format!("SETBIT bitmap:{} {} 1", nth / 2, 1_000_000_000 >> (nth % 2)))
         });
-        cluster.redis(port, "EXPIRE bitmap:0 5000");
+        cluster.redis(port, "EXPIRE bitmap:0 4900");
     }
     cluster.redis(DATABASE, "SETBIT small 20000000 1");
     let (file, export) =
