@@ -24,7 +24,7 @@ fn take<'a>(rest: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
 fn options() -> Options {
     Options {
         cluster_name: NAME.to_owned(),
-        level_max: jumpgate_types::base::Level::NEWEST,
+        speaks: jumpgate_types::base::Level::NEWEST,
         me: NodeId::new(Slot(0), Incarnation(1)),
         slots: 3,
         names: ["n1", "n2", "n3"].map(str::to_owned).to_vec(),

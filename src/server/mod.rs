@@ -196,7 +196,7 @@ impl Server {
         sockets: Sockets,
     ) -> Result<Self, ServerError> {
         let memory = MemoryPlan::find(&config.limits, 1);
-        let options = Options { level_max, ..options(config, slot, &memory) };
+        let options = Options { speaks: level_max, ..options(config, slot, &memory) };
         Self::start_with(options, config, &memory, sockets, Arc::new(|_, _| {}))
     }
 
@@ -449,7 +449,7 @@ fn options(config: &Config, slot: Slot, memory: &MemoryPlan) -> Options {
     Options {
         cluster_name: config.cluster.name.clone(),
         me: NodeId::new(slot, Incarnation(rand::random())),
-        level_max: base::Level::NEWEST,
+        speaks: base::Level::NEWEST,
         slots: config.nodes.len(),
         names: config.nodes.iter().map(|node| node.id.clone()).collect(),
         advertised: config.nodes.iter().map(|node| node.advertise.clone()).collect(),

@@ -60,7 +60,7 @@ impl Fingerprint {
 impl World {
     pub(super) fn deliver_datagram(&mut self, slot: Slot, local: Instant, bytes: &[u8], is_damaged: bool) {
         let digest = self.trace.bytes(bytes);
-        if let Some(level_max) = self.node(slot).map(|node| node.control().options().level_max) {
+        if let Some(level_max) = self.node(slot).map(|node| node.control().options().speaks) {
             self.check_levels(slot, level_max, bytes);
         }
         let process = &mut self.nodes[slot.index()];
@@ -139,7 +139,7 @@ impl World {
             let message: PeerMessage = frame.decode(message.expect("a message is whole")).expect("a message decodes");
             // A real connection never delivers messages for an earlier incarnation.
             let is_for_me = frame.envelope.to == node.control().me();
-            if is_for_me && message.level() > node.control().options().level_max {
+            if is_for_me && message.level() > node.control().options().speaks {
                 return self.complain(format!("{slot} gets a message that only a later release knows: {message:?}"));
             }
             node.handle_message(local, &frame.envelope, message);

@@ -276,7 +276,7 @@ impl<'a> Operator<'a> {
     fn maybe_upgrade(&mut self) {
         let (slots, world) = (self.slots(), &mut *self.world);
         let Some(rng) = &mut self.upgrade else { return };
-        let is_new = |slot: &&Slot| world.node(**slot).is_some_and(|node| node.control().options().level_max > EARLIER);
+        let is_new = |slot: &&Slot| world.node(**slot).is_some_and(|node| node.control().options().speaks > EARLIER);
         let new_nodes = slots.iter().filter(is_new).count();
         if world.level() > EARLIER {
             // All files were lost, and only new nodes have founded the cluster.

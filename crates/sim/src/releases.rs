@@ -1,7 +1,7 @@
 //! Clusters whose nodes run different releases and replace each other.
 //!
 //! An earlier release is this program with a lower limit on the levels that it knows
-//! ([`jumpgate_types::base::Options::level_max`]). Like the real release, such a node refuses newer messages. This module
+//! ([`jumpgate_types::base::Options::speaks`]). Like the real release, such a node refuses newer messages. This module
 //! checks that the node never gets any, and that the cluster's level isn't raised beyond the node's.
 //! `crates/sim/tests/clusters/upgrades/released.rs` checks that the released messages are the same to the last byte.
 
@@ -115,8 +115,7 @@ impl World {
     /// Checks that a node gets only what it knows.
     pub(super) fn check_own_level(&self, slot: Slot) -> Result<(), String> {
         let Some(control) = self.node(slot).map(jumpgate_core::node::Node::control) else { return Ok(()) };
-        let (level_max, level) =
-            (control.options().level_max, control.state().map_or(Level::FIRST, ControlState::level));
+        let (level_max, level) = (control.options().speaks, control.state().map_or(Level::FIRST, ControlState::level));
         let refused = control.rejected_messages().contains_key(jumpgate_core::node::ABOVE_LEVEL);
         if level > level_max || refused {
             return Err(format!("{slot} knows level {level_max} and gets a message that only a later release knows"));

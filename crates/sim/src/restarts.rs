@@ -228,11 +228,10 @@ pub(super) fn serves(world: &World) -> bool {
 /// Does what an operator would do about a cluster that doesn't serve. Returns false if nothing tells what is wrong.
 pub(super) fn follow_advice(world: &mut World) -> bool {
     let level = world.level().max(Level::SECOND);
-    let is_too_old = |slot: &Slot| world.node(*slot).is_some_and(|node| node.control().options().level_max < level);
+    let is_too_old = |slot: &Slot| world.node(*slot).is_some_and(|node| node.control().options().speaks < level);
     let advice = world.why_waiting();
     let is_refused = advice.as_ref().is_some_and(|why| why.contains("runs a release"));
-    let is_behind =
-        |slot: &Slot| world.node(*slot).is_some_and(|node| node.control().options().level_max < Level::NEWEST);
+    let is_behind = |slot: &Slot| world.node(*slot).is_some_and(|node| node.control().options().speaks < Level::NEWEST);
     let too_old: Vec<Slot> =
         world.running().into_iter().filter(|it| is_too_old(it) || is_refused && is_behind(it)).collect();
     let is_founded = |slot: &Slot| world.node(*slot).is_some_and(|node| node.view().settings.is_some());

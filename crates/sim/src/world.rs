@@ -410,7 +410,7 @@ impl World {
         Options {
             cluster_name: NAME.to_owned(),
             me: NodeId::new(slot, Incarnation(incarnation)),
-            level_max: self.releases[slot.index()],
+            speaks: self.releases[slot.index()],
             slots: nodes,
             advertised: names.iter().map(|name| format!("http://{name}")).collect(),
             names,

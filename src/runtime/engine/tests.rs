@@ -35,7 +35,7 @@ fn engine_with(transport: Arc<NoTransport>) -> Arc<Engine> {
     let options = Options {
         cluster_name: "engine".to_owned(),
         me: NodeId::default(),
-        level_max: Level::NEWEST,
+        speaks: Level::NEWEST,
         slots: 1,
         names: vec!["n1".to_owned()],
         advertised: vec![String::new()],

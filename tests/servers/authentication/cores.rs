@@ -124,7 +124,7 @@ fn options(slot: Slot) -> Options {
     Options {
         cluster_name: NAME.to_owned(),
         me: NodeId::new(slot, Incarnation(1000 + u128::from(slot.0))),
-        level_max: jumpgate_types::base::Level::NEWEST,
+        speaks: jumpgate_types::base::Level::NEWEST,
         slots: 3,
         names: ["n1", "n2", "n3"].map(str::to_owned).to_vec(),
         advertised: vec![String::new(); 3],

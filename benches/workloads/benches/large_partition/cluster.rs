@@ -311,7 +311,7 @@ fn view(slot: usize, record: PartitionRecord) -> View {
 fn options(slot: usize) -> Options {
     Options {
         cluster_name: "bench".to_owned(),
-        level_max: Level::NEWEST,
+        speaks: Level::NEWEST,
         me: id(slot),
         slots: NODES,
         names: (1..=NODES).map(|number| format!("n{number}")).collect(),

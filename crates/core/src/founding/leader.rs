@@ -60,10 +60,10 @@ impl Founders {
     /// The highest level that all founders know; `None` while the leader still waits for a founder to announce its level.
     pub(crate) fn common_level(&self, options: &Options) -> Option<Level> {
         let is_unknown = self.voters.iter().any(|founder| founder.level_max.is_none());
-        if options.level_max > Level::FIRST && self.led_for < LEVELS_AWAITED_FOR && is_unknown {
+        if options.speaks > Level::FIRST && self.led_for < LEVELS_AWAITED_FOR && is_unknown {
             return None;
         }
-        Some(self.voters.iter().map(Founder::level).fold(options.level_max, Level::min))
+        Some(self.voters.iter().map(Founder::level).fold(options.speaks, Level::min))
     }
 
     fn contains(&self, node: NodeId) -> bool {

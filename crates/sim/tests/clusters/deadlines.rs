@@ -32,7 +32,7 @@ fn at(ms: u64) -> Instant {
 fn options(slot: u8) -> Options {
     Options {
         cluster_name: "deadlines".to_owned(),
-        level_max: Level::NEWEST,
+        speaks: Level::NEWEST,
         me: node(slot),
         slots: 3,
         names: ["n1", "n2", "n3"].map(str::to_owned).to_vec(),

@@ -67,7 +67,7 @@ impl Lone {
 fn options() -> Options {
     Options {
         cluster_name: "expiry".to_owned(),
-        level_max: jumpgate_types::base::Level::NEWEST,
+        speaks: jumpgate_types::base::Level::NEWEST,
         me: NodeId::new(Slot(0), Incarnation(1)),
         slots: 1,
         names: vec!["n1".to_owned()],

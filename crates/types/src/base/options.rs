@@ -83,7 +83,7 @@ pub struct Options {
     /// The identity of this process.
     pub me: NodeId,
     /// The highest level that this program knows. Tests set it lower to act as an earlier release.
-    pub level_max: Level,
+    pub speaks: Level,
     /// The number of configured slots.
     pub slots: usize,
     /// The names of the nodes, by slot.

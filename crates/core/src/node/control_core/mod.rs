@@ -158,7 +158,7 @@ impl ControlCore {
     /// As for [`datagram::decode`].
     pub fn decode(&self, bytes: &[u8]) -> Result<Datagram<Vec<PulseMessage>>, CodecError> {
         let datagram: Datagram<Vec<PulseMessage>> = datagram::decode(bytes, self.name, &self.pulses.keyring)?;
-        if datagram.payload.iter().any(|message| message.level() > self.options.level_max) {
+        if datagram.payload.iter().any(|message| message.level() > self.options.speaks) {
             return Err(CodecError::Malformed("it names a variant that does not exist"));
         }
         Ok(datagram)

@@ -24,7 +24,7 @@ impl ControlCore {
     /// The release and levels that this node announces.
     pub(in crate::node) fn levels(&self) -> SupportedLevels {
         let cluster = self.state().map_or(Level::FIRST, ControlState::level);
-        SupportedLevels::new(self.options.level_max, cluster)
+        SupportedLevels::new(self.options.speaks, cluster)
     }
 
     /// The release and levels of `node`, as far as this node knows.
@@ -42,7 +42,7 @@ impl ControlCore {
         if known.is_none() {
             self.tells_levels_at = self.tells_levels_at.min(now + ANSWERS_WITHIN);
         }
-        if levels.cluster > self.options.level_max && !std::mem::replace(&mut self.is_too_old, true) {
+        if levels.cluster > self.options.speaks && !std::mem::replace(&mut self.is_too_old, true) {
             let event = ControlEvent::OutOfDate { needed: levels.cluster, release: levels.release };
             self.outputs.push_back(ControlOutput::Event(event));
         }
@@ -73,11 +73,11 @@ impl ControlCore {
     /// [`ClusterId::NONE`] if either of them has no cluster.
     pub(super) fn tell_levels(&mut self, cluster: ClusterId, node: NodeId) {
         // Release 0.1.0 doesn't know this message.
-        if self.options.level_max > Level::FIRST {
+        if self.options.speaks > Level::FIRST {
             let levels = self.levels();
             self.pulses.push(cluster, node, PulseMessage::Speaks(levels));
         }
-        let is_understood = self.options.level_max.min(self.releases.of(node).newest) >= Level::THIRD;
+        let is_understood = self.options.speaks.min(self.releases.of(node).newest) >= Level::THIRD;
         if let Some(note) = self.keeper.note().filter(|_| is_understood) {
             self.pulses.push(cluster, node, PulseMessage::Folder(note));
         }

@@ -43,7 +43,7 @@ impl Member {
         }
         let Some(leader) = self.raft.leader() else { return };
         let releases = Arc::clone(&self.supervisor.releases);
-        let common = |node: NodeId| releases.of(node).newest.min(options.level_max);
+        let common = |node: NodeId| releases.of(node).newest.min(options.speaks);
         let (report, journal) = (&self.founder.report, self.founder.journal.as_deref());
         if leader == self.me {
             self.supervisor.handle_report(self.me, Report::clone(report), journal.cloned());

@@ -336,7 +336,7 @@ impl Member {
     ) -> Result<(), &'static str> {
         match message {
             ControlMessage::Raft(message) => {
-                validate(&message, options.level_max)?;
+                validate(&message, options.speaks)?;
                 self.raft.handle_stream(now, from, message);
             }
             ControlMessage::Proposals(changes) => self.note_proposals(now, changes),

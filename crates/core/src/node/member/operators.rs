@@ -396,7 +396,7 @@ impl Member {
     fn begin_next_level(&mut self, now: Instant, options: &Options, dry_run: bool) -> Begun {
         self.require_leadership(options)?;
         let level = self.state.level();
-        let own = SupportedLevels::new(options.level_max, level);
+        let own = SupportedLevels::new(options.speaks, level);
         let (releases, me) = (&self.supervisor.releases, self.me);
         let levels = |node: NodeId| if node == me { own } else { releases.of(node) };
         let upgrade = Upgrade::of(&self.state, |node| levels(node).newest);

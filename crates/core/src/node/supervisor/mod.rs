@@ -336,7 +336,7 @@ impl Supervisor {
                 node,
                 answers: is_me || raft.peer_acked_at(node).is_some_and(|acked| now.since(acked) < raft.timing().down),
                 is_stopping: self.is_stopping(node),
-                level_max: if is_me { Some(options.level_max) } else { announced },
+                level_max: if is_me { Some(options.speaks) } else { announced },
             }
         };
         Founders {

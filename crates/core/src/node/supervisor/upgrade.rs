@@ -59,7 +59,7 @@ impl Supervisor {
     /// raises the level.
     pub(in crate::node) fn all_know_level(&self, raft: &Raft, options: &Options, level: Level) -> bool {
         let others = raft.membership().all_members().into_iter().filter(|node| *node != options.me);
-        options.level_max >= level && self.releases.common(others).is_none_or(|common| common >= level)
+        options.speaks >= level && self.releases.common(others).is_none_or(|common| common >= level)
     }
 
     /// Whether `node`, which wants to join, doesn't know the cluster's level, or a higher level that this leader has
@@ -93,7 +93,7 @@ impl Supervisor {
         }
         let Some(leadership) = &mut self.leadership else { return };
         let (releases, me) = (&self.releases, options.me);
-        let upgrade = Upgrade::of(state, |node| if node == me { options.level_max } else { releases.of(node).newest });
+        let upgrade = Upgrade::of(state, |node| if node == me { options.speaks } else { releases.of(node).newest });
         let is_founded = state.settings().is_some();
         if is_founded && upgrade.is_ready(state) && leadership.ready_for.replace(upgrade.to) != Some(upgrade.to) {
             self.events.push(ControlEvent::UpgradeReady { to: upgrade.to });
