@@ -85,7 +85,7 @@ pub fn page_deadlines(reply: &Reply) -> Vec<Option<u64>> {
         .collect()
 }
 
-/// The step that removes expired fields of `key`.
+/// The step that removes up to `EXPIRED_AT_ONCE` expired fields of the hash `key`.
 #[must_use]
 pub fn expire_step(key: &Key) -> Step {
     step(&[EXPIRE.name.as_bytes(), key.name()])

@@ -34,7 +34,8 @@ pub(crate) fn seal(stack: &mut Stack<'_>) -> Result<()> {
 
 /// Replaces all views, and the metatable of strings.
 pub(crate) fn renew(stack: &mut Stack<'_>) -> Result<()> {
-    // A new function takes the thread's environment, and would keep an old view alive.
+    // Give the Lua thread an empty environment first. Each function that is created later inherits that environment, and would
+    // otherwise keep the old view of the globals from being freed.
     stack.push_table(0)?;
     stack.set_thread_environment();
     stack.push_table(0)?;

@@ -603,12 +603,17 @@ impl Lane {
         idempotency.is_some() && self.steps.front().is_some_and(|queued| queued.is_read)
     }
 
+    /// Decides whether the request that has failed with `error` is retried, and returns the pause before the next attempt.
+    ///
+    /// Only a [transient](retry::is_transient) error is retried, with the same idempotency key, until the request's time is over.
+    /// Otherwise the lane gives up, and answers the request's commands with the error.
     fn on_error(&mut self, now: Instant, error: Error, numbering: &mut impl Numbering) -> Duration {
         let Some(sent) = &mut self.sent else { return Duration::ZERO };
         let was_unknown = sent.error.as_ref().is_some_and(|error| error.outcome() == Outcome::Unknown);
         let is_unproven =
             forbids(Rule::UnprovenScriptsRunOnce, self.steps.range(..sent.count).any(|queued| queued.is_unproven));
         match (&mut sent.operation, &error) {
+            // Without a quorum no primary answers. The gateway may still read these keys from a surviving copy.
             (Operation::Run(Attempt::Read, _), Error::NoQuorum(_)) if self.key.space() == KeySpace::Main => {
                 self.close(numbering);
                 self.declined = Some(error.into());
@@ -639,6 +644,7 @@ impl Lane {
         let may_repeat =
             (!sent.is_sent_once || error.outcome() != Outcome::Unknown) && sent.setbacks.lost_turns < LOST_TURNS_MAX;
         sent.is_uncounted &= self.uncounted < PATIENCE_MAX && (sent.patient.is_some() || !sent.is_in_doubt());
+        // The time of this wait doesn't count against the request's deadline.
         if sent.is_uncounted && retry::is_transient(&error) && may_repeat {
             let pause = if lacks_memory(&error) { MEMORY_PAUSE } else { PAUSE };
             let waited = now.since(sent.sent_at) + pause;

@@ -6,7 +6,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`lane`] | the requests for Redis commands that must keep their order |
-//! | [`retry`] | whether and when any other failed write is sent again |
+//! | [`retry`] | which errors are transient; whether and when a failed write outside of a lane is sent again |
 //! | [`blocking`] | the requests for a command that waits, and for confirming the job that it has popped |
 //! | [`uploads`] | the idempotency key of an upload's last part |
 

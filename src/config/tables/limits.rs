@@ -32,7 +32,8 @@ pub struct LimitsConfig {
 pub enum Memory {
     /// The limit follows from the memory of the container or the machine, up to [`Self::AUTO_BYTES_MAX`].
     Auto,
-    /// This share, from 1 to 100, of the room in the container or the machine.
+    /// The limit is this percentage, from 1 to 100, of the node's share of the memory of the container or the machine, after
+    /// what the program itself needs is subtracted.
     Percent(u8),
     /// A fixed number of bytes, at least 1 MiB.
     Bytes(u64),

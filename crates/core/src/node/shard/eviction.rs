@@ -1,5 +1,8 @@
-//! Chooses the shard that evicts. A write runs up a debt in its own shard (see `memory`), but the least recently used
-//! values may be in another shard, or be led by another node.
+//! Chooses the shard that evicts; `candidates` then chooses the key in that shard.
+//!
+//! When memory is short, each write needs some bytes to be evicted: its *price* (see `memory`). A shard's *balance* is the bytes
+//! evicted for it minus the prices of its writes, and a negative balance is a *debt*. The least recently used values may be in
+//! another shard, or be led by another node. So a shard with a debt asks all shards for the age of their oldest value, their *offer*.
 //!
 //! ```text
 //!  shard with a debt                          every shard of the node; from level 3 on, of every node

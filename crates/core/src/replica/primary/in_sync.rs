@@ -43,8 +43,10 @@ impl Primary {
 }
 
 impl Replica {
-    /// Proposes the learners that have caught up for the in-sync set. From then on commits need their acks. Also
-    /// proposes an empty change once this primary serves, if the record keeps a former primary or a reserve until then.
+    /// Proposes to add the learners that have caught up to the in-sync set. From then on commits need their acks.
+    ///
+    /// A serving primary also proposes a change that adds no learner, so that the leader renews the partition's record: if the record
+    /// still names a former primary or a reserve that was called back, or if too few copies count and an expelled copy answers again.
     pub(super) fn maybe_propose(&mut self, now: Instant, out: &mut Vec<Output>) {
         if !self.is_serving() {
             return;

@@ -297,8 +297,8 @@ impl Client {
         if self.burst_bytes >= PACKET_BYTES {
             self.may_go_on_until = Some(read_at + PIPELINE_PAUSE_MAX);
         }
-        // In so long a pipeline a pause looks like the end, after which the rest would be executed. So close the
-        // connection.
+        // The rest of a refused pipeline must not be executed. A long pipeline arrives in several reads, and a pause between them
+        // can't be told from its end. So the connection is closed.
         self.is_sent_away |= self.is_refused && self.burst_bytes >= READ_BYTES;
         Ok(if self.is_sent_away { KeepOpen::No } else { KeepOpen::Yes })
     }
