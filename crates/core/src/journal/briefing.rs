@@ -19,10 +19,11 @@ pub struct Briefing {
     pub me: NodeId,
     /// Whether this process has known a founded cluster since it loaded its files.
     pub is_founded: bool,
-    /// The state of that cluster; `None` below level 4, and while the journal must record no state.
+    /// The state of the founded cluster, for the journal to record. `None` if this node is in no cluster or in one below level 4, and
+    /// while a rejoining node has yet to find out whether the cluster has lost data since its files were written.
     pub state: Option<Arc<RecordedState>>,
-    /// An instant before which the shards know every decision of the control log, and the cluster's clock at that
-    /// instant.
+    /// An instant, and the cluster's clock at that instant. The shards have been told of every entry that the control log had
+    /// committed by then.
     pub current_at: Option<(Instant, u64)>,
     /// The version that this node's clock would give to a write.
     pub version: Version,
@@ -46,7 +47,7 @@ pub struct RecordedState {
     pub origin: Origin,
     /// No operator has accepted a loss after this entry of the control log.
     pub lossless_after: LogIndex,
-    /// The last log entry that has given up data for certain. Entry 0 stands for the beginning of the generation.
+    /// The last log entry that is known to have given up data, while `lossless_after` also counts possible losses. Entry 0 stands for the beginning of the generation.
     pub certain_loss: (Generation, LogIndex),
     /// Whether the node's earlier files are to be set aside once they are replaced.
     pub has_suspect_files: bool,

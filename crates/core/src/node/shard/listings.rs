@@ -70,7 +70,7 @@ impl Listings {
         self.begin_rounds(now, context, outbox);
     }
 
-    /// Begins waiting rounds in order, as long as all begun rounds together bring at most `PAGES_BYTES_MAX` bytes. If no round
+    /// Begins waiting rounds in order, as long as all begun rounds together bring at most `limits::PAGES_BYTES_MAX` bytes. If no round
     /// is under way, the first one begins whatever its size.
     fn begin_rounds(&mut self, now: Instant, context: &Context, outbox: &mut Outbox) {
         let begun = self.gathers.values().filter(|gather| gather.is_begun);
