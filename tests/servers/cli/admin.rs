@@ -21,10 +21,43 @@ const OPERATIONS: [(&[&str], &str, &str); 9] = [
     (&["upgrade", "--finish"], "finish-upgrade", ""),
 ];
 
+/// The status of a cluster that an upgrade would take from level `from` to `to`. Its only node can't be reached.
+fn status_before_upgrade(from: u8, to: u8) -> String {
+    let node = serde_json::json!({ "name": "n2", "role": "leader", "voter": true, "incarnation": "1", "url": dead_url(),
+        "release": "0.4.0", "term": 4, "last_index": 9, "commit_index": 9, "last_heard_ms": null, "round_trip_us": null,
+        "primaries": 8, "in_sync": 8, "learning": 0, "keys": 3, "memory_bytes": 1024 });
+    let status = serde_json::json!({
+        "name": "store", "cluster_id": "ab", "generation": 1, "node": "n1", "leader": "n2", "leader_url": null,
+        "term": 4, "quorum": true, "replicas": 2, "min_copies": 2, "level": from, "upgrade": { "to": to, "behind": [] },
+        "partitions": { "total": 8, "full": 8, "reduced": 0, "unavailable": 0, "lost": 0, "misplaced": 0 },
+        "nodes": [node],
+    });
+    status.to_string()
+}
+
+#[test]
+fn the_plan_of_an_upgrade_speaks_of_memory_limits_if_it_may_reach_level_4() {
+    let cases = [
+        (status_before_upgrade(3, 4), Some("3. n2 holds 1.00 KiB, and can't be asked")),
+        (status_before_upgrade(2, 5), Some("3. n2 holds 1.00 KiB, and can't be asked")),
+        (status_before_upgrade(2, 3), None),
+        (status_before_upgrade(4, 5), None),
+        ("<html>".to_owned(), Some("3. WARNING: it isn't known whether a node would be full")),
+    ];
+    for (status, expected) in cases {
+        let gateway = MockGateway::start();
+        gateway.set_cluster(&status);
+        let plan = succeed(&gateway, &["upgrade", "--finish", "--dry-run"], b"");
+        assert_eq!(plan.text().contains("  3. "), expected.is_some(), "{status}: {}", plan.text());
+        assert!(plan.text().contains(expected.unwrap_or_default()), "{status}: {}", plan.text());
+    }
+}
+
 #[test]
 fn each_operation_says_what_it_will_do_and_then_what_it_did() {
     for (arguments, path, body) in OPERATIONS {
         let gateway = MockGateway::start();
+        gateway.set_cluster(&status_before_upgrade(4, 5));
         let done = succeed(&gateway, &[arguments, &["--yes"]].concat(), b"");
         assert_eq!(gateway.admin(), [asked(path, body, true), asked(path, body, false)], "{arguments:?}");
         assert_eq!(done.text(), "done:\n  1. did this\n  2. did that\n", "{arguments:?}");
