@@ -20,7 +20,7 @@
 //! working on the run itself, was busy with an earlier script or large change, or had no free memory for the run.
 //! Otherwise one slow script would make the commands of all other clients fail. A lane gets about [`PATIENCE_MAX`] of
 //! uncounted time in all. Other clients may hold memory for long, so every attempt counts once a request has been
-//! refused for [`REFUSED_FOR_MAX`].
+//! refused for `REFUSED_FOR_MAX`.
 
 mod numbering;
 

@@ -97,7 +97,7 @@ impl OpenRuns {
         Self { gateway, first: 0, deadlines: VecDeque::new(), blind: 0, patient: BTreeMap::new(), patient_count: 0 }
     }
 
-    /// Whether an open run has been unanswered for [`SLOW_AFTER`].
+    /// Whether an open run has been unanswered for `SLOW_AFTER`.
     #[must_use]
     pub fn has_slow_run(&self, now: Instant) -> bool {
         let oldest = self.deadlines.iter().find(|deadline| now < **deadline);
