@@ -569,8 +569,8 @@ impl Importer {
     /// The number of keys that the cluster has evicted since the first record.
     async fn count_evictions(&self) -> u64 {
         let Some(before) = self.memory_before.as_ref().filter(|_| self.dry_run.is_none()) else { return 0 };
-        match self.client.memory_use().await {
-            Ok(now) => now.evicted_since(before),
+        match cache_room::count_evictions(&self.client, before).await {
+            Ok(count) => count,
             Err(error) => {
                 let text = format!("whether the cluster has evicted keys is unknown: {}", explain(&error));
                 self.report.bar.suspend(|| note(&one_line(&text)));

@@ -183,14 +183,12 @@ fn an_import_says_how_many_keys_all_nodes_have_evicted_for_it() {
         (0..3000).map(|nth| json!({"key": nth.to_string(), "text": "v".repeat(2000)}).to_string() + "\n").collect();
     let (code, said) = cluster.import(&[], lines);
     let evicted = said.split_once("has evicted ").and_then(|(_, rest)| rest.split(' ').next()?.parse::<usize>().ok());
-    // The last writes may still be paid for after the import.
     let missing = 3000 - cluster.contents().len();
-    assert!(
-        code == 1 && evicted.is_some_and(|evicted| (missing * 3 / 4..=missing).contains(&evicted)),
-        "{missing}: {said}"
-    );
+    // At least 1300 keys don't fit. One node leads only a third of all 3000.
+    assert!(code == 1 && evicted.is_some_and(|evicted| (1150..=missing).contains(&evicted)), "{missing}: {said}");
     cluster.flush();
-    assert_eq!(cluster.import(&[], "key,value\na,1\n").0, 0, "earlier evictions don't count");
+    // Earlier evictions don't count. But the nodes go on evicting until they have told each other that they have room again.
+    cluster.retry(|| (cluster.import(&[], "key,value\na,1\n").0 == 0).then_some(()));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Slows a restore down before it makes a cache evict keys that would have fitted.
+//! Slows a restore down before it makes a cache evict keys that would have fitted, and counts the keys that an import has cost.
 //!
 //! A record that is under way takes several times the memory that it takes once stored: the nodes also hold its write until the commit,
 //! and the reply for up to three seconds. A cache counts that memory, and evicts for it. So a restore sends only as many records as
@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use jumpgate_client::client::Client;
+use jumpgate_client::client::{Client, ClientError};
 use jumpgate_types::api::MemoryUse;
 
 use super::record::Record;
@@ -24,6 +24,10 @@ const MEMBER_BYTES: usize = 64;
 const PAUSE: Duration = Duration::from_millis(3500);
 /// A cache that other clients keep full would otherwise delay the restore without end.
 const PAUSES_MAX: u32 = 5;
+/// A shard may evict for a write after it has answered it. Its evictions have ended if the count stays the same for so long.
+const SETTLED_AFTER: Duration = Duration::from_millis(250);
+/// In a cache that other clients keep full, the count never settles.
+const RECOUNTS_MAX: u32 = 8;
 
 /// How much more a restore may send before it has to ask the cluster again.
 pub(super) struct CacheRoom {
@@ -57,6 +61,23 @@ impl CacheRoom {
         }
         (self.bytes > 0).then_some(self)
     }
+}
+
+/// The number of keys that the cluster has evicted since it was as in `before`, once the evictions for the last writes have ended.
+pub(super) async fn count_evictions(client: &Client, before: &MemoryUse) -> Result<u64, ClientError> {
+    let memory = client.memory_use().await?;
+    let mut count = memory.evicted_since(before);
+    if !memory.evicts || count == 0 && room_in(&memory) > 0 {
+        return Ok(count);
+    }
+    for _ in 0..RECOUNTS_MAX {
+        tokio::time::sleep(SETTLED_AFTER).await;
+        match client.memory_use().await.map(|memory| memory.evicted_since(before)) {
+            Ok(later) if later > count => count = later,
+            _ => break,
+        }
+    }
+    Ok(count)
 }
 
 fn room_in(memory: &MemoryUse) -> u64 {
