@@ -257,11 +257,12 @@ impl Evictor {
         if self.awaits_offers(now, context) {
             return ControlFlow::Break(Progress::Waiting);
         }
-        let (own, own_idle) = match self.find_oldest(unix_micros, short, &mut payment.steps, context, replicas) {
-            Oldest::Found(candidate, idle) => (Some(candidate), idle),
-            Oldest::None => (None, Duration::ZERO),
-            Oldest::Unknown => return ControlFlow::Break(self.go_on_soon(now)),
-        };
+        let (own, own_idle) =
+            match self.candidates.find_oldest(unix_micros, short, &mut payment.steps, context, replicas) {
+                Oldest::Found(candidate, idle) => (Some(candidate), idle),
+                Oldest::None => (None, Duration::ZERO),
+                Oldest::Unknown => return ControlFlow::Break(self.go_on_soon(now)),
+            };
         if self.maybe_ask_for_offers(now, short, own_idle, context, outbox) {
             return ControlFlow::Break(Progress::Waiting);
         }
@@ -404,17 +405,6 @@ impl Evictor {
 
     // ---- the shard that evicts ---------------------------------------------------------------------------------
 
-    fn find_oldest(
-        &mut self,
-        unix_micros: u64,
-        short: SlotSet,
-        steps: &mut usize,
-        context: &Context,
-        replicas: &Replicas,
-    ) -> Oldest {
-        self.candidates.find_oldest(unix_micros, short, steps, context, replicas)
-    }
-
     /// Whether it is worth waiting for this shard although it has nothing to evict now.
     fn may_free_later(&self, now: Instant) -> bool {
         self.candidates.is_any_busy() || now < self.frees_until
@@ -472,7 +462,13 @@ impl ShardCore {
             if self.context.options.when_full == WhenFull::Refuse {
                 break None;
             }
-            match self.evictor.find_oldest(unix_micros, order.short, &mut steps, &self.context, &self.replicas) {
+            match self.evictor.candidates.find_oldest(
+                unix_micros,
+                order.short,
+                &mut steps,
+                &self.context,
+                &self.replicas,
+            ) {
                 // One eviction takes two steps, with its sample. The last steps are saved to find the value for the offer.
                 Oldest::Found(candidate, idle)
                     if evicted < order.bytes && micros(idle) >= order.idle_min_micros && steps > STEPS_BY_WRITE_MAX =>
