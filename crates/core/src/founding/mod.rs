@@ -21,7 +21,7 @@
 //! | file | step | has |
 //! |---|---|---|
 //! | `bootstrap` | 1 | [`Bootstrap`]: the unanimous agreement, or the discovery that a cluster exists already |
-//! | `leader` | 3 | `FirstLeader`: whom it waits for, and the level and command that it proposes |
+//! | `leader` | 3 | `FirstLeader`: which founders the first leader waits for, and which level and command it proposes |
 //! | `operator` | 1, 3 | `jumpgate init --force`: leaving nodes out, and accepting the loss of their data |
 //! | `event` | | [`KeptEvent`]: what operators are told about a founding, and why it waits |
 //!

@@ -1,4 +1,4 @@
-//! Elections: when a node campaigns, and for whom it votes.
+//! Elections: when a node campaigns, and which candidate gets its vote.
 //!
 //! ```text
 //!             no leader heard for E + random        a majority would vote        a majority voted

@@ -126,7 +126,7 @@ impl Replica {
         self.following.acknowledge(self.epoch, self.log.applied().seq, out);
     }
 
-    /// Whether the record or an earlier message says who leads `epoch`, and that isn't `from`.
+    /// Whether the record or an earlier message names another node than `from` as the primary of `epoch`.
     pub(super) fn knows_other_primary(&self, from: NodeId, epoch: Epoch) -> bool {
         let is_known = self.record.epoch == epoch || (self.epoch == epoch && self.following.primary().is_some());
         is_known && self.following.primary() != Some(from)

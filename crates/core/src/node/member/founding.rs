@@ -124,8 +124,8 @@ impl Member {
         Ok((report, Some(Awaited::Founded)))
     }
 
-    /// The answer to an operator who waits for the founding; `None` while there is neither a cluster nor a known
-    /// obstacle. On success it adds the result to `report`.
+    /// This node's answer to a waiting `init` request; `None` until the cluster is founded or an obstacle is known.
+    /// On success this function adds the result to `report`.
     pub(super) fn founding_outcome(&self, options: &Options, report: &mut AdminReport) -> Option<Result<(), Error>> {
         if self.state.settings().is_none() {
             return self.founding_waits(options).map(|(_, why)| Err(Error::Conflict(why)));

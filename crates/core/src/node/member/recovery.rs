@@ -319,7 +319,7 @@ impl Member {
         }
     }
 
-    /// Answers the operators who wait for a recovery with the reason `why` it was refused.
+    /// Refuses each waiting `unsafe-recover` request, with `why` as the reason.
     pub(super) fn handle_not_recovered(&mut self, why: String, out: &mut Vec<ControlOutput>) {
         let (refused, others) =
             std::mem::take(&mut self.requests).into_iter().partition(PendingRequest::awaits_recovery);

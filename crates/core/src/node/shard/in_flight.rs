@@ -103,7 +103,8 @@ pub(super) fn keys_of(operation: &Operation) -> impl Iterator<Item = &Key> {
     single.into_iter().chain(parts.iter().map(|part| &part.key))
 }
 
-/// Who gets the answer to a request: a client of this node, or the node that has forwarded it and waits `until` then.
+/// The receiver of a request's answer: a client of this node, or the node that has forwarded the request. That node
+/// stops waiting at `until`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     Client(RequestId),
