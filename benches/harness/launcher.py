@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from servers import Cluster, RealServer, free_port
@@ -46,35 +47,37 @@ class Launcher(contextlib.ExitStack):
         with open(self.folder() / f"{program}.log", "wb") as log:
             return self.enter_context(running(program, *words, stdout=log, stderr=log))
 
-    def jumpgate(self, program: str, **settings: object) -> Jumpgate:
-        """Three nodes with all their copies. A setting is named like its variable: `limits_memory`."""
+    def jumpgate(self, program: str, wrapper: Sequence[str] = (), **settings: object) -> Jumpgate:
+        """Three nodes with all their copies. A setting is named like its variable: `limits_memory`.
+
+        A `wrapper` such as valgrind slows nodes down, so they then get long time limits.
+        """
         require(program, "build it with `cargo build --release`, or name another with --jumpgate")
         variables = {f"JUMPGATE_{name.upper()}": str(value) for name, value in settings.items()}
         try:
-            cluster = Cluster(program, self.folder(), variables=variables)
+            cluster = Cluster(program, self.folder(), has_faults=not wrapper, variables=variables, wrapper=wrapper)
         except (OSError, subprocess.CalledProcessError) as error:
             reason = getattr(error, "stderr", b"").decode().strip() or error
             raise Failure(f"the nodes of {program} didn't start: {reason}") from error
         self.callback(cluster.stop)
         return Jumpgate(cluster)
 
-    def redis(self, *options: object, program: str = "redis-server") -> Redis:
+    def redis(self, *options: object, program: str = "redis-server", wrapper: Sequence[str] = ()) -> Redis:
         """One server of Redis or Valkey."""
         # Debian's package redis-tools has the server under another name.
         stand_in = program == "redis-server" and not shutil.which(program) and shutil.which("redis-check-rdb")
         path, folder = stand_in or require(program), self.folder()
         try:
-            server = RealServer(
-                str(folder), "--logfile", f"{program}.log", "--loglevel", "warning", *map(str, options), program=path
-            )
+            words = ["--logfile", f"{program}.log", "--loglevel", "warning", *map(str, options)]
+            server = RealServer(str(folder), *words, program=path, wrapper=wrapper)
         except OSError as error:
             raise Failure(f"{program} didn't start: {error}") from error
         self.callback(server.stop)
         return Redis([server.process], server.port)
 
-    def redis_with_replica(self, program: str = "redis-server", *options: object) -> Redis:
-        master = self.redis(*REPLICATED, *options, program=program)
-        replica = self.redis(*REPLICATED, *options, "--replicaof", "127.0.0.1", master.port, program=program)
+    def redis_with_replica(self, program: str = "redis-server", *options: object, wrapper: Sequence[str] = ()) -> Redis:
+        master = self.redis(*REPLICATED, *options, program=program, wrapper=wrapper)
+        replica = self.redis(*REPLICATED, *options, "--replicaof", "127.0.0.1", master.port, program=program, wrapper=wrapper)
         wait_until(lambda: has_replica(master.port), f"the replica of {program}")
         return Redis([*master.servers, *replica.servers], master.port)
 

@@ -12,10 +12,9 @@ import subprocess
 from argparse import ArgumentParser, Namespace
 from collections.abc import Iterator
 
-from harness import ROOT, Failure, Table, execute, require
+from harness import ROOT, Failure, baseline, execute, require
 
 BASELINE = ROOT / "benches/baseline.txt"
-UPDATE = "benches/run.py instructions --update"
 FEW, MANY = 1000, 11_000
 TOLERATED_PERCENT = 5
 
@@ -26,18 +25,11 @@ def add_options(parser: ArgumentParser) -> None:
 
 def run(options: Namespace) -> None:
     valgrind = require("valgrind")
-    rustc = execute(require("rustc", "install Rust with rustup"), "--version", cwd=ROOT).stdout.strip()
     if options.update:
-        text = f"# Instructions per operation; {UPDATE} writes this file.\n# {rustc}\n"
-        text += "".join(f"{operation} {count}\n" for operation, count in measure(valgrind, build()))
-        BASELINE.write_text(text)
-        print(text, end="")
-    elif f"# {rustc}" in (lines := BASELINE.read_text().splitlines()):
-        baseline = {name: int(count) for name, count in (it.split() for it in lines if it and not it.startswith("#"))}
-        compare(measure(valgrind, build()), baseline)
+        baseline.write(BASELINE, "instructions", measure(valgrind, build()))
     else:
-        theirs = next((it[2:] for it in lines if it.startswith("# rustc")), "an unknown rustc")
-        raise Failure(f"nothing was compared, because the baseline is of {theirs}, and this is {rustc}", exit_code=3)
+        known = baseline.read(BASELINE)
+        baseline.compare("instructions", measure(valgrind, build()), known, TOLERATED_PERCENT)
 
 
 def build() -> str:
@@ -65,19 +57,3 @@ def measure(valgrind: str, program: str) -> Iterator[tuple[str, int]]:
 
     for operation in execute(program).stdout.split():
         yield operation, (count(operation, MANY) - count(operation, FEW)) // (MANY - FEW)
-
-
-def compare(counts: Iterator[tuple[str, int]], baseline: dict[str, int]) -> None:
-    table = Table("operation", ("instructions", "d"), ("baseline", "d"), ("difference in %", "+.1f"), "note")
-    problems = []
-    for operation, count in counts:
-        if operation not in baseline:
-            table.row(operation, count, None, None, "not in the baseline")
-            problems.append(f"{operation} is new, so write the baseline anew: {UPDATE}")
-            continue
-        percent = 100 * (count - baseline[operation]) / baseline[operation]
-        table.row(operation, count, baseline[operation], percent, "WORSE" if percent > TOLERATED_PERCENT else "")
-        if percent > TOLERATED_PERCENT:
-            problems.append(f"{operation} takes over {TOLERATED_PERCENT} % more instructions than the baseline says")
-    if problems:
-        raise Failure("\n".join(problems))

@@ -42,9 +42,11 @@ class Cluster:
     """Nodes of one process each, numbered from 1. A cluster for tests without faults is small and patient.
 
     A subclass changes the configuration by overriding `settings`, and how a node is started by overriding `command`.
+    `wrapper` has the words before each node's command, such as valgrind's.
     """
 
-    def __init__(self, program, work, has_faults=True, variables=None, size=3):
+    def __init__(self, program, work, has_faults=True, variables=None, size=3, wrapper=()):
+        self.wrapper = wrapper
         self.program, self.work, self.first, self.size = program, pathlib.Path(work), free_port(size), size
         self.environment = {**os.environ, **(variables or {})}
         settings = self.settings()
@@ -65,7 +67,7 @@ class Cluster:
         return subprocess.run(command, check=True, capture_output=True).stdout.decode()
 
     def command(self, node):
-        return [self.program, "serve", "--config", str(self.work / "cluster.toml"), "--node", f"n{node}"]
+        return [*self.wrapper, self.program, "serve", "--config", str(self.work / "cluster.toml"), "--node", f"n{node}"]
 
     def start(self, node):
         with open(self.work / f"n{node}.log", "ab") as log:
@@ -121,7 +123,7 @@ class Cluster:
 class RealServer:
     """A redis-server without persistence; with the lines of a sentinel.conf, a Sentinel."""
 
-    def __init__(self, work, *options, program=None, sentinel=None):
+    def __init__(self, work, *options, program=None, sentinel=None, wrapper=()):
         # Debian's package redis-tools has the server under another name.
         program = program or shutil.which("redis-server") or shutil.which("redis-check-rdb")
         if not program:
@@ -132,6 +134,11 @@ class RealServer:
             settings = pathlib.Path(work) / f"sentinel{self.port}.conf"
             settings.write_text(sentinel)
             command[1:1] = [str(settings), "--sentinel"]
+        if wrapper:
+            # The program acts as a server only under that name.
+            link = pathlib.Path(work) / "redis-server"
+            link.symlink_to(program)
+            program, command = wrapper[0], [*wrapper, str(link), *command[1:]]
         # Its scripts compare strings by the locale.
         environment = {**os.environ, "LC_ALL": "C"}
         self.process = subprocess.Popen(command, executable=program, stdout=subprocess.DEVNULL, env=environment)

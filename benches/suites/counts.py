@@ -1,0 +1,152 @@
+"""The instructions of whole servers for each command, beside Redis'.
+
+callgrind counts the user instructions of all three nodes, with one worker thread each, and those of a Redis with its
+replica, whose writes are followed by `WAIT 1`. `jumpgate bench` makes the load: 10,000 random keys, and values of 128
+bytes. The servers run about fifty times as slowly as usual, so what they spend at rest in the same time is subtracted,
+and the nodes' regular check for damage is put off.
+
+With --check the run fails if a load takes over 8 % more than benches/counts.txt says. That file is for one version of
+rustc. With another version nothing is compared, and the exit code is 3. Needs valgrind, and redis-server unless --check
+or --update is given.
+"""
+
+import collections
+import contextlib
+import pathlib
+import re
+import shutil
+import time
+from argparse import ArgumentParser, Namespace
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from harness import ROOT, Failure, Launcher, Table, add_common, add_number, baseline, execute, running
+from harness.callgrind import Counter, under_callgrind
+from harness.redis import LIMITER_SCRIPT, ask
+
+from .commands import COMMANDS, ELSEWHERE, JOBS, PRIMARY, READ_SHARES, SPREAD, Target, at
+
+BASELINE = ROOT / "benches/counts.txt"
+TOLERATED_PERCENT = 8
+KEYS = 10_000
+NEW_FIELDS = 10_000_000
+REST_SECONDS = 3
+HTTP = "HTTP"
+# Connections, and the commands in flight on each.
+SHAPES = {"1 connection": (1, 1), "32 connections": (32, 1), "pipelines of 64": (32, 64)}
+
+
+class Load(NamedTuple):
+    command: str
+    client: str
+    shape: str
+
+    def __str__(self) -> str:
+        return ", ".join(self)
+
+
+LOADS = [Load(command, PRIMARY, shape) for command in (*READ_SHARES, "HSET", "ZADD", "limiter", JOBS) for shape in SHAPES]
+LOADS += [Load(command, client, "32 connections") for client in (SPREAD, ELSEWHERE, HTTP) for command in READ_SHARES]
+
+
+def add_options(parser: ArgumentParser) -> None:
+    add_common(parser, calls=1000)
+    parser.add_argument("--only", default="", metavar="PATTERN", help="only the loads whose rows match this regular expression")
+    add_number(parser, "--functions", None, "also list so many functions of each load, the dearest first")
+    parser.add_argument("--output", type=pathlib.Path, metavar="FOLDER", help="keep the counts, for `callgrind_annotate`")
+    parser.add_argument("--check", action="store_true", help="compare with benches/counts.txt instead of Redis")
+    parser.add_argument("--update", action="store_true", help="write that file anew, for a commit that says why")
+
+
+class Store:
+    """Servers that are being counted, and how each kind of client reaches them."""
+
+    def __init__(self, name: str, options: Namespace, folder: pathlib.Path, targets: dict[str, Target]) -> None:
+        self.name, self.options, self.targets = name, options, targets
+        for target in targets.values():
+            execute(*self.bench(target, 32, 64, 1))
+        ask(targets[PRIMARY].port, "SCRIPT", "LOAD", LIMITER_SCRIPT)
+        # Otherwise every slowed command would enter the slow log.
+        for port in {it.port for it in targets.values()} - {0}:
+            ask(port, "CONFIG", "SET", "slowlog-log-slower-than", 10_000_000)
+        for command in ("HSET", "ZADD"):
+            execute(*self.bench(targets[PRIMARY], 4, 64, 3 * KEYS), "--command", COMMANDS[command])
+        self.counter = Counter(targets[PRIMARY].servers, folder)
+        time.sleep(REST_SECONDS)
+        self.rest = self.counter.take()
+
+    def bench(self, target: Target, connections: int, depth: int, count: int, keys: int = KEYS) -> list[object]:
+        shape = ["--keys", keys, "--connections", connections, "--batch", depth, "--count", count, "--duration", "10m"]
+        return [self.options.jumpgate, "bench", *shape, *target.options]
+
+    def count(self, load: Load) -> collections.Counter[str]:
+        """The instructions of one command, by function."""
+        target, (connections, depth) = self.targets[load.client], SHAPES[load.shape]
+        # Connecting costs about as much as a few commands, so each connection sends many.
+        count = -(-self.options.calls * (1 if connections == 1 else 4 if depth == 1 else 8) // depth) * depth
+        words = ["--command", COMMANDS[load.command]] if load.command in COMMANDS else ["--read", READ_SHARES[load.command]]
+        # An `HSET` that repeats a field's value replicates less, so each one gets a new field.
+        keys = NEW_FIELDS if load.command == "HSET" else KEYS
+        words += ["--seed", LOADS.index(load) + 2]
+        self.counter.begin()
+        with contextlib.ExitStack() as beside:
+            if load.command == JOBS:
+                pops = self.bench(at(target.servers, target.port), connections, 1, count)
+                workers = beside.enter_context(running(*pops, "--command", "BRPOP queue 0"))
+            execute(*self.bench(target, connections, depth, count, keys), "--unprepared", *words)
+            if load.command == JOBS and workers.wait() != 0:
+                raise Failure(f"a worker of {self.name} has failed")
+        loaded = self.counter.take()
+        for nth, dump in enumerate(self.counter.last_dumps() if self.options.output else [], 1):
+            self.options.output.mkdir(parents=True, exist_ok=True)
+            shutil.copy(dump, self.options.output / re.sub(r"\W+", "-", f"{load} {self.name} {nth}"))
+        rests = loaded.seconds / self.rest.seconds
+        functions = loaded.by_function.keys() | self.rest.by_function.keys()
+        return collections.Counter({it: (loaded.by_function[it] - rests * self.rest.by_function[it]) / count for it in functions})
+
+
+def start_jumpgate(launcher: Launcher, options: Namespace, clients: set[str]) -> Store:
+    folder = launcher.folder()
+    jumpgate = launcher.jumpgate(options.jumpgate, wrapper=under_callgrind(folder), limits_threads=1, cluster_sync_interval="1h")
+    nodes, ports = jumpgate.servers, jumpgate.cluster
+    targets = {
+        PRIMARY: at(nodes, ports.standalone_port(jumpgate.primary())),
+        ELSEWHERE: at(nodes, ports.standalone_port(jumpgate.bystander())),
+        SPREAD: at(nodes, ports.redis_port(1), "--cluster"),
+        HTTP: Target(nodes, 0, ["--url", jumpgate.url()]),
+    }
+    return Store("jumpgate", options, folder, {client: targets[client] for client in clients | {PRIMARY}})
+
+
+def start_redis(launcher: Launcher, options: Namespace) -> Store:
+    folder = launcher.folder()
+    servers = launcher.redis_with_replica(wrapper=under_callgrind(folder))
+    return Store("Redis", options, folder, {PRIMARY: at(*servers, "--wait")})
+
+
+def run(options: Namespace) -> None:
+    loads = [load for load in LOADS if re.search(options.only, str(load))]
+    if not loads or options.update and options.only:
+        raise Failure("--only matches no load, or is given with --update", exit_code=2)
+    known = baseline.read(BASELINE) if options.check else {}
+    with Launcher() as launcher:
+        jumpgate = start_jumpgate(launcher, options, {load.client for load in loads})
+        totals: Iterator[tuple[str, int]] = ((str(load), round(jumpgate.count(load).total())) for load in loads)
+        if options.update:
+            baseline.write(BASELINE, "counts", totals)
+        elif options.check:
+            baseline.compare("counts", totals, known, TOLERATED_PERCENT)
+        else:
+            show(loads, jumpgate, start_redis(launcher, options), options.functions)
+
+
+def show(loads: list[Load], jumpgate: Store, redis: Store, functions: int | None) -> None:
+    table, rows = Table("command", "client", "load", ("instructions", ",.0f"), ("of Redis", ",.0f"), ("ratio", ".1f")), []
+    for load in loads:
+        ours, theirs = jumpgate.count(load), redis.count(load) if load.client == PRIMARY else None
+        table.row(*load, ours.total(), theirs and theirs.total(), theirs and ours.total() / theirs.total())
+        rows += [(f"{load}: {store.name}", counts) for store, counts in ((jumpgate, ours), (redis, theirs)) if counts]
+    for caption, counts in rows if functions else []:
+        table = Table(("instructions", ",.0f"), "function", caption=caption)
+        for function, count in counts.most_common(functions):
+            table.row(count, f"`{function}`")
