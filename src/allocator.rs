@@ -2,8 +2,11 @@
 
 #![allow(unsafe_code, reason = "mimalloc is a C library")]
 
+use std::alloc::{GlobalAlloc, Layout};
 use std::ffi::{c_int, c_long};
 use std::time::Duration;
+
+use mimalloc::MiMalloc;
 
 /// The numbers of mimalloc's options, from `mimalloc.h`.
 const PURGE_DELAY: c_int = 15;
@@ -17,6 +20,34 @@ unsafe extern "C" {
     fn mi_option_set_default(option: c_int, value: c_long);
     safe fn mi_option_get(option: c_int) -> c_long;
     safe fn mi_collect(force: bool);
+    safe fn mi_malloc(size: usize) -> *mut u8;
+}
+
+/// mimalloc. Each of its blocks is aligned like a word, so most allocations skip its search for an aligned one.
+#[derive(Debug)]
+pub struct Allocator;
+
+// SAFETY: all blocks are mimalloc's, and have the alignment of their layouts.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if layout.align() <= align_of::<usize>() { mi_malloc(layout.size()) } else { unsafe { MiMalloc.alloc(layout) } }
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        unsafe { MiMalloc.alloc_zeroed(layout) }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        unsafe { MiMalloc.realloc(block, layout, size) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        unsafe { MiMalloc.dealloc(block, layout) }
+    }
 }
 
 /// Keeps freed memory for a second, unless the environment has mimalloc's own variables for that.

@@ -7,7 +7,7 @@ use jumpgate::cli::CommandLine;
 /// Values of all sizes come and go for months, so the allocator must keep fragmentation low.
 #[cfg(feature = "mimalloc")]
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: jumpgate::allocator::Allocator = jumpgate::allocator::Allocator;
 
 fn main() -> ExitCode {
     #[cfg(feature = "mimalloc")]

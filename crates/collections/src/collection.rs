@@ -24,6 +24,8 @@ pub struct Collection {
     /// rows.
     origin: Option<(u64, Rows)>,
     written: Written,
+    /// The rank of the row that was written last.
+    last_rank: usize,
     pub(crate) is_changed: bool,
     /// Whether its rows are the pieces of a [long string](crate::LongString).
     pub(crate) is_string: bool,
@@ -119,7 +121,16 @@ impl Collection {
     #[must_use]
     pub fn new(kind: CollectionKind) -> Self {
         let (form, written) = (Form::Inline(Head::EMPTY), Written::default());
-        Self { kind, form, origin: None, written, is_changed: false, is_string: false, has_deadlines: false }
+        Self {
+            kind,
+            form,
+            origin: None,
+            written,
+            last_rank: 0,
+            is_changed: false,
+            is_string: false,
+            has_deadlines: false,
+        }
     }
 
     /// The collection with this `head`, and the `rows` that it names. `None` if they don't fit together.
@@ -215,10 +226,18 @@ impl Collection {
     /// The collection's head, and its changed rows if it is large. If it had no rows before, `new_number` gives the
     /// number of its id.
     pub fn finish(self, new_number: impl FnOnce() -> u64) -> (Blob, Option<ChangedRows>) {
-        let Form::Rows(rows) = &self.form else { return (self.head(), None) };
-        let (number, before) = self.origin.clone().unwrap_or_else(|| (new_number(), Rows::new(self.kind)));
-        let changed = ChangedRows { number, changes: RowChanges::between(&before, rows), rows: rows.clone() };
-        (self.head_with(number), Some(changed))
+        let number = match (&self.form, self.number()) {
+            (Form::Inline(head), _) => return (head.clone(), None),
+            (Form::Rows(_), number) => number.unwrap_or_else(new_number),
+        };
+        let head = self.head_with(number);
+        let Form::Rows(rows) = self.form else { return (head, None) };
+        let changes = match &self.origin {
+            Some((_, before)) if self.written.rows == 1 => RowChanges::of_one(before, &rows, self.last_rank),
+            Some((_, before)) => RowChanges::between(before, &rows),
+            None => RowChanges::between(&Rows::new(self.kind), &rows),
+        };
+        (head, Some(ChangedRows { number, changes, rows }))
     }
 
     fn head_with(&self, number: u64) -> Blob {
@@ -271,18 +290,21 @@ impl Collection {
         let Form::Rows(rows) = &mut self.form else { unreachable!("only a large collection has rows") };
         self.written.add(address.len() + value.len());
         self.is_changed = true;
-        rows.put(address, value, Stamp { version: Version::ZERO, hash: RowHash::of(address, &value) }).is_none()
+        let replaced;
+        (self.last_rank, replaced) =
+            rows.put_ranked(address, value, Stamp { version: Version::ZERO, hash: RowHash::of(address, &value) });
+        replaced.is_none()
     }
 
     /// Removes a row. Returns whether there was one.
     pub(crate) fn remove_row(&mut self, address: &[u8]) -> bool {
         let Form::Rows(rows) = &mut self.form else { return false };
-        let was_there = rows.remove(address).is_some();
-        if was_there {
+        let (rank, removed) = rows.remove_ranked(address);
+        if removed.is_some() {
             self.written.add(address.len());
-            self.is_changed = true;
+            (self.is_changed, self.last_rank) = (true, rank);
         }
-        was_there
+        removed.is_some()
     }
 }
 

@@ -129,9 +129,11 @@ impl<'a> Head<'a> {
 impl RowsHead {
     /// The head of a collection with these rows and `length` members.
     pub(crate) fn encode(self, length: usize, earliest_deadline: Option<u64>) -> Blob {
-        let deadline = earliest_deadline.map(u64::to_le_bytes);
-        let (form, deadline) = deadline.as_ref().map_or((ROWS, &[][..]), |bytes| (EXPIRING_ROWS, bytes));
-        let numbers = [self.number, self.sum, self.bytes].map(u64::to_le_bytes);
-        [&(length as u32).to_le_bytes()[..], &[form], numbers.as_flattened(), deadline].concat().into()
+        let numbers = [self.number, self.sum, self.bytes, earliest_deadline.unwrap_or(0)].map(u64::to_le_bytes);
+        let (form, unused) = if earliest_deadline.is_some() { (EXPIRING_ROWS, 0) } else { (ROWS, 8) };
+        let mut bytes = [form; 5 + 4 * 8];
+        bytes[..4].copy_from_slice(&(length as u32).to_le_bytes());
+        bytes[5..].copy_from_slice(numbers.as_flattened());
+        bytes[..bytes.len() - unused].into()
     }
 }

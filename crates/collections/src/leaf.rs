@@ -128,11 +128,16 @@ impl Leaf {
     /// binary search would wait for one cache miss after the other.
     pub(crate) fn candidates(&self, key: &[u8]) -> Range<usize> {
         let wanted = first_word(key, key.len());
-        self.starts[..self.len()].iter().fold(0..0, |found, start| {
-            let packed = &self.bytes[usize::from(*start)..];
-            let word = first_word(&packed[2..], packed[0].into());
-            found.start + usize::from(word < wanted)..found.end + usize::from(word <= wanted)
-        })
+        let word_at = |start: &u16| {
+            let start = usize::from(*start);
+            match self.bytes.get(start..start + 10) {
+                Some([8..=u8::MAX, _, word @ ..]) => first_word(word, 8),
+                _ => first_word(&self.bytes[start + 2..], self.bytes[start].into()),
+            }
+        };
+        let starts = &self.starts[..self.len()];
+        let below = starts.iter().filter(|start| word_at(start) < wanted).count();
+        below..below + starts[below..].iter().take_while(|start| word_at(start) == wanted).count()
     }
 
     /// Whether its entry at `index` is a copy of the one that `other` has at `other_index`.
@@ -173,9 +178,9 @@ impl Leaf {
             self.bytes[at..at + part.len()].copy_from_slice(part);
             at + part.len()
         });
-        for later in (index..=self.len()).rev() {
-            self.starts[later + 1] = self.starts[later] + length as u16;
-        }
+        let count = self.len();
+        self.starts.copy_within(index..=count, index + 1);
+        self.starts[index + 1..count + 2].iter_mut().for_each(|later| *later += length as u16);
         self.count += 1;
     }
 
@@ -185,9 +190,9 @@ impl Leaf {
         }
         self.is_large = self.is_large >> 1 & !below(index) | self.is_large & below(index);
         let length = self.bytes.drain(self.span(index)).len() as u16;
-        for later in index + 1..self.len() {
-            self.starts[later] = self.starts[later + 1] - length;
-        }
+        let count = self.len();
+        self.starts.copy_within(index + 1..=count, index);
+        self.starts[index..count].iter_mut().for_each(|later| *later -= length);
         self.count -= 1;
         if self.bytes.capacity() > 2 * self.bytes.len() {
             self.bytes.shrink_to_fit();
@@ -207,8 +212,17 @@ impl Leaf {
 
     /// Adds some entries of `other` at the end.
     pub(crate) fn append(&mut self, other: &Self, range: Range<usize>) {
-        self.bytes.reserve_exact(usize::from(other.starts[range.end] - other.starts[range.start]));
-        range.for_each(|index| self.insert(self.len(), other.get(index)));
+        let (count, end) = (self.len(), self.bytes.len() as u16);
+        let starts = &other.starts[range.start..=range.end];
+        let bytes = &other.bytes[starts[0].into()..starts[range.len()].into()];
+        let large = &other.large[other.large_before(range.start)..other.large_before(range.end)];
+        self.bytes.reserve_exact(bytes.len());
+        self.bytes.extend_from_slice(bytes);
+        self.large.reserve_exact(large.len());
+        self.large.extend_from_slice(large);
+        self.starts[count..].iter_mut().zip(starts).for_each(|(own, start)| *own = start - starts[0] + end);
+        self.is_large |= (other.is_large & below(range.end)) >> range.start << count;
+        self.count += range.len() as u8;
     }
 
     fn span(&self, index: usize) -> Range<usize> {

@@ -4,6 +4,8 @@
 //! for each row   address length, 1 byte │ address │ value length, 4 bytes little-endian, or all ones for a delete │ value
 //! ```
 
+use std::cmp::Ordering;
+
 use bincode::de::Decoder;
 use bincode::error::DecodeError;
 use bincode::{Decode, Encode};
@@ -47,11 +49,7 @@ impl RowChanges {
             if length >= ALONE_BYTES_MIN {
                 end_part(&mut bytes, &mut count);
             }
-            bytes.reserve(5 + address.len() + length);
-            bytes.push(address.len() as u8);
-            bytes.extend_from_slice(address);
-            bytes.extend_from_slice(&value.map_or(DELETED, |_| length as u32).to_le_bytes());
-            bytes.extend_from_slice(&value.unwrap_or_default());
+            push_change(&mut bytes, (address, value));
             count += 1;
             if length >= ALONE_BYTES_MIN || bytes.len() >= BYTES_ENOUGH || count as usize >= sizes().changed_rows_max {
                 end_part(&mut bytes, &mut count);
@@ -59,6 +57,25 @@ impl RowChanges {
         });
         end_part(&mut bytes, &mut count);
         parts
+    }
+
+    /// [`Self::between`] for rows that differ at most in the one with this `rank`.
+    pub(crate) fn of_one(old: &Rows, new: &Rows, rank: usize) -> Vec<Self> {
+        let change = match new.len().cmp(&old.len()) {
+            Ordering::Less => old.nth(rank).map(|row| (row.address, None)),
+            Ordering::Greater => new.nth(rank).map(|row| (row.address, Some(row.value))),
+            Ordering::Equal => new
+                .nth(rank)
+                .zip(old.nth(rank))
+                .and_then(|(row, before)| (!row.value.equals(before.value)).then_some((row.address, Some(row.value)))),
+        };
+        let changes = Vec::from_iter(change.map(|change| {
+            let mut bytes = Vec::new();
+            push_change(&mut bytes, change);
+            Self { count: 1, bytes: bytes.into() }
+        }));
+        debug_assert_eq!(changes, Self::between(old, new));
+        changes
     }
 
     /// The number of rows.
@@ -78,6 +95,15 @@ impl RowChanges {
         let mut rest = Item::from(&self.bytes);
         std::iter::from_fn(move || take_change(&mut rest))
     }
+}
+
+fn push_change(bytes: &mut Vec<u8>, (address, value): Change<'_>) {
+    let length = value.map_or(0, |value| value.len());
+    bytes.reserve(5 + address.len() + length);
+    bytes.push(address.len() as u8);
+    bytes.extend_from_slice(address);
+    bytes.extend_from_slice(&value.map_or(DELETED, |_| length as u32).to_le_bytes());
+    bytes.extend_from_slice(&value.unwrap_or_default());
 }
 
 fn take_change<'a>(rest: &mut Item<'a>) -> Option<Change<'a>> {

@@ -83,9 +83,10 @@ impl<'a> Row<'a> {
     /// The version and the hash that the row was stored with.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
-        let number = |bytes: &[u8]| bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
-        let (version, hash) = self.note.split_at(self.note.len() / 2);
-        Stamp { version: Version(number(version)), hash: RowHash(number(hash)) }
+        // Each number has 7 of the note's 14 bytes. Only damaged memory has a shorter note.
+        let number = |bytes: Option<&[u8; 8]>| bytes.copied().map_or(0, u64::from_le_bytes);
+        let (version, hash) = (number(self.note.first_chunk()) & u64::MAX >> 8, number(self.note.last_chunk()) >> 8);
+        Stamp { version: Version(version), hash: RowHash(hash) }
     }
 
     /// Its entry in the order by score.
@@ -191,6 +192,11 @@ impl Rows {
 
     /// Stores a row, and returns the stamp of the row that it replaces.
     pub fn put(&mut self, address: &[u8], value: Item<'_>, stamp: Stamp) -> Option<Stamp> {
+        self.put_ranked(address, value, stamp).1
+    }
+
+    /// Like [`Self::put`], and also returns the row's rank.
+    pub(crate) fn put_ranked(&mut self, address: &[u8], value: Item<'_>, stamp: Stamp) -> (usize, Option<Stamp>) {
         let (rank, replaced) = self.forget(address);
         // The row and its entry in the order share a large value.
         let shared = (self.order.is_some() && value.len() > 256).then(|| value.to_blob());
@@ -206,13 +212,18 @@ impl Rows {
         self.sum = self.sum.wrapping_add(stamp.hash.0);
         self.bytes += Row::of(entry).bytes(self.order.is_some());
         self.value_bytes += value.len();
-        replaced
+        (rank, replaced)
     }
 
     /// Removes the row at `address`, and returns its stamp.
     pub fn remove(&mut self, address: &[u8]) -> Option<Stamp> {
+        self.remove_ranked(address).1
+    }
+
+    /// Like [`Self::remove`], and also returns the rank that the row had.
+    pub(crate) fn remove_ranked(&mut self, address: &[u8]) -> (usize, Option<Stamp>) {
         let (rank, removed) = self.forget(address);
-        removed.inspect(|_| self.tree.remove(rank))
+        (rank, removed.inspect(|_| self.tree.remove(rank)))
     }
 
     /// Panics if the rows contradict their sums or their order. Reads all rows.

@@ -58,9 +58,14 @@ impl SortedSet {
     /// Gives `member` a score, and returns its previous score. If both are equal, nothing is written.
     pub fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
         let before = self.score(member);
-        if before == Some(score) {
-            return before;
+        if before != Some(score) {
+            self.put(member, score);
         }
+        before
+    }
+
+    /// Gives `member` a score that it doesn't have.
+    pub fn put(&mut self, member: &[u8], score: f64) {
         let mut rank = 0;
         if let Form::Inline(_) = self.0.form {
             self.remove(member);
@@ -68,7 +73,6 @@ impl SortedSet {
         }
         let row = Blob::from([&encode(score).to_be_bytes(), member].concat());
         self.0.put_member(member, Item::from(&row), rank);
-        before
     }
 
     /// Removes `member`. Returns whether it was there.

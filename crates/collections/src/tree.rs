@@ -67,9 +67,9 @@ impl Prefix {
 
     /// The places of the `children` that may have a key with this prefix. The last one is the end of the range.
     fn candidates(self, children: &[Child]) -> Range<usize> {
-        children[1..].iter().fold(0..0, |found, child| {
-            found.start + usize::from(child.prefix < self)..found.end + usize::from(child.prefix <= self)
-        })
+        let later = &children[1..];
+        let below = later.iter().filter(|child| child.prefix < self).count();
+        below..below + later[below..].iter().take_while(|child| child.prefix == self).count()
     }
 }
 
@@ -281,11 +281,17 @@ impl Child {
             Node::Inner(children) => {
                 let place = descend(children, &mut rank);
                 let before = children[place].count;
-                match children[place].change(rank, split, change) {
-                    Some(upper) => children.insert(place + 1, upper),
-                    None if children[place].count < before => maybe_join(children, place),
-                    None => {}
-                }
+                let upper = children[place].change(rank, split, change);
+                let after = children[place].count;
+                let Some(upper) = upper else {
+                    if after < before {
+                        maybe_join(children, place);
+                    }
+                    self.count = self.count + after - before;
+                    self.prefix = children.first().map_or(self.prefix, |first| first.prefix);
+                    return None;
+                };
+                children.insert(place + 1, upper);
                 let is_overfull = children.len() > sizes().children_max;
                 is_overfull.then(|| Node::Inner(children.split_off(split.place(children.len()))))
             }

@@ -53,6 +53,7 @@ impl<'a> Args<'a> {
 
     /// The same arguments in a buffer of their own, unless they may share theirs.
     #[must_use]
+    #[inline]
     pub fn to_words(self) -> Words {
         let end = self.range(self.count().saturating_sub(1)).end;
         let copy = || Blob::from(self.bytes.get(..end).unwrap_or_default());
@@ -98,6 +99,7 @@ impl<'a> Args<'a> {
         self.get(nth).to_ascii_uppercase()
     }
 
+    #[inline]
     pub(crate) fn key(self, nth: usize) -> Result<Key, Failure> {
         Key::in_space(self.space, self.get(nth)).map_err(|error| Failure::generic(error.to_string()))
     }

@@ -52,6 +52,7 @@ pub fn unknown(name: &[u8]) -> Failure {
 ///
 /// # Errors
 /// If the number of arguments or a key is invalid. For a command without keys, if any argument is.
+#[inline]
 pub fn parse(spec: &'static Spec, args: Args<'_>) -> Result<Command, Failure> {
     if !spec.takes(args.count()) {
         return Err(Failure::wrong_arity(spec.name));
@@ -73,8 +74,12 @@ impl DataCommand {
     ///
     /// # Errors
     /// If a key is invalid.
+    #[inline]
     pub fn new(spec: &'static Spec, args: Args<'_>) -> Result<Self, Failure> {
-        let keys = spec.key_positions(args)?.map(|nth| args.key(nth)).collect::<Result<_, Failure>>()?;
+        let keys = match spec.has_one_key(args) {
+            true => SmallVec::from_buf([args.key(1)?]),
+            false => spec.key_positions(args)?.map(|nth| args.key(nth)).collect::<Result<_, Failure>>()?,
+        };
         Ok(Self { spec, call: args.to_words().into(), keys, space: args.space })
     }
 
@@ -93,6 +98,7 @@ impl DataCommand {
 
     /// Whether the command can't change a key.
     #[must_use]
+    #[inline]
     pub fn is_read(&self) -> bool {
         !self.spec.is_write()
             || self.spec.has(CommandFlags::READS_WITHOUT_OPTIONS) && self.call.words.ranges().len() == 2

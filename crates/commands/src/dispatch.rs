@@ -12,8 +12,7 @@ pub(crate) fn call(spec: &Spec, args: Args<'_>, draft: &mut Draft<'_>) -> Result
     if spec.is_denyoom() {
         draft.deny_oom();
     }
-    let positions = spec.key_positions(args)?;
-    if positions.size_hint().0 > 1 {
+    if !spec.has_one_key(args) && spec.key_positions(args)?.size_hint().0 > 1 {
         // All keys are checked first, so that the command doesn't fail after it has changed some of them.
         spec.key_positions(args)?.try_for_each(|nth| draft.check(&args.key(nth)?))?;
     }
@@ -23,7 +22,8 @@ pub(crate) fn call(spec: &Spec, args: Args<'_>, draft: &mut Draft<'_>) -> Result
             if spec.is_denyoom() {
                 spec.key_positions(args)?.try_for_each(|nth| draft.check_string(args.get(nth + 1).len()))?;
             }
-            let replies = positions.map(|nth| draft.edit_and_notify(&args.key(nth)?, &parse(args, nth)));
+            let replies =
+                spec.key_positions(args)?.map(|nth| draft.edit_and_notify(&args.key(nth)?, &parse(args, nth)));
             Ok(fold.combine(replies.collect::<Result<_, Failure>>()?, spec.is_write()))
         }
         Handler::Draft(handle) => handle(args, draft),

@@ -2,12 +2,14 @@
 //!
 //! A command reads the draft's changes first, and then the [`DraftSource`]. The store changes only when the caller writes the finished
 //! draft. So a command that fails, runs out of time or panics has changed nothing. An undo log takes back a single step.
+//! A run's first step needs no log, because emptying the draft undoes it.
 //!
 //! Commands also charge their work and memory to the draft ([`DraftSource::spend`]). If the source grants no more, the step *halts*:
 //! it is undone, and [`crate::run`] decides whether it is tried again.
 //!
 //! | file | contents |
 //! |---|---|
+//! | `entries` | the map of the keys that the draft has used |
 //! | `strings` | reads and changes strings, whether they are whole or in pieces |
 //! | `collections` | opens and saves collections |
 //! | `field_expiry` | removes the expired fields of a hash |
@@ -16,13 +18,13 @@
 
 mod changes;
 mod collections;
+mod entries;
 mod field_expiry;
 mod publications;
 mod strings;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use jumpgate_collections::{Collection, Head};
@@ -31,6 +33,7 @@ use jumpgate_types::base::rule::{Rule, is_enforced, requires};
 use jumpgate_types::base::{Blob, Level, limits};
 use jumpgate_types::redis::{ErrorCode, EventClass, Failure, Publication, Reply, Run, Seen, Watch};
 
+use self::entries::Entries;
 use crate::edit::{Context, Edit, Record, State, StringEdit};
 use crate::level;
 use crate::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
@@ -49,7 +52,7 @@ pub struct Draft<'a> {
     run: &'a Run,
     environment: Environment,
     source: &'a mut dyn DraftSource,
-    entries: BTreeMap<Key, Entry>,
+    entries: Entries<Entry>,
     pub(crate) totals: Totals,
     pub(crate) published: Vec<Publication>,
     step: StepState,
@@ -122,7 +125,7 @@ enum Undo {
     /// The key's earlier entry is the last one in [`Draft::kept`] when this record is undone.
     Kept(Key),
     /// All entries before a flush.
-    Flush(BTreeMap<Key, Entry>),
+    Flush(Entries<Entry>),
 }
 
 /// Sums over all changes.
@@ -155,6 +158,10 @@ impl Totals {
 struct StepState {
     /// The totals when the step began.
     before: Totals,
+    /// No earlier step has left anything in the draft.
+    is_first: bool,
+    /// Changes are recorded in the undo log. In the first step, that begins with the first savepoint.
+    is_logged: bool,
     /// The step is a single command, and no script.
     is_one_command: bool,
     /// The step has called a command that a full node refuses.
@@ -402,7 +409,7 @@ impl<'a> Draft<'a> {
     fn keep_read(&mut self, key: &Key, record: Option<Record>) {
         let rows =
             record.as_ref().and_then(|record| Head::rows_of(key.space(), record.content_type.as_ref(), &record.value));
-        self.entries.insert(key.clone(), Entry::of(record, rows.map(|(id, _)| id)));
+        self.entries.add(key, Entry::of(record, rows.map(|(id, _)| id)));
     }
 
     fn fetch(&mut self, key: &Key) -> Result<Option<Record>, Failure> {
@@ -447,8 +454,10 @@ impl<'a> Draft<'a> {
         self.spend(0, ENTRY_BYTES + key.as_bytes().len() + bytes)?;
         let size = if let Some(Found::Size(size)) = self.ask(Query::Size(key.clone()))? { size } else { None };
         let stand_in = size.map(|_| Record { value: Blob::default(), content_type: None, ttl: None });
-        self.undo.push(Undo::Unread(key.clone()));
-        self.entries.insert(key.clone(), Entry::of(stand_in, size.and_then(|(_, rows)| rows)));
+        if self.step.is_logged {
+            self.undo.push(Undo::Unread(key.clone()));
+        }
+        self.entries.add(key, Entry::of(stand_in, size.and_then(|(_, rows)| rows)));
         Ok(self.change(key, size.map(|(bytes, _)| bytes), undo_length, change))
     }
 
@@ -492,8 +501,9 @@ impl<'a> Draft<'a> {
 
     /// Saves the entry of `key` in the undo log, unless it was already saved since the last savepoint.
     fn keep_for_undo(&mut self, key: &Key) {
-        let entry = &self.entries[key];
-        if entry.changed_at <= self.kept_until {
+        if self.step.is_logged
+            && let Some(entry) = self.entries.get(key).filter(|entry| entry.changed_at <= self.kept_until)
+        {
             self.kept.push(entry.clone());
             self.undo.push(Undo::Kept(key.clone()));
         }
@@ -578,8 +588,8 @@ impl Draft<'_> {
         let is_covered = |key: &Key| {
             key.as_bytes().starts_with(prefix.as_bytes()) && reached.as_ref().is_none_or(|last| key <= last)
         };
-        let own = self.entries.range::<Key, _>((start, Bound::Unbounded)).take_while(|(key, _)| is_covered(key));
         keys.retain(|key| !self.entries.contains_key(key));
+        let own = self.entries.range(start).take_while(|(key, _)| is_covered(key));
         let mut visited = 0;
         keys.extend(
             own.inspect(|_| visited += 1).filter(|(_, entry)| entry.state.record.is_some()).map(|(key, _)| key.clone()),
@@ -637,10 +647,12 @@ impl<'a> Draft<'a> {
 
     /// Begins a step. Earlier steps can't be undone any more.
     pub(crate) fn begin_step(&mut self, is_one_command: bool) {
+        let is_first = self.entries.is_empty() && !self.totals.is_flushed;
         self.undo.clear();
         self.kept.clear();
         (self.kept_until, self.author) = (self.totals.changes, None);
-        self.step = StepState { before: self.totals, is_one_command, ..StepState::default() };
+        self.step =
+            StepState { before: self.totals, is_first, is_logged: !is_first, is_one_command, ..StepState::default() };
     }
 
     /// Whether the step has changed anything.
@@ -650,6 +662,9 @@ impl<'a> Draft<'a> {
 
     /// Undoes the step.
     pub(crate) fn undo_step(&mut self) {
+        if self.step.is_first && is_enforced(Rule::FailedStepsAreUndone) {
+            (self.entries, self.undo, self.kept) = Default::default();
+        }
         self.undo_to(0, self.step.before);
     }
 
@@ -657,7 +672,7 @@ impl<'a> Draft<'a> {
     pub(crate) fn attempt<T>(&mut self, act: impl FnOnce(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
         let undo_length = self.undo.len();
         let totals = self.totals;
-        self.kept_until = totals.changes;
+        (self.kept_until, self.step.is_logged) = (totals.changes, true);
         act(self).inspect_err(|_| self.undo_to(undo_length, totals))
     }
 
@@ -667,8 +682,12 @@ impl<'a> Draft<'a> {
         }
         for undo in self.undo.drain(undo_length..).rev() {
             match undo {
-                Undo::Kept(key) => self.entries.extend(self.kept.pop().map(|entry| (key, entry))),
-                Undo::Unread(key) => drop(self.entries.remove(&key)),
+                Undo::Kept(key) => match (self.kept.pop(), self.entries.get_mut(&key)) {
+                    (Some(kept), Some(entry)) => *entry = kept,
+                    (Some(kept), None) => self.entries.add(&key, kept),
+                    (None, _) => {}
+                },
+                Undo::Unread(key) => self.entries.remove(&key),
                 Undo::Flush(entries) => self.entries = entries,
             }
         }

@@ -169,7 +169,7 @@ fn add(args: Args<'_>, draft: &mut Draft<'_>, mut options: AddOptions) -> Result
         last_score = options.new_score(before, score)?;
         if let Some(score) = last_score.filter(|score| before != Some(*score)) {
             members::spend_on_change(draft, member.len())?;
-            set.insert(member, score);
+            set.put(member, score);
             changed += 1;
         }
     }

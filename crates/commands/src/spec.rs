@@ -153,6 +153,15 @@ impl Spec {
         level::check_command(self.name, self.level, level)
     }
 
+    /// Whether the first argument is the only key, as for most commands.
+    #[inline]
+    pub(crate) fn has_one_key(&self, args: Args<'_>) -> bool {
+        self.keys == ONE
+            && args.count() > 1
+            && matches!(self.more_keys, MoreKeys::None)
+            && !matches!(self.handler, Handler::Script)
+    }
+
     /// The positions of the keys.
     ///
     /// # Errors

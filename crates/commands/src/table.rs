@@ -38,14 +38,40 @@ static ALL: LazyLock<Vec<&'static Spec>> = LazyLock::new(|| {
     all
 });
 
-/// The names of [`ALL`] as numbers in the same order, which are quick to compare.
-static NAMES: LazyLock<Vec<u128>> = LazyLock::new(|| ALL.iter().map(|spec| sort_key(spec.name.as_bytes())).collect());
+/// The size of [`POSITIONS`], of which about a quarter is used.
+const SLOTS: usize = 1024;
 
-/// The first 16 bytes of a name, in lower case.
-fn sort_key(name: &[u8]) -> u128 {
-    let mut bytes = [0; 16];
-    bytes.iter_mut().zip(name).for_each(|(byte, letter)| *byte = letter.to_ascii_lowercase());
-    u128::from_be_bytes(bytes)
+/// A command, and its position in [`ALL`].
+type Row = (u16, &'static Spec);
+
+/// A hash table of all commands. A command is in the first free slot from that of its name on.
+static POSITIONS: LazyLock<Box<[Option<Row>; SLOTS]>> = LazyLock::new(|| {
+    let mut slots = Box::new([None; SLOTS]);
+    for (position, spec) in (0..).zip(all()) {
+        let free = (slot_of(spec.name.as_bytes())..).map(|slot| slot % SLOTS).find(|slot| slots[*slot].is_none());
+        slots[free.unwrap_or_default()] = Some((position, *spec));
+    }
+    slots
+});
+
+/// Ignores the case, and reads only a few bytes.
+fn slot_of(name: &[u8]) -> usize {
+    let byte = |place: usize| name.get(place).map_or(0, |byte| byte | 0x20);
+    let length = name.len();
+    let bytes = [byte(0), byte(1), byte(2), byte(length / 2), byte(length.wrapping_sub(1)), length as u8, 0, 0];
+    (u64::from_le_bytes(bytes).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - SLOTS.ilog2())) as usize
+}
+
+fn look_up(name: &[u8]) -> Option<Row> {
+    let (slots, mut slot) = (&**POSITIONS, slot_of(name));
+    loop {
+        let found @ (_, spec) = slots[slot % SLOTS]?;
+        let known = spec.name.as_bytes();
+        if known.len() == name.len() && known.iter().zip(name).all(|(one, other)| *one == other.to_ascii_lowercase()) {
+            return Some(found);
+        }
+        slot += 1;
+    }
 }
 
 /// All commands, sorted by name.
@@ -55,16 +81,12 @@ pub fn all() -> &'static [&'static Spec] {
 
 /// Finds a command, ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static Spec> {
-    position(name).map(|position| ALL[position])
+    look_up(name).map(|(_, spec)| spec)
 }
 
 /// The position of a command in [`all`].
 pub fn position(name: &[u8]) -> Option<usize> {
-    let is_whole =
-        |position: &usize| ALL.get(*position).is_some_and(|it| it.name.as_bytes().eq_ignore_ascii_case(name));
-    let found = NAMES.binary_search(&sort_key(name)).ok()?;
-    // Two long names may have the same first 16 bytes.
-    [found, found + 1, found.wrapping_sub(1)].into_iter().find(is_whole)
+    look_up(name).map(|(position, _)| position.into())
 }
 
 /// Alternatives to commands of Redis that don't exist here. A name that ends with a dot stands for those of a module.

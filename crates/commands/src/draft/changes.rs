@@ -18,13 +18,17 @@ impl Draft<'_> {
     pub(crate) fn into_changes(self) -> (Vec<(Key, State)>, Vec<RowsOf>) {
         let mut finish = self.finisher();
         let mut rows = Vec::new();
-        let mut changes: Vec<_> = self.entries.into_iter().filter(|(_, entry)| entry.state.is_changed).collect();
-        changes.sort_unstable_by_key(|(_, entry)| entry.changed_at);
-        let changes = changes.into_iter().map(|(key, mut entry)| {
-            rows.extend(finish(&key, &mut entry));
-            (key, entry.state)
-        });
-        (changes.collect(), rows)
+        let mut entries = self.entries.into_vec();
+        entries.retain(|(_, entry)| entry.state.is_changed);
+        entries.sort_unstable_by_key(|(_, entry)| entry.changed_at);
+        let mut changes = Vec::with_capacity(entries.len());
+        for (key, entry) in &mut entries {
+            if let Some(changed) = finish(key, entry) {
+                rows.push(changed);
+            }
+        }
+        changes.extend(entries.into_iter().map(|(key, entry)| (key, entry.state)));
+        (changes, rows)
     }
 
     /// Packs all changes and publications. Where a collection's head was replaced, a delete of its rows is added.
@@ -34,7 +38,9 @@ impl Draft<'_> {
         let mut dropped = BTreeSet::new();
         let mut kept = BTreeSet::new();
         packer.publish(self.published);
-        for (key, mut entry) in self.entries.into_iter().filter(|(_, entry)| entry.state.is_changed) {
+        let mut entries = self.entries.into_vec();
+        entries.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        for (key, mut entry) in entries.into_iter().filter(|(_, entry)| entry.state.is_changed) {
             if let Some((id, changed)) = finish(&key, &mut entry) {
                 changed.changes.into_iter().for_each(|changes| packer.add(Change::Rows(id, changes)));
             }
@@ -59,7 +65,7 @@ impl Draft<'_> {
         let cuts = first.is_some() && self.string_bytes_max() > record_bytes_max;
         let mut numbers = first.unwrap_or(0)..;
         move |key, entry| {
-            if cuts && !key.is_hold() {
+            if cuts && entry.record_bytes() > Some(record_bytes_max) && !key.is_hold() {
                 entry.cut_above(record_bytes_max);
             }
             let (collection, record) = entry.collection.take().zip(entry.state.record.as_mut())?;

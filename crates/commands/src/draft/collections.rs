@@ -16,10 +16,10 @@ impl Draft<'_> {
     ///
     /// Spend work and memory before you read or change many members.
     pub(crate) fn open<T: Typed>(&mut self, key: &Key) -> Result<T, Failure> {
-        if self.read(key)?.is_some_and(|record| record.kind() != Some(T::KIND)) {
-            return Err(Failure::wrong_type());
+        match self.read(key)? {
+            Some(record) if record.kind() != Some(T::KIND) => Err(Failure::wrong_type()),
+            _ => Ok(self.members(key)?.map_or_else(T::default, T::of)),
         }
-        Ok(self.collection(key)?.map_or_else(T::default, T::of))
     }
 
     /// Like [`Self::open`], for a command that only reads it. It counts as a hit or a miss.
@@ -122,9 +122,10 @@ impl Draft<'_> {
         let before = before.filter(|before| before.number() == collection.number()).map(Collection::written);
         self.spend_on_rows(collection.written(), before.unwrap_or_default())?;
         let record = Record { value: collection.head(), content_type: Some(collection.content_type()), ttl };
+        let collection = Box::new(collection);
         self.replace(key, record.value.len(), |entry| {
             entry.state.put(Some(record));
-            entry.collection = Some(Box::new(collection));
+            entry.collection = Some(collection);
         })
     }
 }

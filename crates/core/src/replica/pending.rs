@@ -28,6 +28,8 @@ pub(super) struct Pending {
     /// The uncommitted effects that carry a dedup entry, or the replies of a run.
     dedup: FxHashMap<IdempotencyKey, Seq>,
     rows: BTreeMap<CollectionId, PendingRows>,
+    /// False only if `keys` has no flush of a database.
+    may_have_flush: bool,
 }
 
 /// The rows of a collection as they will be after its last uncommitted change.
@@ -49,13 +51,19 @@ impl Pending {
             keys: entries().filter_map(|(seq, entry)| Some((entry.effect.key()?.clone(), seq))).collect(),
             dedup: entries().filter_map(|(seq, entry)| Some((entry.effect.idempotency_key()?, seq))).collect(),
             rows: BTreeMap::new(),
+            may_have_flush: true,
         }
     }
 
     /// Adds the effect `seq`, which changes `key` and has `idempotency_key`.
     pub(super) fn insert(&mut self, seq: Seq, key: Option<Key>, idempotency_key: Option<IdempotencyKey>) {
-        self.keys.extend(key.map(|key| (key, seq)));
-        self.dedup.extend(idempotency_key.map(|key| (key, seq)));
+        if let Some(key) = key {
+            self.may_have_flush = self.may_have_flush && !self.keys.is_empty() || key.whole_database().is_some();
+            self.keys.insert(key, seq);
+        }
+        if let Some(key) = idempotency_key {
+            self.dedup.insert(key, seq);
+        }
     }
 
     /// Removes the effect `seq`, which is committed. Call this before `table` applies the effect: while pending rows
@@ -91,7 +99,7 @@ impl Pending {
 
     /// The last uncommitted effect on `key`, or the flush of its database if that is later.
     pub(super) fn last_on(&self, key: &Key) -> Option<Seq> {
-        if key.is_text() {
+        if key.is_text() || !self.may_have_flush || self.keys.is_empty() {
             return self.keys.get(key).copied();
         }
         let database = key.space().database().filter(|_| is_enforced(Rule::PendingFlushesCount));

@@ -9,6 +9,7 @@
 //! key, committed or not, so no run waits for the run before it. Its replies wait until all effects that it has read
 //! are committed.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use jumpgate_commands::edit::{self, Ttl};
 use jumpgate_commands::run::Outcome;
 use jumpgate_commands::source::{Found, Query};
 use jumpgate_types::api::cause::Cause;
-use jumpgate_types::api::{Database, Error, Idempotency, Key, KeySpace, Response};
+use jumpgate_types::api::{ContentType, Database, Error, Idempotency, Key, KeySpace, Response};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, RequestId, Version, limits};
 use jumpgate_types::redis::{Attempt, Run, RunReplies};
@@ -27,7 +28,7 @@ use super::packed_runs::plan_pieces;
 use super::pending::newest_rows;
 use super::primary::Answer;
 use super::{NotServing, Output, Replica};
-use crate::store::{Effect, Recalled, Record, StoredRun};
+use crate::store::{Effect, Recalled, Record, Stored, StoredRun};
 
 /// A partition with this many bytes of stored replies executes no further run. That happens only if gateways hang, and
 /// don't report which replies they have.
@@ -60,6 +61,8 @@ pub struct Reads {
     view: ReadView,
     /// Whether the draft has read an uncommitted effect.
     is_pending: bool,
+    /// Whether a record that the draft has looked up may be a head, so that replacing it may drop rows.
+    may_have_met_head: bool,
     /// Whether the draft has listed or counted keys.
     pub has_seen_all: bool,
     /// The keys that the draft has found, up to a limit.
@@ -74,7 +77,16 @@ impl Reads {
     /// For a draft that begins.
     #[must_use]
     pub const fn new(clock: RunClock, view: ReadView) -> Self {
-        Self { clock, view, is_pending: false, has_seen_all: false, keys: Vec::new(), expired: Vec::new(), work: 0 }
+        Self {
+            clock,
+            view,
+            is_pending: false,
+            may_have_met_head: false,
+            has_seen_all: false,
+            keys: Vec::new(),
+            expired: Vec::new(),
+            work: 0,
+        }
     }
 
     /// Whether the draft's replies rest only on committed data, so that they may be sent at once.
@@ -97,8 +109,8 @@ impl Replica {
             _ if reads.view == ReadView::Degraded => self.query_degraded(query, reads)?,
             Query::Read(key) => {
                 let found = self.look_up(key, reads);
-                let is_stored = reads.view != ReadView::Ordered || self.ordered().last_on(key).is_none();
-                if found.is_some() && is_stored && self.verifying.is_rotten(&self.table, key) {
+                let is_stored = || reads.view != ReadView::Ordered || self.ordered().last_on(key).is_none();
+                if found.is_some() && self.verifying.is_rotten(&self.table, key) && is_stored() {
                     return Err(NotServing);
                 }
                 let ttl = |at: Instant| Ttl::Read(at.0.saturating_sub(reads.clock.base().0).div_ceil(1_000_000));
@@ -116,8 +128,10 @@ impl Replica {
                 Found::Rows(rows.cloned())
             }
             Query::Size(key) => {
-                let found = self.look_up(key, reads);
-                Found::size_of(key.space(), found.as_ref().map(|found| (&found.bytes[..], found.content_type.as_ref())))
+                let size = |value: &[u8], kind: Option<&ContentType>| Found::size_of(key.space(), Some((value, kind)));
+                let of_record = |record: Record| size(&record.value, record.content_type.as_ref());
+                let of_stored = |stored: &Stored| size(stored.value(), stored.content_type().as_ref());
+                self.look_up_with(key, reads, of_record, of_stored).unwrap_or(Found::Size(None))
             }
             Query::IdleMicros(key) => {
                 // Asking how long a key was idle must not count as a use of the key.
@@ -165,13 +179,29 @@ impl Replica {
 
     /// The value of `key`, unless it has expired.
     fn look_up(&mut self, key: &Key, reads: &mut Reads) -> Option<Current> {
-        let ordered = self.ordered().last_on(key).filter(|_| reads.view == ReadView::Ordered);
+        self.look_up_with(key, reads, Current::of_record, Current::of_stored)
+    }
+
+    /// Takes what a query needs of the uncommitted or the stored record of `key`, unless that has expired.
+    #[inline]
+    fn look_up_with<T>(
+        &mut self,
+        key: &Key,
+        reads: &mut Reads,
+        of_record: impl FnOnce(Record) -> T,
+        of_stored: impl FnOnce(&Stored) -> T,
+    ) -> Option<T> {
+        let ordered = if reads.view == ReadView::Ordered { self.ordered().last_on(key) } else { None };
         reads.is_pending |= ordered.is_some();
-        let found = match ordered {
-            Some(entry) => Current::of_record(Record::of(entry.received, &entry.effect)?),
-            None => Current::of_stored(self.table.read(key)?),
+        let (expires_at, has_type, found) = match ordered {
+            Some(entry) => {
+                let record = Record::of(entry.received, &entry.effect)?;
+                (record.expires_at, record.content_type.is_some(), of_record(record))
+            }
+            None => self.table.read(key).map(|it| (it.expires_at(), it.content_type().is_some(), of_stored(it)))?,
         };
-        if found.expires_at.is_some_and(|at| at <= reads.clock.now) {
+        reads.may_have_met_head |= has_type;
+        if expires_at.is_some_and(|at| at <= reads.clock.now) {
             self.note_expired(key, reads);
             return None;
         }
@@ -371,7 +401,9 @@ impl Replica {
         let flushed = run.key.space().database().filter(|_| is_flushed);
         let is_packed = !pieces.is_empty();
         let mut effects = self.plan_run(now, reads.clock, flushed, plan_rows(now, &rows), changes);
-        effects.extend(plan_pieces(reads.clock, pieces));
+        if is_packed {
+            effects.extend(plan_pieces(reads.clock, pieces));
+        }
         let stored = idempotency.filter(|_| is_repeat || !effects.is_empty() || !published.is_empty());
         let stored_run = |once: Idempotency| match attempt {
             // A read that has removed expired fields. Nobody repeats it, because the primary has made up its key.
@@ -384,8 +416,9 @@ impl Replica {
                 let bytes_before = self.log.tail().bytes();
                 // A flush removes the rows of its database by itself, and a packed run already contains its drops.
                 let finds_drops = flushed.is_none() && !is_packed;
-                let dropped =
-                    self.ordered().dropped_by(effects.iter().map(|decided| &decided.effect).filter(|_| finds_drops));
+                let find_drops = || self.ordered().dropped_by(effects.iter().map(|decided| &decided.effect));
+                debug_assert!(!finds_drops || reads.may_have_met_head || find_drops().is_empty(), "a head was missed");
+                let dropped = if finds_drops && reads.may_have_met_head { find_drops() } else { BTreeSet::new() };
                 let without_rows = effects.iter().take_while(|decided| decided.effect.row_count() == 0).count();
                 let before_rows = Version(version.0 + without_rows as u64);
                 self.append_alone(now, Effect::Run { version, count: effects.len() as u16, run, published });
@@ -424,9 +457,10 @@ impl Replica {
         let version = self.version_max;
         let delete =
             |key| Decided { effect: Effect::Delete { key, version, expired: false, marked: None }, since: now };
-        let mut effects = Vec::with_capacity(changes.len());
-        effects.extend(flushed.map(|database| delete(Key::all_of(database))));
+        // A changed collection usually has one effect for its rows.
+        let mut effects = Vec::with_capacity(changes.len() + 1);
         if let Some(database) = flushed {
+            effects.push(delete(Key::all_of(database)));
             effects.extend(self.ordered().holds_of(database).into_iter().map(delete));
         }
         effects.extend(rows);

@@ -90,8 +90,8 @@ impl ContentType {
     #[must_use]
     #[inline]
     pub fn collection(&self) -> Option<CollectionKind> {
-        let name = self.stored_bytes().strip_prefix(b"\0")?;
-        CollectionKind::ALL.into_iter().find(|kind| kind.name().as_bytes() == name)
+        let bytes = self.stored_bytes();
+        CollectionKind::ALL.into_iter().find(|kind| HEAD_TYPES[*kind as usize].as_bytes() == bytes)
     }
 }
 

@@ -95,6 +95,18 @@ impl Key {
         Self(Form::Inline { length: valid.len() as u8, bytes })
     }
 
+    /// The key whose stored bytes are `prefix`, which isn't empty, and `name`.
+    #[inline]
+    pub(super) fn joined(prefix: &[u8], name: &[u8]) -> Self {
+        let (mut bytes, length) = ([0; INLINE_BYTES_MAX], prefix.len() + name.len());
+        if length > INLINE_BYTES_MAX {
+            return Self(Form::Shared(prefix[0], prefix.iter().chain(name).copied().collect()));
+        }
+        bytes[..prefix.len()].copy_from_slice(prefix);
+        bytes[prefix.len()..length].copy_from_slice(name);
+        Self(Form::Inline { length: length as u8, bytes })
+    }
+
     /// The first stored byte. Every key has one.
     #[inline]
     pub(super) const fn first_byte(&self) -> u8 {

@@ -249,16 +249,6 @@ impl Key {
     pub const fn level(&self) -> Level {
         if self.is_text() { Level::FIRST } else { Level::THIRD }
     }
-
-    pub(super) fn joined(prefix: &[u8], name: &[u8]) -> Self {
-        let mut short = [0; 64];
-        let Some(bytes) = short.get_mut(..prefix.len() + name.len()) else {
-            return Self::of_valid(&[prefix, name].concat());
-        };
-        bytes[..prefix.len()].copy_from_slice(prefix);
-        bytes[prefix.len()..].copy_from_slice(name);
-        Self::of_valid(bytes)
-    }
 }
 
 impl fmt::Display for Database {

@@ -16,6 +16,9 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 
 /// The same text with `m` for each unit `M`; `None` if there is no such unit.
 fn with_minutes(text: &str) -> Option<String> {
+    if !text.contains('M') {
+        return None;
+    }
     let is_unit = |at: usize| {
         let is_letter = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_alphabetic);
         let bytes = text.as_bytes();

@@ -30,7 +30,7 @@ use jumpgate_types::redis::{Attempt, Failure, Run, RunReplies, Step};
 use super::context::Context;
 use super::cursors::Cursors;
 use super::field_expiry::removes_fields;
-use super::in_flight::Work;
+use super::in_flight::{Work, blocking_step};
 use super::memory::Admission;
 use super::outbox::Outbox;
 use super::pace::{self, moved_bytes};
@@ -304,7 +304,7 @@ impl ShardCore {
     }
 
     /// Executes a run on a partition that this node serves with a lease. If `is_full`, nothing can be evicted for it.
-    pub(super) fn execute_run(&mut self, now: Instant, partition: PartitionId, work: Work, is_full: bool) {
+    pub(super) fn execute_run(&mut self, now: Instant, partition: PartitionId, mut work: Work, is_full: bool) {
         let Operation::Run(attempt, run) = &work.request.operation else { return };
         let attempt = *attempt;
         let run = Arc::clone(run);
@@ -317,7 +317,10 @@ impl ShardCore {
         if attempt == Attempt::Read && memory_use::is_asked_by(&run) {
             return self.outbox.reply(work.origin, Ok(self.memory().report(self.evictor.evicted_keys())));
         }
-        let Some(mut work) = self.admit_blocking(now, partition, work) else { return };
+        if blocking_step(&run).is_some() {
+            let Some(admitted) = self.admit_blocking(now, partition, work) else { return };
+            work = admitted;
+        }
         let clock = self.context.run_clock(now);
         let environment = self.environment(index, clock, attempt, is_full);
         if attempt == Attempt::Read && only_reads_keys(&run) {
@@ -335,7 +338,10 @@ impl ShardCore {
                 return self.outbox.reply(work.origin, Ok(Response::Run(replies)));
             }
         }
-        let Some(work) = self.turns.maybe_queue(partition, work) else { return };
+        if !self.turns.is_empty() {
+            let Some(unqueued) = self.turns.maybe_queue(partition, work) else { return };
+            work = unqueued;
+        }
         if self.replicas[index].has_packed_run() {
             return self.wait(work);
         }
@@ -352,22 +358,33 @@ impl ShardCore {
             _ if work.has_script() => Err(Halt::TooLong),
             _ => self.draft(partition, &run, environment, &mut reads),
         };
-        match (outcome, self.context.view.keys.clone()) {
-            (Ok(outcome), _) => self.finish_run(now, partition, work, reads, outcome, is_full),
-            (Err(Halt::Refused(_)), _) | (_, None) => self.wait(work),
-            (Err(Halt::TooLong | Halt::TooLarge), Some(places)) => {
-                let number = self.outbox.new_id();
-                let epoch = self.replicas[index].status().epoch;
-                self.replicas[index].begin_turn();
-                let reads = Reads::new(clock, ReadView::Ordered);
-                let time = self.turns.time_for(now, partition, &run, &self.context);
-                let queue = VecDeque::new();
-                let active = ActiveTurn { number, work, epoch, reads, is_full, queue, time, queries: 0 };
-                self.turns.begin(partition, active);
-                let turn = Turn { id: TurnId { partition, number }, run, environment, places, time };
-                self.outbox.push(ShardOutput::Turn(Box::new(turn)));
-            }
+        match outcome {
+            Ok(outcome) => self.finish_run(now, partition, work, reads, outcome, is_full),
+            Err(Halt::Refused(_)) => self.wait(work),
+            Err(Halt::TooLong | Halt::TooLarge) => self.begin_turn(partition, work, run, (clock, environment), is_full),
         }
+    }
+
+    /// Gives `run` the turn of `partition`.
+    fn begin_turn(
+        &mut self,
+        partition: PartitionId,
+        work: Work,
+        run: Arc<Run>,
+        (clock, environment): (RunClock, Environment),
+        is_full: bool,
+    ) {
+        let Some(places) = self.context.view.keys.clone() else { return self.wait(work) };
+        let number = self.outbox.new_id();
+        let epoch = self.replicas[partition].status().epoch;
+        let index = self.replicas.index_of(partition);
+        self.replicas[index].begin_turn();
+        let reads = Reads::new(clock, ReadView::Ordered);
+        let time = self.turns.time_for(clock.now, partition, &run, &self.context);
+        let active = ActiveTurn { number, work, epoch, reads, is_full, queue: VecDeque::new(), time, queries: 0 };
+        self.turns.begin(partition, active);
+        let turn = Turn { id: TurnId { partition, number }, run, environment, places, time };
+        self.outbox.push(ShardOutput::Turn(Box::new(turn)));
     }
 
     /// Executes a read-only run on this node's copy, without a quorum. `None` if the copy may not answer.

@@ -1,9 +1,15 @@
 //! The types of publish and subscribe: messages, keyspace notifications, and subscriptions.
 
+use bincode::de::Decoder;
+use bincode::error::DecodeError;
 use bincode::{Decode, Encode};
 
 use crate::api::Key;
-use crate::base::Blob;
+use crate::base::{Blob, decode_bytes};
+
+/// Names of key events that need no allocation when they are decoded, as a backup does for each write.
+const FREQUENT_NAMES: [&[u8]; 10] =
+    [b"set", b"new", b"del", b"hset", b"zadd", b"sadd", b"rpop", b"lpush", b"incrby", b"expire"];
 
 /// A message or notification that a write publishes. It is replicated with the write, and delivered after the commit.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -27,7 +33,7 @@ pub struct Message {
 }
 
 /// A keyspace notification: an event that has happened to a key.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode)]
 pub struct KeyEvent {
     /// The class by which `notify-keyspace-events` selects the event.
     pub class: EventClass,
@@ -115,6 +121,21 @@ impl KeyEvent {
         Some(author)
     }
 }
+
+impl<Context> Decode<Context> for KeyEvent {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let name_of = |name: &[u8]| {
+            FREQUENT_NAMES.into_iter().find(|it| *it == name).map_or_else(|| Blob::from(name), Blob::from_static)
+        };
+        Ok(Self {
+            class: Decode::decode(decoder)?,
+            name: decode_bytes(decoder, name_of)?,
+            key: Decode::decode(decoder)?,
+        })
+    }
+}
+
+bincode::impl_borrow_decode!(KeyEvent);
 
 impl TopicKind {
     /// All of them.

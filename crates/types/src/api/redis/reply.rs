@@ -9,7 +9,7 @@ use bincode::{Decode, Encode};
 
 use crate::api::cause::ReplyCause;
 use crate::api::{self, Outcome};
-use crate::base::Blob;
+use crate::base::{Blob, decode_bytes};
 
 /// How deep lists may be nested in a reply: 128 levels of a script's tables, and those around them.
 pub const REPLY_DEPTH_MAX: usize = 136;
@@ -201,7 +201,7 @@ fn decode_nested<D: Decoder>(decoder: &mut D, depth: usize) -> Result<Reply, Dec
         (0..u64::decode(decoder)?).map(|_| Ok((item(decoder)?, item(decoder)?))).collect()
     };
     Ok(match u32::decode(decoder)? {
-        0 => Reply::Status(String::decode(decoder)?.into()),
+        0 => decode_bytes(decoder, status_of)?.map_err(|inner| DecodeError::Utf8 { inner })?,
         1 => Reply::Number(Decode::decode(decoder)?),
         2 => Reply::Text(Decode::decode(decoder)?),
         3 => Reply::Null,
@@ -294,6 +294,11 @@ impl From<api::Error> for Failure {
         };
         Self::new(code, error.to_string())
     }
+}
+
+/// Most statuses are `OK`, which needs no allocation.
+fn status_of(text: &[u8]) -> Result<Reply, std::str::Utf8Error> {
+    if text == b"OK" { Ok(Reply::OK) } else { Ok(Reply::Status(std::str::from_utf8(text)?.to_owned().into())) }
 }
 
 #[cfg(test)]

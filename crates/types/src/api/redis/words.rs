@@ -11,18 +11,28 @@ use smallvec::SmallVec;
 
 use crate::base::Blob;
 
+/// A command with so many words needs no allocation for their places.
+const RANGES_INLINE: usize = 4;
+
 /// The name and the arguments of a command, as ranges of one buffer.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Words {
     bytes: Blob,
-    ranges: SmallVec<[Range<u32>; 4]>,
+    ranges: SmallVec<[Range<u32>; RANGES_INLINE]>,
 }
 
 impl Words {
     /// These ranges of `bytes`. A range outside of them is an empty word.
     #[must_use]
+    #[inline]
     pub fn new(bytes: Blob, ranges: &[Range<u32>]) -> Self {
-        Self { bytes, ranges: ranges.into() }
+        let ranges = match ranges.len() {
+            count @ ..=RANGES_INLINE => {
+                SmallVec::from_buf_and_len(std::array::from_fn(|nth| ranges.get(nth).cloned().unwrap_or(0..0)), count)
+            }
+            _ => SmallVec::from_vec(ranges.to_vec()),
+        };
+        Self { bytes, ranges }
     }
 
     /// The buffer, which may have other bytes between the words.
@@ -33,6 +43,7 @@ impl Words {
 
     /// The places of the words in [`Self::bytes`].
     #[must_use]
+    #[inline]
     pub fn ranges(&self) -> &[Range<u32>] {
         &self.ranges
     }
