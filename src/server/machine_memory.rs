@@ -162,8 +162,8 @@ fn unescape(path: &str) -> String {
 /// The number in the line that starts with the word `name`.
 pub(super) fn number_after(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| {
-        let mut words = line.split_whitespace();
-        (words.next()? == name).then(|| words.next()?.parse().ok())?
+        let rest = line.strip_prefix(name).filter(|rest| rest.starts_with([' ', '\t']))?;
+        rest.split_ascii_whitespace().next()?.parse().ok()
     })
 }
 

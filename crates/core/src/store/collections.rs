@@ -208,7 +208,7 @@ impl Collections {
     }
 
     /// The rows after the key `after`, in key order.
-    fn after<'a>(&'a self, after: Option<&'a Key>) -> impl Iterator<Item = Stored> + 'a {
+    pub(super) fn after<'a>(&'a self, after: Option<&'a Key>) -> impl Iterator<Item = (CollectionId, Row<'a>)> + 'a {
         let start = after.and_then(Key::row);
         // Other keys sort before all rows, or after them.
         let is_past = start.is_none() && after.is_some_and(|after| !after.is_storable());
@@ -217,7 +217,7 @@ impl Collections {
         collections.take_while(move |_| !is_past).flat_map(move |(id, CollectionRows { rows, .. })| {
             let passed = start.filter(|(first, _)| first == id).map(|(_, address)| address);
             let rank = passed.map_or(0, |address| rows.rank(address) + usize::from(rows.get(address).is_some()));
-            rows.range(rank..usize::MAX).map(|row| as_record(*id, row))
+            rows.range(rank..usize::MAX).map(|row| (*id, row))
         })
     }
 }
@@ -287,7 +287,7 @@ impl Table {
 
     /// The rows after the key `after` in the form of records, in key order.
     pub(super) fn rows_after<'a>(&'a self, after: Option<&'a Key>) -> impl Iterator<Item = Stored> + 'a {
-        self.collections().flat_map(move |collections| collections.after(after))
+        self.collections().flat_map(move |collections| collections.after(after)).map(|(id, row)| as_record(id, row))
     }
 
     /// The rows of each key space that has ever had some.

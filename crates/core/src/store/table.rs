@@ -6,7 +6,10 @@ use std::ops::Bound;
 use std::panic::RefUnwindSafe;
 use std::time::Duration;
 
+use super::RECORD_OVERHEAD_BYTES;
+use super::walk::prefetched;
 use jumpgate_collections::RowChanges;
+use jumpgate_collections::{RowHash, Stamp};
 use jumpgate_types::api::{CollectionId, Database, Idempotency, Key, KeySpace};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, Version};
@@ -32,6 +35,21 @@ pub struct Scrubbed {
     pub bytes: u64,
     /// Records that have changed since they were stored.
     pub rotten: Vec<(Key, Version)>,
+}
+
+impl Scrubbed {
+    /// Counts a record, whose key and version `name` returns. Returns whether the next one may follow.
+    fn add(&mut self, bytes: usize, is_sound: bool, bytes_max: u64, name: impl Fn() -> (Key, Version)) -> bool {
+        self.records += 1;
+        self.bytes += bytes as u64;
+        if !is_sound {
+            self.rotten.push(name());
+        }
+        if self.bytes >= bytes_max {
+            self.reached = Some(name().0);
+        }
+        self.bytes < bytes_max
+    }
 }
 
 /// The committed records of one partition, in key order.
@@ -540,14 +558,16 @@ impl Table {
     #[must_use]
     pub fn scrub(&self, after: Option<&Key>, bytes_max: u64) -> Scrubbed {
         let mut scrubbed = Scrubbed::default();
-        for stored in self.walk(after) {
-            scrubbed.records += 1;
-            scrubbed.bytes += stored.bytes() as u64;
-            if !stored.is_sound() {
-                scrubbed.rotten.push((stored.key(), stored.version()));
+        for stored in prefetched(|| self.scan(&[], after)) {
+            if !scrubbed.add(stored.bytes(), stored.is_sound(), bytes_max, || (stored.key(), stored.version())) {
+                return scrubbed;
             }
-            if scrubbed.bytes >= bytes_max {
-                scrubbed.reached = Some(stored.key());
+        }
+        for (id, row) in self.collections().flat_map(|collections| collections.after(after)) {
+            let Stamp { version, hash } = row.stamp();
+            let bytes = RECORD_OVERHEAD_BYTES + id.prefix().len() + row.address.len() + row.value.len();
+            let is_sound = RowHash::of(row.address, &row.value) == hash;
+            if !scrubbed.add(bytes, is_sound, bytes_max, || (Key::of_row(id, row.address), version)) {
                 break;
             }
         }
