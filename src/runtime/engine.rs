@@ -6,7 +6,7 @@
 //! | `outputs` | runs a call under that lock, and passes on the shard's outputs |
 //! | `requests` | the gateways' calls |
 //! | `frames` | the messages of other nodes |
-//! | `tasks` | timers, gathered writes, and reports of progress |
+//! | `tasks` | the loop for timers and gathered writes, and reports of progress |
 //! | `turns` | the threads for scripts |
 //! | `turn_memory` | the memory that those threads charge to the pool |
 //! | `turn_clock` | the time limit of a script |
@@ -224,7 +224,7 @@ impl Engine {
         self.shards.iter().map(LockedShard::load).reduce(Load::and).unwrap_or_default()
     }
 
-    /// Publishes a new view. Each shard's own task applies the view, because that takes milliseconds, and the pulse
+    /// Publishes a new view. The shards' loop applies the view, because that takes milliseconds, and the pulse
     /// thread must not wait.
     pub(super) fn handle_view(&self, view: Arc<View>) {
         let before = self.view.swap(Arc::clone(&view));
@@ -239,7 +239,7 @@ impl Engine {
                 self.transport.peer_reachable(slot);
             }
         }
-        self.shards.iter().for_each(|locked| locked.wake.notify_one());
+        self.shards.iter().for_each(LockedShard::call_loop);
     }
 
     /// A silent peer was heard again on the pulse plane.
@@ -251,7 +251,7 @@ impl Engine {
     pub(super) fn handle_lease(&self, until: Instant) {
         let before = self.lease_until.swap(until.0, Ordering::AcqRel);
         if before <= self.now().0 {
-            self.shards.iter().for_each(|locked| locked.wake.notify_one());
+            self.shards.iter().for_each(LockedShard::call_loop);
         }
     }
 
@@ -294,7 +294,10 @@ impl Engine {
 
     /// Queues `message`, or drops it and returns false.
     pub(super) fn send(&self, envelope: &Envelope, message: &PeerMessage) -> bool {
-        let is_queued = self.transport.send(envelope, message);
+        self.count_dropped(self.transport.send(envelope, message))
+    }
+
+    fn count_dropped(&self, is_queued: bool) -> bool {
         if !is_queued {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }

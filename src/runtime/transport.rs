@@ -13,6 +13,14 @@ pub trait StreamTransport: Send + Sync + 'static {
     /// dropped.
     fn send(&self, envelope: &Envelope, message: &PeerMessage) -> bool;
 
+    /// Like [`Self::send`], but the message may wait for the next [`Self::flush`], so that it shares a write with others.
+    fn queue(&self, envelope: &Envelope, message: &PeerMessage) -> bool {
+        self.send(envelope, message)
+    }
+
+    /// Sends what [`Self::queue`] has left waiting. It may write to sockets, so the caller holds no lock. It never waits.
+    fn flush(&self) {}
+
     /// The node in `slot` has changed. Drops messages for its predecessor and ends a pause before reconnecting. Without
     /// an `envelope` the node is gone or down, and all its messages are dropped.
     fn peer_changed(&self, slot: Slot, envelope: Option<&Envelope>);

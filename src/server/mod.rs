@@ -73,7 +73,7 @@ use jumpgate_gateway::service::Core;
 use jumpgate_gateway::{
     Gateway, GatewayOptions, Guard, Listeners, Neighbours, PeerGateway, RedisAddress, ReplicaPort, Subnets,
 };
-use jumpgate_types::base::{self, Incarnation, NodeId, Options, ShardId, Slot, limits};
+use jumpgate_types::base::{self, Incarnation, NodeId, Options, Slot, limits};
 use jumpgate_types::codec::frame::Frame;
 use jumpgate_types::codec::{Keyring, NameHash};
 use keep::Keeper;
@@ -230,9 +230,7 @@ impl Server {
         if let Some(gauge) = memory.gauge() {
             engine.set_resident_gauge(gauge);
         }
-        for shard in 0..options.shards {
-            tasks.spawn(Arc::clone(&engine).drive_shard(ShardId(shard), shutdown.clone()));
-        }
+        tasks.spawn(Arc::clone(&engine).drive_shards(0..options.shards, shutdown.clone()));
         tasks.spawn(Arc::clone(&engine).drive_progress(shutdown.clone()));
         let sink = Arc::new(Sink { engine: Arc::clone(&engine) });
         watch_files(config, streams, &inbox.0, &counters, &guard, &shutdown, &tasks);

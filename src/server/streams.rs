@@ -163,6 +163,17 @@ impl StreamTransport for PeerStreams {
         })
     }
 
+    fn queue(&self, envelope: &Envelope, message: &PeerMessage) -> bool {
+        if message.as_long().is_some() {
+            return self.send(envelope, message);
+        }
+        self.outbox(envelope.to.slot).is_some_and(|outbox| outbox.queue(message.priority(), envelope, message).is_ok())
+    }
+
+    fn flush(&self) {
+        self.outboxes.iter().flatten().for_each(|outbox| outbox.flush());
+    }
+
     fn peer_changed(&self, slot: Slot, envelope: Option<&Envelope>) {
         if let Some(outbox) = self.outbox(slot) {
             outbox.discard(|queued| Some(queued) == envelope);

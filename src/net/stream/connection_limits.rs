@@ -143,6 +143,7 @@ pub(in crate::net) async fn read_until_shutdown<S: FrameSink>(
     // Polls the token only after it has woken this task, not at every read.
     let mut stopping: FuturesUnordered<_> = std::iter::once(shutdown.cancelled()).collect();
     tokio::select! {
+        biased;
         end = reading => {
             debug!(%from, "stream connection ended: {end}");
             count_end(&end, sink, counters);

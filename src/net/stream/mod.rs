@@ -17,6 +17,7 @@
 //! | `outbox` | [`Outbox`]: the bounded queue of messages for one peer |
 //! | `long_messages` | messages that travel in several frames, as bulk data |
 //! | `writer` | [`Link`]: connects, writes, and reconnects |
+//! | `direct` | how other threads write to an idle connection |
 //! | `reader` | reads frames from one connection |
 //! | `end` | why a connection ends |
 //! | `connection_limits` | [`ListenerOptions`], [`FrameSink`]: limits for incoming connections, and the receiver of frames |
@@ -37,6 +38,7 @@
 
 mod chunk;
 mod connection_limits;
+mod direct;
 mod end;
 mod long_messages;
 mod outbox;
@@ -51,6 +53,7 @@ mod tests;
 pub use chunk::{Chunk, PushError};
 pub(in crate::net) use connection_limits::{ConnectionLimits, Entry, Unauthenticated, read_until_shutdown};
 pub use connection_limits::{FrameSink, ListenerOptions};
+pub(in crate::net) use direct::{DIRECT_BYTES_MAX, DirectWriter};
 pub(in crate::net) use end::End;
 pub use outbox::Outbox;
 pub(in crate::net) use reader::drive_reader;

@@ -1,7 +1,8 @@
 //! The queue of messages for one peer.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bincode::Encode;
 use jumpgate_core::node::LongMessage;
@@ -12,6 +13,7 @@ use tokio::sync::Notify;
 use tracing::error;
 
 use super::chunk::{Chunk, PushError};
+use super::direct::{DIRECT_BYTES_MAX, DirectWriter};
 use super::long_messages::Outgoing;
 use crate::net::Counters;
 
@@ -54,8 +56,21 @@ pub struct Outbox {
     /// data.
     filled: [Notify; 2],
     reachable: Notify,
+    /// Whether messages wait for [`Outbox::flush`].
+    is_unflushed: AtomicBool,
+    /// Set while the writer's task has nothing to write. It is locked during a direct write, and before `queue`.
+    idle: Mutex<Option<Arc<dyn DirectWriter>>>,
     bytes_max: usize,
     counters: Arc<Counters>,
+}
+
+/// While this lives, [`Outbox::flush`] writes to the connection. The drop waits for a write that is under way.
+pub(in crate::net) struct Lent<'a>(&'a Outbox);
+
+impl Drop for Lent<'_> {
+    fn drop(&mut self) {
+        *self.0.lock_idle() = None;
+    }
 }
 
 #[derive(Debug, Default)]
@@ -73,7 +88,8 @@ impl Outbox {
     /// A queue for at most `bytes_max` bytes. An empty queue accepts one message of any size.
     #[must_use]
     pub fn new(bytes_max: usize, counters: Arc<Counters>) -> Self {
-        Self { queue: Mutex::default(), filled: Default::default(), reachable: Notify::new(), bytes_max, counters }
+        let (queue, filled, reachable, is_unflushed, idle) = Default::default();
+        Self { queue, filled, reachable, is_unflushed, idle, bytes_max, counters }
     }
 
     /// Charges queued bytes to `pool`, even if the pool is full. So replication never waits for clients, but clients
@@ -88,28 +104,84 @@ impl Outbox {
     /// # Errors
     /// If the queue is full (counted), or the message is too large for a frame (logged).
     pub fn push<T: Encode>(&self, priority: Priority, envelope: &Envelope, message: &T) -> Result<(), PushError> {
-        let was_empty = {
-            let mut queue = self.lock();
-            let was_empty = queue.chunks[priority as usize].is_empty();
-            if let Err(error) = queue.append(priority, envelope, message, self.bytes_max) {
-                drop(queue);
-                match error {
-                    PushError::Full { .. } => self.counters.messages_refused.add(1),
-                    // The limits of requests and effects are meant to rule this out.
-                    PushError::Codec(error) => {
-                        error!(peer = %envelope.to.slot, "a message can't be sent, which is a bug: {error}");
-                    }
-                }
-                return Err(error);
-            }
-            queue.update_charge();
-            was_empty
-        };
         // A writer that isn't waiting checks the queue by itself.
-        if was_empty {
+        if self.append(priority, envelope, message)? {
             self.filled[usize::from(priority == Priority::Bulk)].notify_one();
         }
         Ok(())
+    }
+
+    /// Like [`Self::push`], but an urgent message waits for [`Self::flush`].
+    pub(crate) fn queue<T: Encode>(
+        &self,
+        priority: Priority,
+        envelope: &Envelope,
+        message: &T,
+    ) -> Result<(), PushError> {
+        if priority == Priority::Bulk {
+            return self.push(priority, envelope, message);
+        }
+        self.append(priority, envelope, message)?;
+        self.is_unflushed.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Sends the messages of [`Self::queue`]. If they are short and the connection is idle, the caller's thread writes
+    /// them. Otherwise the writer's task is woken.
+    #[inline]
+    pub(crate) fn flush(&self) {
+        if self.is_unflushed.load(Ordering::Relaxed)
+            && self.is_unflushed.swap(false, Ordering::AcqRel)
+            && !self.write_directly()
+        {
+            self.filled[0].notify_one();
+        }
+    }
+
+    /// Returns whether all urgent messages have reached the kernel.
+    fn write_directly(&self) -> bool {
+        let mut idle = self.lock_idle();
+        let Some(writer) = &*idle else { return false };
+        let mut queue = self.lock();
+        let [control, live, _] = &queue.chunks;
+        if control.iter().chain(live).map(|chunk| chunk.payload.len()).sum::<usize>() > DIRECT_BYTES_MAX {
+            return false;
+        }
+        for priority in [Priority::Control, Priority::Live] {
+            while let Some(chunk) = queue.chunks[priority as usize].pop_front() {
+                self.counters.stream_bytes_sent.add(writer.add_frame(&chunk));
+                self.counters.frames_sent.add(1);
+                queue.release(chunk);
+            }
+        }
+        drop(queue);
+        // The task finishes a partial write, and nothing may overtake that.
+        idle.take_if(|writer| !writer.try_write()).is_none()
+    }
+
+    /// Lets [`Self::flush`] use `writer`, whose task has written all that it has taken.
+    pub(in crate::net) fn lend(&self, writer: Option<Arc<dyn DirectWriter>>) -> Option<Lent<'_>> {
+        *self.lock_idle() = Some(writer?);
+        Some(Lent(self))
+    }
+
+    /// Returns whether `priority` was empty.
+    fn append<T: Encode>(&self, priority: Priority, envelope: &Envelope, message: &T) -> Result<bool, PushError> {
+        let mut queue = self.lock();
+        let was_empty = queue.chunks[priority as usize].is_empty();
+        if let Err(error) = queue.append(priority, envelope, message, self.bytes_max) {
+            drop(queue);
+            match error {
+                PushError::Full { .. } => self.counters.messages_refused.add(1),
+                // The limits of requests and effects are meant to rule this out.
+                PushError::Codec(error) => {
+                    error!(peer = %envelope.to.slot, "a message can't be sent, which is a bug: {error}");
+                }
+            }
+            return Err(error);
+        }
+        queue.update_charge();
+        Ok(was_empty)
     }
 
     /// Queues a long message, and starts a thread that encodes and drops it.
@@ -201,12 +273,6 @@ impl Outbox {
         self.lock().all_bytes()
     }
 
-    /// Whether at most one message is waiting.
-    pub(in crate::net) fn is_single(&self) -> bool {
-        let [control, live, _] = &self.lock().chunks;
-        control.iter().chain(live).take(2).map(|chunk| chunk.messages).sum::<u64>() <= 1
-    }
-
     /// Says that the peer was just heard. This wakes a writer that pauses before it reconnects, or whose connection
     /// waits for TCP's backoff. Call it when a peer returns, not for each datagram.
     pub fn hint_reachable(&self) {
@@ -231,6 +297,10 @@ impl Outbox {
     /// Waits for [`Outbox::hint_reachable`].
     pub(in crate::net) async fn reachable(&self) {
         self.reachable.notified().await;
+    }
+
+    fn lock_idle(&self) -> MutexGuard<'_, Option<Arc<dyn DirectWriter>>> {
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {

@@ -13,12 +13,12 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use jumpgate_types::base::{Rng, Slot};
 use jumpgate_types::codec::NameHash;
 use thiserror::Error;
-use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::chunk::Chunk;
+use super::direct::DirectWriter;
 use super::end::End;
 use super::outbox::{Outbox, Priorities};
 use crate::net::Counters;
@@ -106,6 +106,16 @@ pub(in crate::net) trait FrameWriter: Send {
         chunks: &VecDeque<Chunk>,
         count: usize,
     ) -> impl Future<Output = io::Result<u64>> + Send;
+
+    /// The connection for [direct writes](super::direct), if the transport has them.
+    fn direct(&self) -> Option<Arc<dyn DirectWriter>> {
+        None
+    }
+
+    /// Writes what direct writes have left over.
+    fn write_rest(&mut self) -> impl Future<Output = io::Result<()>> + Send {
+        async { Ok(()) }
+    }
 
     /// Ends the stream. Returns once all written data will arrive, even if the connection is dropped. If the priorities
     /// have separate writers, the bulk one finishes first.
@@ -279,6 +289,7 @@ impl Link {
         let mut reasons: FuturesUnordered<BoxFuture<'_, Disconnect>> = FuturesUnordered::new();
         reasons.push(Box::pin(stopping));
         reasons.push(Box::pin(renewed));
+        let mut reason = None;
         loop {
             // A writer that is never idle doesn't reach the `select!` below, so check here too.
             if is_outdated() {
@@ -290,16 +301,18 @@ impl Link {
                 self.write_batch(writer, &mut batch).await?;
                 continue;
             }
-            tokio::select! {
-                // The outbox is polled first, so that messages from before the shutdown are still written.
-                biased;
-                // The task that pushed has woken this one directly, before other tasks that are about to push too.
-                // Yielding to those tasks combines their messages in one frame and one wake-up of the peer. But a yield
-                // also wakes another thread of the runtime, which finds nothing to do. So if several messages are
-                // already waiting, they are written at once.
-                () = self.outbox.filled(priorities) => if self.outbox.is_single() { yield_now().await },
-                Some(reason) = reasons.next() => return Ok(reason),
+            // Only now, so that messages from before the shutdown are still written.
+            if let Some(reason) = reason {
+                return Ok(reason);
             }
+            let lent = self.outbox.lend(writer.direct());
+            tokio::select! {
+                biased;
+                () = self.outbox.filled(priorities) => {}
+                Some(first) = reasons.next() => reason = Some(first),
+            }
+            drop(lent);
+            writer.write_rest().await?;
         }
     }
 

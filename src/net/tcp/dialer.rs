@@ -1,27 +1,24 @@
-//! Connects over TCP and writes frames.
+//! Connects to a peer over TCP, and watches the connection.
 
-use std::collections::VecDeque;
-use std::io::{self, IoSlice};
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_gateway::tcp_state::TcpState;
 use jumpgate_types::codec::handshake::Session;
-use jumpgate_types::codec::{CODE_BYTES, CodecError, HeaderWriter, Keyring, NameHash, StreamKey, frame};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use jumpgate_types::codec::{Keyring, StreamKey};
+use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::tcp::OwnedReadHalf;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::proof::{self, Secrets};
 use super::tune;
+use super::writer::Writer;
 use crate::net::addresses::Dials;
-use crate::net::stream::{self, Carrier, Chunk, DialError, Dialed, FrameWriter, LINGER, Link, Outbox};
-
-/// Shorter frames are joined before they are written. The kernel takes one piece faster than several.
-const JOINED_BYTES_MAX: usize = 16 << 10;
+use crate::net::stream::{self, Carrier, DialError, Dialed, LINGER, Link, Outbox};
 
 /// Writes to one peer over TCP until `shutdown` is cancelled, then writes what is left. With `secrets`, both ends
 /// prove that they hold one.
@@ -66,12 +63,12 @@ impl Dialer {
         let mut stream = not_to_itself(TcpStream::connect(address).await?)?;
         tune(&stream)?;
         let session = proof::dial(&mut stream, &self.secrets, link.name, link.me, link.slot).await;
-        Ok(dialed(stream, session.map_err(DialError::Unproven)?, &self.secrets, Arc::clone(&link.outbox)))
+        Ok(dialed(stream, session.map_err(DialError::Unproven)?, &self.secrets, link))
     }
 }
 
 /// Wraps an open connection, with its session for signing frames.
-fn dialed(stream: TcpStream, session: Option<Session>, secrets: &Secrets, outbox: Arc<Outbox>) -> Dialed<Writer> {
+fn dialed(stream: TcpStream, session: Option<Session>, secrets: &Secrets, link: &Link) -> Dialed<Writer> {
     let proven_by = session.as_ref().map(Session::proven_by);
     let (from_peer, to_peer) = stream.into_split();
     let removable = secrets.clone();
@@ -87,9 +84,9 @@ fn dialed(stream: TcpStream, session: Option<Session>, secrets: &Secrets, outbox
     let is_outdated =
         move || asked.has_changed().unwrap_or(false) && !is_current(proven_by, &asked.borrow_and_update());
     Dialed {
-        writer: Writer { to_peer, headers: HeaderWriter::default(), session, joined: Vec::new() },
+        writer: Writer::new(to_peer, link.name, session),
         bulk: None,
-        ends: vec![Box::pin(watch(from_peer, outbox)), Box::pin(secret_removed)],
+        ends: vec![Box::pin(watch(from_peer, Arc::clone(&link.outbox))), Box::pin(secret_removed)],
         renewal: Box::pin(renewal),
         is_outdated: Box::new(is_outdated),
     }
@@ -116,60 +113,6 @@ async fn watch(mut from_peer: OwnedReadHalf, outbox: Arc<Outbox>) -> io::Error {
     }
 }
 
-/// The writing half of a connection.
-struct Writer {
-    to_peer: OwnedWriteHalf,
-    headers: HeaderWriter,
-    session: Option<Session>,
-    /// Short frames on their way to the kernel.
-    joined: Vec<u8>,
-}
-
-impl FrameWriter for Writer {
-    async fn write_frames(&mut self, name: NameHash, chunks: &VecDeque<Chunk>, count: usize) -> io::Result<u64> {
-        let mut seals = Vec::with_capacity(count);
-        for chunk in chunks.iter().take(count) {
-            seals.push(self.seal(name, chunk).map_err(io::Error::other)?);
-        }
-        // Most payloads are one piece.
-        let mut parts = Vec::with_capacity(3 * count);
-        for ((header, code), chunk) in seals.iter().zip(chunks) {
-            parts.push(IoSlice::new(header));
-            parts.extend(chunk.payload.pieces().map(IoSlice::new));
-            parts.extend(code.as_ref().map(|code| IoSlice::new(code)));
-        }
-        let length: usize = parts.iter().map(|part| part.len()).sum();
-        if length > JOINED_BYTES_MAX {
-            return write_all(&mut self.to_peer, &mut parts).await;
-        }
-        self.joined.clear();
-        parts.iter().for_each(|part| self.joined.extend_from_slice(part));
-        self.to_peer.write_all(&self.joined).await?;
-        Ok(length as u64)
-    }
-
-    /// The system sends buffered data even after the socket is dropped.
-    async fn finish(&mut self) {
-        let _ = self.to_peer.shutdown().await;
-    }
-}
-
-impl Writer {
-    /// The header of a chunk, and its authentication code if the connection has a session.
-    fn seal(&mut self, name: NameHash, chunk: &Chunk) -> Result<Seal, CodecError> {
-        let Chunk { envelope, payload, .. } = chunk;
-        match &mut self.session {
-            Some(session) => {
-                let (header, code) = self.headers.seal_with(session, envelope, name, payload)?;
-                Ok((header, Some(code)))
-            }
-            None => Ok((self.headers.seal(envelope, name, payload)?, None)),
-        }
-    }
-}
-
-type Seal = ([u8; frame::HEADER_BYTES], Option<[u8; CODE_BYTES]>);
-
 /// Whether the connection's secret is still valid.
 fn is_valid(proven_by: Option<StreamKey>, keyring: &Keyring) -> bool {
     proven_by.map_or(keyring.is_empty(), |secret| keyring.holds(&secret))
@@ -178,22 +121,6 @@ fn is_valid(proven_by: Option<StreamKey>, keyring: &Keyring) -> bool {
 /// Whether the connection's secret is still the one used for signing. Otherwise the connection should be replaced.
 fn is_current(proven_by: Option<StreamKey>, keyring: &Keyring) -> bool {
     proven_by.map_or(keyring.is_empty(), |secret| keyring.signs_with(&secret))
-}
-
-/// Writes all `parts` in as few calls as possible. Returns the number of bytes.
-async fn write_all(to_peer: &mut OwnedWriteHalf, mut parts: &mut [IoSlice<'_>]) -> io::Result<u64> {
-    let mut total = 0;
-    // Skips empty parts. Then a call that writes nothing means that the connection is broken.
-    IoSlice::advance_slices(&mut parts, 0);
-    while !parts.is_empty() {
-        let written = to_peer.write_vectored(parts).await?;
-        if written == 0 {
-            return Err(io::ErrorKind::WriteZero.into());
-        }
-        total += written as u64;
-        IoSlice::advance_slices(&mut parts, written);
-    }
-    Ok(total)
 }
 
 /// Refuses a connection with itself. If no process listens on a local port, the dialing socket may by chance get that

@@ -150,8 +150,9 @@ async fn read_connection<S: FrameSink>(
     let decoder = session
         .map_or_else(|| FrameDecoder::new(listener.name), |session| FrameDecoder::with_session(listener.name, session));
     tokio::select! {
-        end = drive_reader(stream, decoder, is_proven, sink, counters, options) => end,
+        biased;
         Some(()) = over.next() => End::SecretRemoved,
+        end = drive_reader(stream, decoder, is_proven, sink, counters, options) => end,
     }
 }
 

@@ -16,6 +16,7 @@
 mod dialer;
 mod listener;
 mod proof;
+mod writer;
 
 #[cfg(test)]
 mod tests;

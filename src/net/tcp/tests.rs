@@ -312,3 +312,54 @@ async fn where_unauthenticated_connections_have_taken_all_places_the_oldest_give
     drop(unauthenticated);
     receiver.stop().await;
 }
+
+/// A sender whose task is idle, so that a flush writes by itself.
+async fn idle_pair() -> (Sender, Receiver) {
+    let mut receiver = Receiver::with_secrets(OLD);
+    let sender = Sender::with_secrets(receiver.address, Slot(1), OLD);
+    sender.push(1, 0);
+    receiver.numbers().await;
+    (sender, receiver)
+}
+
+#[tokio::test]
+async fn a_flush_writes_queued_messages_as_one_frame_without_the_writers_task() {
+    let (sender, mut receiver) = idle_pair().await;
+    for number in [1_u64, 2] {
+        sender.outbox.queue(Priority::Live, &envelope(1), &number).expect("there is room");
+    }
+    assert!(sender.outbox.bytes() > 0);
+    sender.outbox.flush();
+    assert_eq!((sender.outbox.bytes(), sender.counters.frames_sent.value()), (0, 2));
+    assert_eq!(receiver.numbers().await.1, [1, 2]);
+    sender.outbox.queue(Priority::Live, &envelope(1), &3_u64).expect("there is room");
+    sender.stop().await;
+    assert_eq!(receiver.numbers().await.1, [3], "a shutdown writes what was never flushed");
+    receiver.stop().await;
+}
+
+#[tokio::test]
+async fn nothing_overtakes_a_direct_write_that_the_socket_has_taken_in_part() {
+    let (sender, mut receiver) = idle_pair().await;
+    for round in 0..3 {
+        // No task runs during this loop, so nothing is read, and the socket fills up.
+        let mut count = 0_u64;
+        while sender.outbox.bytes() < 100_000 {
+            sender.outbox.queue(Priority::Live, &envelope(1), &(count, vec![round; 5000])).expect("there is room");
+            sender.outbox.flush();
+            count += 1;
+        }
+        assert!(count > 21, "no message was written directly");
+        let mut expected = 0..count;
+        while !expected.is_empty() {
+            let frame = in_time(receiver.frames.recv()).await.expect("the listener runs");
+            for message in frame::messages(&frame.payload) {
+                let message = codec::decode::<(u64, Vec<u8>)>(message.expect("it is whole")).expect("it is valid");
+                assert_eq!(Some(message), expected.next().map(|number| (number, vec![round; 5000])));
+            }
+        }
+    }
+    assert_eq!(sender.counters.connections_dialed.value(), 1);
+    sender.stop().await;
+    receiver.stop().await;
+}

@@ -8,6 +8,7 @@ use jumpgate_types::base::{NodeId, ShardId, Slot};
 use jumpgate_types::codec::{CodecError, Frame, frame};
 
 use super::Engine;
+use super::outputs::Writes;
 use super::shard::hand_over;
 use crate::runtime::control_input::ControlInput;
 
@@ -39,6 +40,7 @@ impl Engine {
             }
         }
         SORTED.set(for_shards);
+        self.transport.flush();
     }
 
     /// A connection to or from the node in `slot` has broken.
@@ -52,7 +54,7 @@ impl Engine {
     fn hand_over_all(&self, shard: ShardId, from: NodeId, messages: &mut Vec<PeerMessage>) {
         let mut messages = messages.drain(..);
         while messages.len() > 0 {
-            self.with_shard(shard, |state, now| {
+            self.with_shard_and(Writes::Send, shard, |state, now| {
                 if messages.len() > 1 {
                     state.shard.prefetch_messages(messages.as_slice());
                 }

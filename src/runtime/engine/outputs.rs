@@ -1,8 +1,10 @@
 //! Runs a call under a shard's lock, and passes on what the shard puts out.
 
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
 use std::task::Waker;
 
+use arc_swap::Guard;
 use jumpgate_core::node::message::{AnswerMessage, NodeMessage, PeerMessage};
 use jumpgate_core::node::{Destination, ShardOutput, Turn, View};
 use jumpgate_gateway::pool::Charge;
@@ -12,24 +14,43 @@ use jumpgate_types::codec::Envelope;
 use smallvec::SmallVec;
 
 use super::Engine;
-use super::shard::{ShardState, hand_over};
+use super::shard::{LockedShard, ShardState, hand_over};
 use crate::runtime::control_input::ControlInput;
 use crate::runtime::garbage;
 
-/// What happens to a shard's new writes before its lock is released.
-#[derive(Clone, Copy)]
-enum Writes {
+/// What happens to a shard's new writes, and to its messages for other nodes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Writes {
+    /// The writes are queued for their copies before the lock is released. The caller flushes the links.
     Send,
-    /// The shard's task sends the writes later, so that several clients' writes to one partition share a Prepare, an
-    /// ack and a commit.
+    /// The shards' loop does both later, so that several clients' writes to one partition share a Prepare, an ack and a
+    /// commit.
     Gather,
+}
+
+/// A shard whose lock is held, and that has the newest view and lease.
+struct Hold<'a> {
+    locked: &'a LockedShard,
+    state: MutexGuard<'a, ShardState>,
+    now: Instant,
+    view: Guard<Arc<View>>,
+    /// Whether the journal had changes to take when the hold began.
+    had_changes: bool,
 }
 
 /// What remains to be done after the shard's lock is released.
 #[derive(Default)]
 struct Deferred {
     /// Tasks whose answers have come.
-    wakers: SmallVec<[Waker; 4]>,
+    wakers: SmallVec<[Waker; 2]>,
+    /// Whether messages wait for a flush of the links.
+    has_queued: bool,
+    /// Most calls have none of this.
+    further: Option<Box<Further>>,
+}
+
+#[derive(Default)]
+struct Further {
     every_shard: Vec<NodeMessage>,
     /// For other shards of this node.
     messages: Vec<PeerMessage>,
@@ -38,12 +59,15 @@ struct Deferred {
 }
 
 impl Engine {
-    /// Runs `act` on a shard under its lock, then passes on its outputs, also to other shards.
+    /// Runs `act` on a shard under its lock, then passes on its outputs, also to other shards and nodes.
     pub(super) fn with_shard<T>(&self, shard: ShardId, act: impl FnOnce(&mut ShardState, Instant) -> T) -> T {
-        self.with_shard_and(Writes::Send, shard, act)
+        let result = self.with_shard_and(Writes::Send, shard, act);
+        self.transport.flush();
+        result
     }
 
-    /// Like [`Self::with_shard`], but leaves new writes for the shard's task to send in a batch.
+    /// Like [`Self::with_shard`], but leaves what goes to other nodes to the shards' loop.
+    #[inline]
     pub(super) fn with_shard_for_client<T>(
         &self,
         shard: ShardId,
@@ -52,48 +76,32 @@ impl Engine {
         self.with_shard_and(Writes::Gather, shard, act)
     }
 
-    fn with_shard_and<T>(&self, writes: Writes, shard: ShardId, act: impl FnOnce(&mut ShardState, Instant) -> T) -> T {
-        let (result, deferred) = self.act_on(shard, writes, act);
-        if !deferred.is_empty() {
-            self.carry_out(deferred);
-        }
+    #[inline]
+    pub(super) fn with_shard_and<T>(
+        &self,
+        writes: Writes,
+        shard: ShardId,
+        act: impl FnOnce(&mut ShardState, Instant) -> T,
+    ) -> T {
+        let mut hold = self.hold(shard);
+        let result = act(&mut hold.state, hold.now);
+        self.finish(hold, writes);
         result
     }
 
-    /// Does the work that was deferred until a shard's lock was released, and the work that this causes in other
-    /// shards.
-    fn carry_out(&self, mut deferred: Deferred) {
-        while !deferred.is_empty() {
-            let now_due = std::mem::take(&mut deferred);
-            now_due.wakers.into_iter().for_each(Waker::wake);
-            now_due.turns.into_iter().for_each(|turn| self.turns.submit(turn));
-            if !now_due.proposals.is_empty() {
-                self.tell_control(ControlInput::Proposals(now_due.proposals));
-            }
-            let me = self.view.load().me;
-            for message in now_due.every_shard {
-                for other in (0..self.shards.len()).map(|other| ShardId(other as u16)) {
-                    let message = message.clone();
-                    let (_, more) = self
-                        .act_on(other, Writes::Send, |state, now| state.shard.handle_node_message(now, me, message));
-                    deferred.add(more);
-                }
-            }
-            for message in now_due.messages {
-                let Destination::Shard(to) = Destination::of(&message, self.options.shards) else { continue };
-                let (_, more) =
-                    self.act_on(to, Writes::Send, |state, now| hand_over(&mut state.shard, now, me, message));
-                deferred.add(more);
-            }
-        }
+    /// For the shards' loop: runs a shard's due timers, and queues what it has gathered. Returns its next deadline.
+    pub(super) fn visit(&self, shard: ShardId) -> Instant {
+        let (mut hold, mut deferred) = (self.hold(shard), Deferred::default());
+        hold.state.handle_timeout(hold.now);
+        self.carry(&mut hold, Writes::Send, &mut deferred);
+        let wake_at = hold.state.next_wake();
+        hold.state.wake_at = wake_at;
+        self.release(hold, false);
+        self.carry_out(&mut deferred);
+        wake_at
     }
 
-    fn act_on<T>(
-        &self,
-        shard: ShardId,
-        writes: Writes,
-        act: impl FnOnce(&mut ShardState, Instant) -> T,
-    ) -> (T, Deferred) {
+    fn hold(&self, shard: ShardId) -> Hold<'_> {
         let locked = &self.shards[shard.index()];
         let mut state = locked.lock();
         let now = self.now();
@@ -106,82 +114,133 @@ impl Engine {
         let had_changes = state.shard.has_changes();
         state.shard.handle_neighbours(locked.others_bytes.load(Ordering::Relaxed));
         state.shard.catch_up_with(now, &view, lease_until);
-        let result = act(&mut state, now);
-        let deferred = self.carry(&mut state, writes, &view);
-        let (has_gathered, has_changes) = (state.shard.has_gathered(), state.shard.has_changes());
-        // Decided under the lock. Otherwise the timer could go to sleep with an outdated deadline.
-        let is_earlier = state.next_wake() < state.wake_at;
-        if is_earlier {
-            state.wake_at = state.next_wake();
+        Hold { locked, state, now, view, had_changes }
+    }
+
+    /// Passes on a shard's outputs, and releases its lock.
+    fn finish(&self, hold: Hold<'_>, writes: Writes) {
+        let (locked, mut deferred) = (hold.locked, Deferred::default());
+        self.end_hold(hold, writes, &mut deferred);
+        self.carry_out(&mut deferred);
+        if deferred.has_queued && writes == Writes::Gather {
+            locked.call_loop();
         }
+    }
+
+    #[inline]
+    fn end_hold(&self, mut hold: Hold<'_>, writes: Writes, deferred: &mut Deferred) {
+        self.carry(&mut hold, writes, deferred);
+        // Decided under the lock. Otherwise the loop could go to sleep with an outdated deadline.
+        let calls_loop = hold.state.shard.has_gathered() || hold.state.next_wake() < hold.state.wake_at;
+        self.release(hold, calls_loop);
+    }
+
+    #[inline]
+    fn release(&self, Hold { locked, state, had_changes, .. }: Hold<'_>, calls_loop: bool) {
+        let has_changes = state.shard.has_changes();
         locked.memory_bytes.store(state.shard.memory_bytes(), Ordering::Relaxed);
         drop(state);
-        if is_earlier {
-            locked.wake.notify_one();
-        }
-        if has_gathered {
-            locked.has_gathered.notify_one();
+        if calls_loop {
+            locked.call_loop();
         }
         if has_changes && !had_changes {
             self.journal.wake();
         }
-        (result, deferred)
+    }
+
+    /// Does the work that was deferred until a shard's lock was released, and the work that this causes in other
+    /// shards.
+    #[inline]
+    fn carry_out(&self, deferred: &mut Deferred) {
+        loop {
+            if !deferred.wakers.is_empty() {
+                deferred.wakers.drain(..).for_each(Waker::wake);
+            }
+            let Some(further) = deferred.further.take() else { return };
+            self.carry_further(*further, deferred);
+        }
+    }
+
+    fn carry_further(&self, further: Further, deferred: &mut Deferred) {
+        further.turns.into_iter().for_each(|turn| self.turns.submit(turn));
+        if !further.proposals.is_empty() {
+            self.tell_control(ControlInput::Proposals(further.proposals));
+        }
+        for message in further.every_shard {
+            for other in (0..self.options.shards).map(ShardId) {
+                let mut hold = self.hold(other);
+                hold.state.shard.handle_node_message(hold.now, hold.view.me, message.clone());
+                self.end_hold(hold, Writes::Send, deferred);
+            }
+        }
+        for message in further.messages {
+            let Destination::Shard(to) = Destination::of(&message, self.options.shards) else { continue };
+            let mut hold = self.hold(to);
+            hand_over(&mut hold.state.shard, hold.now, hold.view.me, message);
+            self.end_hold(hold, Writes::Send, deferred);
+        }
     }
 
     /// Passes on a shard's outputs. Messages to peers are queued under the shard's lock, to keep their order.
-    fn carry(&self, state: &mut ShardState, writes: Writes, view: &View) -> Deferred {
-        let mut deferred = Deferred::default();
+    #[inline]
+    fn carry(&self, hold: &mut Hold<'_>, writes: Writes, deferred: &mut Deferred) {
         while let Some(output) = match writes {
-            Writes::Send => state.shard.poll_output(),
-            Writes::Gather => state.shard.poll_output_and_gather(),
+            Writes::Send => hold.state.shard.poll_output(),
+            Writes::Gather => hold.state.shard.poll_output_and_gather(),
         } {
-            match output {
-                ShardOutput::Peer { to, mut message, until } => {
-                    let charged = self.charge_answer(state, to, &mut message);
-                    let envelope = Envelope { cluster: view.cluster, generation: view.generation, from: view.me, to };
-                    if !self.send(&envelope, &message) {
-                        state.unsent.extend(charged.map(|(id, charge)| ((to, id), (charge, until))));
-                        state.shard.handle_unsent(to, message, until);
-                    }
-                }
-                ShardOutput::Reply { request, result } => {
-                    deferred.wakers.extend(state.answer(request, result, &self.pool))
-                }
-                ShardOutput::Extended(request) => state.extend(request),
-                ShardOutput::EveryShard(message) => deferred.every_shard.push(message),
-                ShardOutput::OtherShard(message) => deferred.messages.push(message),
-                ShardOutput::Event { event, cursor } => {
-                    self.feed.send(FeedItem { event, cursor });
-                }
-                ShardOutput::FeedCut => {
-                    self.feed_live.send_replace(false);
-                    self.feed.interrupt();
-                }
-                ShardOutput::FeedPart { request, result } => {
-                    if let Some(resuming) = state.resuming.remove(&request) {
-                        let _ = resuming.send(result);
-                    }
-                }
-                ShardOutput::Census { request, census } => {
-                    if let Some(counting) = state.counting.remove(&request) {
-                        let _ = counting.send(census);
-                    }
-                }
-                ShardOutput::FeedLive => {
-                    self.feed_live.send_replace(true);
-                }
-                ShardOutput::Propose(change) => {
-                    self.in_sync_changes.fetch_add(1, Ordering::Relaxed);
-                    deferred.proposals.push(change);
-                }
-                ShardOutput::Delivery(delivery) => self.deliveries.send(delivery),
-                ShardOutput::Published(primary, publication) => self.deliveries.send_from(primary, publication),
-                ShardOutput::Turn(turn) => deferred.turns.push(turn),
-                ShardOutput::Notice(event) => self.handle_event(&event),
-                ShardOutput::Garbage(garbage) => garbage::free(garbage),
-            }
+            self.carry_one(&mut hold.state, output, &hold.view, deferred);
         }
-        deferred
+    }
+
+    fn carry_one(&self, state: &mut ShardState, output: ShardOutput, view: &View, deferred: &mut Deferred) {
+        match output {
+            ShardOutput::Peer { to, mut message, until } => {
+                let charged = self.charge_answer(state, to, &mut message);
+                let envelope = Envelope { cluster: view.cluster, generation: view.generation, from: view.me, to };
+                deferred.has_queued = true;
+                if !self.count_dropped(self.transport.queue(&envelope, &message)) {
+                    state.unsent.extend(charged.map(|(id, charge)| ((to, id), (charge, until))));
+                    state.shard.handle_unsent(to, message, until);
+                }
+            }
+            ShardOutput::Reply { request, result } => {
+                if let Some(waker) = state.answer(request, result, &self.pool) {
+                    deferred.wakers.push(waker);
+                }
+            }
+            ShardOutput::Extended(request) => state.extend(request),
+            ShardOutput::EveryShard(message) => deferred.further().every_shard.push(message),
+            ShardOutput::OtherShard(message) => deferred.further().messages.push(message),
+            ShardOutput::Event { event, cursor } => {
+                self.feed.send(FeedItem { event, cursor });
+            }
+            ShardOutput::FeedCut => {
+                self.feed_live.send_replace(false);
+                self.feed.interrupt();
+            }
+            ShardOutput::FeedPart { request, result } => {
+                if let Some(resuming) = state.resuming.remove(&request) {
+                    let _ = resuming.send(result);
+                }
+            }
+            ShardOutput::Census { request, census } => {
+                if let Some(counting) = state.counting.remove(&request) {
+                    let _ = counting.send(census);
+                }
+            }
+            ShardOutput::FeedLive => {
+                self.feed_live.send_replace(true);
+            }
+            ShardOutput::Propose(change) => {
+                self.in_sync_changes.fetch_add(1, Ordering::Relaxed);
+                deferred.further().proposals.push(change);
+            }
+            ShardOutput::Delivery(delivery) => self.deliveries.send(delivery),
+            ShardOutput::Published(primary, publication) => self.deliveries.send_from(primary, publication),
+            ShardOutput::Turn(turn) => deferred.further().turns.push(turn),
+            ShardOutput::Notice(event) => self.handle_event(&event),
+            ShardOutput::Garbage(garbage) => garbage::free(garbage),
+        }
     }
 
     /// If `message` is a long answer, charges it to the pool. If the pool has no room, the answer becomes an error.
@@ -205,19 +264,7 @@ impl Engine {
 }
 
 impl Deferred {
-    fn is_empty(&self) -> bool {
-        self.wakers.is_empty()
-            && self.every_shard.is_empty()
-            && self.messages.is_empty()
-            && self.proposals.is_empty()
-            && self.turns.is_empty()
-    }
-
-    fn add(&mut self, more: Self) {
-        self.wakers.extend(more.wakers);
-        self.every_shard.extend(more.every_shard);
-        self.messages.extend(more.messages);
-        self.proposals.extend(more.proposals);
-        self.turns.extend(more.turns);
+    fn further(&mut self) -> &mut Further {
+        self.further.get_or_insert_default()
     }
 }

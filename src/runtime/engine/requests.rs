@@ -60,12 +60,11 @@ impl Engine {
 #[deny(clippy::missing_trait_methods, reason = "the defaults are for users' cores, and are wrong for a real node")]
 impl Core for Engine {
     fn submit(&self, request: Request) -> Answer {
-        let shard = self.shard_of(&request);
-        let mut answer = None;
-        self.with_shard_for_client(shard, |state, now| {
-            state.submit(now, Path::Configured, [request].into_iter(), |given| answer = Some(given));
-        });
-        answer.expect("the request was handed to its shard")
+        self.submit_by(Path::Configured, request)
+    }
+
+    fn submit_one_direct(&self, request: Request) -> Answer {
+        self.submit_by(Path::Direct, request)
     }
 
     fn submit_batch(&self, requests: Vec<Request>) -> Vec<Answer> {
@@ -76,11 +75,11 @@ impl Core for Engine {
         self.submit_all(Path::Direct, requests)
     }
 
+    fn read_one_at_once(&self, key: &Key) -> Option<Option<Value>> {
+        self.with_shard_for_client(self.shard_of_key(key), |state, now| state.shard.read_at_once(now, key))
+    }
+
     fn read_at_once(&self, keys: &[&Key]) -> Vec<Option<Option<Value>>> {
-        if let [key] = keys {
-            let shard = self.shard_of_key(key);
-            return vec![self.with_shard_for_client(shard, |state, now| state.shard.read_at_once(now, key))];
-        }
         let shards: Vec<ShardId> = keys.iter().map(|key| self.shard_of_key(key)).collect();
         let mut found = vec![None; keys.len()];
         for shard in (0..self.options.shards).map(ShardId).filter(|shard| shards.contains(shard)) {
@@ -324,6 +323,11 @@ impl Core for Engine {
 }
 
 impl Engine {
+    #[inline]
+    fn submit_by(&self, path: Path, request: Request) -> Answer {
+        self.with_shard_for_client(self.shard_of(&request), |state, now| state.submit_one(now, path, request))
+    }
+
     /// Submits requests, and locks each shard once.
     fn submit_all(&self, path: Path, requests: Vec<Request>) -> Vec<Answer> {
         if self.shards.len() == 1 {
@@ -367,6 +371,9 @@ impl Engine {
 
     /// The shard that handles `request`.
     fn shard_of(&self, request: &Request) -> ShardId {
+        if self.shards.len() == 1 {
+            return ShardId(0);
+        }
         Destination::of_request(request, &self.view.load(), self.options.shards)
     }
 }

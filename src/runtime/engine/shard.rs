@@ -1,11 +1,12 @@
 //! One shard behind its lock, and the callers that wait for its answers.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::task::Waker;
 use std::time::Duration;
 
+use futures_util::task::AtomicWaker;
 use jumpgate_core::node::message::PeerMessage;
 use jumpgate_core::node::{Load, Path, ShardCore, Submitted};
 use jumpgate_gateway::pool::{Charge, Pool};
@@ -13,8 +14,8 @@ use jumpgate_gateway::service::{Answer, Completion, LongAnswer};
 use jumpgate_types::api::{ClusterCensus, Error, FeedPart, Request, Response};
 use jumpgate_types::base::{Instant, NodeId, Options, RequestId, ShardId};
 use rustc_hash::FxHashMap;
-use smallvec::SmallVec;
-use tokio::sync::{Notify, oneshot};
+use smallvec::{SmallVec, smallvec};
+use tokio::sync::oneshot;
 
 /// A shard's timers that are due within one tick are handled together. Under load each write sets one, and separate
 /// wake-ups would cost more than the timers. The shortest is 5 ms, until a commit is announced.
@@ -24,10 +25,9 @@ const POISONED: &str = "a thread panicked while it held this shard: its state is
 /// One shard behind its lock, with the signals and figures that other threads use without the lock.
 pub(super) struct LockedShard {
     core: Mutex<ShardState>,
-    /// Wakes the shard's timer: for a view, a lease, or an earlier deadline.
-    pub(super) wake: Notify,
-    /// Wakes the shard's task to send gathered writes.
-    pub(super) has_gathered: Notify,
+    /// Whether the shard's loop has work: a view, a lease, an earlier deadline, or something to send.
+    is_called: AtomicBool,
+    loop_waker: AtomicWaker,
     /// When its lock was last acquired, in nanoseconds of the clock.
     pub(super) progress_at: AtomicU64,
     /// The shard's memory use when its lock was last released.
@@ -68,13 +68,26 @@ impl LockedShard {
                 wake_at: Instant::FAR,
                 rests_until: Instant::ZERO,
             }),
-            wake: Notify::new(),
-            has_gathered: Notify::new(),
+            is_called: AtomicBool::new(true),
+            loop_waker: AtomicWaker::new(),
             progress_at: AtomicU64::new(now.0),
             memory_bytes: AtomicU64::new(0),
             others_bytes: AtomicU64::new(0),
             load: Mutex::default(),
         }
+    }
+
+    /// Has the shard's loop visit it, after the tasks that are ready now.
+    pub(super) fn call_loop(&self) {
+        if !self.is_called.swap(true, Ordering::AcqRel) {
+            self.loop_waker.wake();
+        }
+    }
+
+    /// Whether the loop was called since it last asked. The next call wakes `waker`.
+    pub(super) fn take_call(&self, waker: &Waker) -> bool {
+        self.loop_waker.register(waker);
+        self.is_called.swap(false, Ordering::AcqRel)
     }
 
     /// Locks the shard. Panics if another thread has panicked under the lock, because the state is invalid then.
@@ -122,6 +135,19 @@ struct Batch {
 }
 
 impl ShardState {
+    /// Submits one request.
+    pub(super) fn submit_one(&mut self, now: Instant, path: Path, request: Request) -> Answer {
+        match self.shard.handle_request_by(now, path, request) {
+            Submitted::Now(result) => Answer::Now(result),
+            Submitted::Later(id) => {
+                let mut completion = Completion::default();
+                let answer = completion.add();
+                self.batches.push_back(Batch { ids: smallvec![id], completion });
+                answer
+            }
+        }
+    }
+
     /// Submits requests, and passes each answer to `give`. Their batch is queued under the same lock, before any reply.
     pub(super) fn submit(
         &mut self,
@@ -179,15 +205,13 @@ impl ShardState {
         Some((place, self.batches[place].ids.binary_search(&request).ok()?))
     }
 
-    /// Runs the timers that are due, and returns the next deadline.
-    pub(super) fn handle_timeout(&mut self, now: Instant) -> Instant {
-        if self.shard.poll_timeout() <= now {
+    /// Runs the timers that are due.
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        if self.next_wake() <= now {
             self.shard.handle_timeout(now);
             self.unsent.retain(|_, (_, until)| now < *until);
             self.rests_until = now + TIMER_TICK;
         }
-        self.wake_at = self.next_wake();
-        self.wake_at
     }
 
     /// The shard's next deadline, but no earlier than `rests_until`.

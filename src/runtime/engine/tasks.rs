@@ -1,9 +1,15 @@
-//! The tasks on the worker threads: one for each shard's timers and writes, and one that reports progress.
+//! The engine's two tasks: the loop for the shards' timers and gathered writes, and one that reports progress.
 
+use std::future::poll_fn;
+use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use jumpgate_types::base::{Instant, ShardId};
 use tokio_util::sync::CancellationToken;
 
@@ -14,6 +20,8 @@ use crate::runtime::sweeps;
 /// How often the worker threads report progress. Each report wakes an idle node. Peers treat 135 ms without a report as
 /// a stall.
 const PROGRESS_EVERY: Duration = Duration::from_millis(40);
+/// The longest sleep of the loop. A shard without a deadline calls it anyway when it gets one.
+const SLEEP_MAX: Duration = Duration::from_secs(3600);
 
 impl Engine {
     /// Reports, until `shutdown`, that worker threads run and that every shard's lock becomes free.
@@ -57,33 +65,48 @@ impl Engine {
 
     /// Runs one shard's timers, and sends the writes that it has gathered, until `shutdown`.
     pub async fn drive_shard(self: Arc<Self>, shard: ShardId, shutdown: CancellationToken) {
-        let locked = &self.shards[shard.index()];
-        let timers = async {
-            loop {
-                self.maybe_end_feed(shard);
-                let (wake_at, now) = self.with_shard(shard, |state, now| (state.handle_timeout(now), now));
-                // Without a deadline, a notification ends the sleep.
-                let pause = wake_at.since(now).min(Duration::from_secs(3600));
-                let _ = tokio::time::timeout(pause, locked.wake.notified()).await;
-            }
-        };
-        // This task is scheduled after the clients whose commands arrived together, so it sends their writes in one
-        // batch.
-        let gathered = async {
-            loop {
-                locked.has_gathered.notified().await;
-                self.with_shard(shard, |_, _| ());
-            }
-        };
-        tokio::select! {
-            biased;
-            () = shutdown.cancelled() => {}
-            () = gathered => {}
-            () = timers => {}
-        }
+        self.drive_shards(shard.0..shard.0 + 1, shutdown).await;
     }
 
-    /// Ends the feed after the last client has left. Runs when the shard's task wakes, at the latest to renew the
+    /// Like [`Self::drive_shard`] for several shards, whose messages then share their writes.
+    ///
+    /// A shard calls this loop when a client leaves something to send. The loop then runs after all clients whose commands
+    /// have arrived together, so it sends their writes in one batch.
+    pub(crate) async fn drive_shards(self: Arc<Self>, shards: Range<u16>, shutdown: CancellationToken) {
+        let mut deadlines = vec![Instant::ZERO; shards.len()];
+        let (mut timer, mut timer_at) = (pin!(tokio::time::sleep(SLEEP_MAX)), Instant::FAR);
+        // Polls the token only after it has woken this task.
+        let mut stopping: FuturesUnordered<_> = std::iter::once(shutdown.cancelled()).collect();
+        poll_fn(|context| {
+            if stopping.poll_next_unpin(context).is_ready() {
+                return Poll::Ready(());
+            }
+            let rung_at = timer.is_elapsed().then(|| self.now());
+            for (shard, deadline) in shards.clone().map(ShardId).zip(&mut deadlines) {
+                let is_due = rung_at.is_some_and(|now| *deadline <= now);
+                if rung_at.is_some() {
+                    self.maybe_end_feed(shard);
+                }
+                if self.shards[shard.index()].take_call(context.waker()) || is_due {
+                    *deadline = self.visit(shard);
+                }
+            }
+            self.transport.flush();
+            // The timer is never moved to a later time, because ringing too early is cheaper.
+            let earliest = deadlines.iter().copied().min().unwrap_or(Instant::FAR);
+            if rung_at.is_some() || earliest < timer_at {
+                timer_at = earliest;
+                timer.as_mut().reset(tokio::time::Instant::now() + earliest.since(self.now()).min(SLEEP_MAX));
+                if timer.as_mut().poll(context).is_ready() {
+                    context.waker().wake_by_ref();
+                }
+            }
+            Poll::Pending
+        })
+        .await;
+    }
+
+    /// Ends the feed after the last client has left. Runs with the loop's timer, at the latest to renew the
     /// subscription with other nodes. So a client that returns within a second may find the feed still active.
     pub(super) fn maybe_end_feed(&self, shard: ShardId) {
         let has_none = || self.viewers.load(Ordering::Acquire) == 0;

@@ -139,7 +139,7 @@ impl Turns {
             let mut state = self.lock();
             (state.free, state.awake) = (state.free + 1, state.awake + 1);
             drop(state);
-            engine.with_shard(shard, |state, now| {
+            engine.with_shard_for_client(shard, |state, now| {
                 // From here on the turn's reply has a charge of its own.
                 executor.memory.shrink_to(0);
                 state.shard.handle_turn_end(now, turn.id, result);
@@ -254,7 +254,7 @@ impl Executor {
 
 /// Whether the shard has given up waiting for `turn`.
 fn is_over(engine: &Engine, turn: &Turn) -> bool {
-    !engine.with_shard(engine.shard_with(turn.id.partition), |state, _| state.shard.has_turn(turn.id))
+    !engine.with_shard_for_client(engine.shard_with(turn.id.partition), |state, _| state.shard.has_turn(turn.id))
 }
 
 /// The memory of a draft.
@@ -310,7 +310,7 @@ impl DraftSource for InTurn<'_> {
         self.spend(if let Query::Keys { .. } | Query::Count(_) = query { WORK_BETWEEN_LOOKS } else { 0 }, 0)?;
         self.clock.note_key();
         let (id, shard) = (self.turn.id, self.engine.shard_with(self.turn.id.partition));
-        self.engine.with_shard(shard, |state, _| state.shard.handle_turn_query(id, query))
+        self.engine.with_shard_for_client(shard, |state, _| state.shard.handle_turn_query(id, query))
     }
 
     fn spend(&mut self, work: usize, bytes: usize) -> Result<(), Halt> {

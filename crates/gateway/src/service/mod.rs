@@ -56,6 +56,16 @@ pub trait Core: Send + Sync + 'static {
         self.submit_batch(requests)
     }
 
+    /// [`Core::submit_direct`] for one request.
+    fn submit_one_direct(&self, request: Request) -> Answer {
+        self.submit_direct(vec![request]).pop().unwrap_or_else(|| Answer::Now(Err(stopped())))
+    }
+
+    /// [`Core::read_at_once`] for one key.
+    fn read_one_at_once(&self, key: &Key) -> Option<Option<Value>> {
+        self.read_at_once(&[key]).pop().flatten()
+    }
+
     /// The values that this node can read at once, as for linearizable reads. `None` for a key that needs a request.
     fn read_at_once(&self, keys: &[&Key]) -> Vec<Option<Option<Value>>> {
         vec![None; keys.len()]
