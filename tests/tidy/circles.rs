@@ -19,7 +19,8 @@ pub(crate) const KNOWN_CIRCLES: &[KnownCircle] = &[
         "a peer's state includes its comparison, which reads the state of the peer's stream"),
     ("crates/gateway/src/redis", "connection execution inspection pubsub sentinel",
         "the executor owns the other parts' state, and they use its time slices and the connections' listener"),
-    ("crates/gateway/src/redis/execution", "blocking executor functions gateway_execution local_draft pipeline scripts settlements",
+    ("crates/gateway/src/redis/execution", "blocking executor functions gateway_execution local_draft pipeline scripts settlements \
+        single_lane",
         "`Executor` has a field from most of these files, and each of them executes through it"),
     ("crates/gateway/src/redis/pubsub", "dispatcher hub subscriber trackers",
         "the hub starts its dispatcher and owns the trackers, and both call the hub"),

@@ -346,11 +346,15 @@ impl Charge {
 
     /// Forces the size without asking the pool: for memory that was freed, or that is already allocated. Other charges
     /// then get less.
+    #[inline]
     pub fn set(&mut self, bytes: usize) {
+        if bytes == self.bytes {
+            return;
+        }
         for used in [&self.pool.used, &self.pool.used_for[self.purpose as usize]] {
             if bytes > self.bytes {
                 used.fetch_add(bytes - self.bytes, Ordering::Relaxed);
-            } else if bytes < self.bytes {
+            } else {
                 used.fetch_sub(self.bytes - bytes, Ordering::Relaxed);
             }
         }

@@ -9,6 +9,9 @@
 //!            └──────┴─ unknown outcome, or a transient error
 //! ```
 //!
+//! A lane keeps its steps in the [`Run`] that it sends, and a connection reuses its lane. So a first attempt copies and
+//! allocates nothing, and needs no other code than a repeat.
+//!
 //! A repeat has the idempotency key of the first attempt. The primary stores a run's replies with its changes, so
 //! whichever copy is primary by then answers the repeat with the stored replies.
 //!
@@ -39,6 +42,7 @@ use jumpgate_types::api::{
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{ClusterId, Generation, Instant, PartitionId, limits};
 use jumpgate_types::redis::{Access, Attempt, Call, ErrorCode, Failure, Protocol, Reply, Run, RunReplies, Step};
+use smallvec::SmallVec;
 
 pub(crate) use self::numbering::patient_gateway;
 pub use self::numbering::{Numbering, OpenRuns, is_patient};
@@ -70,6 +74,8 @@ const REFUSED_FOR_MAX: Duration = Duration::from_secs(10);
 /// A request takes further steps until it has this many bytes, or [`STEPS_MAX`] steps.
 const BYTES_ENOUGH: usize = 1 << 20;
 const STEPS_MAX: usize = 1024;
+/// An empty lane keeps the memory for this many steps.
+const STEPS_KEPT: usize = 64;
 
 /// A step, and what the gateway knows of it.
 #[derive(Clone, Debug)]
@@ -81,6 +87,13 @@ pub struct Queued {
     /// Whether the step has a script that this gateway has never seen end. If the primary dies, that script may be the
     /// reason.
     pub is_unproven: bool,
+}
+
+/// A [`Queued`] without its step.
+#[derive(Clone, Copy, Debug)]
+struct StepKind {
+    is_read: bool,
+    is_unproven: bool,
 }
 
 /// The client of a lane.
@@ -121,8 +134,12 @@ pub struct Place {
 /// Steps for one partition, and the replies that weren't taken yet.
 #[derive(Debug)]
 pub struct Lane {
-    key: Key,
-    steps: VecDeque<Queued>,
+    /// The lane's key and steps. The steps are removed once all have their replies.
+    run: Arc<Run>,
+    /// For each of these steps.
+    kinds: SmallVec<[StepKind; 8]>,
+    /// How many of them have their replies.
+    answered: usize,
     replies: VecDeque<Reply>,
     sent: Option<Sent>,
     /// The most steps that the next request takes. This follows the number of steps that the primary has executed in
@@ -234,6 +251,10 @@ impl Setbacks {
     }
 }
 
+fn empty_run(key: Key) -> Arc<Run> {
+    Arc::new(Run { key, steps: Vec::new(), access: Access::ALL, protocol: Protocol::default(), settled: 0 })
+}
+
 fn lacks_memory(error: &Error) -> bool {
     Cause::of(error) == Some(Cause::MemoryInUse)
 }
@@ -246,8 +267,9 @@ impl Lane {
         // forget sooner.
         let may_put = key.space() == KeySpace::Main;
         Self {
-            key,
-            steps: VecDeque::new(),
+            run: empty_run(key),
+            kinds: SmallVec::new(),
+            answered: 0,
             replies: VecDeque::new(),
             sent: None,
             window: STEPS_MAX,
@@ -259,34 +281,39 @@ impl Lane {
         }
     }
 
-    /// Empties the lane for `key`, and keeps its allocations.
+    /// Makes a lane that [is done](Self::is_done) like a new one for `key`, and keeps its allocations.
     pub fn reset(&mut self, key: Key) {
-        self.steps.clear();
+        debug_assert!(self.is_done() && self.sent.is_none(), "the lane is in use");
         self.replies.clear();
-        let steps = std::mem::take(&mut self.steps);
-        let replies = std::mem::take(&mut self.replies);
-        *self = Self { steps, replies, ..Self::new(key) };
+        (self.window, self.may_put, self.may_get) = (STEPS_MAX, key.space() == KeySpace::Main, true);
+        (self.declined, self.uncounted, self.tally) = (None, Duration::ZERO, Tally::default());
+        Arc::make_mut(&mut self.run).key = key;
     }
 
     /// The key that chooses the lane's partition.
     #[must_use]
-    pub const fn key(&self) -> &Key {
-        &self.key
+    #[inline]
+    pub fn key(&self) -> &Key {
+        &self.run.key
     }
 
     /// Adds a step.
-    pub fn push(&mut self, queued: Queued) {
+    #[inline]
+    pub fn push(&mut self, Queued { step, is_read, is_unproven }: Queued) {
+        let steps = &mut Arc::make_mut(&mut self.run).steps;
         // Most lanes have one step.
-        if self.steps.capacity() == 0 {
-            self.steps.reserve_exact(1);
+        if steps.capacity() == 0 {
+            steps.reserve_exact(1);
         }
-        self.steps.push_back(queued);
+        steps.push(step);
+        self.kinds.push(StepKind { is_read, is_unproven });
     }
 
     /// Whether all steps have their replies.
     #[must_use]
+    #[inline]
     pub fn is_done(&self) -> bool {
-        self.steps.is_empty()
+        self.run.steps.is_empty()
     }
 
     /// The replies that weren't taken yet.
@@ -300,12 +327,13 @@ impl Lane {
     pub fn may_write(&self) -> bool {
         let is_unknown = |reply: &Reply| matches!(reply, Reply::Error(failure) if failure.code == ErrorCode::Unknown);
         self.tally.copies.is_some()
-            || self.steps.iter().any(|queued| !queued.is_read)
+            || self.kinds().iter().any(|kind| !kind.is_read)
             || self.replies.iter().any(is_unknown)
     }
 
     /// Whether the next request repeats a failed attempt.
     #[must_use]
+    #[inline]
     pub fn is_repeating(&self) -> bool {
         self.sent.as_ref().is_some_and(|sent| sent.error.is_some())
     }
@@ -314,21 +342,31 @@ impl Lane {
     /// [`Patience`] can find out the write's outcome.
     #[must_use]
     pub fn may_be_long(&self) -> bool {
-        self.steps.front().is_some_and(|Queued { step, is_read, .. }| {
+        self.steps().first().zip(self.kinds().first()).is_some_and(|(step, StepKind { is_read, .. })| {
             let has_many = |calls: &[Call]| calls.len() > STEPS_MAX || step.bytes() > BYTES_ENOUGH / 8;
             !is_read && (step.has_script() || has_many(step.calls()))
         })
     }
 
     /// Takes the next reply.
+    #[inline]
     pub fn poll_reply(&mut self) -> Option<Reply> {
-        self.replies.pop_front()
+        let reply = self.replies.pop_front();
+        if self.replies.is_empty() && self.replies.capacity() > STEPS_KEPT {
+            self.replies = VecDeque::new();
+        }
+        reply
     }
 
     /// The steps without a reply.
     #[must_use]
-    pub const fn steps(&self) -> &VecDeque<Queued> {
-        &self.steps
+    #[inline]
+    pub fn steps(&self) -> &[Step] {
+        &self.run.steps[self.answered..]
+    }
+
+    fn kinds(&self) -> &[StepKind] {
+        &self.kinds[self.answered..]
     }
 
     /// Why the next step can't be executed as a run. The caller must answer the step with [`Self::answer_next`].
@@ -340,16 +378,32 @@ impl Lane {
     /// Gives the next step its reply.
     pub fn answer_next(&mut self, reply: Reply) {
         self.declined = None;
-        self.replies.extend(self.steps.pop_front().map(|_| reply));
+        if !self.is_done() {
+            self.replies.push_back(reply);
+            self.answered += 1;
+            if self.answered == self.run.steps.len() {
+                self.remove_steps();
+            }
+        }
+    }
+
+    fn remove_steps(&mut self) {
+        self.answered = 0;
+        self.kinds.clear();
+        match Arc::get_mut(&mut self.run).filter(|run| run.steps.capacity() <= STEPS_KEPT) {
+            Some(run) => run.steps.clear(),
+            None => (self.run, self.kinds) = (empty_run(self.key().clone()), SmallVec::new()),
+        }
     }
 
     /// The lane's key, if the only step left is a `GET` of that key. The caller may read the key itself and call
     /// [`Self::on_value`].
     #[must_use]
+    #[inline]
     pub fn lone_read(&self) -> Option<&Key> {
-        let args = self.lone_call().filter(|_| self.sent.is_none() && self.may_get)?;
+        let args = self.lone_call().filter(|args| args.count() == 2 && self.sent.is_none() && self.may_get)?;
         // Compares the name directly, because a second search of the command table would slow down every `GET`.
-        (args.count() == 2 && args.is(0, "get")).then_some(&self.key)
+        (args.is(0, "get") && args.get(1) == self.key().name()).then(|| self.key())
     }
 
     /// Takes the value for [`Self::lone_read`].
@@ -409,7 +463,7 @@ impl Lane {
         answer: Result<Response, Error>,
         numbering: &mut impl Numbering,
     ) -> Duration {
-        let is_main = self.key.space() == KeySpace::Main;
+        let is_main = self.key().space() == KeySpace::Main;
         match answer {
             Ok(Response::Run(RunReplies { degraded: true, replies, .. })) if !is_main || replies.is_empty() => {
                 let detail = if is_main { "a surviving copy answers only short reads" } else { "a copy may be old" };
@@ -441,36 +495,36 @@ impl Lane {
         let count = sent.as_ref().map_or(usize::MAX, |sent| sent.count);
         let error = sent.and_then(|sent| sent.error).map_or(error, |earlier| *earlier);
         self.declined = None;
-        let lost = self.key.space().database().filter(|_| matches!(error, Error::PartitionLost(_)));
-        for (nth, queued) in self.steps.drain(..).enumerate() {
-            let may_be_done = nth < count && !queued.is_read;
+        let lost = self.key().space().database().filter(|_| matches!(error, Error::PartitionLost(_)));
+        for (nth, kind) in self.kinds[self.answered..].iter().enumerate() {
+            let may_be_done = nth < count && !kind.is_read;
             let mut failure = if may_be_done { error.clone().into() } else { Failure::of_read(error.clone()) };
             if let Some(database) = lost {
                 failure.detail = format!("{error}, and with it all of database {}", database.number()).into();
             }
             self.replies.push_back(failure.into());
         }
+        self.remove_steps();
     }
 
     /// Like [`Self::give_up`], with the caller's own reply for the steps that were never sent.
     pub fn give_up_with(&mut self, failure: &Failure, numbering: &mut impl Numbering) {
-        let unsent = self.steps.len() - self.sent.as_ref().map_or(0, |sent| sent.count);
-        self.steps.truncate(self.steps.len() - unsent);
+        let unsent = self.steps().len() - self.sent.as_ref().map_or(0, |sent| sent.count);
+        self.kinds.truncate(self.kinds.len() - unsent);
         self.give_up(Error::Busy(failure.detail.to_string()), numbering);
         self.replies.extend(std::iter::repeat_n(Reply::from(failure.clone()), unsent));
     }
 
-    /// The arguments of the only step left, if that is a command on the lane's own key.
+    /// The arguments of the only step left, if that is a command.
+    #[inline]
     fn lone_call(&self) -> Option<Args<'_>> {
-        let Some(Step::Call(Call { words, script: None })) = self.steps.front().map(|queued| &queued.step) else {
-            return None;
-        };
-        Some(Args::of(words, self.key.space())).filter(|args| self.steps.len() == 1 && args.get(1) == self.key.name())
+        let [Step::Call(Call { words, script: None })] = self.steps() else { return None };
+        Some(Args::of(words, self.key().space()))
     }
 
-    /// The only step left as a put, if it is a plain `SET`.
+    /// The only step left as a put, if it is a plain `SET` of the lane's key.
     fn lone_put(&self) -> Option<Operation> {
-        let args = self.lone_call().filter(|_| self.may_put)?;
+        let args = self.lone_call().filter(|args| args.get(1) == self.key().name())?;
         let spec = table::find(args.get(0)).filter(|spec| spec.takes(args.count()) && spec.is_denyoom())?;
         let Handler::Edit(parse) = spec.handler else { return None };
         let edit = parse(args).ok().filter(Edit::is_blind)?;
@@ -482,7 +536,7 @@ impl Lane {
             Expiry::For(ms) => Some(ms.min(limits::TTL_MS_MAX)),
             Expiry::Keep | Expiry::Until(_) => return None,
         };
-        let (key, mode, precondition) = (self.key.clone(), PutMode::Upsert, Precondition::NONE);
+        let (key, mode, precondition) = (self.key().clone(), PutMode::Upsert, Precondition::NONE);
         Some(Operation::Put { key, value, content_type: None, ttl_ms, mode, precondition })
     }
 
@@ -520,7 +574,7 @@ impl Lane {
         client: Client<'_>,
         numbering: &mut impl Numbering,
     ) -> Option<Sent> {
-        let mut bytes = self.steps.front()?.step.bytes();
+        let mut bytes = self.steps().first()?.bytes();
         let is_huge = bytes > HUGE_BYTES;
         let timeout = if is_huge { HUGE_TIMEOUT } else { TIMEOUT };
         let patient = client.patience.map(|Patience { until, place }| {
@@ -540,11 +594,15 @@ impl Lane {
             is_uncounted: false,
         };
         if self.lone_read().is_some() {
-            let read = Operation::Get { key: self.key.clone(), consistency: Consistency::Linearizable };
+            let read = Operation::Get { key: self.key().clone(), consistency: Consistency::Linearizable };
             return Some(sent(read, None, 1));
         }
         // Copies remember a put only for seconds.
-        if let Some(put) = self.lone_put().filter(|_| client.patience.is_none() && !is_huge) {
+        if self.may_put
+            && client.patience.is_none()
+            && !is_huge
+            && let Some(put) = self.lone_put()
+        {
             return Some(sent(put, Some(numbering.next_blind()), 1));
         }
         if bytes > limits::RUN_BYTES_MAX {
@@ -552,44 +610,60 @@ impl Lane {
             self.declined = Some(Failure::new(ErrorCode::TooLarge, detail));
             return None;
         }
-        let further = self.steps.iter().take(self.window).skip(1).take_while(|queued| {
-            bytes += queued.step.bytes();
+        let further = self.steps().iter().take(self.window).skip(1).take_while(|step| {
+            bytes += step.bytes();
             bytes <= BYTES_ENOUGH
         });
         let count = 1 + further.count();
-        let is_read = self.steps.range(..count).all(|queued| queued.is_read);
+        let is_read = self.kinds()[..count].iter().all(|kind| kind.is_read);
         let open = || match client.patience {
             Some(Patience { place, .. }) => numbering.open_patient(now, since, deadline, place.partition),
             None => numbering.open(now, deadline),
         };
         let (idempotency, settled) = (!is_read).then(open).unzip();
-        let run = Run {
-            key: self.key.clone(),
-            steps: self.steps.range(..count).map(|queued| queued.step.clone()).collect(),
-            access: client.access.clone(),
-            protocol: client.protocol,
-            settled: settled.unwrap_or(0),
-        };
         let attempt = if is_read { Attempt::Read } else { Attempt::First };
-        Some(sent(Operation::Run(attempt, Arc::new(run)), idempotency, count))
+        Some(sent(Operation::Run(attempt, self.run_of(count, client, settled.unwrap_or(0))), idempotency, count))
+    }
+
+    /// The run of the next `count` steps. Usually these are all steps, and the lane shares its own run.
+    fn run_of(&mut self, count: usize, Client { access, protocol, .. }: Client<'_>, settled: u64) -> Arc<Run> {
+        if count < self.run.steps.len() {
+            let steps = self.steps()[..count].to_vec();
+            return Arc::new(Run { key: self.key().clone(), steps, access: access.clone(), protocol, settled });
+        }
+        let run = Arc::make_mut(&mut self.run);
+        (run.protocol, run.settled) = (protocol, settled);
+        if run.access != *access {
+            run.access = access.clone();
+        }
+        Arc::clone(&self.run)
     }
 
     fn on_replies(&mut self, answer: RunReplies, numbering: &mut impl Numbering) {
-        let Some(sent) = self.close(numbering) else { return };
-        let RunReplies { replies, copies, hits, misses, .. } = answer;
+        let Some((count, idempotency)) = self.sent.as_ref().map(|sent| (sent.count, sent.idempotency)) else { return };
+        self.close(numbering);
+        let RunReplies { mut replies, copies, hits, misses, .. } = answer;
         if replies.is_empty() {
             let detail = "the primary or the way to it has failed during a new script, so that isn't tried again";
             return self.give_up(Error::Busy(detail.to_owned()), numbering);
         }
         self.tally.copies = (copies > 0).then_some(copies).or(self.tally.copies);
         (self.tally.hits, self.tally.misses) = (self.tally.hits + hits, self.tally.misses + misses);
-        if replies.len() < sent.count || sent.count == self.window {
+        if replies.len() < count || count == self.window {
             self.window = (2 * replies.len()).min(STEPS_MAX);
         }
-        for reply in Arc::unwrap_or_clone(replies).into_iter().take(sent.count) {
+        // A write's replies are shared with its partition, which stores them.
+        match Arc::get_mut(&mut replies) {
+            Some(own) => self.take_replies(own.drain(..).take(count), idempotency),
+            None => self.take_replies(replies.iter().take(count).cloned(), idempotency),
+        }
+    }
+
+    fn take_replies(&mut self, replies: impl Iterator<Item = Reply>, idempotency: Option<Idempotency>) {
+        for reply in replies {
             match reply {
                 // Sends the read alone, because a run that only reads may have longer replies.
-                Reply::Error(failure) if failure.code == ErrorCode::TooLarge && self.is_read_in(sent.idempotency) => {
+                Reply::Error(failure) if failure.code == ErrorCode::TooLarge && self.is_read_in(idempotency) => {
                     return self.window = 1;
                 }
                 Reply::Error(failure) if failure.code == ErrorCode::TooLarge => return self.declined = Some(failure),
@@ -600,7 +674,7 @@ impl Lane {
 
     /// Whether the next step only reads, and was sent in a run that may write. Only such a run has an `idempotency` key.
     fn is_read_in(&self, idempotency: Option<Idempotency>) -> bool {
-        idempotency.is_some() && self.steps.front().is_some_and(|queued| queued.is_read)
+        idempotency.is_some() && self.kinds().first().is_some_and(|kind| kind.is_read)
     }
 
     /// Decides whether the request that has failed with `error` is retried, and returns the pause before the next attempt.
@@ -610,11 +684,11 @@ impl Lane {
     fn on_error(&mut self, now: Instant, error: Error, numbering: &mut impl Numbering) -> Duration {
         let Some(sent) = &mut self.sent else { return Duration::ZERO };
         let was_unknown = sent.error.as_ref().is_some_and(|error| error.outcome() == Outcome::Unknown);
-        let is_unproven =
-            forbids(Rule::UnprovenScriptsRunOnce, self.steps.range(..sent.count).any(|queued| queued.is_unproven));
+        let kinds = &self.kinds[self.answered..][..sent.count];
+        let is_unproven = forbids(Rule::UnprovenScriptsRunOnce, kinds.iter().any(|kind| kind.is_unproven));
         match (&mut sent.operation, &error) {
             // Without a quorum no primary answers. The gateway may still read these keys from a surviving copy.
-            (Operation::Run(Attempt::Read, _), Error::NoQuorum(_)) if self.key.space() == KeySpace::Main => {
+            (Operation::Run(Attempt::Read, _), Error::NoQuorum(_)) if self.run.key.space() == KeySpace::Main => {
                 self.close(numbering);
                 self.declined = Some(error.into());
                 return Duration::ZERO;
@@ -662,12 +736,12 @@ impl Lane {
         Duration::ZERO
     }
 
+    #[inline]
     fn close(&mut self, numbering: &mut impl Numbering) -> Option<Sent> {
-        let sent = self.sent.take()?;
-        if let (Operation::Run(..), Some(idempotency)) = (&sent.operation, sent.idempotency) {
+        if let Some(Sent { operation: Operation::Run(..), idempotency: Some(idempotency), .. }) = self.sent {
             numbering.close(idempotency);
         }
-        Some(sent)
+        self.sent.take()
     }
 }
 

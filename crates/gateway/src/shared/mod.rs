@@ -19,6 +19,7 @@
 //! | `last_backup` | the record that says when the last backup was taken |
 //! | `clock` | the gateway's clocks |
 
+pub(crate) mod alarm;
 pub(crate) mod client_tasks;
 pub(crate) mod clock;
 pub(crate) mod collector;
@@ -50,7 +51,7 @@ use tokio_util::sync::CancellationToken;
 use self::options::GatewayOptions;
 use self::pages::Pages;
 use self::partition_keys::PartitionKeys;
-pub(crate) use self::submit::{Arrival, GRACE, SentWrite, is_degraded, no_quorum, wait, wait_and_tell};
+pub(crate) use self::submit::{Arrival, GRACE, SentWrite, is_degraded, no_quorum, wait, wait_longer};
 use self::unread::SentValues;
 use self::waiting_clients::ClientCounts;
 use crate::pool::Pool;

@@ -9,7 +9,7 @@ use jumpgate_types::base;
 use tokio::time::Instant;
 
 use super::Shared;
-use crate::service::{Answer, Core};
+use crate::service::{Answer, Core, LaterAnswer};
 
 /// How long the gateway waits beyond the request's deadline. The core answers at the deadline itself, and its answer
 /// has more detail.
@@ -152,29 +152,28 @@ pub(crate) async fn wait(
     ends: Instant,
     timeout: Duration,
 ) -> Result<api::Response, Error> {
-    wait_and_tell(core, answer, ends, timeout, || {}).await
-}
-
-/// Like [`wait`], but calls `on_extended` if the run has been given more time. The call comes by `ends` at the latest.
-pub(crate) async fn wait_and_tell(
-    core: &dyn Core,
-    answer: Answer,
-    ends: Instant,
-    timeout: Duration,
-    on_extended: impl FnOnce(),
-) -> Result<api::Response, Error> {
-    let mut later = match answer {
-        Answer::Now(result) => return result,
-        Answer::Later(later) => later,
-    };
-    let mut answered = tokio::time::timeout_at(ends, &mut later).await;
-    if later.is_extended() {
-        on_extended();
-        if answered.is_err() {
-            answered = tokio::time::timeout_at(ends + EXTENSIONS_MAX * EXTENSION, &mut later).await;
+    match answer {
+        Answer::Now(result) => result,
+        Answer::Later(mut later) => {
+            let answered = tokio::time::timeout_at(ends, &mut later).await.ok();
+            match answered {
+                Some(result) => result,
+                None => Box::pin(wait_longer(core, later, ends, timeout)).await,
+            }
         }
     }
-    if let Ok(result) = answered {
+}
+
+/// Goes on with a [`wait`] that has got no answer by `ends`.
+pub(crate) async fn wait_longer(
+    core: &dyn Core,
+    mut later: LaterAnswer,
+    ends: Instant,
+    timeout: Duration,
+) -> Result<api::Response, Error> {
+    if later.is_extended()
+        && let Ok(result) = tokio::time::timeout_at(ends + EXTENSIONS_MAX * EXTENSION, &mut later).await
+    {
         return result;
     }
     core.answer_overdue();

@@ -285,11 +285,11 @@ impl Traffic {
             status.map_or(STATUS_PLACES - 1, |status| STATUSES.binary_search(&status).unwrap_or(STATUSES.len()));
         let row = route as usize * Verb::ALL.len() + verb as usize;
         shard.requests[row * STATUS_PLACES + place].fetch_add(count, Ordering::Relaxed);
-        let took_us = took.as_micros();
-        let bucket = LATENCY_BOUNDS_US.partition_point(|bound| u128::from(*bound) < took_us);
+        let took_ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        // Most answers are in the first buckets.
+        let bucket = LATENCY_BOUNDS_US.iter().take_while(|bound| u64::from(**bound) < took_ns / 1000).count();
         let row = (route as usize * 2 + usize::from(verb.is_write())) * (BUCKETS + 1);
         shard.latencies[row + bucket].fetch_add(count, Ordering::Relaxed);
-        let took_ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         shard.latencies[row + BUCKETS].fetch_add(took_ns.saturating_mul(count), Ordering::Relaxed);
     }
 

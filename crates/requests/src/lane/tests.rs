@@ -303,3 +303,35 @@ fn a_long_run_whose_primary_dies_is_repeated_under_its_key_if_copies_remember_th
     sender.fail_after(4000, true, Error::OutcomeUnknown);
     assert!(matches!(sender.lane.poll_reply(), Some(Reply::Error(failure)) if failure.code == ErrorCode::Unknown));
 }
+
+#[test]
+fn a_lane_that_is_used_again_changes_no_run_that_a_core_still_has() {
+    let mut sender = Sender::new(&["INCR a", "INCR b"], false);
+    let (_, first, first_key) = sender.next().expect("a request");
+    let as_sent = Run::clone(&first);
+    sender.fail(Error::OutcomeUnknown);
+    assert_eq!(sender.next(), Some((Attempt::Repeat, Arc::clone(&first), first_key)));
+    sender.reply(1);
+    assert_eq!(sender.next().expect("a request").1.steps, as_sent.steps[1..]);
+    sender.reply(1);
+
+    sender.lane.reset("c".parse().expect("a key"));
+    let step = Step::Call(Words::from_iter(["INCR", "c"]).into());
+    sender.lane.push(Queued { step: step.clone(), is_read: false, is_unproven: false });
+    let (attempt, run, key) = sender.next().expect("a request");
+    assert_eq!((attempt, run.key.as_str(), &run.steps[..]), (Attempt::First, "c", &[step][..]));
+    assert!(key != first_key && sender.lane.replies().is_empty());
+    assert_eq!(*first, as_sent);
+}
+
+#[test]
+fn a_reset_lane_keeps_nothing_of_its_failures() {
+    let mut sender = Sender::new(&["INCR a", "INCR b", "INCR c"], false);
+    sender.next();
+    sender.reply(1);
+    sender.fail_for(5, Error::OutcomeUnknown);
+    assert!(sender.lane.is_done() && sender.lane.tally.has_timed_out);
+    let key = Key::in_space(KeySpace::Database(jumpgate_types::api::Database::FIRST), b"d").expect("a key");
+    sender.lane.reset(key.clone());
+    assert_eq!(format!("{:?}", sender.lane), format!("{:?}", Lane::new(key)));
+}

@@ -131,7 +131,7 @@ impl Scanner {
 
     /// Takes one line or a part of it, and returns the number of bytes.
     fn take_line(&mut self, rest: &[u8]) -> Result<usize, Fault> {
-        let end = rest.iter().position(|&byte| byte == b'\n');
+        let end = memchr::memchr(b'\n', rest);
         // The limit must not depend on how the stream is split into reads.
         if self.partial.len() + end.unwrap_or(rest.len()) > self.line_bytes_max {
             return Err(Fault::Ambiguous);

@@ -95,7 +95,7 @@ pub(super) struct Client {
     /// Since when the connection has waited for the rest of a command.
     begun: Option<Instant>,
     /// An empty group, kept for its memory.
-    group: Group,
+    group: Option<Box<Group>>,
     /// Whether all commands that the client has sent are read.
     is_idle: bool,
     /// The bytes that the client has sent since the connection was last idle.
@@ -163,7 +163,7 @@ impl Client {
             queued: shared.pool.charge(Purpose::Request),
             outgoing: Outgoing::new(&shared.pool),
             begun: None,
-            group: Group::default(),
+            group: None,
             is_idle: true,
             burst_bytes: 0,
             may_go_on_until: None,
@@ -240,7 +240,7 @@ impl Client {
         if self.parser.awaited() <= self.buffer.len() {
             self.executor.join_round(self.buffer.len()).await;
         }
-        let mut group = std::mem::take(&mut self.group);
+        let mut group = self.group.take().unwrap_or_default();
         // Commands that have waited behind those of a patient client have used up their patience, too.
         self.executor.gave_up &= self.executor.patience.is_set();
         (self.time_slice, self.executor.libraries) = (TimeSlice::begin(), None);
@@ -261,9 +261,8 @@ impl Client {
             self.executor.long_work.begin_for(self.parser.count()).await;
             let parts = self.charge_parts();
             let refusal = parts.as_ref().and_then(|parts| parts.check().err());
-            if let Some(admission) = self.next_command(length, refusal)
-                && let Some((spec, command)) = self.join(&mut group, admission, length)
-            {
+            if let Some(alone) = self.take_command(&mut group, length, refusal) {
+                let (spec, command) = *alone;
                 self.run_timed_group(&mut group, 1).await?;
                 self.check_killed()?;
                 if self.run_timed_command(spec, command).await? == KeepOpen::No {
@@ -279,7 +278,7 @@ impl Client {
         }
         self.session.describe(self.time_slice.begun());
         self.run_timed_group(&mut group, 0).await?;
-        self.group = group;
+        self.group = Some(group);
         if self.parser.awaited().max(self.buffer.len()) > UNAUTHENTICATED_BYTES_MAX
             && !self.session.is_still_authenticated()
         {
@@ -314,7 +313,19 @@ impl Client {
         Ok(())
     }
 
-    /// Adds a command of `length` bytes to `group`. Returns the command if it must be executed by itself.
+    /// Takes the command in the first `length` bytes of the buffer into `group`. Returns the command if it must be executed
+    /// by itself.
+    fn take_command(
+        &mut self,
+        group: &mut Group,
+        length: usize,
+        refusal: Option<Refusal>,
+    ) -> Option<Box<(&'static Spec, Command)>> {
+        let admission = self.next_command(length, refusal)?;
+        self.join(group, admission, length).map(Box::new)
+    }
+
+    #[inline]
     fn join(&mut self, group: &mut Group, admission: Admission, length: usize) -> Option<(&'static Spec, Command)> {
         self.executor.gave_up |= self.is_refused && admission.may_write();
         self.track(&admission);
@@ -352,11 +363,12 @@ impl Client {
             }
             Admission::Execute(spec, command) => return Some((spec, command)),
         };
-        group.add_reply(&*self.shared.core, reply);
+        group.add_reply(reply);
         None
     }
 
     /// The command in the first `length` bytes of the buffer. `None` for an empty line.
+    #[inline]
     fn next_command(&mut self, length: usize, refusal: Option<Refusal>) -> Option<Admission> {
         if let Some(refusal) = refusal {
             self.buffer = BytesMut::from(&self.buffer[length..]);

@@ -87,6 +87,16 @@ impl Outgoing {
         self.output.len() + self.leaving.len()
     }
 
+    /// Whether everything has left.
+    pub(super) fn is_sent(&self) -> bool {
+        self.output.is_empty() && self.leaving.is_empty() && !self.is_held_back
+    }
+
+    /// Whether answers wait for the client or for memory, so that a time limit runs.
+    pub(super) const fn is_waiting(&self) -> bool {
+        self.waits.is_some() || self.is_short
+    }
+
     /// Sends what `socket` takes. Ready once everything has left.
     pub(super) fn poll_send(
         &mut self,

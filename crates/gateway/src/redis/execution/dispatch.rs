@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout};
 use super::executor::Executor;
 use super::local_draft::{self, Drafted};
 use super::pipeline::{Pipeline, route_of};
+use super::single_lane::SingleLane;
 use super::{cluster, config, describe, gateway_execution, info, listing, no_quorum, persistence};
 use crate::redis::sentinel::Master;
 use crate::redis::{Port, Role, inspection, own_slots, pubsub};
@@ -118,9 +119,7 @@ impl Executor {
             }
             self.charge.clear();
         }
-        let mut pipeline = Pipeline::default();
-        pipeline.add_step(route_of(space, &key), queued);
-        Ok(pipeline.reply(shared, self).await)
+        Ok(SingleLane::execute(shared, self, route_of(space, &key), queued).await)
     }
 
     /// `FLUSHALL` empties each database by itself.

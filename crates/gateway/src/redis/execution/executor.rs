@@ -29,6 +29,7 @@ use crate::redis::inspection::{ClientList, Monitors, SlowLog};
 use crate::redis::pubsub::Hub;
 use crate::redis::{Port, Role};
 use crate::service::Core;
+use crate::shared::alarm::Alarm;
 use crate::shared::{Arrival, Shared};
 
 /// State that all Redis clients of a node share.
@@ -147,6 +148,8 @@ pub(crate) struct Executor {
     /// The number of nodes that have the client's last write, for `WAIT`.
     pub(super) copies: Option<u8>,
     pub(crate) long_work: LongWork,
+    /// For the time limits of the client's requests.
+    pub(super) alarm: Alarm,
     /// The libraries of functions, if they were looked up since the current commands have arrived.
     pub(crate) libraries: Option<Arc<Libraries>>,
     /// The number that the key events of the client's writes carry, if the client tracks keys with `NOLOOP`.
@@ -173,6 +176,7 @@ impl Executor {
             protocol: Protocol::default(),
             copies: None,
             long_work: LongWork::default(),
+            alarm: Alarm::default(),
             libraries: None,
             author: None,
             port,

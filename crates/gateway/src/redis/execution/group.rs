@@ -1,19 +1,21 @@
-//! Commands on keys that have arrived together. They go to the primaries as a [`Pipeline`], unless the node knows no cluster yet or
-//! the cluster is below level 3: then [`gateway_execution`] takes them.
+//! Commands on keys that have arrived together. They share a [`SingleLane`] as long as they can, and otherwise become a
+//! [`Pipeline`]. If the node knows no cluster yet, or the cluster is below level 3, [`gateway_execution`] takes them.
 
 use std::collections::VecDeque;
 
 use jumpgate_commands::command::DataCommand;
 use jumpgate_commands::keyspace::KeyspaceCommand;
 use jumpgate_commands::table::{Handler, Spec};
+use jumpgate_requests::lane::Queued;
 use jumpgate_types::api::KeySpace;
 use jumpgate_types::base::Level;
-use jumpgate_types::redis::{Digest, Reply};
+use jumpgate_types::redis::{Digest, Reply, Step};
 
 use super::cluster::has_hash_slots;
 use super::executor::Executor;
 use super::gateway_execution;
-use super::pipeline::{Pipeline, has_one_lane};
+use super::pipeline::{Pipeline, has_one_lane, needs_parts, route_of, share_lane};
+use super::single_lane::SingleLane;
 use crate::service::Core;
 use crate::shared::Shared;
 
@@ -21,32 +23,48 @@ use crate::shared::Shared;
 pub(crate) const GROUP_PARTS_MAX: usize = 1000;
 const GROUP_BYTES_MAX: usize = 1 << 20;
 const GROUP_ANNOUNCED_BYTES_MAX: usize = 16 << 20;
+/// An empty group keeps the memory for this many commands.
+const COMMANDS_KEPT: usize = 64;
 
-/// Commands and their progress. Only one of `pipeline` and `in_gateway` has commands.
+/// Commands and their progress.
 #[derive(Default)]
 pub(crate) struct Group {
-    pipeline: Pipeline,
-    in_gateway: gateway_execution::Group,
-    /// Chosen with the first command.
-    path: Option<ExecutionPath>,
-    /// What is known of each command without an answer.
+    path: Path,
+    /// It stays between groups, for its memory.
+    single: SingleLane,
+    /// Each command whose answer isn't taken yet.
     notes: VecDeque<Note>,
+    /// How many of them have brought their answer.
+    immediate: usize,
     /// The size of the commands.
     bytes: usize,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ExecutionPath {
-    Pipeline { has_slots: bool, level: Level },
-    Gateway,
+/// What executes the commands. The first command chooses it.
+#[derive(Default)]
+enum Path {
+    #[default]
+    Undecided,
+    SingleLane(Cluster),
+    Pipeline(Cluster, Box<Pipeline>),
+    Gateway(Box<gateway_execution::Group>),
 }
 
-#[derive(Clone, Copy, Default)]
-struct Note {
-    spec: Option<&'static Spec>,
-    is_write: bool,
-    /// The command's script, if this gateway has never seen that script end.
-    unproven: Option<Digest>,
+/// The cluster as the group's first command has found it.
+#[derive(Clone, Copy)]
+struct Cluster {
+    has_slots: bool,
+    level: Level,
+}
+
+enum Note {
+    Command {
+        spec: &'static Spec,
+        is_write: bool,
+        /// The command's script, if this gateway has never seen that script end.
+        unproven: Option<Digest>,
+    },
+    Immediate(Reply),
 }
 
 /// An answer, and the command that it is for.
@@ -63,113 +81,170 @@ impl Group {
     }
 
     /// Whether the gateway executes the commands itself, because the node knows no cluster yet, or one below level 3.
-    pub(crate) fn is_executed_in_gateway(&self) -> bool {
-        self.path == Some(ExecutionPath::Gateway)
+    pub(crate) const fn is_executed_in_gateway(&self) -> bool {
+        matches!(self.path, Path::Gateway(_))
     }
 
     /// The number of commands and parts.
     pub(crate) fn len(&self) -> usize {
-        self.pipeline.len() + self.in_gateway.len()
+        match &self.path {
+            Path::Undecided | Path::SingleLane(_) => 2 * self.notes.len() - self.immediate,
+            Path::Pipeline(_, pipeline) => self.immediate + pipeline.len(),
+            Path::Gateway(group) => self.immediate + group.len(),
+        }
     }
 
     /// Whether the group must be executed before another command is added.
     pub(crate) fn is_full(&self) -> bool {
         self.len() >= GROUP_PARTS_MAX
             || self.bytes >= GROUP_BYTES_MAX
-            || self.in_gateway.announced_bytes() >= GROUP_ANNOUNCED_BYTES_MAX
-    }
-
-    fn path(&mut self, core: &dyn Core) -> ExecutionPath {
-        *self.path.get_or_insert_with(|| match (has_hash_slots(core), core.level()) {
-            (Some(has_slots), level) if level >= Level::THIRD => ExecutionPath::Pipeline { has_slots, level },
-            _ => ExecutionPath::Gateway,
-        })
+            || matches!(&self.path, Path::Gateway(group) if group.announced_bytes() >= GROUP_ANNOUNCED_BYTES_MAX)
     }
 
     /// Whether `command` may run beside these without a visible change of order.
     pub(crate) fn may_go_with(&self, command: &DataCommand) -> bool {
-        match self.path {
-            Some(ExecutionPath::Pipeline { has_slots, .. }) => self.pipeline.may_go_with(command, has_slots),
-            Some(ExecutionPath::Gateway) => self.in_gateway.may_go_with(command),
-            None => true,
+        let lane = &self.single.lane;
+        match &self.path {
+            Path::Undecided => true,
+            Path::SingleLane(Cluster { has_slots, .. }) => {
+                let channel = command.channel_key();
+                lane.is_done()
+                    || !lane.may_write() && command.is_read()
+                    || command.keys.iter().chain(&channel).all(|key| share_lane(key, lane.key(), *has_slots))
+            }
+            Path::Pipeline(cluster, pipeline) => pipeline.may_go_with(command, cluster.has_slots),
+            Path::Gateway(group) => group.may_go_with(command),
         }
     }
 
     /// Whether a command in a database has changed a key, may have, or still may.
     pub(crate) fn may_write(&self) -> bool {
-        self.pipeline.may_write()
-    }
-
-    /// Adds a command with an immediate answer.
-    pub(crate) fn add_reply(&mut self, core: &dyn Core, reply: Reply) {
-        self.notes.push_back(Note::default());
-        match self.path(core) {
-            ExecutionPath::Pipeline { .. } => self.pipeline.add_reply(reply),
-            ExecutionPath::Gateway => self.in_gateway.add_reply(reply),
+        match &self.path {
+            Path::SingleLane(_) => self.single.lane.may_write(),
+            Path::Pipeline(_, pipeline) => pipeline.may_write(),
+            Path::Undecided | Path::Gateway(_) => false,
         }
     }
 
+    /// Adds a command with an immediate answer.
+    pub(crate) fn add_reply(&mut self, reply: Reply) {
+        self.notes.push_back(Note::Immediate(reply));
+        self.immediate += 1;
+    }
+
     /// Adds a command. Returns the command if it must be executed by itself, after the group.
+    #[inline]
     pub(crate) fn add(
         &mut self,
         core: &dyn Core,
         executor: &Executor,
         mut command: DataCommand,
     ) -> Option<DataCommand> {
-        let mut note = Note { spec: Some(command.spec), is_write: !command.is_read(), unproven: None };
-        let bytes = command.call.words.bytes().len();
-        match (self.path(core), command.spec.handler) {
-            (ExecutionPath::Gateway, Handler::Edit(_) | Handler::Each(..))
-                if command.space == KeySpace::Main && command.spec.exists_at_every_level() =>
+        let (spec, is_write, bytes) = (command.spec, !command.is_read(), command.call.words.bytes().len());
+        let mut unproven = None;
+        let cluster = match &self.path {
+            Path::Undecided => has_hash_slots(core)
+                .map(|has_slots| Cluster { has_slots, level: core.level() })
+                .filter(|cluster| cluster.level >= Level::THIRD),
+            Path::SingleLane(cluster) | Path::Pipeline(cluster, _) => Some(*cluster),
+            Path::Gateway(_) => None,
+        };
+        match (cluster, spec.handler) {
+            (None, Handler::Edit(_) | Handler::Each(..))
+                if command.space == KeySpace::Main && spec.exists_at_every_level() =>
             {
-                self.in_gateway.add(&command);
+                self.add_in_gateway(&command);
             }
-            (ExecutionPath::Pipeline { has_slots, level }, handler) if command.spec.level <= level => {
+            (Some(cluster), handler) if spec.level <= cluster.level => {
                 let can_join = match handler {
                     Handler::Edit(_) | Handler::Each(..) => true,
                     Handler::Keyspace(_) if command.on_keyspace() == Some(Ok(KeyspaceCommand::FlushAll)) => false,
-                    _ => has_one_lane(&command, has_slots) && command.wants().is_none(),
+                    _ => has_one_lane(&command, cluster.has_slots) && command.wants().is_none(),
                 };
-                if !can_join || command.is_script() && !executor.resolve_at_once(&mut command, &mut note.unproven) {
+                if !can_join || command.is_script() && !executor.resolve_at_once(&mut command, &mut unproven) {
                     return Some(command);
                 }
-                self.pipeline.add(command, has_slots, level, note.unproven.is_some());
+                self.add_for_primary(cluster, command, unproven.is_some());
             }
             _ => return Some(command),
         }
-        self.notes.push_back(note);
+        self.notes.push_back(Note::Command { spec, is_write, unproven });
         self.bytes += bytes;
         None
     }
 
+    #[cold]
+    fn add_in_gateway(&mut self, command: &DataCommand) {
+        if !self.is_executed_in_gateway() {
+            self.path = Path::Gateway(Box::default());
+        }
+        if let Path::Gateway(group) = &mut self.path {
+            group.add(command);
+        }
+    }
+
+    #[inline]
+    fn add_for_primary(&mut self, cluster: Cluster, command: DataCommand, is_unproven: bool) {
+        let (Cluster { has_slots, level }, lane) = (cluster, &mut self.single.lane);
+        if let Path::Pipeline(_, pipeline) = &mut self.path {
+            return pipeline.add(command, has_slots, level, is_unproven);
+        }
+        let other_route =
+            command.keys.is_empty().then(|| command.channel_key().unwrap_or_else(|| route_of(command.space, [])));
+        let route = other_route.as_ref().unwrap_or_else(|| &command.keys[0]);
+        let is_first = matches!(self.path, Path::Undecided);
+        if is_first {
+            lane.reset(route.clone());
+            self.path = Path::SingleLane(cluster);
+        }
+        if !needs_parts(&command, has_slots, level) && (is_first || share_lane(route, lane.key(), has_slots)) {
+            return lane.push(Queued { is_read: command.is_read(), step: Step::Call(command.call), is_unproven });
+        }
+        let mut pipeline = Box::new(Pipeline::beginning_with(std::mem::take(&mut self.single).lane, has_slots));
+        pipeline.add(command, has_slots, level, is_unproven);
+        self.path = Path::Pipeline(cluster, pipeline);
+    }
+
     /// The answer to the next command, if it is ready.
+    #[inline]
     pub(crate) fn next_reply(&mut self, executor: &Executor) -> Option<Answered> {
-        let reply = if self.path == Some(ExecutionPath::Gateway) {
-            self.in_gateway.next_reply()
-        } else {
-            self.pipeline.next_reply()
+        let Note::Command { spec, is_write, unproven } = *self.notes.front()? else {
+            let Note::Immediate(reply) = self.notes.pop_front()? else { return None };
+            self.immediate -= 1;
+            return Some(Answered { reply, spec: None, is_write: false });
+        };
+        let reply = match &mut self.path {
+            Path::Undecided | Path::SingleLane(_) => self.single.lane.poll_reply(),
+            Path::Pipeline(_, pipeline) => pipeline.next_reply(),
+            Path::Gateway(group) => group.next_reply(),
         }?;
-        let Note { spec, is_write, unproven } = self.notes.pop_front().unwrap_or_default();
-        executor.server.scripts.on_reply(unproven.as_slice(), &reply);
-        Some(Answered { reply, spec, is_write })
+        self.notes.pop_front();
+        if let Some(digest) = unproven {
+            executor.server.scripts.on_reply(&[digest], &reply);
+        }
+        Some(Answered { reply, spec: Some(spec), is_write })
     }
 
     /// Executes the next commands.
     pub(crate) async fn proceed(&mut self, shared: &Shared, executor: &mut Executor) {
-        match self.path {
-            Some(ExecutionPath::Gateway) => self.in_gateway.proceed(&*shared.core, executor).await,
-            _ => self.pipeline.proceed(shared, executor).await,
+        match &mut self.path {
+            Path::Undecided | Path::SingleLane(_) => self.single.proceed(shared, executor).await,
+            Path::Pipeline(_, pipeline) => Box::pin(pipeline.proceed(shared, executor)).await,
+            Path::Gateway(group) => Box::pin(group.proceed(&*shared.core, executor)).await,
         }
     }
 
     /// Tells `executor` the results that later commands depend on, and empties the group.
     pub(crate) fn finish(&mut self, shared: &Shared, executor: &mut Executor) {
-        match self.path.take() {
-            Some(ExecutionPath::Gateway) => self.in_gateway.finish(shared, executor),
-            Some(ExecutionPath::Pipeline { .. }) => self.pipeline.finish(shared, executor),
-            None => {}
+        match std::mem::take(&mut self.path) {
+            Path::Undecided => {}
+            Path::SingleLane(_) => self.single.finish(shared, executor),
+            Path::Pipeline(_, pipeline) => pipeline.finish(shared, executor),
+            Path::Gateway(mut group) => group.finish(shared, executor),
         }
-        self.notes.shrink_to(64);
+        if self.notes.capacity() > COMMANDS_KEPT {
+            self.notes = VecDeque::new();
+        }
         self.bytes = 0;
     }
 }

@@ -1,15 +1,17 @@
 //! Runs parsed commands, and returns their replies. This module knows no socket or session.
 //!
 //! ```text
-//! commands of one read ─▶ group ─┬─▶ pipeline ─▶ a lane for each hash slot or database ─▶ runs at the primaries
-//! any other ─▶ dispatch, multi ──┴─▶ gateway_execution, if no primary can run them ─▶ reads and conditional writes
+//! commands of one read ─▶ group ─┬─▶ single_lane, if they share a database or hash slot ─┬─▶ runs at the primaries
+//! any other ─▶ dispatch, multi ──┼─▶ pipeline, with a lane for each hash slot ───────────┘
+//!                                └─▶ gateway_execution, if no primary can run them ─▶ reads and conditional writes
 //! ```
 //!
 //! | file | job |
 //! |---|---|
 //! | `executor` | the state that commands use: of one client, and of all clients |
 //! | `group` | takes the commands that have arrived together, and chooses their path |
-//! | `pipeline` | sorts these commands into lanes, and sends their requests |
+//! | `single_lane` | sends the requests of commands that share a lane: the usual case |
+//! | `pipeline` | sorts other commands into lanes, and sends the requests of many lanes at once |
 //! | `patience` | how long commands wait for the cluster |
 //! | `gateway_execution` | executes in the gateway what no primary can run, such as `COPY` between hash slots |
 //! | `dispatch` | commands outside of groups; answers `PING`, `TIME`, `WAIT` and the like itself |
@@ -49,6 +51,7 @@ pub(super) mod persistence;
 mod pipeline;
 mod scripts;
 mod settlements;
+mod single_lane;
 mod statistics;
 mod time_slice;
 mod unread_replies;

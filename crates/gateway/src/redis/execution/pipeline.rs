@@ -1,4 +1,4 @@
-//! Has the primaries execute the commands on keys that have arrived together. Needs level 3.
+//! Has the primaries execute commands on keys that need several lanes, or have several parts. Needs level 3.
 //!
 //! The commands of one hash slot or database form one [`Lane`] and keep their order. Lanes run side by side. Answers leave in
 //! the order of the commands, as soon as possible: so a long pipeline of large values never needs memory for all of them.
@@ -13,22 +13,22 @@ use std::time::Duration;
 use jumpgate_commands::command::{ANSWER_BYTES_MAX, DataCommand, Fold};
 use jumpgate_commands::flags::CommandFlags;
 use jumpgate_commands::tracking::{committed_in, committed_step};
-use jumpgate_requests::lane::{Client, Lane, Queued};
+use jumpgate_requests::lane::{Lane, Queued, Tally};
 use jumpgate_types::api::{Database, Error, Key, KeySpace, Response};
 use jumpgate_types::base::{Level, PartitionId, Seq, hash_slot, limits};
-use jumpgate_types::redis::{ErrorCode, Failure, Reply, Step};
+use jumpgate_types::redis::{Failure, Reply, Step};
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
 
 use super::command_charge::Refusal;
 use super::count_items;
 use super::executor::Executor;
-use super::gateway_execution::{self, StepError};
+use super::single_lane::{answer_declined, await_answer, next_request};
 use super::unread_replies::{UnreadReplies, own_reply_bytes};
 use crate::pool::{Pool, Purpose};
 use crate::service::{Answer, Core};
 use crate::shared::clock::now;
-use crate::shared::{GRACE, Shared, wait_and_tell};
+use crate::shared::{GRACE, Shared};
 
 /// Requests under way at once.
 const LANES_AT_ONCE: usize = 250;
@@ -38,9 +38,6 @@ const READS_AT_FIRST: usize = 32;
 /// and at most 1 / [`READ_PART_MAX`] of the pool.
 const READ_BYTES: usize = 8 << 20;
 const READ_PART_MAX: usize = 32;
-/// A finished pipeline keeps its allocations for the next commands, unless they have room for more than this many
-/// parts.
-const PARTS_KEPT: usize = 64;
 
 /// Commands and their progress.
 #[derive(Default)]
@@ -48,8 +45,6 @@ pub(crate) struct Pipeline {
     lanes: Vec<Track>,
     /// The index in `lanes` of each lane but the first.
     by_id: FxHashMap<LaneId, usize>,
-    /// An empty lane, kept for its memory.
-    spare: Option<Lane>,
     /// The commands without an answer.
     commands: VecDeque<Pending>,
     /// For each part of these commands whose reply isn't taken yet: the index of its lane.
@@ -90,11 +85,12 @@ enum LaneId {
     Key(Key),
 }
 
-enum Pending {
-    /// A command with this many parts.
-    Parts { count: usize, fold: Option<Fold>, is_write: bool },
-    /// A command with an immediate answer.
-    Reply(Reply),
+/// A command without an answer.
+struct Pending {
+    parts: usize,
+    /// How the replies of several parts are combined.
+    fold: Option<Fold>,
+    is_write: bool,
 }
 
 impl LaneId {
@@ -123,7 +119,32 @@ pub(super) fn has_one_lane(command: &DataCommand, has_slots: bool) -> bool {
     }
 }
 
+/// Whether both keys belong to one lane.
+pub(super) fn share_lane(one: &Key, other: &Key, has_slots: bool) -> bool {
+    LaneId::of(one, has_slots) == LaneId::of(other, has_slots)
+}
+
+/// Whether `command` is executed key by key, if it can be.
+pub(super) fn needs_parts(command: &DataCommand, has_slots: bool, level: Level) -> bool {
+    let count = command.keys.len();
+    let is_packed = || level >= Level::FOURTH && !command.is_read();
+    count > 1 && (count > limits::RUN_KEYS_MAX && !is_packed() || !has_one_lane(command, has_slots))
+}
+
 impl Pipeline {
+    /// A pipeline that begins with the steps of `lane`, each as a command. None of them has been sent.
+    pub(super) fn beginning_with(lane: Lane, has_slots: bool) -> Self {
+        let mut pipeline = Self { writes: lane.may_write(), ..Self::default() };
+        for _ in lane.steps() {
+            pipeline.commands.push_back(Pending { parts: 1, fold: None, is_write: false });
+            pipeline.parts.push_back(0);
+        }
+        if !lane.is_done() {
+            pipeline.lanes.push(Track { id: LaneId::of(lane.key(), has_slots), lane, bytes: 0, returns_values: true });
+        }
+        pipeline
+    }
+
     /// The number of commands and parts.
     pub(super) fn len(&self) -> usize {
         self.commands.len() + self.parts.len()
@@ -142,22 +163,14 @@ impl Pipeline {
         self.lanes.iter().any(|track| track.lane.may_write())
     }
 
-    /// Adds a command with an immediate answer.
-    pub(super) fn add_reply(&mut self, reply: Reply) {
-        self.commands.push_back(Pending::Reply(reply));
-    }
-
     /// Adds a command whose keys have one lane, or can be treated one by one.
     pub(super) fn add(&mut self, command: DataCommand, has_slots: bool, level: Level, is_unproven: bool) {
-        let count = command.keys.len();
-        let is_packed = level >= Level::FOURTH && !command.is_read();
-        if count > 1
-            && (count > limits::RUN_KEYS_MAX && !is_packed || !has_one_lane(&command, has_slots))
+        if needs_parts(&command, has_slots, level)
             && let Some((fold, parts)) = command.split()
         {
             return self.add_parts(fold, parts, has_slots);
         }
-        self.commands.push_back(Pending::Parts { count: 1, fold: None, is_write: !command.is_read() });
+        self.commands.push_back(Pending { parts: 1, fold: None, is_write: !command.is_read() });
         self.add_command(command, has_slots, is_unproven);
     }
 
@@ -168,12 +181,12 @@ impl Pipeline {
             is_write |= !part.is_read();
             self.add_command(part, has_slots, false);
         }
-        self.commands.push_back(Pending::Parts { count: self.parts.len() - before, fold: Some(fold), is_write });
+        self.commands.push_back(Pending { parts: self.parts.len() - before, fold: Some(fold), is_write });
     }
 
     /// Adds a step for the partition of `key`, as a command of its own.
-    pub(super) fn add_step(&mut self, key: Key, queued: Queued) {
-        self.commands.push_back(Pending::Parts { count: 1, fold: None, is_write: !queued.is_read });
+    fn add_step(&mut self, key: Key, queued: Queued) {
+        self.commands.push_back(Pending { parts: 1, fold: None, is_write: !queued.is_read });
         self.push(key, false, queued, true);
     }
 
@@ -192,14 +205,7 @@ impl Pipeline {
             _ => 0,
         };
         if place == self.lanes.len() {
-            let lane = match self.spare.take() {
-                Some(mut lane) => {
-                    lane.reset(key);
-                    lane
-                }
-                None => Lane::new(key),
-            };
-            self.lanes.push(Track { id, lane, bytes: 0, returns_values });
+            self.lanes.push(Track { id, lane: Lane::new(key), bytes: 0, returns_values });
         }
         self.writes |= !queued.is_read;
         self.lanes[place].returns_values |= returns_values;
@@ -209,10 +215,7 @@ impl Pipeline {
 
     /// The answer to the next command, if it is ready.
     pub(super) fn next_reply(&mut self) -> Option<Reply> {
-        let (count, fold, is_write) = match self.commands.pop_front()? {
-            Pending::Reply(reply) => return Some(reply),
-            Pending::Parts { count, fold, is_write } => (count, fold, is_write),
-        };
+        let Pending { parts, fold, is_write } = self.commands.pop_front()?;
         while let Some(reply) = self.take_part() {
             let Some(fold) = fold else {
                 self.unread.take(std::mem::take(&mut self.folding_share));
@@ -220,13 +223,13 @@ impl Pipeline {
             };
             self.folding_bytes += own_reply_bytes(&reply);
             self.folding.push(reply);
-            if self.folding.len() == count {
+            if self.folding.len() == parts {
                 self.folding_bytes = 0;
                 self.unread.take(std::mem::take(&mut self.folding_share));
                 return Some(fold.combine(std::mem::take(&mut self.folding), is_write));
             }
         }
-        self.commands.push_front(Pending::Parts { count, fold, is_write });
+        self.commands.push_front(Pending { parts, fold, is_write });
         None
     }
 
@@ -240,23 +243,13 @@ impl Pipeline {
         Some(reply)
     }
 
-    /// Tells `executor` the results that later commands depend on, and empties the pipeline.
-    pub(super) fn finish(&mut self, shared: &Shared, executor: &mut Executor) {
+    /// Tells `executor` the results that later commands depend on.
+    pub(super) fn finish(self, shared: &Shared, executor: &mut Executor) {
         let tallies = || self.lanes.iter().map(|track| track.lane.tally);
-        executor.copies = tallies().filter_map(|tally| tally.copies).min().or(executor.copies);
-        executor.has_written |= tallies().any(|tally| tally.copies.is_some());
+        let copies = tallies().filter_map(|tally| tally.copies).min();
+        let (hits, misses) = tallies().fold((0, 0), |sum, tally| (sum.0 + tally.hits, sum.1 + tally.misses));
         executor.gave_up |= self.gave_up;
-        let (hits, misses) =
-            tallies().fold((0, 0), |sum, tally| (sum.0 + u64::from(tally.hits), sum.1 + u64::from(tally.misses)));
-        shared.options.traffic.redis.on_lookups(hits, misses);
-        if self.parts.capacity().max(self.commands.capacity()) > PARTS_KEPT {
-            *self = Self::default();
-            return;
-        }
-        self.spare = self.lanes.drain(..).next().map(|track| track.lane).or(self.spare.take());
-        self.by_id.clear();
-        (self.first_open, self.largest, self.writes, self.gave_up) = (0, 0, false, false);
-        self.unread = UnreadReplies::default();
+        executor.note_results(shared, Tally { copies, hits, misses, ..Tally::default() });
     }
 
     /// Makes one request for each of the next lanes.
@@ -267,8 +260,7 @@ impl Pipeline {
         for &place in &chosen {
             let lane = &mut self.lanes[place].lane;
             if lane.declined().is_some() {
-                let reply = Box::pin(execute_declined(shared, executor, lane)).await;
-                lane.answer_next(reply);
+                Box::pin(answer_declined(shared, executor, lane)).await;
             }
             self.largest = self.largest.max(lane.replies().iter().map(Reply::bytes).sum());
         }
@@ -337,33 +329,17 @@ impl Pipeline {
     }
 
     /// Sends the next request of each chosen lane, and gives it the answer. Returns the pause before the next ones.
-    async fn request(&mut self, shared: &Shared, executor: &Executor, chosen: &[usize]) -> Duration {
+    async fn request(&mut self, shared: &Shared, executor: &mut Executor, chosen: &[usize]) -> Duration {
         let core = &*shared.core;
         if chosen.iter().all(|place| self.lanes[*place].lane.is_done()) {
             self.unread.settle();
             return Duration::ZERO;
         }
-        let (client, numbering) = (
-            Client { access: &executor.access, protocol: executor.protocol, patience: None, is_there: true },
-            &mut &executor.server.runs,
-        );
         let (mut sent, mut requests) = (Vec::with_capacity(chosen.len()), Vec::with_capacity(chosen.len()));
-        let (mut at, mut late, mut time_limit) = (now(), None, Duration::ZERO);
+        let (mut at, mut arrival, mut time_limit) = (now(), None, Duration::ZERO);
         for &place in chosen {
             let lane = &mut self.lanes[place].lane;
-            let (own, key, is_repeat) = (&executor.patience, lane.key(), lane.is_repeating());
-            let for_long_write = || lane.may_be_long().then(|| own.for_long_write(shared, key, is_repeat)).flatten();
-            let (patience, is_there) =
-                (own.for_lane(shared, key, is_repeat).or_else(for_long_write), !is_repeat || own.is_awaited(shared));
-            let Some(request) = lane.poll_request(at, Client { patience, is_there, ..client }, numbering) else {
-                continue;
-            };
-            if request.operation.is_write()
-                && let Err(error) = late.get_or_insert_with(|| executor.check_arrival(shared))
-            {
-                lane.give_up(error.clone(), numbering);
-                continue;
-            }
+            let Some(request) = next_request(lane, at, shared, executor, &mut arrival) else { continue };
             time_limit = time_limit.max(Duration::from_millis(request.timeout_ms.into()));
             sent.push(place);
             requests.push(request);
@@ -375,9 +351,9 @@ impl Pipeline {
             let is_local = matches!(answer, Answer::Now(_));
             let answer = match answer.or_now() {
                 Answer::Now(answer) => answer,
-                later => {
+                Answer::Later(later) => {
                     let lane = &mut self.lanes[place].lane;
-                    let answer = wait_and_tell(core, later, ends, time_limit, || lane.on_extended(numbering)).await;
+                    let answer = await_answer(lane, later, ends, time_limit, shared, executor).await;
                     at = now();
                     answer
                 }
@@ -390,7 +366,7 @@ impl Pipeline {
             }
             let track = &mut self.lanes[place];
             track.bytes += self.unread.bytes() - before;
-            pause = pause.max(track.lane.on_answer(at, answer, numbering));
+            pause = pause.max(track.lane.on_answer(at, answer, &mut &executor.server.runs));
         }
         self.unread.settle();
         // The first lane's reply was dropped for lack of memory. The other lanes' replies can't leave before it, so
@@ -448,34 +424,4 @@ pub(crate) async fn ask_committed(
         committed.push((*partition, committed_in(&reply)?));
     }
     Some(committed)
-}
-
-/// Executes a step that the primary has declined, and of which it has done nothing: key by key if the command is too
-/// large and can be split, or else in the gateway.
-async fn execute_declined(shared: &Shared, executor: &mut Executor, lane: &Lane) -> Reply {
-    let (Some(failure), Some(queued)) = (lane.declined(), lane.steps().front()) else { return Reply::Null };
-    let space = lane.key().space();
-    if let (ErrorCode::TooLarge, Step::Call(call)) = (failure.code, &queued.step)
-        && let Some(command) = DataCommand::of_call(call, space).filter(|command| command.keys.len() > 1)
-        && let Some((fold, parts)) = command.split()
-    {
-        let mut pipeline = Pipeline::default();
-        pipeline.add_parts(fold, parts, true);
-        return pipeline.reply(shared, executor).await;
-    }
-    match space {
-        // Earlier releases executed such steps in the gateway, and their clients may rely on that.
-        KeySpace::Main => match gateway_execution::execute(shared, executor, &queued.step).await {
-            // Reports the primary's limit rather than the gateway's, because the manual names the primary's.
-            Err(StepError::Unsupported(other) | StepError::Failed(other))
-                if other.code == ErrorCode::Generic && failure.code == ErrorCode::TooLarge =>
-            {
-                Failure::generic(failure.detail.clone()).into()
-            }
-            Err(StepError::Unsupported(_)) => failure.clone().into(),
-            Err(StepError::Failed(other)) => other.into(),
-            Ok(reply) => reply,
-        },
-        KeySpace::Database(_) => Failure::generic(failure.detail.clone()).into(),
-    }
 }

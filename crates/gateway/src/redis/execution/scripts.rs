@@ -21,7 +21,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::executor::Executor;
-use super::pipeline::Pipeline;
+use super::single_lane::SingleLane;
 use crate::shared::Shared;
 
 /// The longest run of a script.
@@ -295,10 +295,9 @@ impl Executor {
             self.server.scripts.known().checked_at = Some(Instant::now());
             return Ok(Vec::new());
         }
-        let (mut pipeline, before) = (Pipeline::default(), (self.copies, self.gave_up, self.has_written));
-        pipeline
-            .add_step(Request::key(), Queued { step: request.step(), is_read: request.is_read(), is_unproven: false });
-        let reply = pipeline.reply(shared, self).await;
+        let before = (self.copies, self.gave_up, self.has_written);
+        let queued = Queued { step: request.step(), is_read: request.is_read(), is_unproven: false };
+        let reply = SingleLane::execute(shared, self, Request::key(), queued).await;
         (self.copies, self.gave_up, self.has_written) = before;
         let mut replies = match reply {
             Reply::List(replies) => replies.into_iter(),

@@ -187,6 +187,7 @@ impl Parser {
     }
 
     /// Parses a number after the next byte. `None` if the line is incomplete.
+    #[inline]
     fn number(&mut self, buffer: &[u8]) -> Result<Option<i64>, ProtocolError> {
         let rest = &buffer[self.at + 1..];
         // Nearly all numbers are as short as this.
@@ -194,12 +195,21 @@ impl Parser {
         let short = match *rest {
             [one @ b'0'..=b'9', b'\r', b'\n', ..] => Some((digit(one), 1)),
             [ten @ b'0'..=b'9', one @ b'0'..=b'9', b'\r', b'\n', ..] => Some((10 * digit(ten) + digit(one), 2)),
+            [high @ b'0'..=b'9', ten @ b'0'..=b'9', one @ b'0'..=b'9', b'\r', b'\n', ..] => {
+                Some((100 * digit(high) + 10 * digit(ten) + digit(one), 3))
+            }
             _ => None,
         };
         if let Some((number, length)) = short {
             self.at += 1 + length + LINE_END.len();
             return Ok(Some(number));
         }
+        self.long_number(rest)
+    }
+
+    /// Parses the number at the start of `rest`, which follows the next byte.
+    #[inline(never)]
+    fn long_number(&mut self, rest: &[u8]) -> Result<Option<i64>, ProtocolError> {
         let line = &rest[..rest.len().min(LENGTH_BYTES_MAX)];
         let Some(end) = line.windows(LINE_END.len()).position(|two| two == LINE_END) else {
             return if line.len() < LENGTH_BYTES_MAX { Ok(None) } else { Err(ProtocolError::Length) };

@@ -32,17 +32,17 @@ impl Client {
             return Ok(Duration::ZERO);
         }
         self.sync_session();
-        let (begun, waited) = (Instant::now(), self.waited);
+        let (begun, waited, mut took) = (Instant::now(), self.waited, Duration::ZERO);
         loop {
             // Answers that are alike are counted together.
-            let (mut took, mut alike) = (begun.elapsed(), None::<Tally>);
+            let mut alike = None::<Tally>;
             let worked = (took + waited).saturating_sub(self.waited);
             while let Some(Answered { reply, spec, is_write }) = group.next_reply(&self.executor) {
                 self.executor.has_written |= match &reply {
                     Reply::Error(failure) => failure.code == ErrorCode::Unavailable && group.may_write(),
                     _ => is_write,
                 };
-                let reply = self.map_unavailable(reply);
+                let reply = if let Reply::Error(_) = reply { self.map_unavailable(reply) } else { reply };
                 let verb = if is_write { Verb::Put } else { Verb::Get };
                 let reply =
                     if !is_write && group.is_executed_in_gateway() { self.reserved_answer(reply) } else { reply };
@@ -75,6 +75,7 @@ impl Client {
                 return Ok(worked);
             }
             group.proceed(&self.shared, &mut self.executor).await;
+            took = begun.elapsed();
         }
     }
 

@@ -35,18 +35,18 @@ const ARGUMENT_BYTES: usize = 16;
 pub(super) const MEMORY_PAUSE: Duration = Duration::from_millis(10);
 
 impl Client {
-    /// Resizes the buffer: small while idle, and large enough for a long command once a part of it has arrived.
+    /// Makes the empty buffer small. Usually that only reclaims the space of executed commands, without an allocation.
+    pub(super) fn reuse_buffer(&mut self) {
+        self.reserved.set(0);
+        self.buffer.reserve(IDLE_BYTES);
+        if self.buffer.capacity() > IDLE_BYTES {
+            self.buffer = BytesMut::with_capacity(IDLE_BYTES);
+        }
+    }
+
+    /// Makes the buffer large enough for a command of which a part has arrived.
     pub(super) async fn make_room(&mut self) -> io::Result<()> {
         let (length, capacity) = (self.buffer.len(), self.buffer.capacity());
-        if length == 0 {
-            self.reserved.set(0);
-            // Reclaims the space of executed commands, without an allocation.
-            self.buffer.reserve(IDLE_BYTES);
-            if self.buffer.capacity() > IDLE_BYTES {
-                self.buffer = BytesMut::with_capacity(IDLE_BYTES);
-            }
-            return Ok(());
-        }
         if self.skipping.is_some() {
             self.buffer.reserve(IDLE_BYTES);
             return Ok(());

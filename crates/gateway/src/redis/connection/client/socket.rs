@@ -53,7 +53,11 @@ impl Client {
 
     /// Reads more commands, and returns the number of bytes.
     pub(super) async fn read(&mut self) -> io::Result<usize> {
-        self.make_room().await?;
+        if self.buffer.is_empty() {
+            self.reuse_buffer();
+        } else {
+            Box::pin(self.make_room()).await?;
+        }
         let mut count = self.wait(Goal::Received).await?;
         if self.buffer.len() == self.buffer.capacity()
             && self.buffer.len() < READ_BYTES
@@ -73,13 +77,25 @@ impl Client {
 
     /// Sends answers until the goal is reached. Returns the number of received bytes.
     pub(super) async fn wait(&mut self, goal: Goal) -> io::Result<usize> {
-        // Often it is reached at once, and then needs no timer.
-        if let Poll::Ready(done) = poll_fn(|context| Poll::Ready(self.poll(goal, context))).await {
-            return done;
+        // Usually the goal is reached at once, or there is no time limit. Neither needs a timer.
+        let (mut is_first, mut for_command) = (true, None);
+        let untimed = poll_fn(|context| match self.poll(goal, context) {
+            Poll::Pending if std::mem::take(&mut is_first) => {
+                // The time limit of an incomplete command runs only while this waits for the rest of it.
+                self.begun = self.begun.filter(|_| goal == Goal::Received);
+                for_command = if goal == Goal::Received { self.deadline() } else { None };
+                if for_command.is_some() || self.outgoing.is_waiting() { Poll::Ready(None) } else { Poll::Pending }
+            }
+            polled => polled.map(Some),
+        });
+        match untimed.await {
+            Some(done) => done,
+            None => Box::pin(self.wait_within_limits(goal, for_command)).await,
         }
-        // The time limit of an incomplete command runs only while this waits for the rest of it.
-        self.begun = self.begun.filter(|_| goal == Goal::Received);
-        let mut for_command = if goal == Goal::Received { self.deadline() } else { None };
+    }
+
+    /// Goes on with a [wait](Self::wait) while a command is incomplete until `for_command`, or answers wait.
+    async fn wait_within_limits(&mut self, goal: Goal, mut for_command: Option<Instant>) -> io::Result<usize> {
         let write_timeout = self.shared.options.write_timeout;
         loop {
             // While answers wait, their deadline counts. It moves as the client accepts them.
@@ -104,6 +120,35 @@ impl Client {
 
     fn poll(&mut self, goal: Goal, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         self.check_killed()?;
+        let has_news = self.subscriber.is_some()
+            || self.monitor.is_some()
+            || self.receipts.is_some()
+            || self.session.listed.invalidations.has_any();
+        let is_sent = match has_news {
+            true => self.poll_send_with_news(goal, context)?,
+            false => self.outgoing.is_sent() || self.poll_send(context)?,
+        };
+        if !is_sent && (!self.outgoing.has_room(self.session.is_authenticated()) || goal == Goal::Sent) {
+            return Poll::Pending;
+        }
+        match goal {
+            Goal::Received => self.poll_read(context),
+            Goal::ReceivedWhileBlocked => self.poll_read_ahead(context),
+            Goal::Room | Goal::Sent => Poll::Ready(Ok(0)),
+            Goal::Never => Poll::Pending,
+        }
+    }
+
+    /// Sends what the socket takes. Returns whether that was all.
+    fn poll_send(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
+        let is_sent = self.outgoing.poll_send(&mut self.socket, context)?.is_ready();
+        self.shared.options.traffic.redis.on_bytes(0, std::mem::take(&mut self.outgoing.sent_bytes));
+        Ok(is_sent)
+    }
+
+    /// The same for a client that also gets messages, invalidations or a monitor's lines, or whose jobs need receipts.
+    #[inline(never)]
+    fn poll_send_with_news(&mut self, goal: Goal, context: &mut Context<'_>) -> io::Result<bool> {
         let is_between_answers = matches!(goal, Goal::Received | Goal::ReceivedWhileBlocked | Goal::Never);
         let mut slice = None;
         let is_sent = loop {
@@ -113,8 +158,7 @@ impl Client {
             if let Some(receipts) = self.receipts.as_mut().filter(|_| self.outgoing.len() > 0) {
                 receipts.before_sending(&self.socket);
             }
-            let is_sent = self.outgoing.poll_send(&mut self.socket, context)?.is_ready();
-            self.shared.options.traffic.redis.on_bytes(0, std::mem::take(&mut self.outgoing.sent_bytes));
+            let is_sent = self.poll_send(context)?;
             if !(has_more && is_sent) {
                 break is_sent;
             }
@@ -127,15 +171,7 @@ impl Client {
         if let Some(receipts) = &mut self.receipts {
             receipts.poll(&self.socket, is_sent, context)?;
         }
-        if !is_sent && (!self.outgoing.has_room(self.session.is_authenticated()) || goal == Goal::Sent) {
-            return Poll::Pending;
-        }
-        match goal {
-            Goal::Received => self.poll_read(context),
-            Goal::ReceivedWhileBlocked => self.poll_read_ahead(context),
-            Goal::Room | Goal::Sent => Poll::Ready(Ok(0)),
-            Goal::Never => Poll::Pending,
-        }
+        Ok(is_sent)
     }
 
     /// Whether no byte of the client waits, here or in the kernel.
