@@ -14,7 +14,7 @@
 
 use std::cell::Cell;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
@@ -27,15 +27,11 @@ use crate::allocator::{collect, purge_delay};
 /// The interval of rounds while garbage is freed. Collecting blocks takes about as long as freeing them did, so a
 /// worker pauses for about this long in each round.
 pub(super) const STEP: Duration = Duration::from_millis(10);
-/// How long `on_call` may block a worker, so that tokio wakes another worker for the next call.
-const HOLD_MAX: Duration = Duration::from_millis(1);
 
 static SWEEPER: OnceLock<Thread> = OnceLock::new();
 /// The number of the last round, and that of the last one that purges.
 static ROUND: AtomicU64 = AtomicU64::new(0);
 static PURGING_ROUND: AtomicU64 = AtomicU64::new(0);
-/// The workers that have answered the last round.
-static ANSWERS: AtomicUsize = AtomicUsize::new(0);
 static IS_FREEING: AtomicBool = AtomicBool::new(false);
 static IS_URGENT: AtomicBool = AtomicBool::new(false);
 
@@ -43,10 +39,10 @@ thread_local! {
     static ANSWERED: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Starts the rounds of this process, whose workers are those of `runtime`.
-pub(crate) fn start(runtime: Handle) {
+/// Starts the rounds of this process, whose workers have these `runtimes`.
+pub(crate) fn start(runtimes: Vec<Handle>) {
     if cfg!(feature = "mimalloc") {
-        match thread::Builder::new().name("sweeps".to_owned()).spawn(move || drive_rounds(&runtime)) {
+        match thread::Builder::new().name("sweeps".to_owned()).spawn(move || drive_rounds(runtimes)) {
             Ok(sweeper) => _ = SWEEPER.set(sweeper.thread().clone()),
             Err(error) => tracing::warn!(%error, "the thread that gives memory back can't be started"),
         }
@@ -67,27 +63,14 @@ pub(super) fn accompany(free: impl FnOnce()) {
     IS_FREEING.store(false, Ordering::Relaxed);
 }
 
-/// Sweeps this thread's heap if a round was announced since its last sweep, and returns whether it did. The caller must
-/// hold no lock.
-pub(crate) fn answer() -> bool {
+/// Sweeps this thread's heap if a round was announced since its last sweep. The caller must hold no lock.
+pub(crate) fn answer() {
     let round = ROUND.load(Ordering::Acquire);
     let answered = ANSWERED.replace(round);
     if answered == round {
-        return false;
+        return;
     }
-    if answered < PURGING_ROUND.load(Ordering::Relaxed) {
-        purge()
-    } else {
-        collect(false)
-    }
-    true
-}
-
-/// [`answer`], for a worker.
-pub(crate) fn answer_as_worker() {
-    if answer() {
-        ANSWERS.fetch_add(1, Ordering::Relaxed);
-    }
+    if answered < PURGING_ROUND.load(Ordering::Relaxed) { purge() } else { collect(false) }
 }
 
 /// Returns the empty pages of this thread's heap to the system, and the pages that belong to no thread.
@@ -97,8 +80,9 @@ pub(super) fn purge() {
     collect(true);
 }
 
-fn drive_rounds(runtime: &Handle) {
-    let (mut calls, mut purge_at) = (Vec::new(), Instant::now() + purge_delay());
+fn drive_rounds(runtimes: Vec<Handle>) {
+    let mut workers: Vec<Worker> = runtimes.into_iter().map(|runtime| (runtime, None)).collect();
+    let mut purge_at = Instant::now() + purge_delay();
     loop {
         thread::park_timeout(purge_at.saturating_duration_since(Instant::now()));
         // Most garbage is gone before the first step, and needs no round.
@@ -109,42 +93,29 @@ fn drive_rounds(runtime: &Handle) {
                 if purges {
                     purge_at = Instant::now() + purge_delay();
                 }
-                call_round(runtime, &mut calls, purges);
+                call_round(&mut workers, purges);
             }
         }
         if IS_URGENT.swap(false, Ordering::Relaxed) || Instant::now() >= purge_at {
-            call_round(runtime, &mut calls, true);
+            call_round(&mut workers, true);
             purge_at = Instant::now() + purge_delay();
         }
     }
 }
 
-fn call_round(runtime: &Handle, calls: &mut Vec<JoinHandle<()>>, purges: bool) {
+/// A worker's runtime, and the task that has last called it to sweep.
+type Worker = (Handle, Option<JoinHandle<()>>);
+
+fn call_round(workers: &mut [Worker], purges: bool) {
     // Free pages that belong to no thread may be gigabytes. This thread returns them first, so that no worker waits for that.
     purge();
     let round = ROUND.load(Ordering::Relaxed) + 1;
     if purges {
         PURGING_ROUND.store(round, Ordering::Relaxed);
     }
-    ANSWERS.store(0, Ordering::Relaxed);
     ROUND.store(round, Ordering::Release);
-    calls.retain(|call| !call.is_finished());
-    let missing = runtime.metrics().num_workers() - calls.len();
-    calls.extend((0..missing).map(|_| runtime.spawn(async { on_call() })));
-}
-
-/// Sweeps on a worker. tokio can't wake a specific worker, and one worker would run all these tasks. So each worker
-/// blocks here briefly while others still sleep.
-fn on_call() {
-    if !answer() {
-        return;
-    }
-    ANSWERS.fetch_add(1, Ordering::Relaxed);
-    let (metrics, begun) = (Handle::current().metrics(), Instant::now());
-    let workers = metrics.num_workers();
-    let is_one_asleep = || (0..workers).any(|worker| metrics.worker_park_unpark_count(worker) % 2 == 1);
-    while ANSWERS.load(Ordering::Relaxed) < workers && is_one_asleep() && begun.elapsed() < HOLD_MAX {
-        thread::sleep(HOLD_MAX / 20);
+    for (runtime, call) in workers.iter_mut().filter(|(_, call)| call.as_ref().is_none_or(JoinHandle::is_finished)) {
+        *call = Some(runtime.spawn(async { answer() }));
     }
 }
 

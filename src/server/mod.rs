@@ -441,7 +441,7 @@ fn trust(
 
 /// The core's options from the configuration.
 fn options(config: &Config, slot: Slot, memory: &MemoryPlan) -> Options {
-    let shards = tokio::runtime::Handle::current().metrics().num_workers().min(SHARDS_MAX);
+    let shards = workers::running().min(SHARDS_MAX);
     let cores_each = workers::cores().min(SHARDS_MAX).div_ceil(shards).min(CORES_EACH_MAX);
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Options {

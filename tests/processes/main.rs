@@ -22,6 +22,7 @@
 //! | `journal` | all nodes are killed, and go on with their journals; disks in trouble |
 //! | `memory_limit` | nodes find their limit of memory, and warn of a setting that doesn't fit |
 //! | `stops` | stopping nodes that have the last copies |
+//! | `threads` | busy clients of nodes with 1, 2 and 8 worker threads |
 //! | `transactions` | transfers by Redis clients under overlapping faults |
 //! | `viewers` | a viewer of the feed that reads too slowly |
 //!
@@ -47,6 +48,7 @@ mod secrets;
 mod service;
 mod start;
 mod stops;
+mod threads;
 mod traffic;
 mod transactions;
 mod viewers;

@@ -23,6 +23,7 @@
 //! | [`service`] | the interface to the core |
 //! | [`tcp_state`] | what the kernel knows of a connection |
 //! | [`telemetry`] | counters of requests, and Prometheus' text format |
+//! | `workers` | the tasks of clients, and how they move between threads |
 //! | `released` | earlier names of public methods |
 //!
 //! # Invariants
@@ -45,6 +46,8 @@ pub mod service;
 mod shared;
 pub mod tcp_state;
 pub mod telemetry;
+#[doc(hidden)]
+pub mod workers;
 
 pub use access::Refused;
 #[cfg(feature = "ftp")]

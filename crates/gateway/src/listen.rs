@@ -27,10 +27,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::service::{BoxFuture, Core};
-use crate::shared::client_tasks::{self, ClientTask};
 use crate::shared::connection::{Connection, Permit, refuse, set_socket_options};
 use crate::shared::{Shared, collector};
-use crate::{GatewayOptions, http, redis};
+use crate::workers::client_tasks::ClientTask;
+use crate::{GatewayOptions, http, redis, workers};
 
 /// Pauses after failed accepts: without file descriptors the loop would spin.
 const BACK_OFF_MIN: Duration = Duration::from_millis(5);
@@ -242,9 +242,9 @@ impl Acceptor {
         let connection = |permit| Connection::new(Arc::clone(&self.shared), peer.ip(), permit, &self.tracker);
         match protocol {
             Protocol::Http => {
-                client_tasks::spawn(Arc::clone(&self.http).serve(stream, peer, connection(permit), is_spare))
+                workers::spawn_connection(Arc::clone(&self.http).serve(stream, peer, connection(permit), is_spare))
             }
-            Protocol::Redis(port, role) => client_tasks::spawn(redis::serve(
+            Protocol::Redis(port, role) => workers::spawn_connection(redis::serve(
                 stream,
                 peer,
                 Arc::new(connection(permit)),
@@ -252,9 +252,9 @@ impl Acceptor {
                 (port, role),
             )),
             Protocol::Sentinel => {
-                self.tracker.spawn(ClientTask::new(Arc::clone(&self.sentinel).serve(stream, peer, permit)))
+                self.tracker.spawn(ClientTask::new(Arc::clone(&self.sentinel).serve(stream, peer, permit)));
             }
-        };
+        }
     }
 
     async fn drain(self) {

@@ -16,6 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::command::Reply;
 use crate::shared::tls::Socket;
 use crate::shared::tls_handshake::handshake;
+use crate::workers::client_stream::ClientStream;
 
 /// How long a client may take to connect.
 const WAIT: Duration = Duration::from_secs(15);
@@ -71,7 +72,7 @@ async fn accept(listener: TcpListener, peer: IpAddr) -> io::Result<TcpStream> {
 }
 
 /// Adds TLS to the connection.
-pub(super) async fn secure(stream: TcpStream, config: &Arc<ServerConfig>, time: Duration) -> io::Result<Socket> {
+pub(super) async fn secure(stream: ClientStream, config: &Arc<ServerConfig>, time: Duration) -> io::Result<Socket> {
     Ok(Either::Right(timeout(time, handshake(stream, Arc::clone(config))).await??))
 }
 

@@ -43,10 +43,10 @@ use self::session::Session;
 use crate::GatewayOptions;
 use crate::pool::Pool;
 use crate::service::{BoxFuture, Core};
-use crate::shared::client_tasks::ClientTask;
 use crate::shared::file_store::CoreStore;
 use crate::shared::tls::{TlsIdentity, TlsPems};
 use crate::shared::unread::reserve_lasting;
+use crate::workers::client_tasks::ClientTask;
 
 /// Simultaneous sessions.
 const SESSIONS_MAX: usize = 500;

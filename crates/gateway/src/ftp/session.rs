@@ -108,7 +108,13 @@ impl Session {
         // Clients send ABOR as urgent data, which would otherwise be missing from the line.
         socket2::SockRef::from(&stream).set_out_of_band_inline(true)?;
         let state = State { facts: USUAL_FACTS.to_vec(), ..State::default() };
-        Ok(Self { server, local: stream.local_addr()?.ip(), peer: peer.ip(), socket: Either::Left(stream), state })
+        Ok(Self {
+            server,
+            local: stream.local_addr()?.ip(),
+            peer: peer.ip(),
+            socket: Either::Left(stream.into()),
+            state,
+        })
     }
 
     /// Serves the client until the session ends.
@@ -695,8 +701,8 @@ impl Session {
         let permit = permit.map_err(|_| Reply::new(450, "too many transfers are under way"))?;
         self.send(&Reply::new(150, about)).await.map_err(|error| Reply::new(426, error.to_string()))?;
         let socket = match self.state.tls.as_ref().filter(|_| self.state.is_protected) {
-            Some(tls) => secure(stream, tls, pause_max).await,
-            None => Ok(Either::Left(stream)),
+            Some(tls) => secure(stream.into(), tls, pause_max).await,
+            None => Ok(Either::Left(stream.into())),
         };
         let socket = socket.map_err(|error| Reply::new(425, format!("the data connection has no TLS: {error}")))?;
         Ok((DataConnection::new(socket, pause_max), permit))

@@ -6,7 +6,7 @@
 //! | `submit` | how a request reaches the core |
 //! | `long_strings` | reads strings that are stored in pieces |
 //! | `connection` | an accepted connection, and its place within the connection limit |
-//! | `client_tasks` | lets the node's own tasks run between those of its clients |
+//! | `alarm` | the time limit of requests that follow each other |
 //! | `subnets` | tells clients of the nodes' own network from those that come through a published port |
 //! | `tls` | the gateway's certificate, and TLS beside a plain protocol on one port |
 //! | `tls_handshake` | makes the signatures of handshakes on other threads |
@@ -20,7 +20,6 @@
 //! | `clock` | the gateway's clocks |
 
 pub(crate) mod alarm;
-pub(crate) mod client_tasks;
 pub(crate) mod clock;
 pub(crate) mod collector;
 pub(crate) mod connection;

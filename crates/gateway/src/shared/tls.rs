@@ -28,9 +28,10 @@ use tokio_util::either::Either;
 use super::Shared;
 use super::connection::refuse;
 use super::tls_handshake::handshake;
+use crate::workers::client_stream::ClientStream;
 
 /// A client's connection, with or without TLS.
-pub(crate) type Socket = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+pub(crate) type Socket = Either<ClientStream, Box<TlsStream<ClientStream>>>;
 
 /// The first byte of a TLS handshake (RFC 8446, section 5.1). No HTTP method or Redis command begins with it.
 const HANDSHAKE: u8 = 0x16;
@@ -208,7 +209,7 @@ async fn negotiate(
     tls: Option<&Tls>,
     accept_options: &AcceptOptions,
 ) -> Option<Socket> {
-    let Some(tls) = tls else { return Some(Socket::Left(stream)) };
+    let Some(tls) = tls else { return Some(Socket::Left(stream.into())) };
     let deadline = Instant::now() + accept_options.first_byte_timeout;
     let mut first = [0];
     match timeout_at(deadline, stream.peek(&mut first)).await {
@@ -219,7 +220,7 @@ async fn negotiate(
         let identity = tls.identity();
         let server = if accept_options.has_alpn { Arc::clone(&identity.server) } else { Arc::new(identity.server()) };
         let deadline = deadline.min(Instant::now() + HANDSHAKE_TIMEOUT);
-        return match timeout_at(deadline, Box::pin(handshake(stream, server))).await {
+        return match timeout_at(deadline, Box::pin(handshake(stream.into(), server))).await {
             Ok(Ok(stream)) => Some(Socket::Right(stream)),
             Ok(Err(error)) => {
                 tracing::debug!(%peer, %error, "a TLS handshake failed");
@@ -228,7 +229,7 @@ async fn negotiate(
             Err(_) => None,
         };
     }
-    let Some(refusal) = accept_options.refusal else { return Some(Socket::Left(stream)) };
+    let Some(refusal) = accept_options.refusal else { return Some(Socket::Left(stream.into())) };
     refuse(stream, refusal).await;
     None
 }

@@ -17,12 +17,17 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
+use crate::workers::client_stream::ClientStream;
+
 /// The signing threads: at most one for every two cores, and only while there is work.
 static SIGNERS: LazyLock<Signers> =
     LazyLock::new(|| Signers::new(std::thread::available_parallelism().map_or(1, usize::from).div_ceil(2)));
 
 /// Does the handshake. If the future is dropped while it waits for a thread, nothing is signed.
-pub(crate) async fn handshake(stream: TcpStream, config: Arc<ServerConfig>) -> io::Result<Box<TlsStream<TcpStream>>> {
+pub(crate) async fn handshake(
+    stream: ClientStream,
+    config: Arc<ServerConfig>,
+) -> io::Result<Box<TlsStream<ClientStream>>> {
     let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
     let signed = SIGNERS.run(move || check_open(&hello.io).map(|()| hello.into_stream(config))).await??;
     Ok(Box::new(TlsStream::Server(signed.await?)))
@@ -147,7 +152,7 @@ mod tests {
         while gives_up && !near.ready(Interest::READABLE).await.expect("it is open").is_read_closed() {
             tokio::task::yield_now().await;
         }
-        assert!(handshake(near, Arc::new(server)).await.is_err());
+        assert!(handshake(near.into(), Arc::new(server)).await.is_err());
         let mut first = [0];
         (far.read_exact(&mut first).ok().map(|()| first[0]), key.0.get().copied())
     }

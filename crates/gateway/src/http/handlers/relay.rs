@@ -96,7 +96,7 @@ impl Leader {
     }
 
     async fn connect(&self) -> io::Result<Socket> {
-        let stream = TcpStream::connect(&self.address).await?;
+        let stream = TcpStream::connect(&self.address).await?.into();
         let Some(config) = &self.tls else { return Ok(Socket::Left(stream)) };
         let host = self.authority.rsplit_once(':').map_or(self.authority.as_str(), |(host, _)| host);
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(io::Error::other)?;

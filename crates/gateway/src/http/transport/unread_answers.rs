@@ -28,8 +28,8 @@ use warp::http::{Request, Response};
 
 use super::byte_stream::Timer;
 use crate::pool::{Charge, Pool};
-use crate::shared::client_tasks;
 use crate::shared::unread::{UNCOUNTED_BYTES_MAX, reserve_answer};
+use crate::workers::client_tasks;
 
 /// The largest slice: the frame size that every client accepts.
 const SLICE_BYTES_MAX: usize = 16 << 10;

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
+use crate::workers;
+
 /// How long one client may keep a worker. The shards run on the same threads.
 const SLICE_MAX: Duration = Duration::from_millis(2);
 /// The bytes of pipelines that a worker begins before it looks at its sockets and timers again: some tens of milliseconds.
@@ -14,17 +16,20 @@ const PIPELINE_BYTES_MIN: usize = 2 << 10;
 const PIPELINE_BYTES_MAX: usize = 64 << 10;
 
 /// Spreads pipelines over the rounds of the workers. Otherwise acks and timers would wait behind those of all clients.
-pub(super) struct Rounds(Semaphore);
+pub(super) struct Rounds(Vec<Semaphore>);
 
 impl Rounds {
     pub(super) fn new() -> Self {
-        Self(Semaphore::new(ROUND_BYTES * Handle::try_current().map_or(1, |it| it.metrics().num_workers())))
+        // A program that embeds a node may have one runtime with several threads.
+        let bytes = ROUND_BYTES * Handle::try_current().map_or(1, |it| it.metrics().num_workers());
+        Self((0..workers::count().unwrap_or(1)).map(|_| Semaphore::new(bytes)).collect())
     }
 
     /// Waits for a round that has room for so many `bytes` of commands.
     pub(super) async fn join(&self, bytes: usize) {
         if bytes >= PIPELINE_BYTES_MIN {
-            let _room = self.0.acquire_many(bytes.min(PIPELINE_BYTES_MAX) as u32).await;
+            let round = &self.0[workers::current().unwrap_or(0) % self.0.len()];
+            let _room = round.acquire_many(bytes.min(PIPELINE_BYTES_MAX) as u32).await;
             tokio::task::yield_now().await;
         }
     }

@@ -21,8 +21,8 @@ use crate::redis::execution::TimeSlice;
 use crate::redis::own_slots;
 use crate::service::{Delivered, Deliveries};
 use crate::shared::Shared;
-use crate::shared::client_tasks::ClientTask;
 use crate::telemetry::redis::PubSubCounts;
+use crate::workers::client_tasks::ClientTask;
 
 /// A subscriber keeps up as long as no message has waited longer for it.
 const LAG_MAX: Duration = Duration::from_millis(250);

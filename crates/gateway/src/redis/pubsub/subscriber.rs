@@ -17,8 +17,8 @@ use super::mailbox::{Cut, Letter, Mailbox};
 use crate::pool::{Charge, Purpose};
 use crate::redis::Port;
 use crate::shared::Shared;
-use crate::shared::client_tasks;
 use crate::shared::waiting_clients::Counted;
+use crate::workers::client_tasks;
 
 /// Subscriptions change in steps of so many, with a pause between them. Each step holds a worker of every node.
 pub(super) const STEP_NAMES: usize = 1000;

@@ -33,7 +33,8 @@ use crate::pool::{Charge, Purpose};
 use crate::redis::Port;
 use crate::redis::inspection::Listed;
 use crate::service::Core;
-use crate::shared::{Shared, client_tasks};
+use crate::shared::Shared;
+use crate::workers::client_tasks;
 
 /// The most keys of one client. It is Redis' default for a whole server.
 const KEYS_MAX: usize = 1_000_000;

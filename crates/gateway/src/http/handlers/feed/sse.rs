@@ -36,8 +36,8 @@ use crate::http::problem::Problem;
 use crate::http::request::call::Call;
 use crate::service::{FeedEnd, FeedSubscription};
 use crate::shared::Shared;
-use crate::shared::client_tasks;
 use crate::shared::unread::reserve_lasting;
+use crate::workers::client_tasks;
 
 const ALLOWED: &str = "GET, OPTIONS";
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");

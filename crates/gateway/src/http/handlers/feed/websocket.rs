@@ -43,8 +43,8 @@ use crate::http::connection::HttpConnection;
 use crate::http::problem::Problem;
 use crate::http::request::call::Call;
 use crate::service::FeedEnd;
-use crate::shared::client_tasks;
 use crate::shared::unread::reserve_lasting;
+use crate::workers::client_tasks;
 
 const ALLOWED: &str = "GET, OPTIONS";
 

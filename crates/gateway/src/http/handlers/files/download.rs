@@ -25,9 +25,9 @@ use crate::http::request::conditional::{
 };
 use crate::pool::Charge;
 use crate::shared::Shared;
-use crate::shared::client_tasks;
 use crate::shared::file_store::{CoreStore, reserve_download};
 use crate::shared::unread::tie;
+use crate::workers::client_tasks;
 
 /// The answer to GET and HEAD for an existing file.
 pub(super) fn answer(

@@ -1,0 +1,48 @@
+//! Nodes with several worker threads, which share their connections when the first one is busy.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::{Duration, Instant};
+
+use jumpgate_testing::processes::{Cluster, add_redis_standalone};
+use jumpgate_testing::resp::Resp;
+use jumpgate_types::base::Level;
+
+/// Long enough for several decisions about the workers' loads.
+const BUSY_FOR: Duration = Duration::from_millis(1500);
+const PIPELINED: usize = 200;
+
+/// Counts up a key of its own in pipelines, and checks every reply.
+async fn count_up(address: SocketAddr, client: usize) {
+    let mut connection = Resp::connect(address).await;
+    assert_eq!(connection.ask(&format!("SELECT {}", client % 8)).await, "OK");
+    let pipeline = format!("INCR counter{client}\r\n").repeat(PIPELINED);
+    let (begun, mut count) = (Instant::now(), 0);
+    while begun.elapsed() < BUSY_FOR {
+        connection.send_raw(pipeline.as_bytes()).await;
+        for _ in 0..PIPELINED {
+            count += 1;
+            assert_eq!(connection.answer().await, format!(":{count}"));
+        }
+    }
+}
+
+#[tokio::test]
+async fn busy_clients_get_each_reply_once_and_in_order_with_any_number_of_workers() {
+    for threads in [1, 2, 8] {
+        let mut cluster = Cluster::prepare(1, |config| {
+            add_redis_standalone(config);
+            let timing = &mut config.timing;
+            [timing.election, timing.lease, timing.down] = [3000, 2800, 2900].map(|ms| Some(Duration::from_millis(ms)));
+            config.limits.threads = Some(threads);
+        });
+        cluster.spawn(0);
+        cluster.wait_until("the node has its level", |status| status.level == Level::NEWEST.0);
+        cluster.wait_until_whole();
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, cluster.redis_standalone_port(0)));
+        futures_util::future::join_all((0..16).map(|client| count_up(address, client))).await;
+
+        let tasks = std::fs::read_dir(format!("/proc/{}/task", cluster.process(0).id())).expect("it runs");
+        let names = tasks.flatten().filter_map(|task| std::fs::read_to_string(task.path().join("comm")).ok());
+        assert_eq!(names.filter(|name| name.starts_with("worker ")).count(), threads - 1);
+    }
+}
