@@ -2,11 +2,12 @@
 //!
 //! ```text
 //! thread "pulse"   its own runtime with only the control core: datagrams, timers, control messages
-//! worker threads   everything else: gateways, streams, and a shard for each of them
+//! first worker     everything else: gateways, streams, and the shards' loop
+//! other workers    the connections that the first one has no time for
 //!
 //!   gateway ─submit─▶ lock shard ─▶ answered at once, or noted in a batch ─▶ unlock
-//!   the shard's task ▶ lock shard ─▶ the writes of all these clients into the peers' queues ─▶ unlock
-//!   stream  ─frame──▶ decode, group by shard, lock each shard once ─▶ outputs into the peers' queues ─▶ unlock
+//!   the shards' loop ▶ lock shard ─▶ the writes of all these clients into the peers' queues ─▶ unlock ─▶ flush the queues
+//!   stream  ─frame──▶ decode, group by shard, lock each shard once ─▶ outputs into the peers' queues ─▶ unlock ─▶ flush
 //! ```
 //!
 //! Shards are behind locks, not tasks. So a read from a local primary is answered in the gateway's own task. A lock
@@ -17,8 +18,8 @@
 //!
 //! The control core has its own thread, "pulse", so a vote or a heartbeat never waits for large data or for a client.
 //!
-//! Because of that separate thread, heartbeats would go on even if all other threads hung. A task on the worker threads
-//! therefore reports every 40 ms that the workers run and that each shard's lock becomes free. Heartbeats carry the age
+//! Because of that separate thread, heartbeats would go on even if all other threads hung. A task on the first worker
+//! therefore reports every 40 ms that this worker runs and that each shard's lock becomes free. Heartbeats carry the age
 //! of that report, and the other nodes treat a node with hung workers as down.
 //!
 //! Full queues: the control core's inbox and a peer's queue drop messages and count them; consensus and replication
