@@ -5,12 +5,12 @@
 //! report an unreachable port with the next receive, which must not end the loop.
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use jumpgate_types::base::limits::DATAGRAM_BYTES_MAX;
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
+use socket2::SockRef;
+use tokio::net::UdpSocket;
 
 use super::Counters;
 use super::listen::{self, BindError};
@@ -21,8 +21,7 @@ pub const RECEIVE_BYTES: usize = DATAGRAM_BYTES_MAX + 1;
 /// The socket for datagrams of all peers.
 #[derive(Debug)]
 pub struct PulseSocket {
-    /// Only watched for datagrams. Otherwise each one that is sent would wake the thread, to say that more can follow.
-    socket: AsyncFd<UdpSocket>,
+    socket: UdpSocket,
     counters: Arc<Counters>,
 }
 
@@ -45,11 +44,8 @@ impl PulseSocket {
     ///
     /// # Errors
     /// If the runtime can't watch it.
-    pub fn new(socket: UdpSocket, counters: Arc<Counters>) -> io::Result<Self> {
-        socket.set_nonblocking(true)?;
-        #[allow(unsafe_code, reason = "the socket owns its descriptor, and is never replaced")]
-        let socket = unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE) }?;
-        Ok(Self { socket, counters })
+    pub fn new(socket: std::net::UdpSocket, counters: Arc<Counters>) -> io::Result<Self> {
+        Ok(Self { socket: UdpSocket::from_std(socket)?, counters })
     }
 
     /// The bound address.
@@ -57,7 +53,7 @@ impl PulseSocket {
     /// # Errors
     /// The system's error.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.get_ref().local_addr()
+        self.socket.local_addr()
     }
 
     /// Waits for a datagram. Returns its length and its sender. `buffer` should have [`RECEIVE_BYTES`].
@@ -66,7 +62,7 @@ impl PulseSocket {
     /// Only if the socket itself fails.
     pub async fn recv(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
         loop {
-            match self.socket.async_io(Interest::READABLE | Interest::ERROR, |socket| socket.recv_from(buffer)).await {
+            match self.socket.recv_from(buffer).await {
                 Ok(received) => {
                     self.counters.datagrams_received.add(1);
                     return Ok(received);
@@ -79,14 +75,15 @@ impl PulseSocket {
 
     /// A datagram that has already arrived.
     pub fn try_recv(&self, buffer: &mut [u8]) -> Option<(usize, SocketAddr)> {
-        let received = self.socket.try_io(Interest::READABLE, |socket| socket.recv_from(buffer)).ok()?;
+        let received = self.socket.try_recv_from(buffer).ok()?;
         self.counters.datagrams_received.add(1);
         Some(received)
     }
 
     /// Sends a datagram at once, or drops and counts it. Returns whether it was sent.
     pub fn send_to(&self, bytes: &[u8], to: SocketAddr) -> bool {
-        match self.socket.get_ref().send_to(bytes, to) {
+        // The runtime refuses to send before it has polled the socket once, which would lose the first pulses.
+        match SockRef::from(&self.socket).send_to(bytes, &to.into()) {
             Ok(_) => {
                 self.counters.datagrams_sent.add(1);
                 true
@@ -151,7 +148,7 @@ mod tests {
         drop(peer);
         let socket = socket(&counters);
         // On Linux only a connected socket learns that a port is unreachable.
-        socket.socket.get_ref().connect(to).expect("a datagram socket connects to anything");
+        socket.socket.connect(to).await.expect("a datagram socket connects to anything");
         assert!(socket.send_to(b"anybody there?", to));
 
         let peer = listen::udp("peer", &to.to_string()).expect("it was free a moment ago");
