@@ -15,13 +15,14 @@ use crate::runtime::sweeps;
 const IDLE_FOR: Duration = Duration::from_millis(500);
 /// How often the workers' loads are measured. A load is a share of one core, in percent.
 const BALANCE_EVERY: Duration = Duration::from_millis(200);
-/// A worker with a higher load shares its connections with one below [`SPARE_LOAD`].
-const BUSY_LOAD: u32 = 70;
-const SPARE_LOAD: u32 = 45;
+/// A worker with a higher load shares its connections with one below [`SPARE_LOAD`]. The limit is high, because a worker
+/// takes larger batches as it gets busier, and each command then costs less.
+const BUSY_LOAD: u32 = 90;
+const SPARE_LOAD: u32 = 60;
 /// Sharing needs so much idle time of the machine's cores. Without it, a second thread only adds contention.
 const IDLE_LOAD_MIN: u32 = 70;
 /// A worker's connections return if the first worker would stay below this load with them.
-const JOINED_LOAD: u32 = 55;
+const JOINED_LOAD: u32 = 85;
 
 /// The number of worker threads for a process that runs `nodes` nodes.
 pub(super) fn count(config: &Config, nodes: usize) -> usize {
@@ -155,13 +156,13 @@ mod tests {
         use Order::{Return, Share, Stay};
         assert_eq!(orders(&[Some(95), None], false), [Stay; 2]);
         let orders = |loads: &[Option<u32>]| orders(loads, true);
-        assert_eq!(orders(&[Some(70), None, None]), [Stay; 3]);
+        assert_eq!(orders(&[Some(90), None, None]), [Stay; 3]);
         assert_eq!(orders(&[Some(95), None, None]), [Share(1), Stay, Stay]);
         assert_eq!(orders(&[Some(95), Some(60), None]), [Share(2), Stay, Stay]);
         assert_eq!(orders(&[Some(95), Some(90), Some(80)]), [Stay; 3]);
-        assert_eq!(orders(&[Some(10), Some(90), None]), [Stay, Share(0), Stay]);
-        assert_eq!(orders(&[Some(40), Some(30), None]), [Stay; 3]);
-        assert_eq!(orders(&[Some(20), Some(25), Some(20)]), [Stay, Stay, Return]);
+        assert_eq!(orders(&[Some(10), Some(95), None]), [Stay, Share(0), Stay]);
+        assert_eq!(orders(&[Some(60), Some(30), None]), [Stay; 3]);
+        assert_eq!(orders(&[Some(40), Some(25), Some(20)]), [Stay, Stay, Return]);
         assert_eq!(orders(&[Some(1), Some(0), Some(2)]), [Stay, Return, Return]);
     }
 
