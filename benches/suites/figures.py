@@ -19,6 +19,7 @@ from .commands import ELSEWHERE, JOBS, PRIMARY, SPREAD
 
 CHARTED = ["commands --calls 15000", "jobs --jobs 3000"]
 OTHERS = [
+    "counts --functions 6",
     "collections fill",
     "collections memory --settle 5",
     "collections latency --rounds 3",
