@@ -96,7 +96,7 @@ impl Engine {
         self.carry(&mut hold, Writes::Send, &mut deferred);
         let wake_at = hold.state.next_wake();
         hold.state.wake_at = wake_at;
-        self.release(hold, false);
+        self.release(hold);
         self.carry_out(&mut deferred);
         wake_at
     }
@@ -120,29 +120,38 @@ impl Engine {
     /// Passes on a shard's outputs, and releases its lock.
     fn finish(&self, hold: Hold<'_>, writes: Writes) {
         let (locked, mut deferred) = (hold.locked, Deferred::default());
-        self.end_hold(hold, writes, &mut deferred);
+        let calls_loop = self.end_hold(hold, writes, &mut deferred);
         self.carry_out(&mut deferred);
-        if deferred.has_queued && writes == Writes::Gather {
+        // The tasks that were woken come before the loop. So the pop of a woken worker shares a Prepare with the push.
+        if calls_loop || deferred.has_queued && writes == Writes::Gather {
             locked.call_loop();
         }
     }
 
+    /// Ends a hold of another shard's lock, whose writes are sent at once.
+    fn end_further_hold(&self, hold: Hold<'_>, deferred: &mut Deferred) {
+        let locked = hold.locked;
+        if self.end_hold(hold, Writes::Send, deferred) {
+            locked.call_loop();
+        }
+    }
+
+    /// Returns whether the caller must call the shard's loop.
     #[inline]
-    fn end_hold(&self, mut hold: Hold<'_>, writes: Writes, deferred: &mut Deferred) {
+    #[must_use]
+    fn end_hold(&self, mut hold: Hold<'_>, writes: Writes, deferred: &mut Deferred) -> bool {
         self.carry(&mut hold, writes, deferred);
         // Decided under the lock. Otherwise the loop could go to sleep with an outdated deadline.
         let calls_loop = hold.state.shard.has_gathered() || hold.state.next_wake() < hold.state.wake_at;
-        self.release(hold, calls_loop);
+        self.release(hold);
+        calls_loop
     }
 
     #[inline]
-    fn release(&self, Hold { locked, state, had_changes, .. }: Hold<'_>, calls_loop: bool) {
+    fn release(&self, Hold { locked, state, had_changes, .. }: Hold<'_>) {
         let has_changes = state.shard.has_changes();
         locked.memory_bytes.store(state.shard.memory_bytes(), Ordering::Relaxed);
         drop(state);
-        if calls_loop {
-            locked.call_loop();
-        }
         if has_changes && !had_changes {
             self.journal.wake();
         }
@@ -170,14 +179,14 @@ impl Engine {
             for other in (0..self.options.shards).map(ShardId) {
                 let mut hold = self.hold(other);
                 hold.state.shard.handle_node_message(hold.now, hold.view.me, message.clone());
-                self.end_hold(hold, Writes::Send, deferred);
+                self.end_further_hold(hold, deferred);
             }
         }
         for message in further.messages {
             let Destination::Shard(to) = Destination::of(&message, self.options.shards) else { continue };
             let mut hold = self.hold(to);
             hand_over(&mut hold.state.shard, hold.now, hold.view.me, message);
-            self.end_hold(hold, Writes::Send, deferred);
+            self.end_further_hold(hold, deferred);
         }
     }
 
