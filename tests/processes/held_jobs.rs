@@ -8,6 +8,7 @@ use std::time::Duration;
 use jumpgate::config::Config;
 use jumpgate_testing::processes::{Cluster, Start, add_redis_standalone, until};
 use jumpgate_testing::resp::Resp;
+use serde_json::json;
 use socket2::{SockFilter, SockRef};
 
 /// By then a primary has put back every job that wasn't confirmed.
@@ -145,6 +146,74 @@ async fn a_full_node_takes_the_note_of_a_job_or_puts_the_job_back() {
     assert!(noting.ask(&push).await.starts_with("!OOM "), "a job lends nothing to the next");
     assert_eq!(noting.ask(&format!("HSET unacked 1 {job}{job}")).await, ":1");
     assert!(noting.ask(&format!("HSET unacked 2 {job}{job}")).await.starts_with("!OOM "), "it lends its room once");
+}
+
+/// A client whose script keeps all other writes of its database waiting for so many `seconds`. Returns once they wait.
+async fn keep_busy(cluster: &Cluster, seconds: u32) -> Resp {
+    let mut client = connect(cluster, 0).await;
+    let script = format!("repeat until os.clock() > {seconds}");
+    client.send_words(&[b"EVAL", script.as_bytes(), b"0"]).await;
+    loop {
+        let mut probe = connect(cluster, 0).await;
+        if tokio::time::timeout(Duration::from_millis(300), probe.ask("DEL probe")).await.is_err() {
+            // A client that left now would be refused, which casts doubt on jobs.
+            tokio::spawn(async move { probe.answer().await });
+            return client;
+        }
+    }
+}
+
+/// Waits until no job is held any more, and returns the length of the queue.
+async fn settled_length(cluster: &Cluster) -> String {
+    let is_settled = || cluster.http(0).ask("GET /v1/db/0/held", b"").is_ok_and(|it| it.json()["items"] == json!([]));
+    until("the end of all holds", || is_settled().then_some(()));
+    connect(cluster, 0).await.ask("LLEN q").await
+}
+
+#[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
+async fn no_job_comes_twice_while_a_script_keeps_writes_waiting() {
+    let cluster = Cluster::start_with(1, |config| {
+        calm(config);
+        config.gateway.script_time = Duration::from_secs(20);
+    });
+    let mut workers = Vec::new();
+    for _ in 0..4 {
+        let mut worker = connect(&cluster, 0).await;
+        assert_eq!(worker.ask("RPUSH q job").await, ":1");
+        assert_eq!(worker.ask("BRPOP q 0").await, "[\"q\", \"job\"]");
+        workers.push(worker);
+    }
+    let mut script = keep_busy(&cluster, 12).await;
+    // The others work on, and close.
+    workers[0].send("BRPOP other 0").await;
+    workers[1].send("SET done 1").await;
+    workers.truncate(3);
+    assert_eq!((script.answer().await.as_str(), workers[1].answer().await.as_str()), ("nil", "OK"));
+    assert_eq!(settled_length(&cluster).await, ":0");
+}
+
+#[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
+async fn a_job_goes_back_if_its_note_is_refused_after_a_long_script() {
+    let cluster = Cluster::start_with(1, |config| {
+        calm(config);
+        config.limits.memory_bytes = 1 << 20;
+        config.gateway.script_time = Duration::from_secs(20);
+    });
+    let (mut noting, job) = (connect(&cluster, 0).await, "j".repeat(4000));
+    while !noting.ask(&format!("RPUSH q {job}")).await.starts_with("!OOM ") {}
+    let length = noting.ask("LLEN q").await;
+    // The refusal of the last push must not be the doubt.
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    let (mut closing, mut popping) = (connect(&cluster, 0).await, connect(&cluster, 0).await);
+    closing.ask("BRPOP q 0").await;
+    popping.ask("BRPOP q 0").await;
+    let _script = keep_busy(&cluster, 9).await;
+    popping.send("BRPOP other 0").await;
+    assert!(noting.ask(&format!("HSET unacked 1 {}", job.repeat(16))).await.starts_with("!OOM "));
+    drop(closing);
+    assert_eq!(settled_length(&cluster).await, length);
 }
 
 #[tokio::test]

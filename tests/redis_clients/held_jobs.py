@@ -1,5 +1,4 @@
 """Follows a job that a worker's side can't acknowledge, through an export, a flush and the death of the worker's node.
-Then one whose confirmation can't be written.
 
     python3 tests/redis_clients/held_jobs.py JUMPGATE
 """
@@ -10,7 +9,6 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
 
 from checks import expect, until
 from resp import Connection
@@ -39,21 +37,9 @@ def exported(cluster):
     return lists
 
 
-def returns_if_unconfirmable(cluster, database):
-    """Whether a job goes back if its worker pops again while a script keeps all writes out, and with them perhaps its note."""
-    worker, other = (Connection(cluster.standalone_port(1)) for _ in range(2))
-    for client in (worker, other):
-        client.ask("SELECT", database)
-    worker.pipeline([["RPUSH", "q", "first", "second"], ["BLPOP", "q", 0]])
-    other.send([["EVAL", "while true do end", 0]])
-    time.sleep(0.2)
-    again = worker.ask("BLPOP", "q", 0).value[1].value
-    return again == b"first" or bool(worker.ask("BLPOP", "q", 3).value)
-
-
 def main(program):
     with tempfile.TemporaryDirectory() as work:
-        cluster = Cluster(program, work, variables={"JUMPGATE_REDIS_SCRIPT_TIME": "2s"})
+        cluster = Cluster(program, work)
         try:
             client = Connection(cluster.standalone_port(1))
             client.pipeline([["RPUSH", "q", JOB, "second"], ["RPUSH", "only", JOB]])
@@ -69,14 +55,9 @@ def main(program):
             cluster.kill(2)
             until("the return of the job", lambda: client.ask("LLEN", "q").value == b"2")
             expect(exported(cluster), {"q": [JOB, b"second"]})
-            cluster.start(2)
-            cluster.wait(2, "/readyz/copies")
-            time.sleep(2)  # A recent fault would cast doubt on the job.
-            # On a busy machine the confirmation may come before the script.
-            expect(any(returns_if_unconfirmable(cluster, database) for database in range(1, 6)), True)
         finally:
             cluster.stop()
-    print("a held job is exported, flushed, and put back when its worker's node is killed or its confirmation is late")
+    print("a held job is exported, flushed, and put back when its worker's node is killed")
 
 
 if __name__ == "__main__":

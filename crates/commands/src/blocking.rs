@@ -11,7 +11,7 @@
 //!    ├─ Try, if the client is there ▶ pops, and keeps the job in a hold
 //!    ├─▶ client, whose TCP stack acknowledges the reply
 //!    ├─ the worker goes on, or nothing fails for a second
-//!    └─ Settle ───────────────────▶ deletes the hold, or puts the job back
+//!    └─ Settle, alone or with a Try ▶ deletes the hold, or puts the job back
 //! ```
 //!
 //! A command's handler never waits, but answers nil, as it must inside `MULTI` and scripts. To let a command block, give its row a

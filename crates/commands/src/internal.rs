@@ -1,6 +1,6 @@
 //! Commands that only nodes send. Gateways use them to read a page of a collection or a [`long_string`], to restore a collection or a
-//! string ([`string_parts`]) in parts, to [`merge`] a collection, and to name the author of a step. A primary uses one to
-//! remove expired fields.
+//! string ([`string_parts`]) in parts, to [`merge`] a collection, for a [`hold_renewal`], and to name the author of a step. A primary
+//! uses one to remove expired fields.
 //!
 //! They aren't in the [table](crate::table), so neither Redis clients nor scripts can call them.
 //!
@@ -8,6 +8,7 @@
 //! first part ─▶ a staging key, which expires ─▶ further parts ─▶ last part: renamed to the collection's key
 //! ```
 
+pub mod hold_renewal;
 pub mod long_string;
 pub mod memory_use;
 pub mod merge;

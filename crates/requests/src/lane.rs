@@ -617,7 +617,7 @@ impl Lane {
         let count = 1 + further.count();
         let is_read = self.kinds()[..count].iter().all(|kind| kind.is_read);
         let open = || match client.patience {
-            Some(Patience { place, .. }) => numbering.open_patient(now, since, deadline, place.partition),
+            Some(Patience { place, .. }) => numbering.open_patient(now, deadline, place.partition),
             None => numbering.open(now, deadline),
         };
         let (idempotency, settled) = (!is_read).then(open).unzip();

@@ -46,7 +46,7 @@ impl Numbering for LastPart {
         (self.0, 0)
     }
 
-    fn open_patient(&mut self, _: Instant, _: Instant, _: Instant, _: PartitionId) -> (Idempotency, u64) {
+    fn open_patient(&mut self, _: Instant, _: Instant, _: PartitionId) -> (Idempotency, u64) {
         (self.0, 0)
     }
 

@@ -59,6 +59,8 @@ pub struct WorldOptions {
     pub sync_interval: Duration,
     /// The longest pause of a client between two operations.
     pub think: Duration,
+    /// How long a script may compute.
+    pub script_time: Duration,
     /// Whether the cluster adapts its times.
     pub timing_adapts: bool,
     /// Whether to keep the last lines of the trace as text.
@@ -97,6 +99,7 @@ impl Default for WorldOptions {
             replicas: None,
             sync_interval: Duration::from_millis(800),
             think: Duration::from_millis(10),
+            script_time: Duration::from_millis(200),
             timing_adapts: true,
             verbose: false,
             secrets: String::new(),
@@ -430,7 +433,7 @@ impl World {
             shards: self.options.shards,
             value_bytes_max: 1 << 20,
             string_bytes_max: 1 << 20,
-            script_time_max: Duration::from_millis(200),
+            script_time_max: self.options.script_time,
             key_bytes_max: 1024,
             memory_bytes_max: self.options.memory_bytes.unwrap_or(1 << 30),
             earlier_memory_bytes_max: None,

@@ -51,7 +51,7 @@ pub(super) fn pop(
     let args = Args::of(&client.call.words, draft.space());
     let key = Key::of_hold(&draft.run().key, client.ticket.id);
     // A hold exists if an earlier try has popped and its reply was lost. The client gets those jobs.
-    if let Some(Hold { list, jobs, try_number, .. }) = read(draft, &key)? {
+    if let Some(Hold { list, jobs, try_number, .. }) = read(draft, &key)?.and_then(|it| codec::decode(&it).ok()) {
         let jobs = if spec.has(CommandFlags::POPS_MANY) {
             vec![lists::texts(jobs)]
         } else {
@@ -73,12 +73,13 @@ pub(super) fn pop(
     }
     let reply = dispatch::call(spec, args, draft)?;
     let jobs = jobs_in(&reply);
-    let fits = jobs.iter().map(|job| job.len()).sum::<usize>() <= BYTES_MAX;
-    let Some((expires_at, list)) = first.filter(|_| fits && is_enforced(Rule::UndeliveredJobsGoBack)) else {
+    let bytes: usize = jobs.iter().map(|job| job.len()).sum();
+    let Some((expires_at, list)) = first.filter(|_| bytes <= BYTES_MAX && is_enforced(Rule::UndeliveredJobsGoBack))
+    else {
         return Ok((reply, None));
     };
+    let mut value = Vec::with_capacity(bytes + list.as_bytes().len() + JOB_BYTES);
     let hold = Hold { node: client.node, try_number, popped_at, list, expires_at, is_left: end == End::Left, jobs };
-    let mut value = Vec::new();
     codec::encode_into(&hold, &mut value).map_err(|error| Failure::generic(error.to_string()))?;
     draft.put_hold(&key, value.into())?;
     Ok((reply, Some(try_number)))
@@ -93,12 +94,11 @@ fn jobs_in(reply: &Reply) -> Vec<Blob> {
     }
 }
 
-fn read(draft: &mut Draft<'_>, key: &Key) -> Result<Option<Hold>, Failure> {
-    let Some(value) = draft.read(key)?.filter(|_| key.is_hold()).map(|record| record.value.clone()) else {
-        return Ok(None);
-    };
-    draft.spend(value.len() / 4096, 0)?;
-    Ok(codec::decode(&value).ok())
+/// The encoded hold with this key.
+fn read(draft: &mut Draft<'_>, key: &Key) -> Result<Option<Blob>, Failure> {
+    let value = draft.read(key)?.filter(|_| key.is_hold()).map(|record| record.value.clone());
+    draft.spend(value.as_ref().map_or(0, |value| value.len() / 4096), 0)?;
+    Ok(value)
 }
 
 /// Deletes holds, and puts their undelivered jobs back. Returns how many holds have to stay for now. Settling a hold twice
@@ -108,10 +108,13 @@ pub(super) fn settle(settlements: &[Settlement], draft: &mut Draft<'_>) -> Resul
     let mut bytes = 0;
     let mut staying = 0;
     for Settlement { hold: key, delivered } in settlements {
-        let Some(hold) = read(draft, key)? else { continue };
-        if *delivered == Some(hold.try_number) {
+        let Some(value) = read(draft, key)? else { continue };
+        if delivered.is_some() && *delivered == Hold::try_number_in(&value) {
             draft.edit(key, &Edit::DELETE)?;
-        } else if bytes < BYTES_MAX && can_go_back(draft, &hold) {
+            continue;
+        }
+        let Ok(hold) = codec::decode::<Hold>(&value) else { continue };
+        if bytes < BYTES_MAX && can_go_back(draft, &hold) {
             bytes += hold.jobs.iter().map(|job| job.len() + JOB_BYTES).sum::<usize>();
             draft.edit(key, &Edit::DELETE)?;
             undelivered.push(hold);

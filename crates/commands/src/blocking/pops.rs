@@ -57,6 +57,10 @@ pub(crate) static COMMANDS: &[Spec] = &[
 
 /// Parses a timeout in seconds.
 fn timeout(args: Args<'_>, nth: usize) -> Result<Duration, Failure> {
+    // A pop's timeout is parsed several times on its way, and is usually one digit.
+    if let [digit @ b'0'..=b'9'] = args.get(nth) {
+        return Ok(Duration::from_secs((digit - b'0').into()));
+    }
     let text = std::str::from_utf8(args.get(nth)).ok().filter(|text| text.len() <= number::TEXT_BYTES_MAX);
     let whole_hex = |text: &str| Some(u128::from_str_radix(text.strip_prefix("0x")?, 16).ok()? as f64);
     let seconds = text.and_then(|text| if number::is_float(text) { text.parse().ok() } else { whole_hex(text) });

@@ -18,7 +18,7 @@ impl Alarm {
         &mut self,
         ends: Instant,
         mut future: F,
-    ) -> impl Future<Output = Option<F::Output>> {
+    ) -> impl Future<Output = Option<F::Output>> + Unpin {
         poll_fn(move |context| match Pin::new(&mut future).poll(context) {
             Poll::Ready(output) => Poll::Ready(Some(output)),
             Poll::Pending => self.poll(ends, context).map(|()| None),

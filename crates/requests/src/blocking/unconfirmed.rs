@@ -4,14 +4,16 @@
 //! gateway can't tell which write is such a note. It can tell whether the worker goes on, and whether anything has failed:
 //!
 //! 1. The connection's next blocking command confirms the job.
-//! 2. Otherwise the [grace period](Faults::grace) confirms it, also after a close, unless there is doubt.
+//! 2. Otherwise the [grace period](Faults::grace) confirms it, also after a close, unless there is doubt. Any write that has
+//!    begun by the end of that period may be the note, so the period lasts until all of them are answered.
 //! 3. In doubt, the job goes back when the connection closes, or when the primary's time is over.
 //!
-//! There is *doubt* after a fault or a refusal within the grace period, or within one such period before the pop.
+//! There is *doubt* after a fault or a refusal within the grace period, or within its usual length before the pop.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use jumpgate_types::api::Key;
 use jumpgate_types::base::Instant;
 use jumpgate_types::base::rule::{Rule, is_enforced, requires};
 use jumpgate_types::redis::{ErrorCode, Settlement};
@@ -19,8 +21,8 @@ use jumpgate_types::redis::{ErrorCode, Settlement};
 /// If a refusal is the only doubt, a connection that stays open for so long confirms. The producers of a full queue are refused
 /// all the time, and long jobs must leave it all the same.
 const CONFIRMED_DESPITE_REFUSAL: Duration = Duration::from_secs(5);
-/// A write that is slow at the end of the grace period may be the note. It is answered within this time.
-const SLOW_WRITE_ANSWERED_WITHIN: Duration = Duration::from_secs(2);
+/// How often a job that waits for writes is judged.
+pub(super) const WRITES_CHECKED_EVERY: Duration = Duration::from_millis(100);
 
 /// What a node knows of recent faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +37,7 @@ pub struct Faults {
 impl Faults {
     /// The shortest grace period.
     pub const GRACE_MIN: Duration = Duration::from_secs(1);
-    /// The longest grace period, which leaves time for a confirmation before the primary puts the job back.
+    /// The longest grace period. Below level 5 a confirmation must come before the primary puts the job back.
     const GRACE_MAX: Duration = Duration::from_secs(5);
 
     /// For a cluster in which a failover takes up to `failover`.
@@ -52,8 +54,35 @@ pub struct Doubts {
     pub faults: Faults,
     /// When the node last gave the worker's address a [refusal](is_refusal).
     pub refused_at: Option<Instant>,
-    /// Whether the node has a [slow write](crate::lane::OpenRuns::has_slow_run).
-    pub has_slow_write: bool,
+    /// When the oldest write began that a client of the node still waits for.
+    pub writing_since: Option<Instant>,
+}
+
+impl Doubts {
+    /// Whether there was a fault within the last `time`, or within a grace period before that.
+    pub(super) fn has_fault(&self, time: Duration) -> bool {
+        self.faults.last_ago.is_some_and(|ago| ago <= time + self.faults.grace) && is_enforced(Rule::FaultsCastDoubt)
+    }
+
+    /// The same for a refusal.
+    pub(super) fn has_refusal(&self, now: Instant, time: Duration) -> bool {
+        let is_near = |at: Instant| now.since(at) <= time + self.faults.grace;
+        self.refused_at.is_some_and(is_near) && is_enforced(Rule::RefusalsCastDoubt)
+    }
+
+    /// Whether a write that began before `time` isn't answered yet.
+    pub(super) fn has_write_before(&self, time: Instant) -> bool {
+        self.writing_since.is_some_and(|since| since < time) && is_enforced(Rule::ConfirmationsAwaitWrites)
+    }
+}
+
+/// What is to become of a hold.
+#[derive(Debug)]
+pub enum Verdict {
+    /// Its jobs are confirmed, or put back.
+    Settle(Settlement),
+    /// The hold with this key isn't renewed any more. The primary puts its jobs back, unless a settlement comes before.
+    Abandon(Key),
 }
 
 /// Whether this error is temporary. The worker's note may have failed with it, which is a reason to deliver the job again.
@@ -77,8 +106,9 @@ struct Job {
     acknowledged_at: Instant,
     /// When the job is judged next. After a fault, that is only when its connection closes.
     due_at: Instant,
+    /// When the note was last seen to be possibly under way.
+    noting_at: Instant,
     has_seen_fault: bool,
-    has_seen_slow_write: bool,
 }
 
 impl Unconfirmed {
@@ -89,8 +119,8 @@ impl Unconfirmed {
             popped_at,
             acknowledged_at: now,
             due_at: now + Faults::GRACE_MIN,
+            noting_at: now,
             has_seen_fault: false,
-            has_seen_slow_write: false,
         });
     }
 
@@ -116,40 +146,45 @@ impl Unconfirmed {
         self.jobs.iter().map(|job| job.due_at).min().unwrap_or(Instant::FAR)
     }
 
-    /// Passes the confirmations and put-backs that are due to `settle`.
-    pub fn poll(&mut self, now: Instant, doubts: Doubts, mut settle: impl FnMut(Settlement)) {
+    /// Passes the verdicts that are due to `take`.
+    pub fn poll(&mut self, now: Instant, doubts: Doubts, mut take: impl FnMut(Verdict)) {
         self.jobs.retain_mut(|job| {
             let verdict = if now < job.due_at { None } else { job.judge(now, doubts, self.is_closed) };
-            let Some(is_confirmed) = verdict else { return true };
-            let delivered = job.settlement.delivered.filter(|_| is_confirmed);
-            settle(Settlement { hold: job.settlement.hold.clone(), delivered });
-            false
+            let stays = !matches!(verdict, Some(Verdict::Settle(_)));
+            verdict.into_iter().for_each(&mut take);
+            stays
         });
     }
 }
 
 impl Job {
-    /// Whether the job is confirmed (`true`) or put back. `None` if it is too early to say.
-    fn judge(&mut self, now: Instant, doubts: Doubts, is_closed: bool) -> Option<bool> {
-        let Doubts { faults: Faults { last_ago, grace }, refused_at, has_slow_write } = doubts;
-        let is_recent = |ago: Duration| ago <= now.since(self.popped_at) + grace;
-        self.has_seen_fault |= last_ago.is_some_and(is_recent) && is_enforced(Rule::FaultsCastDoubt);
-        let is_refused = refused_at.is_some_and(|at| is_recent(now.since(at))) && is_enforced(Rule::RefusalsCastDoubt);
+    /// `None` if it is too early to say.
+    fn judge(&mut self, now: Instant, doubts: Doubts, is_closed: bool) -> Option<Verdict> {
+        let (age, grace_ends) = (now.since(self.popped_at), self.acknowledged_at + doubts.faults.grace);
+        self.has_seen_fault |= doubts.has_fault(age);
+        let is_refused = doubts.has_refusal(now, age);
         if is_closed && (self.has_seen_fault || is_refused) {
-            return Some(false);
+            return Some(Verdict::Settle(Settlement { hold: self.settlement.hold.clone(), delivered: None }));
+        } else if self.has_seen_fault {
+            self.due_at = Instant::FAR;
+            return Some(Verdict::Abandon(self.settlement.hold.clone()));
         }
-        self.has_seen_slow_write |= has_slow_write && now >= self.acknowledged_at + grace;
-        let wait = if self.has_seen_slow_write { grace + SLOW_WRITE_ANSWERED_WITHIN } else { grace };
-        let wait = if is_refused { wait.max(CONFIRMED_DESPITE_REFUSAL) } else { wait };
-        self.due_at = if self.has_seen_fault { Instant::FAR } else { self.acknowledged_at + wait };
+        self.due_at = if now >= grace_ends && doubts.has_write_before(grace_ends) {
+            self.noting_at = now;
+            now + WRITES_CHECKED_EVERY
+        } else if is_refused {
+            grace_ends.max(self.noting_at + CONFIRMED_DESPITE_REFUSAL)
+        } else {
+            grace_ends
+        };
         let is_due = now >= self.due_at;
-        (is_due || is_closed && requires(Rule::ClosesConfirmNothing, is_due)).then_some(true)
+        let is_confirmed = is_due || is_closed && requires(Rule::ClosesConfirmNothing, is_due);
+        is_confirmed.then(|| Verdict::Settle(self.settlement.clone()))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use jumpgate_types::api::Key;
     use jumpgate_types::redis::TicketId;
 
     use super::*;
@@ -159,12 +194,12 @@ mod tests {
     enum Event {
         Fault(u64),
         Refusal(u64),
-        /// It lasts for 1.5 s.
-        SlowWrite(u64),
+        /// When a write begins, and when it is answered.
+        Write(u64, u64),
         Close(u64),
         NextPop(u64),
     }
-    use Event::{Close, Fault, NextPop, Refusal, SlowWrite};
+    use Event::{Close, Fault, NextPop, Refusal, Write};
 
     /// When the job is settled, and whether it is confirmed.
     fn fate(failover_ms: u64, events: &[Event]) -> Option<(u64, bool)> {
@@ -173,9 +208,8 @@ mod tests {
         let mut jobs = Unconfirmed::default();
         let mut fault = None;
         let mut refusal = None;
-        let mut slow_until = 0;
         for ms in 0..20_000 {
-            let mut settled = None;
+            let (mut settled, mut writing_since) = (None, None);
             if ms == 5000 {
                 jobs.push(at(ms), at(ms), Settlement { hold: hold.clone(), delivered: Some(0) });
             }
@@ -183,15 +217,19 @@ mod tests {
                 match *event {
                     Fault(when) if when == ms => fault = Some(at(ms)),
                     Refusal(when) if when == ms => refusal = Some(at(ms)),
-                    SlowWrite(when) if when == ms => slow_until = ms + 1500,
+                    Write(begins, ends) if (begins..ends).contains(&ms) => writing_since = Some(at(begins)),
                     Close(when) if when == ms => jobs.on_close(at(ms)),
                     NextPop(when) if when == ms => settled = jobs.on_blocking_command().next(),
                     _ => {}
                 }
             }
             let faults = Faults::new(fault.map(|fault| at(ms).since(fault)), Duration::from_millis(failover_ms));
-            let doubts = Doubts { faults, refused_at: refusal, has_slow_write: ms < slow_until };
-            jobs.poll(at(ms), doubts, |settlement| settled = Some(settlement));
+            let doubts = Doubts { faults, refused_at: refusal, writing_since };
+            jobs.poll(at(ms), doubts, |verdict| {
+                if let Verdict::Settle(settlement) = verdict {
+                    settled = Some(settlement);
+                }
+            });
             if let Some(settlement) = settled {
                 return Some((ms, settlement.delivered.is_some()));
             }
@@ -201,7 +239,7 @@ mod tests {
 
     #[test]
     fn the_next_pop_or_a_second_without_doubt_confirms_a_job() {
-        let cases: [(&[Event], _); 15] = [
+        let cases: [(&[Event], _); 18] = [
             (&[], Some((6000, true))),
             (&[NextPop(5001)], Some((5001, true))),
             (&[Close(5001)], Some((6000, true))),
@@ -215,8 +253,11 @@ mod tests {
             (&[Refusal(5001), Close(5002)], Some((5002, false))),
             (&[Refusal(5001)], Some((10_000, true))),
             (&[Refusal(5001), Fault(9000)], None),
-            (&[SlowWrite(5250), Close(5300)], Some((8000, true))),
-            (&[SlowWrite(5250), Refusal(6500), Close(6501)], Some((6501, false))),
+            (&[Write(5250, 6750), Close(5300)], Some((6800, true))),
+            (&[Write(5250, 6750), Refusal(6750), Close(6751)], Some((6751, false))),
+            (&[Write(5999, 17_950)], Some((18_000, true))),
+            (&[Write(5999, 17_950), Refusal(17_950), Close(18_500)], Some((18_500, false))),
+            (&[Write(6000, 17_950)], Some((6000, true))),
         ];
         for (events, expected) in cases {
             assert_eq!(fate(230, events), expected, "{events:?}");

@@ -7,16 +7,18 @@
 //!            └─ served, or an error of the command ─▶ its reply
 //! ```
 //!
+//! If the client's last command had to wait, the next one begins by waiting. That saves the try that would find nothing.
+//!
 //! A failure of the cluster only delays the command, with two exceptions. Without a quorum, a first try is refused like any other
 //! command once the client's patience is over. And a try with an unknown outcome is an error, unless a hold can show the outcome later.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_commands::blocking::Wants;
+use jumpgate_commands::blocking::{Demand, Wants};
 use jumpgate_commands::command::DataCommand;
 use jumpgate_types::api::{Error, Key, Operation, Outcome, Request, Response};
-use jumpgate_types::base::{Instant, NodeId};
+use jumpgate_types::base::{Instant, Level, NodeId};
 use jumpgate_types::redis::{
     Access, Attempt, BlockedClient, Blocking, Call, ErrorCode, Failure, Protocol, Reply, Run, Settlement, Step, Ticket,
     TicketId, Tried,
@@ -35,6 +37,8 @@ const RENEWAL_TICK: Duration = Duration::from_millis(100);
 const RETRIES_PER_RENEWAL: u32 = 50;
 /// The time for a wait's way to the primary and back.
 const TRAVEL: Duration = Duration::from_millis(400);
+/// A command with a shorter timeout begins with a try. Otherwise it could end with nil although its key has members.
+const WAITS_FIRST_FROM: Duration = Duration::from_secs(1);
 /// A longer timeout counts as no limit, so that adding a timeout to the clock can't overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(50 * 365 * 24 * 60 * 60);
 
@@ -77,6 +81,10 @@ pub struct Waiter {
     ticket: Ticket,
     is_read: bool,
     holds: bool,
+    /// Whether the command can begin with a wait.
+    may_wait_first: bool,
+    /// Whether the command is known to have begun with a quorum.
+    is_admitted: bool,
     deadline: Instant,
     state: State,
     tries: u32,
@@ -111,6 +119,9 @@ impl Waiter {
             ticket: Ticket { since: Ticket::NEW, id },
             is_read: command.is_read(),
             holds: may_hold && wants.end.is_some(),
+            may_wait_first: matches!(wants.demand, Demand::Members(_))
+                && (!has_limit || wants.timeout >= WAITS_FIRST_FROM),
+            is_admitted: false,
             deadline: if has_limit { now + wants.timeout } else { Instant::FAR },
             state: State::Due,
             tries: 0,
@@ -119,6 +130,14 @@ impl Waiter {
             renewal: RENEWED_EVERY,
             copies: None,
         })
+    }
+
+    /// Lets a new command begin with a wait, if it can. Call this if the command will probably find nothing, and the node
+    /// has a quorum.
+    pub fn expect_nothing(&mut self, level: Level) {
+        if self.may_wait_first && level >= Level::FIFTH {
+            (self.state, self.is_admitted) = (State::Waiting, true);
+        }
     }
 
     /// When the client's time is over; [`Instant::FAR`] if never.
@@ -145,10 +164,16 @@ impl Waiter {
         self.holds
     }
 
-    /// Whether a try has found nothing, so that the client has a place in the primary's queue.
+    /// Whether the command has waited or is waiting, so that the client may have a place in the primary's queue.
     #[must_use]
     pub const fn has_waited(&self) -> bool {
-        self.ticket.since != Ticket::NEW
+        self.ticket.since != Ticket::NEW || matches!(self.state, State::Waiting)
+    }
+
+    /// Whether a try has begun.
+    #[must_use]
+    pub const fn has_tried(&self) -> bool {
+        self.tries > 0
     }
 
     /// Whether the command can end now without losing a job: no try has popped, or a hold lets the jobs be put back.
@@ -192,7 +217,8 @@ impl Waiter {
         let State::Trying(lane) = &mut self.state else { return self.on_wait_answered(answer) };
         let error = answer.as_ref().err();
         self.is_in_doubt |= !self.is_read && error.is_some_and(|error| error.outcome() == Outcome::Unknown);
-        let is_refused = matches!(error, Some(Error::NoQuorum(_))) && self.tries == 1 && !self.is_in_doubt;
+        let is_first = self.tries == 1 && !self.is_admitted;
+        let is_refused = matches!(error, Some(Error::NoQuorum(_))) && is_first && !self.is_in_doubt;
         let may_pass = error.is_some_and(retry::is_transient) && !is_refused;
         // An earlier try of the same ticket may still make a hold.
         self.is_in_doubt &= answer.is_err() || self.holds;
@@ -260,7 +286,14 @@ impl Waiter {
 
     fn on_wait_answered(&mut self, answer: Result<Response, Error>) -> Duration {
         match answer {
-            Ok(Response::Run(run)) if run.replies[..] == [Reply::Number(0)] => {}
+            Ok(Response::Run(run)) => {
+                if let Some(Reply::Number(since)) = run.replies.get(1) {
+                    self.ticket.since = since.cast_unsigned();
+                }
+                if run.replies.first() != Some(&Reply::Number(0)) {
+                    self.state = State::Due;
+                }
+            }
             Ok(_) => self.state = State::Due,
             Err(error) if retry::is_transient(&error) => return self.renewal / RETRIES_PER_RENEWAL,
             Err(error) => self.state = State::Done(Some(Failure::of_read(error).into())),

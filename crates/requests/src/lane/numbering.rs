@@ -12,10 +12,6 @@ use jumpgate_types::api::Idempotency;
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, PartitionId};
 
-use super::TIMEOUT;
-
-/// A run that takes longer than this is waiting for something other than an ordinary failover.
-const SLOW_AFTER: Duration = Duration::from_millis(250);
 /// An overdue patient run stays open for this long after a later run has noticed it. So a run whose connection has
 /// vanished is settled in the end, but a pause of the whole process settles no run that is still wanted.
 const RENEWED_WITHIN: Duration = Duration::from_secs(1);
@@ -44,14 +40,8 @@ pub trait Numbering {
     /// The idempotency key of a run that is repeated until `deadline` at most, and the value of its `settled`.
     fn open(&mut self, now: Instant, deadline: Instant) -> (Idempotency, u64);
 
-    /// Like [`Self::open`], for a run that can be [renewed](Self::renew). Its client began to wait at `since`.
-    fn open_patient(
-        &mut self,
-        now: Instant,
-        since: Instant,
-        deadline: Instant,
-        partition: PartitionId,
-    ) -> (Idempotency, u64);
+    /// Like [`Self::open`], for a run that can be [renewed](Self::renew).
+    fn open_patient(&mut self, now: Instant, deadline: Instant, partition: PartitionId) -> (Idempotency, u64);
 
     /// Moves the deadline of a patient run. Returns false if the run is settled already.
     fn renew(&mut self, idempotency: Idempotency, deadline: Instant) -> bool;
@@ -77,7 +67,6 @@ pub struct OpenRuns {
 
 #[derive(Clone, Copy, Debug)]
 struct PatientRun {
-    since: Instant,
     /// The deadline of the run's last attempt.
     deadline: Instant,
     found_overdue_at: Option<Instant>,
@@ -95,14 +84,6 @@ impl OpenRuns {
     pub const fn new(gateway: u64) -> Self {
         let gateway = if is_patient(gateway) { gateway >> 1 } else { gateway };
         Self { gateway, first: 0, deadlines: VecDeque::new(), blind: 0, patient: BTreeMap::new(), patient_count: 0 }
-    }
-
-    /// Whether an open run has been unanswered for `SLOW_AFTER`.
-    #[must_use]
-    pub fn has_slow_run(&self, now: Instant) -> bool {
-        let oldest = self.deadlines.iter().find(|deadline| now < **deadline);
-        oldest.is_some_and(|deadline| deadline.since(now) + SLOW_AFTER <= TIMEOUT)
-            || self.patient.values().any(|run| (run.since + SLOW_AFTER..run.deadline + RENEWED_WITHIN).contains(&now))
     }
 }
 
@@ -123,13 +104,7 @@ impl Numbering for OpenRuns {
         (Idempotency::of_gateway(self.gateway, number), settled)
     }
 
-    fn open_patient(
-        &mut self,
-        now: Instant,
-        since: Instant,
-        deadline: Instant,
-        partition: PartitionId,
-    ) -> (Idempotency, u64) {
+    fn open_patient(&mut self, now: Instant, deadline: Instant, partition: PartitionId) -> (Idempotency, u64) {
         let lowest = u64::from(partition.0) << PARTITION_SHIFT;
         let number = lowest + self.patient_count;
         self.patient_count += 1;
@@ -139,7 +114,7 @@ impl Numbering for OpenRuns {
                 oldest => break oldest.map_or(number, |(oldest, _)| oldest),
             }
         };
-        self.patient.insert(number, PatientRun { since, deadline, found_overdue_at: None });
+        self.patient.insert(number, PatientRun { deadline, found_overdue_at: None });
         (Idempotency::of_gateway(patient_gateway(self.gateway), number), settled)
     }
 

@@ -35,9 +35,16 @@ impl Sender {
         Self { patience: Some(patience), ..sender }
     }
 
+    /// Whether a patient run keeps later ones from being settled.
+    fn has_open_run(&mut self) -> bool {
+        let (other, settled) = self.runs.open_patient(self.now, self.now, PartitionId(0));
+        self.runs.close(other);
+        other.gateway_and_number().is_some_and(|(_, number)| settled < number)
+    }
+
     fn pause_until_another_run(&mut self) {
         self.now = self.now + Duration::from_secs(3);
-        let (other, _) = self.runs.open_patient(self.now, self.now, self.now, PartitionId(0));
+        let (other, _) = self.runs.open_patient(self.now, self.now, PartitionId(0));
         self.runs.close(other);
     }
 
@@ -163,7 +170,7 @@ fn a_patient_client_waits_until_its_time_is_over_and_keeps_the_key_of_an_unknown
         assert_eq!(sender.codes(), []);
         sender.fail_for(2, Error::NoQuorum);
         assert_eq!(sender.codes(), [Some(code)]);
-        assert!(!sender.runs.has_slow_run(sender.now), "nothing stays open");
+        assert!(!sender.has_open_run(), "nothing stays open");
     }
 }
 
@@ -179,7 +186,7 @@ fn attempts_end_when_the_client_leaves_or_an_unknown_outcome_meets_a_new_generat
     for end in endings {
         let mut sender = Sender::patient("INCR a", 60);
         sender.fail_for(5, Error::OutcomeUnknown);
-        assert!(sender.runs.has_slow_run(sender.now));
+        assert!(sender.has_open_run());
         sender.pause_until_another_run();
         assert_eq!(sender.fail_for(1, Error::OutcomeUnknown).len(), 1, "a pause of the whole process ends nothing");
         end(&mut sender);
@@ -191,12 +198,12 @@ fn attempts_end_when_the_client_leaves_or_an_unknown_outcome_meets_a_new_generat
 fn a_patient_run_holds_back_only_the_replies_of_its_partition() {
     let (mut runs, now) = (OpenRuns::new(u64::MAX), Instant::ZERO);
     let number = |once: Idempotency| once.gateway_and_number().expect("a gateway's key");
-    let (stuck, _) = runs.open_patient(now, now, now + TIMEOUT, PartitionId(1));
+    let (stuck, _) = runs.open_patient(now, now + TIMEOUT, PartitionId(1));
     for partition in [0, 2] {
-        let (once, settled) = runs.open_patient(now, now, now + TIMEOUT, PartitionId(partition));
+        let (once, settled) = runs.open_patient(now, now + TIMEOUT, PartitionId(partition));
         assert_eq!((is_patient(number(once).0), settled), (true, number(once).1));
     }
-    assert_eq!(runs.open_patient(now, now, now + TIMEOUT, PartitionId(1)).1, number(stuck).1);
+    assert_eq!(runs.open_patient(now, now + TIMEOUT, PartitionId(1)).1, number(stuck).1);
     assert!(!is_patient(number(runs.open(now, now + TIMEOUT).0).0));
 }
 

@@ -22,6 +22,7 @@ pub(super) struct Account {
     excused: BTreeSet<Blob>,
     duplicates: u64,
     drops: u64,
+    rides: u64,
 }
 
 impl Account {
@@ -72,8 +73,14 @@ impl Account {
         self.duplicates += u64::from(!self.delivered.insert(job));
     }
 
-    pub(super) fn counts(&self) -> [(&'static str, u64); 4] {
+    /// Counts a try if it has confirmations with it.
+    pub(super) fn count_ride(&mut self, has_riders: bool) {
+        self.rides += u64::from(has_riders);
+    }
+
+    pub(super) fn counts(&self) -> [(&'static str, u64); 5] {
         [
+            ("try with confirmations", self.rides),
             ("job delivered", self.delivered.len() as u64),
             ("job delivered again", self.duplicates),
             ("job dropped", self.drops),

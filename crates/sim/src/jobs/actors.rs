@@ -1,4 +1,4 @@
-//! The producer and the workers of the simulated job queue, with their gateways' part of blocking pops.
+//! The producer, the workers and the other clients of the simulated job queue, with their gateways' part of blocking pops.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,15 +6,16 @@ use std::time::Duration;
 
 use jumpgate_commands::command::DataCommand;
 use jumpgate_core::node::{Submitted, View};
-use jumpgate_requests::blocking::{self, Action, Doubts, Settler, Unconfirmed, Waiter, is_refusal};
+use jumpgate_requests::blocking::{self, Action, Doubts, Settler, Unconfirmed, Verdict, Waiter, is_refusal};
 use jumpgate_requests::lane::{Client, Lane, OpenRuns, Queued};
-use jumpgate_types::api::Request;
+use jumpgate_types::api::{Idempotency, Key, Request};
 use jumpgate_types::base::{Blob, Instant, Level, RequestId, ShardId, Slot};
-use jumpgate_types::redis::{Access, Protocol, Reply, Settlement, Step, TicketId};
+use jumpgate_types::redis::{Access, Call, Protocol, Reply, Settlement, Step, TicketId};
 
+use super::account::Account;
 use super::note::{Note, NoteState, Process};
 use super::{JobQueue, Phase};
-use crate::redis::command;
+use crate::redis::{command, script};
 use crate::world::{Answer, World};
 
 pub(super) const CLIENT: Client<'static> =
@@ -31,6 +32,8 @@ const POPS: [&str; 4] = [
 const ADDRESSES: usize = 3;
 /// Some jobs take up to this time, so that time confirms them.
 const LONG_JOB: Duration = Duration::from_secs(2);
+/// The times of long scripts, in milliseconds. The last is longer than a primary waits for a settlement.
+const SCRIPT_MS: [u32; 4] = [1200, 2000, 4000, 12_000];
 
 /// The requests of one actor, one at a time.
 #[derive(Debug, Default)]
@@ -53,6 +56,7 @@ pub(super) struct Gateway {
     settler: Settler,
     requests: Requests,
     refused_at: [Option<Instant>; ADDRESSES],
+    writing_since: Option<Instant>,
     /// The jobs of connections that have closed, with their addresses.
     closed: Vec<(usize, Unconfirmed)>,
     /// For the checks: its last view and step, when it last saw each node fail, and when its last long pause began.
@@ -62,10 +66,13 @@ pub(super) struct Gateway {
     paused_at: Option<Instant>,
 }
 
+/// A client with one write: the producer, or the sender of a long script.
 #[derive(Debug)]
-pub(super) struct Producer {
+pub(super) struct Writer {
     slot: Slot,
-    job: Blob,
+    since: Instant,
+    /// The job that it pushes.
+    job: Option<Blob>,
     lane: Lane,
     requests: Requests,
 }
@@ -82,11 +89,7 @@ pub(super) struct Worker {
 
 #[derive(Debug)]
 enum Stage {
-    /// `is_waiting` while its request may be abandoned.
-    Blocked {
-        waiter: Box<Waiter>,
-        is_waiting: bool,
-    },
+    Blocked(Box<Blocked>),
     /// The reply is on its way, since this time of the world and of its node.
     Replied(Reply, Option<Settlement>, (Instant, Instant)),
     Noting(Box<Note>),
@@ -94,6 +97,40 @@ enum Stage {
     Dropped(Box<Note>),
     /// It does its job, if it has one, and then pops again or closes.
     Working,
+}
+
+#[derive(Debug)]
+struct Blocked {
+    waiter: Waiter,
+    /// Whether its request may be abandoned.
+    is_waiting: bool,
+    /// The idempotency key of its try, if confirmations ride with that.
+    ride: Option<Idempotency>,
+}
+
+impl Writer {
+    fn new(world: &World, slot: Slot, key: &Key, call: Call, job: Option<Blob>) -> Self {
+        let mut lane = Lane::new(key.clone());
+        lane.push(Queued { step: Step::Call(call), is_read: false, is_unproven: false });
+        Self { slot, since: world.clock(slot), job, lane, requests: Requests::default() }
+    }
+
+    /// Lets the write go on. Returns whether it has ended.
+    fn step(&mut self, world: &mut World, gateway: &mut Gateway, account: &mut Account) -> bool {
+        let (Self { slot, job, lane, requests, .. }, numbering) = (self, &mut gateway.numbering);
+        requests.receive(world, *slot, |local, answer| lane.on_answer(local, answer, numbering));
+        if !requests.is_due(world.now) {
+            return false;
+        } else if let Some(request) = lane.poll_request(world.clock(*slot), CLIENT, numbering) {
+            requests.send(world, *slot, request);
+            return false;
+        }
+        match (lane.poll_reply(), job.take()) {
+            (Some(Reply::Number(_)), Some(job)) => account.acknowledge(world.now, job),
+            (reply, _) => reply.into_iter().for_each(|reply| gateway.note_reply(world.clock(*slot), 0, &reply)),
+        }
+        true
+    }
 }
 
 impl Gateway {
@@ -104,10 +141,14 @@ impl Gateway {
         }
     }
 
+    /// The doubts about each address.
+    fn doubts(&self, local: Instant) -> [Doubts; ADDRESSES] {
+        let (faults, writing_since) = (self.view.clocks.faults(local), self.writing_since);
+        self.refused_at.map(|refused_at| Doubts { faults, refused_at, writing_since })
+    }
+
     fn judge(&mut self, local: Instant, address: usize, jobs: &mut Unconfirmed) {
-        let (faults, has_slow_write) = (self.view.clocks.faults(local), self.numbering.has_slow_run(local));
-        let doubts = Doubts { faults, refused_at: self.refused_at[address], has_slow_write };
-        jobs.poll(local, doubts, |settlement| self.settler.push(settlement));
+        jobs.poll(local, self.doubts(local)[address], |verdict| self.settler.push(local, verdict, address));
     }
 
     fn close(&mut self, local: Instant, address: usize, mut jobs: Unconfirmed) {
@@ -157,7 +198,7 @@ impl JobQueue {
     pub(super) fn step(&mut self, world: &mut World) -> Result<(), String> {
         let is_alive = |slot: Slot, life| world.node(slot).is_some() && world.nodes[slot.index()].lives == life;
         self.gateways.retain(|slot, gateway| is_alive(*slot, gateway.life));
-        self.producer.take_if(|it| !self.gateways.contains_key(&it.slot));
+        self.writers.retain(|it| self.gateways.contains_key(&it.slot));
         for worker in &mut self.workers {
             if let Some(Worker { stage: Stage::Noting(mut note) | Stage::Dropped(mut note), .. }) =
                 worker.take_if(|it| !self.gateways.contains_key(&it.slot))
@@ -180,6 +221,7 @@ impl JobQueue {
                 settler: Settler::new(self.lists[0].clone()),
                 requests: Requests::default(),
                 refused_at: [None; ADDRESSES],
+                writing_since: None,
                 closed: Vec::new(),
                 view: Arc::clone(view),
                 stepped_at: (world.now, world.clock(slot)),
@@ -188,61 +230,61 @@ impl JobQueue {
             });
             gateway.observe(world.now, world.clock(slot), view);
             self.write_notes(world, slot);
+            self.write(world, slot);
             self.settle(world, slot);
-            self.produce(world, slot);
             let workers = if self.phase == Phase::Calm { 1 } else { self.workers.len() };
             (0..workers).try_for_each(|nth| self.work(world, slot, nth))?;
         }
         Ok(())
     }
 
+    pub(super) fn has_open_script(&self) -> bool {
+        self.writers.iter().any(|it| it.job.is_none())
+    }
+
     fn settle(&mut self, world: &mut World, slot: Slot) {
         let Some(gateway) = self.gateways.get_mut(&slot) else { return };
+        let of_notes = self.workers.iter().flatten().filter_map(|worker| match &worker.stage {
+            Stage::Noting(note) if note.at.0 == slot => note.writing_since(),
+            _ => None,
+        });
+        gateway.writing_since =
+            self.writers.iter().filter(|it| it.slot == slot).map(|it| it.since).chain(of_notes).min();
         for (address, mut jobs) in std::mem::take(&mut gateway.closed) {
             gateway.judge(world.clock(slot), address, &mut jobs);
             gateway.closed.extend((jobs.due_at() != Instant::FAR).then_some((address, jobs)));
         }
-        let Gateway { numbering, settler, requests, .. } = gateway;
+        let local = world.clock(slot);
+        let (doubts, Gateway { numbering, settler, requests, view, .. }) = (gateway.doubts(local), gateway);
         requests.receive(world, slot, |local, answer| settler.on_answer(local, answer, numbering));
         if requests.is_due(world.now)
-            && let Some(request) = settler.poll_request(world.clock(slot), numbering)
+            && let Some(request) = settler.poll_request(local, view.level, |address| doubts[address], numbering)
         {
             requests.send(world, slot, request);
         }
     }
 
-    fn produce(&mut self, world: &mut World, slot: Slot) {
+    /// Lets the producer and the senders of long scripts begin and go on at the node in `slot`.
+    fn write(&mut self, world: &mut World, slot: Slot) {
         let begins = match self.phase {
             Phase::Calm => !self.account.owes_any() && self.rng.below(200) == 0,
             Phase::Rough => self.rng.below(25) == 0,
             Phase::Filling => true,
             Phase::Draining => false,
         };
-        if self.producer.is_none() && begins {
-            let (job, list) =
-                (self.account.new_job(self.phase == Phase::Filling), &self.lists[self.rng.below(2) as usize]);
-            let mut lane = Lane::new(list.clone());
-            let step = Step::Call(command(&format!("RPUSH {list} {job}")));
-            lane.push(Queued { step, is_read: false, is_unproven: false });
-            self.producer = Some(Producer { slot, job: job.into_bytes().into(), lane, requests: Requests::default() });
+        let scripts = self.writers.iter().filter(|it| it.job.is_none()).count();
+        if self.writers.len() == scripts && begins {
+            let job = self.account.new_job(self.phase == Phase::Filling);
+            let list = &self.lists[self.rng.below(2) as usize];
+            let push = command(&format!("RPUSH {list} {job}"));
+            self.writers.push(Writer::new(world, slot, list, push, Some(job.into_bytes().into())));
         }
-        let Some(Producer { job, lane, requests, .. }) = self.producer.as_mut().filter(|it| it.slot == slot) else {
-            return;
-        };
+        if self.has_long_scripts && scripts < 2 && self.rng.below(2000 + 10_000 * scripts as u64) == 0 {
+            let sleep = script(&format!("sleep {}", SCRIPT_MS[self.rng.below(SCRIPT_MS.len() as u64) as usize]));
+            self.writers.push(Writer::new(world, slot, &self.lists[0], sleep, None));
+        }
         let Some(gateway) = self.gateways.get_mut(&slot) else { return };
-        let numbering = &mut gateway.numbering;
-        requests.receive(world, slot, |local, answer| lane.on_answer(local, answer, numbering));
-        if !requests.is_due(world.now) {
-            return;
-        }
-        if let Some(request) = lane.poll_request(world.clock(slot), CLIENT, numbering) {
-            return requests.send(world, slot, request);
-        }
-        match lane.poll_reply() {
-            Some(Reply::Number(_)) => self.account.acknowledge(world.now, job.clone()),
-            reply => reply.into_iter().for_each(|reply| gateway.note_reply(world.clock(slot), 0, &reply)),
-        }
-        self.producer = None;
+        self.writers.retain_mut(|writer| writer.slot != slot || !writer.step(world, gateway, &mut self.account));
     }
 
     /// Lets the node in `slot` go on with the notes that workers have sent there.
@@ -263,7 +305,8 @@ impl JobQueue {
         if self.workers[nth].is_none() && self.phase != Phase::Filling && self.rng.below(10) == 0 {
             let other = self.gateways.iter().nth(self.rng.below(self.gateways.len() as u64) as usize);
             let notes_at = other.map(|(slot, gateway)| (*slot, gateway.life)).expect("this node runs");
-            let (stage, requests, unconfirmed) = (self.begin_pop(local), Requests::default(), Unconfirmed::default());
+            let stage = Stage::Blocked(self.begin_pop(world, slot));
+            let (requests, unconfirmed) = Default::default();
             self.workers[nth] = Some(Worker { slot, stage, requests, unconfirmed, notes_at });
         }
         let Some(Worker { mut stage, mut requests, mut unconfirmed, notes_at, .. }) =
@@ -278,7 +321,7 @@ impl JobQueue {
             faults.into_iter().flatten().for_each(|at| note.note_fault(at));
         }
         let stage = match stage {
-            Stage::Blocked { waiter, is_waiting } => self.block(world, slot, waiter, is_waiting, &mut requests)?,
+            Stage::Blocked(blocked) => self.block(world, slot, blocked, &mut requests)?,
             Stage::Noting(note) if note.state == NoteState::Failed => {
                 gateway.close(local, address, std::mem::take(&mut unconfirmed));
                 Some(Stage::Dropped(note))
@@ -305,8 +348,11 @@ impl JobQueue {
                 None
             }
             Stage::Working if requests.is_due(world.now) => {
-                unconfirmed.on_blocking_command().for_each(|settlement| gateway.settler.push(settlement));
-                Some(self.begin_pop(local))
+                unconfirmed
+                    .on_blocking_command()
+                    .for_each(|it| gateway.settler.push(local, Verdict::Settle(it), address));
+                let blocked = self.begin_pop(world, slot);
+                self.block(world, slot, blocked, &mut requests)?
             }
             stage => Some(stage),
         };
@@ -317,12 +363,18 @@ impl JobQueue {
         Ok(())
     }
 
-    fn begin_pop(&mut self, local: Instant) -> Stage {
+    fn begin_pop(&mut self, world: &World, slot: Slot) -> Box<Blocked> {
+        let (local, view) = (world.clock(slot), &self.gateways[&slot].view);
         let line = POPS[if self.phase == Phase::Rough { self.rng.below(POPS.len() as u64) as usize } else { 0 }];
         let pop = DataCommand::of_call(&command(line), self.lists[0].space()).expect("a command");
         let id = TicketId { gateway: self.rng.bits(), number: self.ticks };
         let waiter = pop.wants().and_then(|wants| Waiter::new(local, &pop, &wants, id, true));
-        Stage::Blocked { waiter: Box::new(waiter.expect("it blocks")), is_waiting: false }
+        let mut waiter = waiter.expect("it blocks");
+        // A gateway guesses by the client's last command, and may guess wrong.
+        if self.rng.below(2) == 0 && !view.is_degraded(local) {
+            waiter.expect_nothing(view.level);
+        }
+        Box::new(Blocked { waiter, is_waiting: false, ride: None })
     }
 
     /// What a gateway does for a blocked client.
@@ -330,34 +382,46 @@ impl JobQueue {
         &mut self,
         world: &mut World,
         slot: Slot,
-        mut waiter: Box<Waiter>,
-        mut is_waiting: bool,
+        mut blocked: Box<Blocked>,
         requests: &mut Requests,
     ) -> Result<Option<Stage>, String> {
         let (Some(gateway), Some(node)) = (self.gateways.get_mut(&slot), world.node(slot)) else { return Ok(None) };
-        let (node, local, numbering) = (node.view().me, world.clock(slot), &mut gateway.numbering);
+        let (node, local, Gateway { numbering, settler, .. }) = (node.view().me, world.clock(slot), gateway);
+        let Blocked { waiter, is_waiting, ride } = &mut *blocked;
         let slowness =
             Duration::from_millis(if self.phase == Phase::Calm || self.rng.below(20) == 0 { 100 } else { 0 });
-        requests.receive(world, slot, |local, it| waiter.on_answer(local, it, numbering) + self.rng.duration(slowness));
+        requests.receive(world, slot, |local, answer| {
+            ride.take().into_iter().for_each(|once| settler.on_try_answered(local, once, &answer));
+            waiter.on_answer(local, answer, numbering) + self.rng.duration(slowness)
+        });
         let leaves = self.phase == Phase::Rough && self.rng.below(300) == 0 || local >= waiter.deadline();
         let mut reply = None;
-        if !(leaves && (is_waiting || requests.under_way.is_none()) && waiter.can_stop()) {
+        if !(leaves && (*is_waiting || requests.under_way.is_none()) && waiter.can_stop()) {
             let context = blocking::Gateway { client: CLIENT, node, waiters: 1 };
             match requests.is_due(world.now).then(|| waiter.poll(local, context, numbering)) {
                 Some(Action::Reply(given)) => reply = Some(given),
-                action => {
-                    is_waiting = action.as_ref().map_or(is_waiting, |action| matches!(action, Action::Wait(_)));
-                    if let Some(Action::Try(request) | Action::Wait(request)) = action {
-                        requests.send(world, slot, request);
-                    }
-                    return Ok(Some(Stage::Blocked { waiter, is_waiting }));
+                Some(Action::Try(mut request)) => {
+                    let has_riders = settler.add_to_try(local, &mut request);
+                    (*is_waiting, *ride) = (false, request.once.filter(|_| has_riders));
+                    self.account.count_ride(has_riders);
+                    requests.send(world, slot, request);
+                    return Ok(Some(Stage::Blocked(blocked)));
                 }
+                Some(Action::Wait(request)) => {
+                    *is_waiting = true;
+                    requests.send(world, slot, request);
+                    return Ok(Some(Stage::Blocked(blocked)));
+                }
+                None => return Ok(Some(Stage::Blocked(blocked))),
             }
         }
         if let Some(Reply::Error(failure)) = reply.as_ref().filter(|_| waiter.has_waited()) {
             return Err(format!("a worker that has waited is told {failure}"));
         }
-        let ending = waiter.end(local, numbering);
+        let ending = blocked.waiter.end(local, numbering);
+        if let Some(Settlement { hold, delivered: Some(_) }) = &ending.settlement {
+            settler.hold(local, hold.clone());
+        }
         drop(ending.leave.map(|leave| world.submit(slot, leave)));
         requests.rests_until = world.now + self.rng.duration(Duration::from_millis(20));
         requests.under_way = None;
@@ -380,7 +444,7 @@ impl JobQueue {
         let breaks = self.phase == Phase::Rough && self.rng.below(10) == 0;
         match settlement.zip(self.gateways.get_mut(&slot)) {
             Some((settlement, gateway)) if breaks || settlement.delivered.is_none() => {
-                gateway.settler.push(Settlement { delivered: None, ..settlement });
+                gateway.settler.push(local, Verdict::Settle(Settlement { delivered: None, ..settlement }), 0);
             }
             Some((settlement, _)) => unconfirmed.push(local, popped_at, settlement),
             None => {}

@@ -22,7 +22,7 @@ use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::{Generation, Level, Rng, Slot};
 
 use self::account::Account;
-use self::actors::{Gateway, Producer, Worker};
+use self::actors::{Gateway, Worker, Writer};
 use crate::checks::replica;
 use crate::world::{Event, World};
 
@@ -36,6 +36,7 @@ const CALM_FOR: Duration = Duration::from_millis(1200);
 const PROMPTLY: Duration = Duration::from_millis(400);
 /// The time for the last jobs, some of which come back only when their holds are overdue.
 const DRAINED_WITHIN: Duration = Duration::from_secs(15);
+const SCRIPTS_END_WITHIN: Duration = Duration::from_secs(40);
 
 /// The queue and its clients.
 #[derive(Debug)]
@@ -46,7 +47,9 @@ pub(crate) struct JobQueue {
     phase: Phase,
     /// The queue has filled the memory. From then on, some notes are larger than what their jobs lend.
     was_filled: bool,
-    producer: Option<Producer>,
+    /// Whether other clients send scripts that keep all writes of the queue waiting for seconds.
+    has_long_scripts: bool,
+    writers: Vec<Writer>,
     workers: Vec<Option<Worker>>,
     /// The living processes, by their slots.
     gateways: BTreeMap<Slot, Gateway>,
@@ -81,7 +84,8 @@ impl World {
             lists,
             phase: Phase::Calm,
             was_filled: false,
-            producer: None,
+            has_long_scripts: false,
+            writers: Vec::new(),
             workers: (0..WORKERS).map(|_| None).collect(),
             gateways: BTreeMap::new(),
             account: Account::default(),
@@ -121,13 +125,22 @@ impl World {
         self.run(time);
     }
 
+    /// Lets other clients send long scripts to the queue's partition, until it is drained. Workers of a filled queue go back to work.
+    pub fn add_long_scripts(&mut self) {
+        if let Some(jobs) = &mut self.jobs {
+            jobs.has_long_scripts = true;
+            jobs.phase = if jobs.phase == Phase::Filling { Phase::Draining } else { jobs.phase };
+        }
+    }
+
     /// Stops the producer, and checks that the workers get all jobs. The cluster must be whole.
     pub fn drain_job_queue(&mut self) {
-        self.jobs.iter_mut().for_each(|jobs| jobs.phase = Phase::Draining);
+        self.jobs.iter_mut().for_each(|jobs| (jobs.phase, jobs.has_long_scripts) = (Phase::Draining, false));
+        self.run_until(SCRIPTS_END_WITHIN, |world| world.jobs.iter().all(|jobs| !jobs.has_open_script()));
         let is_drained = |world: &Self| {
             let jobs = world.jobs.as_deref().filter(|jobs| world.expects_jobs(jobs));
             jobs.is_none_or(|jobs| {
-                jobs.producer.is_none() && !jobs.account.is_any_in_hand() && world.audit(jobs) == Ok(Some(0))
+                jobs.writers.is_empty() && !jobs.account.is_any_in_hand() && world.audit(jobs) == Ok(Some(0))
             })
         };
         let is_drained = self.run_until(DRAINED_WITHIN, is_drained);

@@ -29,6 +29,8 @@ pub(super) struct Note {
     pub(super) state: NoteState,
     popped_at: Instant,
     received_at: Instant,
+    /// When its node has begun it, by that node's clock.
+    begun_at: Option<Instant>,
     /// Whether the worker's own node had to know that the note may fail.
     is_covered: bool,
 }
@@ -59,7 +61,7 @@ impl Note {
         let mut lane = Lane::new(hash.clone());
         lane.push(write(&format!("HSET {hash} {}", words.join(" "))));
         let (requests, state) = (Requests::default(), NoteState::Writing);
-        Self { at, jobs, lane, requests, state, popped_at, received_at: now, is_covered: false }
+        Self { at, jobs, lane, requests, state, popped_at, received_at: now, begun_at: None, is_covered: false }
     }
 
     /// Lets the note's node go on with it. `own` is the node that has popped the jobs, and `address` that of the worker.
@@ -73,6 +75,7 @@ impl Note {
         account: &mut Account,
     ) {
         let (slot, numbering) = (self.at.0, &mut gateway.numbering);
+        self.begun_at.get_or_insert(world.clock(slot));
         self.requests.receive(world, slot, |local, answer| self.lane.on_answer(local, answer, numbering));
         if !self.requests.is_due(world.now) {
             return;
@@ -90,6 +93,11 @@ impl Note {
             self.is_covered |= slot == own;
             self.end();
         }
+    }
+
+    /// Since when its node has been writing it.
+    pub(super) fn writing_since(&self) -> Option<Instant> {
+        self.begun_at.filter(|_| self.state == NoteState::Writing)
     }
 
     /// The second connection has ended.

@@ -92,6 +92,72 @@ fn without_a_fault_no_job_comes_twice_however_its_worker_closes() {
     assert_eq!((world.counts["job delivered again"], world.counts["job dropped"]), (0, 0));
 }
 
+/// A cluster whose limits allow long scripts.
+fn with_long_scripts(memory_bytes: Option<u64>, seed: u64) -> World {
+    let options = WorldOptions { memory_bytes, script_time: Duration::from_secs(15), ..WorldOptions::default() };
+    let mut world = World::new(options, seed);
+    assert!(world.run_until(PATIENCE, is_whole));
+    world
+}
+
+/// Runs a healthy cluster with long scripts. Returns the complaints, and says if a job has come twice.
+fn beside_long_scripts(seed: u64) -> String {
+    let mut world = with_long_scripts(None, seed);
+    world.add_job_queue(Rng::new(seed));
+    world.add_long_scripts();
+    world.run(Duration::from_secs(30));
+    world.drain_job_queue();
+    let count = |name| world.counts.get(name).copied().unwrap_or(0);
+    assert!(world.is_broken() || count("job delivered") > 20 && count("try with confirmations") > 0, "seed {seed}");
+    world.complaints().join("; ") + if count("job delivered again") > 0 { "a job has come twice" } else { "" }
+}
+
+/// Lets notes wait behind long scripts, and then be refused by full nodes. Returns the complaints.
+fn fill_and_drain_beside_long_scripts(seed: u64) -> String {
+    let mut world = with_long_scripts(Some(256 << 10), seed);
+    world.add_job_queue(Rng::new(seed));
+    world.fill_job_queue(Duration::from_secs(6));
+    world.add_long_scripts();
+    world.run(Duration::from_secs(5));
+    world.drain_job_queue();
+    world.complaints().join("; ")
+}
+
+#[test]
+fn no_job_comes_twice_beside_long_scripts() {
+    for seed in 0..4 {
+        assert_eq!(beside_long_scripts(seed), "", "seed {seed}");
+    }
+}
+
+#[test]
+fn no_job_is_lost_if_nodes_die_beside_long_scripts() {
+    for seed in 0..4 {
+        let mut world = with_long_scripts(None, seed);
+        world.add_job_queue(Rng::new(seed));
+        world.add_long_scripts();
+        for slot in (0..3).map(Slot) {
+            world.run(Duration::from_secs(3));
+            world.kill(slot);
+            world.start(slot);
+            assert!(world.run_until(3 * PATIENCE, is_whole), "seed {seed}");
+        }
+        world.drain_job_queue();
+        assert_eq!(world.complaints().join("; "), "", "seed {seed}");
+    }
+}
+
+#[test]
+fn each_rule_of_waiting_jobs_is_needed() {
+    let [healthy, full]: [fn(u64) -> String; 2] = [beside_long_scripts, fill_and_drain_beside_long_scripts];
+    let cases = [(healthy, "twice"), (healthy, "twice"), (full, "neither queued")];
+    for (rule, (run, words)) in Rule::OF_WAITING_JOBS.into_iter().zip(cases) {
+        let seed = (0..4 * SEEDS).find(|seed| with_broken(rule, || run(*seed)).contains(words));
+        let seed = seed.unwrap_or_else(|| panic!("{rule:?} is broken, and all goes well"));
+        assert_eq!(run(seed), "", "{rule:?}, seed {seed}");
+    }
+}
+
 #[test]
 fn a_lapse_of_the_lease_does_not_restart_the_time_of_a_hold() {
     let (mut world, slot) = (formed(1, 1), Slot(0));

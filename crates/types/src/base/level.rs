@@ -55,6 +55,7 @@ impl Level {
             Self::FIFTH => &[
                 "a backup fits into nodes of the size that it came from, and an import reports evictions",
                 "a tracked read waits for earlier invalidations, and cluster clients can load functions at every node",
+                "a popped job isn't repeated because its reply or its confirmation has to wait, and jobs cost less",
             ],
             _ => &[],
         }

@@ -150,6 +150,12 @@ rules! {
     RefusalsCastDoubt,
     /// A close confirms a job at once, before the node can know why its worker has closed.
     ClosesConfirmNothing,
+    /// Time confirms a job whose note still waits behind other writes, and may be refused.
+    ConfirmationsAwaitWrites,
+    /// A confirmation that waits behind other writes becomes a put-back, and the job runs twice.
+    WaitingConfirmationsStay,
+    /// The primary puts back a job whose confirmation has to wait for ten seconds, and the job runs twice.
+    HoldsAreRenewed,
     /// A full node refuses the notes of workers, so its queue never drains.
     HoldsLendRoom,
     /// A lost wake-up: a push between "nothing yet" and the wait wakes nobody.
@@ -742,6 +748,10 @@ mod switch {
         /// The same test notices these. They need workers that note their jobs.
         pub const OF_NOTED_JOBS: [Self; 4] =
             [Self::FaultsCastDoubt, Self::ClosesConfirmNothing, Self::RefusalsCastDoubt, Self::HoldsLendRoom];
+
+        /// The same test notices these beside scripts that take seconds.
+        pub const OF_WAITING_JOBS: [Self; 3] =
+            [Self::WaitingConfirmationsStay, Self::HoldsAreRenewed, Self::ConfirmationsAwaitWrites];
 
         /// More rules of anti-entropy, which `crates/core/src/replica/tests/verify.rs` breaks. Each needs damage at a
         /// particular moment.

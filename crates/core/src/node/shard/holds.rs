@@ -4,6 +4,8 @@
 //! the job. The gateway may never do that: its node is down, can't reach the primary, or doesn't know the pop's outcome. Then
 //! the primary puts the job back. If the client did get the job, it is delivered twice, but it is never lost.
 //!
+//! The primary can't tell why a gateway is late. So a gateway that is only waiting *renews* its holds.
+//!
 //! A hold also *lends* memory: on a full node, a worker's next write may reuse the memory of the job that it has popped.
 
 use std::collections::BTreeMap;
@@ -27,7 +29,7 @@ use crate::replica::Replica;
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// The most holds of one partition in one look. The next look continues after them.
 const LOOKED_AT_MAX: usize = 4096;
-/// How long a node that is up has to settle a hold. Only time in which this primary can write counts.
+/// How long a node that is up has to settle or renew a hold. Only time in which this primary can write counts.
 const SETTLED_WITHIN: Duration = Duration::from_secs(10);
 /// How long a node that was let go has to settle a hold. Such a node still answers its last clients.
 const LET_GO_WITHIN: Duration = Duration::from_secs(2);
@@ -60,7 +62,7 @@ struct PartitionHolds {
 /// Two times on the clock [`PartitionHolds::served`].
 #[derive(Clone, Copy, Debug)]
 struct Seen {
-    /// When the hold was first seen.
+    /// When the hold was first seen, or last renewed.
     since: Duration,
     /// Until when a put-back of the hold may be under way.
     rests_until: Duration,
@@ -110,6 +112,25 @@ impl Holds {
         }
     }
 
+    /// Starts the time of these holds again.
+    pub(super) fn renew(&mut self, index: usize, holds: impl Iterator<Item = Key>) {
+        let known = self.partitions.get_mut(&index).filter(|_| is_enforced(Rule::HoldsAreRenewed));
+        let Some(PartitionHolds { served, seen, .. }) = known else { return };
+        for hold in holds {
+            seen.entry(hold).and_modify(|seen| seen.since = *served);
+        }
+    }
+
+    /// Notes that a blocking step for `route` has arrived. A try renews the hold that an earlier attempt may have made, because
+    /// the gateway doesn't know of that hold yet.
+    pub(super) fn note_step(&mut self, index: usize, route: &Key, attempt: Attempt, step: &Blocking) {
+        if let Blocking::Try { client, number, holds: true } = step
+            && (*number > 0 || attempt != Attempt::First)
+        {
+            self.renew(index, std::iter::once_with(|| Key::of_hold(route, client.ticket.id)));
+        }
+    }
+
     /// How many bytes the holds of the partition at `index` lend on a full node, for the notes of their workers.
     pub(super) fn lent_bytes(&self, index: usize, replicas: &Replicas) -> u64 {
         let known = self.partitions.get(&index).filter(|_| is_enforced(Rule::HoldsLendRoom));
@@ -129,9 +150,9 @@ impl Holds {
         let Some(credit_bytes) = self.partitions.get(&index).map(|known| known.credit_bytes) else { return };
         let borrowed = outcome.added_bytes.saturating_sub(free_bytes);
         let left = if borrowed == 0 { credit_bytes } else { self.lent_bytes(index, replicas).saturating_sub(borrowed) };
-        // A pop changes its list first, so its hold is its last change.
-        let new_hold =
-            outcome.changes.last().filter(|(key, _)| key.is_hold()).and_then(|(_, change)| change.record.as_ref());
+        // A pop changes its list first, so only the deletes of confirmed holds may follow its hold.
+        let mut holds = outcome.changes.iter().rev().take_while(|(key, _)| key.is_hold());
+        let new_hold = holds.find_map(|(_, change)| change.record.as_ref());
         let lent = new_hold.map_or(0, |record| lent_by(1, record.value.len() as u64));
         self.partitions.entry(index).and_modify(|known| known.credit_bytes = left.saturating_add(lent));
     }

@@ -84,14 +84,22 @@ impl Work {
 
     /// Whether the request is the wait of a blocked client. Its gateway sends a wait again whenever it fails.
     pub(super) fn is_wait(&self) -> bool {
-        let Operation::Run(_, run) = &self.request.operation else { return false };
-        matches!(blocking_step(run), Some(Blocking::Wait { .. }))
+        matches!(self.blocking_step(), Some(Blocking::Wait { .. }))
+    }
+
+    /// Whether the request only confirms held jobs, or puts them back.
+    pub(super) fn is_settlement(&self) -> bool {
+        matches!(self.blocking_step(), Some(Blocking::Settle(_)))
+    }
+
+    fn blocking_step(&self) -> Option<&Blocking> {
+        if let Operation::Run(_, run) = &self.request.operation { blocking_step(run) } else { None }
     }
 }
 
-/// The only step of `run`, if the run belongs to a blocking command.
+/// The first step of `run`, if the run belongs to a blocking command.
 pub(super) fn blocking_step(run: &Run) -> Option<&Blocking> {
-    if let [Step::Blocking(step)] = &run.steps[..] { Some(step) } else { None }
+    if let [Step::Blocking(step), ..] = &run.steps[..] { Some(step) } else { None }
 }
 
 /// The keys that `operation` reads or changes.

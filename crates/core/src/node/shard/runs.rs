@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_backup::snapshot;
-use jumpgate_commands::internal::memory_use;
+use jumpgate_commands::internal::{hold_renewal, memory_use};
 use jumpgate_commands::packed::Packing;
 use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
@@ -183,7 +183,12 @@ impl Turns {
         let turn = self.active.get_mut(&partition).filter(|_| is_run || is_enforced(Rule::WritesAwaitTheTurn));
         let backlog = self.backlogs.iter_mut().find(|(of, _)| *of == partition).map(|(_, queue)| queue);
         let Some(queue) = turn.map(|turn| &mut turn.queue).or(backlog) else { return Some(work) };
-        queue.push_back(work);
+        // A settlement has less time than other writes, so in a queue that is always long it would never reach the front.
+        if work.is_settlement() {
+            queue.push_front(work);
+        } else {
+            queue.push_back(work);
+        }
         self.queued += 1;
         None
     }
@@ -317,7 +322,14 @@ impl ShardCore {
         if attempt == Attempt::Read && memory_use::is_asked_by(&run) {
             return self.outbox.reply(work.origin, Ok(self.memory().report(self.evictor.evicted_keys())));
         }
-        if blocking_step(&run).is_some() {
+        if attempt == Attempt::Read
+            && let Some(holds) = hold_renewal::holds_in(&run)
+        {
+            self.holds.renew(index, holds);
+            return self.outbox.reply(work.origin, Ok(Response::Run(RunReplies::default())));
+        }
+        if let Some(step) = blocking_step(&run) {
+            self.holds.note_step(index, &run.key, attempt, step);
             let Some(admitted) = self.admit_blocking(now, partition, work) else { return };
             work = admitted;
         }

@@ -3,7 +3,7 @@
 //! A blocked client has a *ticket*, which is its place in the queues of its keys. Its gateway sends the primary a *try*
 //! to execute the command, and a *wait* to be told when another try is worthwhile. Tickets aren't replicated. But a
 //! gateway renews its waits, so a new primary learns the tickets with their old places, and each wait begins with a
-//! look at its keys. So no wake is lost.
+//! look at its keys. So no wake is lost. A client that will probably find nothing skips its first try, and begins with a wait.
 //!
 //! ```text
 //! "nothing yet" ─▶ parked ─ its key has something ─▶ woken ─▶ its try is executed, after those of older woken ones
@@ -72,10 +72,28 @@ struct Waiter {
     /// The run of the client's last wait. The primary executes it on a draft to see whether a stream has entries for
     /// the client.
     run: Option<Arc<Run>>,
-    /// Where the answer to the open wait goes, and whether that wait is the client's last.
-    wait: Option<(Origin, bool)>,
+    wait: Option<OpenWait>,
     woken_for: Option<Key>,
     until: Instant,
+}
+
+/// A wait that isn't answered yet.
+#[derive(Clone, Copy, Debug)]
+struct OpenWait {
+    origin: Origin,
+    /// Whether the client's command has begun with this wait, so that its gateway doesn't know its place yet.
+    is_first: bool,
+    /// Whether the client's own time ends with this wait.
+    is_last: bool,
+}
+
+impl OpenWait {
+    /// Tells the gateway whether to try. `ticket` has the client's place, if the client has had to wait.
+    fn answer(self, should_try: bool, ticket: Option<Ticket>, outbox: &mut Outbox) {
+        let since = ticket.filter(|_| self.is_first).map(|ticket| ticket.since as i64);
+        let replies = Arc::new([should_try.into()].into_iter().chain(since).map(Reply::Number).collect());
+        outbox.reply(self.origin, Ok(Response::Run(RunReplies { replies, ..RunReplies::default() })));
+    }
 }
 
 /// The tickets with one demand on one key.
@@ -171,8 +189,8 @@ impl Waiters {
     /// Removes a ticket, and answers its open wait.
     fn dismiss(&mut self, id: TicketId, is_unused: bool, outbox: &mut Outbox) -> Option<Waiter> {
         let mut waiter = self.remove(id, is_unused)?;
-        if let Some((origin, _)) = waiter.wait.take() {
-            outbox.reply(origin, answer(Reply::Number(0)));
+        if let Some(wait) = waiter.wait.take() {
+            wait.answer(false, Some(waiter.ticket), outbox);
         }
         Some(waiter)
     }
@@ -197,8 +215,14 @@ impl Waiters {
         !self.tickets.is_empty()
     }
 
-    fn is_woken(&self, id: TicketId) -> bool {
-        self.tickets.get(&id).is_some_and(|waiter| waiter.woken_for.is_some())
+    fn woken(&self, id: TicketId) -> Option<&Waiter> {
+        self.tickets.get(&id).filter(|waiter| waiter.woken_for.is_some())
+    }
+
+    /// Whether `ticket` is woken, and no older ticket of its queues is.
+    fn is_next(&self, ticket: Ticket) -> bool {
+        self.woken(ticket.id)
+            .is_some_and(|waiter| waiter.keys.iter().all(|key| !self.has_older_woken(key, &waiter.demand, ticket)))
     }
 
     /// The run of a ticket's last wait, and its partition.
@@ -321,8 +345,8 @@ impl Waiters {
             let queue = self.queues.get_mut(key).and_then(|queues| queues.get_mut(&waiter.demand));
             queue.into_iter().for_each(|queue| _ = queue.parked.remove(&waiter.ticket));
         }
-        if let Some((origin, _)) = waiter.wait.take() {
-            outbox.reply(origin, answer(Reply::Number(1)));
+        if let Some(wait) = waiter.wait.take() {
+            wait.answer(true, Some(waiter.ticket), outbox);
         }
         self.insert(Waiter { woken_for: Some(key.clone()), until: now + ABSENT_FOR, ..waiter });
     }
@@ -330,7 +354,8 @@ impl Waiters {
     /// Ends the waits and tickets whose time is over. Call [`ShardCore::wake_waiters`] afterwards.
     pub(super) fn expire(&mut self, now: Instant, detours: &mut Detours, outbox: &mut Outbox) {
         while let Some(&(_, id)) = self.deadlines.first().filter(|(at, _)| *at <= now) {
-            let is_renewed = matches!(self.tickets.get(&id), Some(Waiter { wait: Some((_, false)), .. }));
+            let is_renewed =
+                matches!(self.tickets.get(&id), Some(Waiter { wait: Some(OpenWait { is_last: false, .. }), .. }));
             if let Some(waiter) = self.dismiss(id, true, outbox).filter(|_| is_renewed) {
                 self.insert(Waiter { until: now + ABSENT_FOR, ..waiter });
             }
@@ -427,14 +452,18 @@ impl ShardCore {
         let attempt = *attempt;
         let run = Arc::clone(run);
         match blocking_step(&run) {
-            Some(Blocking::Try { client, number, .. }) if self.waiters.has_tickets() => {
+            Some(Blocking::Try { client, number, .. })
+                if self.waiters.has_tickets() && !self.waiters.is_next(client.ticket) =>
+            {
                 // Only the first attempt of a client's first try is sure to have neither a hold nor a stored reply.
-                let is_new = attempt == Attempt::First && *number == 0;
+                let is_new = attempt == Attempt::First && *number == 0 && client.ticket.since == Ticket::NEW;
                 return self.admit_try(now, partition, client, is_new, work);
             }
             Some(Blocking::Wait { client, ms, is_last }) => {
                 let until = work.deadline.min(now + Duration::from_millis(u64::from(*ms)));
-                self.on_wait(now, partition, &run, client, (work.origin, *is_last), until);
+                let is_first = client.ticket.since == Ticket::NEW;
+                let wait = OpenWait { origin: work.origin, is_first, is_last: *is_last };
+                self.on_wait(now, partition, &run, client, wait, until);
             }
             Some(Blocking::Leave(id)) => {
                 self.waiters.dismiss(*id, false, &mut self.outbox);
@@ -462,14 +491,9 @@ impl ShardCore {
         };
         let has_older = |key: &&Key| self.waiters.has_older_woken(key, &demand, client.ticket);
         let Some(behind) = keys.iter().find(has_older) else { return Some(work) };
-        let index = self.replicas.index_of(partition);
         let clock = self.context.run_clock(now);
-        let is_claimed = |key: &Key| {
-            let members = members(clock, self.replicas.get_mut(index), key, &demand);
-            members.is_some_and(|members| members <= self.waiters.claims(key, &demand))
-        };
         // A group's consumers are woken one by one. With many of them, a deferred try would wait for all.
-        if is_new && (matches!(demand, Demand::Group(_)) || keys.iter().all(is_claimed)) {
+        if is_new && (matches!(demand, Demand::Group(_)) || self.is_all_claimed(clock, partition, &keys, &demand)) {
             let since = clock.unix_micros;
             self.waiters.dismiss(client.ticket.id, false, &mut self.outbox);
             self.waiters.keep_place(now, partition, space, client, since, &self.context);
@@ -480,6 +504,15 @@ impl ShardCore {
         None
     }
 
+    /// Whether a new client would find nothing at `keys`, once the woken clients have taken their members.
+    fn is_all_claimed(&mut self, clock: RunClock, partition: PartitionId, keys: &[Key], demand: &Demand) -> bool {
+        let index = self.replicas.index_of(partition);
+        keys.iter().all(|key| {
+            let members = members(clock, self.replicas.get_mut(index), key, demand);
+            members.is_some_and(|members| members == 0 || members <= self.waiters.claims(key, demand))
+        })
+    }
+
     /// Parks the ticket of `client` until `until`, and looks whether its keys have something already.
     fn on_wait(
         &mut self,
@@ -487,17 +520,25 @@ impl ShardCore {
         partition: PartitionId,
         run: &Arc<Run>,
         client: &BlockedClient,
-        wait: (Origin, bool),
+        wait: OpenWait,
         until: Instant,
     ) {
         let id = client.ticket.id;
-        if self.waiters.is_woken(id) {
-            return self.outbox.reply(wait.0, answer(Reply::Number(1)));
+        if let Some(woken) = self.waiters.woken(id) {
+            return wait.answer(true, Some(woken.ticket), &mut self.outbox);
         }
         self.waiters.dismiss(id, false, &mut self.outbox);
         let Some(waiter) = self.waiters.new_waiter(partition, run.key.space(), client, until, &self.context) else {
-            return self.outbox.reply(wait.0, Err(Error::Busy("too many clients are waiting".to_owned())));
+            return self.outbox.reply(wait.origin, Err(Error::Busy("too many clients are waiting".to_owned())));
         };
+        if wait.is_first {
+            let clock = self.context.run_clock(now);
+            if !self.is_all_claimed(clock, partition, &waiter.keys, &waiter.demand) {
+                return wait.answer(true, None, &mut self.outbox);
+            }
+            let ticket = Ticket { since: clock.unix_micros, id };
+            return self.waiters.insert(Waiter { ticket, wait: Some(wait), ..waiter });
+        }
         let keys = waiter.keys.clone();
         let demand = waiter.demand.clone();
         self.waiters.insert(Waiter { run: Some(Arc::clone(run)), wait: Some(wait), ..waiter });

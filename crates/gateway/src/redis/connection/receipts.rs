@@ -19,11 +19,12 @@ use crate::shared::clock::now;
 use crate::shared::tls::Socket;
 use crate::tcp_state::{TcpState, stream_of, unacknowledged};
 
-/// No event tells of an acknowledgement, so the socket is asked: first after this time, and then less and less often.
-const ASKED_AFTER_MIN: Duration = Duration::from_millis(2);
+/// No event tells of an acknowledgement, so the socket is asked: first after this time, and then less and less often. A quick
+/// job needs no timer, because the connection's next blocking command asks.
+const ASKED_AFTER_MIN: Duration = Duration::from_millis(50);
 const ASKED_AFTER_MAX: Duration = Duration::from_millis(250);
-/// A delivery has failed if nothing more is acknowledged for so long. The primary would put the job back after 10 s, and by
-/// then the connection must have ended, or it could get the job again.
+/// A delivery has failed if nothing more is acknowledged for so long. Below level 5 the primary puts the job back after 10 s, and
+/// by then the connection must have ended, or it could get the job again.
 const STALLED_FOR_MAX: Duration = Duration::from_secs(8);
 /// A worker's connection is probed after this silence, and then every second. So when a delivery fails, all workers that have
 /// vanished with that one are known to be [silent](TcpState::is_silent), and their times don't add up.
@@ -32,6 +33,7 @@ const PROBED_AFTER: Duration = Duration::from_secs(5);
 const PROBES_MAX: u32 = 127;
 /// How long a connection that ends waits for the last acknowledgement.
 const LAST_AWAITED_FOR: Duration = Duration::from_millis(500);
+const LAST_ASKED_EVERY: Duration = Duration::from_millis(2);
 
 /// The held jobs of one connection.
 pub(super) struct Receipts {
@@ -84,19 +86,19 @@ impl Receipts {
     }
 
     /// The client goes on with another blocking command, which confirms the jobs that it has got.
-    pub(super) fn on_blocking_command(&mut self, socket: &Socket) {
+    pub(super) fn on_blocking_command(&mut self, now: Instant, socket: &Socket) {
         if self.sent > 0 {
-            self.check(socket);
+            self.check(now, socket);
         }
-        self.unconfirmed.on_blocking_command().for_each(|settlement| self.settlements.send(settlement));
+        self.unconfirmed.on_blocking_command().for_each(|settlement| self.settlements.send(now, settlement));
     }
 
     /// Adds the hold of a job whose reply is written next. A hold without a reply is settled at once.
-    pub(super) fn expect(&mut self, settlement: Settlement) {
+    pub(super) fn expect(&mut self, popped_at: Instant, settlement: Settlement) {
         if settlement.delivered.is_none() {
-            return self.settlements.send(settlement);
+            return self.settlements.send(popped_at, settlement);
         }
-        let popped_at = now();
+        self.settlements.hold(popped_at, &settlement.hold);
         if self.open.is_empty() {
             self.progress.1 = popped_at;
         }
@@ -112,7 +114,7 @@ impl Receipts {
     /// Notes where the last reply ends in the socket, before further answers follow it.
     pub(super) fn before_sending(&mut self, socket: &Socket) {
         if self.sent.checked_sub(1).is_some_and(|last| self.open[last].mark.is_none()) {
-            self.check(socket);
+            self.check(now(), socket);
         }
     }
 
@@ -128,7 +130,8 @@ impl Receipts {
             let due_at = self.unconfirmed.due_at().min(if self.open.is_empty() { Instant::FAR } else { self.ask_at });
             if due_at == Instant::FAR {
                 return Ok(());
-            } else if due_at != self.timer_at {
+            } else if due_at < self.timer_at {
+                // The timer is never moved to a later time, because ringing too early is cheaper.
                 self.timer_at = due_at;
                 self.timer.as_mut().reset(tokio::time::Instant::now() + due_at.since(now()));
             }
@@ -136,13 +139,15 @@ impl Receipts {
                 return Ok(());
             }
             self.timer_at = Instant::FAR;
-            self.on_timeout(socket)?;
+            if now() >= due_at {
+                self.on_timeout(socket)?;
+            }
         }
     }
 
     fn on_timeout(&mut self, socket: &Socket) -> io::Result<()> {
         if !self.open.is_empty() {
-            self.check(socket);
+            self.check(now(), socket);
             self.pause = (self.pause * 2).min(ASKED_AFTER_MAX);
             self.ask_at = now() + self.pause;
         }
@@ -158,8 +163,8 @@ impl Receipts {
     /// Waits a moment for the last acknowledgement. Acknowledged jobs are then confirmed or put back in the background.
     pub(super) async fn finish(mut self, socket: &Socket) {
         let ends = now() + LAST_AWAITED_FOR;
-        while self.sent > 0 && self.check(socket) && now() < ends {
-            sleep(ASKED_AFTER_MIN).await;
+        while self.sent > 0 && self.check(now(), socket) && now() < ends {
+            sleep(LAST_ASKED_EVERY).await;
         }
         let settlements = self.settlements.clone();
         settlements.judge_after_close(std::mem::take(&mut self.unconfirmed));
@@ -168,9 +173,9 @@ impl Receipts {
     }
 
     /// Notes the replies that are acknowledged. Returns whether others still may be.
-    fn check(&mut self, socket: &Socket) -> bool {
+    fn check(&mut self, now: Instant, socket: &Socket) -> bool {
         // In this order, an acknowledgement between both questions makes a mark too high, which loses no job.
-        let (under_way, now) = (unacknowledged(socket), now());
+        let under_way = unacknowledged(socket);
         let state = (under_way > 0 || self.sent < self.open.len()).then(|| TcpState::of_socket(socket));
         let acknowledged = state.and_then(|state| state.acknowledged);
         if self.progress.0 != (acknowledged, under_way) {
@@ -190,6 +195,6 @@ impl Receipts {
 impl Drop for Receipts {
     fn drop(&mut self) {
         let open = self.open.drain(..).map(|open| Settlement { delivered: None, ..open.settlement });
-        self.unconfirmed.put_back().chain(open).for_each(|settlement| self.settlements.send(settlement));
+        self.unconfirmed.put_back().chain(open).for_each(|settlement| self.settlements.send(now(), settlement));
     }
 }

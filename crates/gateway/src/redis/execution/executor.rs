@@ -47,7 +47,7 @@ pub(crate) struct ServerState {
     pub(super) holds: SharedHolds,
     /// The number of the last client.
     last_client: AtomicU64,
-    clients: ClientList,
+    pub(super) clients: ClientList,
     slow_log: SlowLog,
     monitors: Arc<Monitors>,
     rounds: Rounds,
@@ -105,11 +105,10 @@ impl Numbering for &SharedRuns {
     fn open_patient(
         &mut self,
         now: base::Instant,
-        since: base::Instant,
         deadline: base::Instant,
         partition: PartitionId,
     ) -> (Idempotency, u64) {
-        self.lock().open_patient(now, since, deadline, partition)
+        self.lock().open_patient(now, deadline, partition)
     }
 
     fn renew(&mut self, idempotency: Idempotency, deadline: base::Instant) -> bool {
@@ -141,6 +140,8 @@ pub(crate) struct Executor {
     pub(crate) gave_up: bool,
     /// Whether one of the commands that have arrived together has changed a key, or may have.
     pub(crate) has_written: bool,
+    /// Whether the client's last blocking command has had to wait.
+    pub(super) has_waited: bool,
     /// The client's permissions and protocol, as of the current commands.
     pub(crate) access: Access,
     pub(crate) protocol: Protocol,
@@ -149,7 +150,7 @@ pub(crate) struct Executor {
     pub(super) copies: Option<u8>,
     pub(crate) long_work: LongWork,
     /// For the time limits of the client's requests.
-    pub(super) alarm: Alarm,
+    pub(crate) alarm: Alarm,
     /// The libraries of functions, if they were looked up since the current commands have arrived.
     pub(crate) libraries: Option<Arc<Libraries>>,
     /// The number that the key events of the client's writes carry, if the client tracks keys with `NOLOOP`.
@@ -172,6 +173,7 @@ impl Executor {
             arrival: Arrival::now(),
             gave_up: false,
             has_written: false,
+            has_waited: false,
             access: Access { may_write: false, may_flush: false, prefixes: Vec::new() },
             protocol: Protocol::default(),
             copies: None,

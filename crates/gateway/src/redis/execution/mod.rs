@@ -56,7 +56,7 @@ mod statistics;
 mod time_slice;
 mod unread_replies;
 
-pub(super) use blocking::{Registration, submit};
+pub(super) use blocking::Registration;
 pub(super) use cluster::{disabled, id as node_id, is_cut_off, loading};
 pub(super) use command_charge::{CommandCharge, Refusal};
 pub(super) use dispatch::can_name_author;

@@ -34,6 +34,11 @@ impl ClientPatience {
         self.client = Some((stream_of(socket).as_raw_fd(), Arc::clone(listed)));
     }
 
+    /// The client's entry in the list of clients.
+    pub(super) fn listed(&self) -> Option<&Listed> {
+        self.client.as_ref().map(|(_, listed)| &**listed)
+    }
+
     /// Starts the patience for the next commands. `time` is the client's setting.
     pub(crate) fn begin(&mut self, time: Option<Duration>) {
         self.set = time.map(|time| (time, now() + time));

@@ -132,11 +132,12 @@ pub(super) fn next_request(
     let is_there = !is_repeat || own.is_awaited(shared);
     let client = Client { access: &executor.access, protocol: executor.protocol, patience, is_there };
     let request = lane.poll_request(at, client, &mut &executor.server.runs);
-    if request.as_ref().is_some_and(|request| request.operation.is_write())
-        && let Err(error) = arrival.get_or_insert_with(|| executor.check_arrival(shared))
-    {
-        lane.give_up(error.clone(), &mut &executor.server.runs);
-        return None;
+    if request.as_ref().is_some_and(|request| request.operation.is_write()) {
+        if let Err(error) = arrival.get_or_insert_with(|| executor.check_arrival(shared)) {
+            lane.give_up(error.clone(), &mut &executor.server.runs);
+            return None;
+        }
+        own.listed().inspect(|listed| listed.on_write(at));
     }
     request
 }

@@ -1,18 +1,18 @@
 //! The open connections of a node, for `CLIENT INFO`, `LIST` and `KILL`.
 //!
-//! A connection updates its own entry after each read from its socket. It locks the whole list only when it opens or closes, or
-//! when its client lists or kills connections.
+//! A connection updates its own entry after each read from its socket. It locks the whole list only when it opens or closes, when
+//! its client lists or kills connections, or to find the writes for which a job's confirmation waits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Instant;
 
 use jumpgate_commands::number;
 use jumpgate_types::api::KeySpace;
-use jumpgate_types::base::Blob;
+use jumpgate_types::base::{self, Blob};
 use jumpgate_types::redis::{Failure, Protocol, Reply};
 
 use crate::access::{Grant, Role};
@@ -32,6 +32,8 @@ pub(crate) struct Listed {
     /// Wakes the connection's task.
     waker: Waker,
     is_killed: AtomicBool,
+    /// When the first write among the current commands began, by the gateway's clock; [`base::Instant::FAR`] if there is none.
+    writing_since: AtomicU64,
     description: Mutex<Description>,
     pub(crate) invalidations: Invalidations,
 }
@@ -92,6 +94,12 @@ impl ClientList {
         client.is_killed.store(true, Ordering::Release);
     }
 
+    /// When the oldest write began that a client still waits for.
+    pub(crate) fn writing_since(&self) -> Option<base::Instant> {
+        let oldest = lock(&self.0).values().map(|client| client.writing_since.load(Ordering::Acquire)).min();
+        oldest.map(base::Instant).filter(|since| *since != base::Instant::FAR)
+    }
+
     /// The connection with this id, if `caller` may see it.
     pub(crate) fn by_id(&self, id: u64, caller: &Grant) -> Option<Arc<Listed>> {
         lock(&self.0).get(&id).cloned().filter(|client| client.is_visible_to(caller))
@@ -141,7 +149,20 @@ impl ClientList {
 impl Listed {
     pub(crate) fn new(number: u64, peer: SocketAddr, local: SocketAddr, waker: Waker) -> Self {
         let (is_killed, description, invalidations) = Default::default();
-        Self { number, peer, local, begun: Instant::now(), waker, is_killed, description, invalidations }
+        let (begun, writing_since) = (Instant::now(), AtomicU64::new(base::Instant::FAR.0));
+        Self { number, peer, local, begun, waker, is_killed, writing_since, description, invalidations }
+    }
+
+    /// Notes an attempt to write. Only the connection's own task calls this.
+    #[inline]
+    pub(crate) fn on_write(&self, now: base::Instant) {
+        self.writing_since.store(self.writing_since.load(Ordering::Relaxed).min(now.0), Ordering::Relaxed);
+    }
+
+    /// Notes that the current commands have their replies. Whoever sees this also sees the refusals among them.
+    #[inline]
+    pub(crate) fn on_replied(&self) {
+        self.writing_since.store(base::Instant::FAR.0, Ordering::Release);
     }
 
     pub(crate) fn description(&self) -> MutexGuard<'_, Description> {

@@ -29,7 +29,7 @@ pub struct Ticket {
     pub id: TicketId,
 }
 
-/// One step of a blocking command. Such a step is alone in its run.
+/// One step of a blocking command. Such a step is alone in its run, except that from level 5 on a `Settle` may follow a `Try`.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Blocking {
     /// Executes the command once. Answered by [`Tried::into_reply`], or by an error.
@@ -42,6 +42,9 @@ pub enum Blocking {
         holds: bool,
     },
     /// Changes nothing. Answered by 1 when the command should be tried again, or by 0 after `ms`.
+    ///
+    /// From level 5 on, a command may begin with a wait, whose ticket is [new](Ticket::NEW). If the command has had to wait, a
+    /// second reply is its [`Ticket::since`].
     Wait {
         /// The command and its client.
         client: BlockedClient,
@@ -79,7 +82,7 @@ pub struct Settlement {
 /// The value of a hold's record.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Hold {
-    /// The node that has to deliver the jobs. This field comes first, so that it can be decoded alone.
+    /// The node that has to deliver the jobs. This field and the next come first, so that they can be decoded alone.
     pub node: NodeId,
     /// The try that has made the hold. A confirmation names the try, because a late try may make another hold with the
     /// same key.
@@ -137,6 +140,12 @@ impl Hold {
     pub fn node_in(value: &[u8]) -> Option<NodeId> {
         crate::codec::decode_start(value)
     }
+
+    /// The [`Self::try_number`] in an encoded hold.
+    #[must_use]
+    pub fn try_number_in(value: &[u8]) -> Option<u32> {
+        crate::codec::decode_start::<(NodeId, u32)>(value).map(|(_, try_number)| try_number)
+    }
 }
 
 impl Tried {
@@ -179,8 +188,10 @@ impl Key {
     #[must_use]
     pub fn of_hold(route: &Self, ticket: TicketId) -> Self {
         let name = if route.space() == KeySpace::Main { route.name() } else { &[] };
-        let ticket = (u128::from(ticket.gateway) << 64 | u128::from(ticket.number)).to_be_bytes();
-        Self::joined(&[&Self::holds_of(route.space())[..], &ticket].concat(), name)
+        let mut prefix = [0; HOLD_PREFIX_BYTES];
+        prefix[..3].copy_from_slice(&Self::holds_of(route.space()));
+        prefix[3..].copy_from_slice(&(u128::from(ticket.gateway) << 64 | u128::from(ticket.number)).to_be_bytes());
+        Self::joined(&prefix, name)
     }
 
     /// The stored bytes with which the keys of all holds for lists in `space` begin.

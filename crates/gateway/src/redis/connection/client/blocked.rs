@@ -1,16 +1,16 @@
 //! A connection with a blocking command. While the command waits, earlier answers are sent, and the socket is watched
 //! for a close.
 
-use std::future::pending;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use jumpgate_commands::command::DataCommand;
 use jumpgate_requests::blocking::{Action, Waiter};
 use jumpgate_requests::lane::TIMEOUT;
+use jumpgate_types::api::{Error, Request, Response};
 use jumpgate_types::base;
 use jumpgate_types::redis::Reply;
 use tokio::io::AsyncReadExt as _;
@@ -18,18 +18,23 @@ use tokio::time::{Instant, sleep};
 
 use super::super::receipts::Receipts;
 use super::super::session::no_token;
-use super::{Client, Goal, KeepOpen, READ_BYTES, cancelled};
-use crate::redis::execution::{Registration, UnreadReplies, is_cut_off, no_quorum, submit};
-use crate::shared::Arrival;
+use super::{Client, Goal, KeepOpen, READ_BYTES};
+use crate::redis::execution::{Registration, UnreadReplies, is_cut_off, no_quorum};
+use crate::service::Answer;
 use crate::shared::clock::now;
+use crate::shared::{Arrival, GRACE};
 use crate::tcp_state::TcpState;
 use crate::telemetry::traffic::Verb;
+
+/// Stands for no time limit, which tokio's clock can't hold.
+const ALARM_MAX: Duration = Duration::from_secs(50 * 365 * 24 * 60 * 60);
 
 /// Why a command stops waiting without an answer from the store.
 enum Interruption {
     /// The client has left, or the node stops.
     Close,
-    /// Its time is over, or another client has unblocked it.
+    TimeOver,
+    /// Another client has unblocked it.
     Reply(Reply),
 }
 
@@ -50,12 +55,12 @@ impl Client {
     pub(super) async fn block(&mut self, command: DataCommand) -> io::Result<KeepOpen> {
         self.wait(Goal::Room).await?;
         self.shrink_buffer();
-        self.receipts.iter_mut().for_each(|receipts| receipts.on_blocking_command(&self.socket));
-        let (spec, begun) = (Some(command.spec), Instant::now());
-        let mut waiter = match self.executor.new_waiter(&self.shared, &command).await {
+        let (spec, begun) = (Some(command.spec), now());
+        self.receipts.iter_mut().for_each(|receipts| receipts.on_blocking_command(begun, &self.socket));
+        let mut waiter = match self.executor.new_waiter(begun, &self.shared, &command) {
             Ok(waiter) => waiter,
             Err(failure) => {
-                self.write_counted(spec, failure.into(), Verb::Other, begun.elapsed()).await?;
+                self.write_counted(spec, failure.into(), Verb::Other, Duration::ZERO).await?;
                 return Ok(KeepOpen::Yes);
             }
         };
@@ -63,21 +68,23 @@ impl Client {
             self.receipts = Some(Box::new(Receipts::new(&self.socket, self.executor.settlements(&self.shared))));
         }
         let mut unread = UnreadReplies::default();
-        let reply = self.drive_waiter(&mut waiter, &command, &mut unread).await;
+        let reply = self.drive_waiter(begun, &mut waiter, &command, &mut unread).await;
+        let ended = now();
         // The time of waiting is no latency.
-        let mut took = begun.elapsed();
+        let mut took = ended.since(begun);
         if waiter.has_waited() {
             self.waited += std::mem::take(&mut took);
         }
         self.session.listed.description().is_blocked = false;
-        if let Some((settlement, receipts)) = self.executor.end_waiter(&self.shared, waiter).zip(self.receipts.as_mut())
+        if let Some((settlement, receipts)) =
+            self.executor.end_waiter(ended, &self.shared, waiter).zip(self.receipts.as_mut())
         {
             // Linux delays the acknowledgement of one small segment by 40 ms, and a reset meanwhile drops it. Two
             // segments are acknowledged as soon as the client has read them, so the reply is sent in two.
             if settlement.delivered.is_some() {
                 self.outgoing.output.send_next_list_head_apart();
             }
-            receipts.expect(settlement);
+            receipts.expect(ended, settlement);
         }
         let Some(mut reply) = reply? else { return Ok(KeepOpen::No) };
         let is_in_vain = matches!(reply, Reply::NullList) && is_cut_off(&*self.shared.core);
@@ -92,6 +99,7 @@ impl Client {
     /// The reply; `None` if the connection is to close without one.
     async fn drive_waiter(
         &mut self,
+        mut at: base::Instant,
         waiter: &mut Waiter,
         command: &DataCommand,
         unread: &mut UnreadReplies,
@@ -109,21 +117,26 @@ impl Client {
                 // The client is still there, so it hasn't given up on what it has sent.
                 self.executor.arrival = Arrival::now();
             }
-            let (deadline, action) = (waiter.deadline(), self.executor.poll_waiter(&shared, waiter));
+            let (deadline, action) = (waiter.deadline(), self.executor.poll_waiter(at, &shared, waiter));
             let answer = match action {
                 Action::Reply(reply) => return Ok(Some(reply)),
-                Action::Try(request) => Ok(submit(&shared, request).await),
+                Action::Try(request) => Ok(self.executor.send_try(at, &shared, request).await),
                 Action::Wait(request) => {
                     // Room that was reserved for a reply isn't kept while there is none.
                     *unread = UnreadReplies::default();
-                    let answer =
-                        self.watch_during(submit(&shared, request), deadline, command, &mut registration).await?;
+                    let answer = self.send_wait(at, request, deadline, command, &mut registration).await?;
                     self.executor.patience.begin_again();
-                    answer
+                    answer.map(|answer| (answer, false))
                 }
             };
+            at = now();
             let answer = answer.map(|(answer, is_local)| unread.admit(&shared.pool, answer, is_local));
-            let paused = match answer.map(|answer| self.executor.answer_waiter(waiter, answer)) {
+            let paused = match answer.map(|answer| self.executor.answer_waiter(at, waiter, answer)) {
+                Ok(pause) if pause.is_zero() && !unread.has_dropped() => {
+                    // A command that was to wait first, and needn't, goes on as if it had begun with its try.
+                    may_have_left |= waiter.has_waited() || waiter.has_tried();
+                    continue;
+                }
                 // Many clients may be woken for one long entry. They fetch it as fast as it leaves.
                 Ok(_) if unread.has_dropped() && waiter.can_stop() => {
                     self.watch_during(unread.reserve(None), deadline, command, &mut registration).await?
@@ -132,7 +145,6 @@ impl Client {
                     unread.reserve(Some(Instant::now() + TIMEOUT / 2)).await;
                     Ok(())
                 }
-                Ok(pause) if pause.is_zero() => Ok(()),
                 Ok(pause) if waiter.can_stop() => {
                     self.watch_during(sleep(pause), deadline, command, &mut registration).await?
                 }
@@ -143,11 +155,34 @@ impl Client {
                 Err(interruption) => Err(interruption),
             };
             match paused {
-                Ok(()) => may_have_left = true,
+                Ok(()) => (may_have_left, at) = (true, now()),
                 Err(Interruption::Close) => return Ok(None),
+                Err(Interruption::TimeOver) => return Ok(Some(Reply::NullList)),
                 Err(Interruption::Reply(reply)) => return Ok(Some(reply)),
             }
         }
+    }
+
+    /// Sends a wait, and returns its answer, unless something ends the command before.
+    async fn send_wait(
+        &mut self,
+        sent_at: base::Instant,
+        request: Request,
+        deadline: base::Instant,
+        command: &DataCommand,
+        registration: &mut Option<Registration>,
+    ) -> io::Result<Result<Result<Response, Error>, Interruption>> {
+        let overdue_at = sent_at + Duration::from_millis(request.timeout_ms.into()) + GRACE;
+        let later = match self.shared.core.submit(request) {
+            Answer::Now(answer) => return Ok(Ok(answer)),
+            Answer::Later(later) => later,
+        };
+        Ok(match self.watch_during(later, deadline.min(overdue_at), command, registration).await? {
+            Err(Interruption::TimeOver) if overdue_at < deadline => {
+                Ok(Err(Error::DeadlineBefore("the wait got no answer".to_owned())))
+            }
+            watched => watched,
+        })
     }
 
     /// Waits for `event`, unless something ends the command before.
@@ -163,22 +198,24 @@ impl Client {
             self.session.listed.description().is_blocked = true;
             self.executor.register_as_blocked(command, self.shared.blocked.count(self.session.space))
         });
-        let shared = Arc::clone(&self.shared);
-        let time_over =
-            async { if deadline == base::Instant::FAR { pending().await } else { sleep(deadline.since(now())).await } };
-        let (mut event, mut time_over, mut shutdown) = (pin!(event), pin!(time_over), cancelled(&shared.shutdown));
-        loop {
+        let (shared, mut alarm) = (Arc::clone(&self.shared), std::mem::take(&mut self.executor.alarm));
+        let ends = Instant::now() + deadline.since(now()).min(ALARM_MAX);
+        let (event, mut shutdown) = (pin!(event), pin!(shared.shutdown.cancelled()));
+        let mut timed = alarm.until(ends, event);
+        let watched = loop {
             tokio::select! {
                 biased;
-                reply = &mut registration.unblocked => return Ok(Err(Interruption::Reply(reply.unwrap_or(Reply::NullList)))),
-                _ = shutdown.next() => return Ok(Err(Interruption::Close)),
+                reply = &mut registration.unblocked => break Err(Interruption::Reply(reply.unwrap_or(Reply::NullList))),
+                () = &mut shutdown => break Err(Interruption::Close),
                 read = self.wait(Goal::ReceivedWhileBlocked) => if read? == 0 {
-                    return Ok(Err(Interruption::Close));
+                    break Err(Interruption::Close);
                 },
-                done = &mut event => return Ok(Ok(done)),
-                () = &mut time_over => return Ok(Err(Interruption::Reply(Reply::NullList))),
+                done = &mut timed => break done.ok_or(Interruption::TimeOver),
             }
-        }
+        };
+        drop(timed);
+        self.executor.alarm = alarm;
+        Ok(watched)
     }
 
     /// Reads the commands that follow a blocking one, as far as they need no reserved memory.

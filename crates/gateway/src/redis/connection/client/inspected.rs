@@ -16,6 +16,7 @@ impl Client {
     /// Executes a group, and logs its commands if they were slow. `later` commands have been admitted after them.
     pub(super) async fn run_timed_group(&mut self, group: &mut Group, later: usize) -> io::Result<()> {
         let took = self.run_group(group).await?;
+        self.session.listed.on_replied();
         let count = self.untimed.len().saturating_sub(later);
         self.untimed.finish(count, took, self.executor.slow_log(), &self.session.listed);
         Ok(())
@@ -28,6 +29,7 @@ impl Client {
         self.session.describe(begun.into_std());
         self.waited = Duration::ZERO;
         let keep_open = self.run_command(spec, command).await?;
+        self.session.listed.on_replied();
         let took = begun.elapsed().saturating_sub(self.waited);
         let batch = if is_exec { &mut self.untimed_queued } else { &mut self.untimed };
         batch.finish(batch.len(), took, self.executor.slow_log(), &self.session.listed);
