@@ -5,6 +5,8 @@ replica, whose writes are followed by `WAIT 1`. `jumpgate bench` makes the load:
 bytes. The servers run about fifty times as slowly as usual, so what they spend at rest in the same time is subtracted,
 and the nodes' regular check for damage is put off.
 
+The loads with a worker that waits send the commands of one job after the other, with pauses. So no two jobs share anything.
+
 With --check the run fails if a load takes over 8 % more than benches/counts.txt says. That file is for one version of
 rustc. With another version nothing is compared, and the exit code is 3. Needs valgrind, and redis-server unless --check
 or --update is given.
@@ -18,6 +20,8 @@ import shutil
 import time
 from argparse import ArgumentParser, Namespace
 from typing import NamedTuple
+
+from resp import Connection
 
 from harness import ROOT, Failure, Launcher, Table, add_common, add_number, baseline, execute, running
 from harness.callgrind import Counter, under_callgrind
@@ -34,6 +38,22 @@ REST_SECONDS = 3
 HTTP = "HTTP"
 # Connections, and the commands in flight on each.
 SHAPES = {"1 connection": (1, 1), "32 connections": (32, 1), "pipelines of 64": (32, 64)}
+WAITING, SIDEKIQ, CELERY = "a worker that waits", "Sidekiq's commands", "Celery's commands"
+JOB, LONG_JOB = b"j" * 128, b"j" * 1000
+# What the producer sends, the worker's pop, and the pipelines that the worker sends on a second connection.
+WAITING_JOBS = {
+    JOBS: ([["LPUSH", "queue", JOB]], ["BRPOP", "queue", 0], []),
+    SIDEKIQ: ([["SADD", "queues", "default"], ["LPUSH", "queue", JOB]], ["BRPOP", "queue", 2], []),
+    CELERY: (
+        [["LPUSH", "queue", LONG_JOB]],
+        ["BRPOP", "queue", "queue3", "queue6", "queue9", 1],
+        [
+            [["MULTI"], ["ZADD", "index", 1, "tag"], ["HSET", "unacked", "tag", LONG_JOB], ["EXEC"]],
+            [["MULTI"], ["ZREM", "index", "tag"], ["HDEL", "unacked", "tag"], ["EXEC"]],
+        ],
+    ),
+}
+WORKER_WAITS_SECONDS = 0.01
 
 
 class Load(NamedTuple):
@@ -47,6 +67,7 @@ class Load(NamedTuple):
 
 LOADS = [Load(command, PRIMARY, shape) for command in (*READ_SHARES, "HSET", "ZADD", "limiter", JOBS) for shape in SHAPES]
 LOADS += [Load(command, client, "32 connections") for client in (SPREAD, ELSEWHERE, HTTP) for command in READ_SHARES]
+LOADS += [Load(command, client, WAITING) for client in (PRIMARY, ELSEWHERE) for command in WAITING_JOBS]
 
 
 def add_options(parser: ArgumentParser) -> None:
@@ -80,7 +101,31 @@ class Store:
         return [self.options.jumpgate, "bench", *shape, *target.options]
 
     def count(self, load: Load) -> collections.Counter[str]:
-        """The instructions of one command, by function."""
+        """The instructions of one command or job, by function."""
+        count = self.send_jobs(load) if load.shape == WAITING else self.send_commands(load)
+        loaded = self.counter.take()
+        for nth, dump in enumerate(self.counter.last_dumps() if self.options.output else [], 1):
+            self.options.output.mkdir(parents=True, exist_ok=True)
+            shutil.copy(dump, self.options.output / re.sub(r"\W+", "-", f"{load} {self.name} {nth}"))
+        rests = loaded.seconds / self.rest.seconds
+        functions = loaded.by_function.keys() | self.rest.by_function.keys()
+        return collections.Counter({it: (loaded.by_function[it] - rests * self.rest.by_function[it]) / count for it in functions})
+
+    def send_jobs(self, load: Load) -> int:
+        (pushes, pop, records), count = WAITING_JOBS[load.command], self.options.calls // 4
+        with contextlib.ExitStack() as stack:
+            producer, worker, recorder = (stack.enter_context(contextlib.closing(Connection(self.targets[load.client].port))) for _ in range(3))
+            waits = [["WAIT", 1, 0]] if self.name == "Redis" else []
+            self.counter.begin()
+            for _ in range(count):
+                worker.send([pop])
+                time.sleep(WORKER_WAITS_SECONDS)
+                replies = [*producer.pipeline(pushes + waits), worker.read()]
+                if replies[-1].value is None or any(reply.error for it in records for reply in recorder.pipeline(it + waits)):
+                    raise Failure(f"a job of {self.name} has failed")
+        return count
+
+    def send_commands(self, load: Load) -> int:
         target, (connections, depth) = self.targets[load.client], SHAPES[load.shape]
         # Connecting costs about as much as a few commands, so each connection sends many.
         count = -(-self.options.calls * (1 if connections == 1 else 4 if depth == 1 else 8) // depth) * depth
@@ -96,13 +141,7 @@ class Store:
             execute(*self.bench(target, connections, depth, count, keys), "--unprepared", *words)
             if load.command == JOBS and workers.wait() != 0:
                 raise Failure(f"a worker of {self.name} has failed")
-        loaded = self.counter.take()
-        for nth, dump in enumerate(self.counter.last_dumps() if self.options.output else [], 1):
-            self.options.output.mkdir(parents=True, exist_ok=True)
-            shutil.copy(dump, self.options.output / re.sub(r"\W+", "-", f"{load} {self.name} {nth}"))
-        rests = loaded.seconds / self.rest.seconds
-        functions = loaded.by_function.keys() | self.rest.by_function.keys()
-        return collections.Counter({it: (loaded.by_function[it] - rests * self.rest.by_function[it]) / count for it in functions})
+        return count
 
 
 def start_jumpgate(launcher: Launcher, options: Namespace, clients: set[str]) -> Store:
