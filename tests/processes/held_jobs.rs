@@ -194,6 +194,23 @@ async fn no_job_comes_twice_while_a_script_keeps_writes_waiting() {
 }
 
 #[tokio::test]
+async fn a_client_that_reads_no_replies_delays_no_confirmation() {
+    let cluster = Cluster::start_with(1, calm);
+    let mut popping = connect(&cluster, 0).await;
+    popping.send_words(&[b"SET", b"long", &vec![b'v'; 1 << 19]]).await;
+    assert_eq!(popping.answer().await, "OK");
+    let mut deaf = worker(&cluster, 0);
+    exchange(&mut deaf, "CLIENT SETNAME deaf", "+OK\r\n");
+    deaf.write_all(format!("SET written 1\r\n{}", "GET long\r\n".repeat(1000)).as_bytes()).expect("it is open");
+    until_answer(&mut popping, "GET written", "1").await;
+    assert_eq!(popping.ask("RPUSH q job").await, ":1");
+    popping.ask("BRPOP q 0").await;
+    popping.send("BRPOP other 0").await;
+    assert_eq!(settled_length(&cluster).await, ":0");
+    assert!(connect(&cluster, 0).await.ask("CLIENT LIST").await.contains("name=deaf"), "only its end has helped");
+}
+
+#[tokio::test]
 #[ignore = "takes long: run with --include-ignored"]
 async fn a_job_goes_back_if_its_note_is_refused_after_a_long_script() {
     let cluster = Cluster::start_with(1, |config| {

@@ -179,3 +179,23 @@ async fn a_job_goes_back_if_it_reaches_its_worker_while_their_node_stops() {
     tokio::join!(served.stop_node(stopping), closes_all);
     until(async || producer.ask("LLEN q").await == ":1").await;
 }
+
+#[tokio::test]
+async fn a_client_that_half_closes_after_its_command_gets_the_job_that_is_there() {
+    let served = three_nodes().await;
+    let node = (primary(&served) + 1) % 3;
+    let mut producer = served.connect_standalone(node).await;
+    // A busy machine may close late, so the test needs only one of its tries.
+    let mut replies = String::new();
+    for _ in 0..10 {
+        let mut worker = narrow(&served, node).await;
+        // After a wait in vain, the connection's next command begins with a wait.
+        worker.write_all(b"BRPOP other 0.05\r\n").await.expect("it is open");
+        worker.read_exact(&mut [0; 5]).await.expect("it is answered");
+        producer.ask("RPUSH q job").await;
+        worker.write_all(b"BRPOP q 5\r\n").await.expect("it is open");
+        worker.shutdown().await.expect("it is open");
+        let _ = worker.read_to_string(&mut replies).await;
+    }
+    assert!(replies.contains("job"), "{replies}");
+}

@@ -11,7 +11,7 @@
 use jumpgate_commands::packed::Piece;
 
 use jumpgate_types::base::rule::{Rule, forbids};
-use jumpgate_types::base::{Version, limits};
+use jumpgate_types::base::{Seq, Version, limits};
 
 use super::Replica;
 use super::ordered::{Decided, RunClock};
@@ -23,6 +23,14 @@ impl Replica {
     pub fn has_packed_run(&self) -> bool {
         let is_open = self.primary.as_ref().is_some_and(|primary| primary.packed_through() > self.log.applied().seq);
         forbids(Rule::WritesAwaitPackedRuns, is_open)
+    }
+
+    /// Whether this primary's last commit was a packed run. Backups begin to apply it only then, and may take seconds
+    /// before they acknowledge the next write.
+    #[must_use]
+    pub fn has_just_committed_packed_run(&self) -> bool {
+        let applied = self.log.applied().seq;
+        self.primary.as_ref().is_some_and(|primary| primary.packed_through() == applied && applied != Seq::ZERO)
     }
 
     /// Whether this primary replicates or applies a large change, for which requests have to wait.

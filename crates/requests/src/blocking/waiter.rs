@@ -140,6 +140,16 @@ impl Waiter {
         }
     }
 
+    /// Takes back [`Self::expect_nothing`], because the client has closed its sending side and can't wait. Returns whether a
+    /// try follows.
+    pub fn try_at_once(&mut self) -> bool {
+        let has_only_waited = self.tries == 0 && matches!(self.state, State::Waiting);
+        if has_only_waited {
+            self.state = State::Due;
+        }
+        has_only_waited
+    }
+
     /// When the client's time is over; [`Instant::FAR`] if never.
     #[must_use]
     pub const fn deadline(&self) -> Instant {

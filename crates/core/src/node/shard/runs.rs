@@ -614,11 +614,11 @@ impl ShardCore {
     ) {
         work.moved_bytes = moved_bytes(&outcome);
         let is_long = outcome.bytes > limits::LONG_BYTES || !outcome.pieces.is_empty();
-        if is_long {
+        let index = self.replicas.index_of(partition);
+        if is_long || self.replicas[index].has_just_committed_packed_run() {
             self.outbox.extend_deadline(now, &mut work);
         }
         let Operation::Run(attempt, run) = &work.request.operation else { return };
-        let index = self.replicas.index_of(partition);
         let is_withheld = self.replicas[index].withholds_writes() && (*attempt != Attempt::Read || !reads.is_settled());
         let mut once = work.request.once;
         if *attempt == Attempt::Read && outcome.has_effects() {

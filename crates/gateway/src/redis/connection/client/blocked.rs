@@ -29,6 +29,9 @@ use crate::telemetry::traffic::Verb;
 /// Stands for no time limit, which tokio's clock can't hold.
 const ALARM_MAX: Duration = Duration::from_secs(50 * 365 * 24 * 60 * 60);
 
+/// A client that closes its sending side this soon after a blocking command may still read. It gets what is there.
+const CLOSES_WITH_COMMAND: Duration = Duration::from_millis(50);
+
 /// Why a command stops waiting without an answer from the store.
 enum Interruption {
     /// The client has left, or the node stops.
@@ -104,7 +107,7 @@ impl Client {
         command: &DataCommand,
         unread: &mut UnreadReplies,
     ) -> io::Result<Option<Reply>> {
-        let (shared, mut registration) = (Arc::clone(&self.shared), None);
+        let (shared, begun, mut registration) = (Arc::clone(&self.shared), at, None);
         let mut may_have_left = self.executor.arrival.check(&*shared.core).is_err();
         loop {
             if may_have_left && waiter.can_stop() {
@@ -156,6 +159,7 @@ impl Client {
             };
             match paused {
                 Ok(()) => (may_have_left, at) = (true, now()),
+                Err(Interruption::Close) if now() < begun + CLOSES_WITH_COMMAND && waiter.try_at_once() => {}
                 Err(Interruption::Close) => return Ok(None),
                 Err(Interruption::TimeOver) => return Ok(Some(Reply::NullList)),
                 Err(Interruption::Reply(reply)) => return Ok(Some(reply)),

@@ -96,6 +96,8 @@ impl Client {
 
     /// Goes on with a [wait](Self::wait) while a command is incomplete until `for_command`, or answers wait.
     async fn wait_within_limits(&mut self, goal: Goal, mut for_command: Option<Instant>) -> io::Result<usize> {
+        // A client that doesn't read its replies must not delay the confirmations of other clients' jobs.
+        self.session.listed.on_replied();
         let write_timeout = self.shared.options.write_timeout;
         loop {
             // While answers wait, their deadline counts. It moves as the client accepts them.
