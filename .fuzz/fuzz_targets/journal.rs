@@ -33,7 +33,7 @@ struct Folder(Vec<u8>);
 
 impl Disk for Folder {
     fn list(&self) -> io::Result<Listing> {
-        Ok(Listing { numbers: vec![1, 2], highest: 2, is_behind: false })
+        Ok(Listing { numbers: vec![1, 2], highest: 2, is_behind: false, promise: self.0.clone() })
     }
     fn open(&mut self, _: u64) -> io::Result<Box<dyn Read>> {
         Ok(Box::new(Cursor::new(self.0.clone())))
@@ -51,6 +51,10 @@ impl Disk for Folder {
     fn begin_sync(&mut self) {}
     fn remove(&mut self, _: u64) {}
     fn set_aside(&mut self, _: u64) {}
+    fn write_promise(&mut self, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+    fn remove_promise(&mut self) {}
     fn set_behind(&mut self, _: bool) {}
 }
 

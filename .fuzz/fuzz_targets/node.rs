@@ -35,6 +35,7 @@ fn options() -> Options {
         replicas_auto: true,
         keeps: false,
         journal_queue_bytes: None,
+        restarts_need_all: false,
         sync_interval: Duration::from_secs(10),
         replace_after: Duration::from_secs(10),
         demote_after: Duration::from_secs(30),

@@ -43,8 +43,8 @@ use futures_util::future::LocalBoxFuture;
 use jumpgate_gateway::files::imported_record;
 pub use jumpgate_tools::{
     AcceptLoss, Add, Append, Backup, Bench, Delete, DeleteSetAside, Drill, Export, Failure, Get, Health, Import, Init,
-    KeyOptions, Kubernetes, List, Locate, Members, Node, NodeCommand, Operating, Put, Status, Target, Touch, Transfer,
-    UnsafeRecover, Upgrade, Watch,
+    KeyOptions, Kubernetes, List, Locate, Members, Node, NodeCommand, Operating, Put, Recover, Status, Target, Touch,
+    Transfer, UnsafeRecover, Upgrade, Watch,
 };
 use jumpgate_tools::{Tool as _, run_backup, run_drill, run_export, run_import, without_passwords};
 pub use plan::Plan;
@@ -193,6 +193,8 @@ pub enum ClientCommand {
     Node(Node),
     /// Make another node the leader
     Transfer(Transfer),
+    /// Let a cluster go on that waits for nodes or data that are gone
+    Recover(Recover),
     /// Found a cluster without nodes that will never come
     Init(Init),
     /// Continue without a lost majority
@@ -239,6 +241,7 @@ impl ClientCommand {
             Self::Plan(plan) => Box::pin(plan.run()),
             Self::Node(node) => node.execute(),
             Self::Transfer(transfer) => transfer.execute(),
+            Self::Recover(recover) => recover.execute(),
             Self::Init(init) => init.execute(),
             Self::UnsafeRecover(recover) => recover.execute(),
             Self::AcceptLoss(accept) => accept.execute(),

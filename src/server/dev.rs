@@ -10,7 +10,8 @@ use tracing::Level;
 use super::memory_plan::MemoryPlan;
 use super::stdout::{LeaderLines, introduction};
 use super::{
-    LogFormat, Server, ServerError, Sockets, open_files, options, stop_signal, until_signalled_beside, workers,
+    LogFormat, Server, ServerError, Sockets, keep, open_files, options, stop_signal, until_signalled_beside,
+    until_told_again, workers,
 };
 use crate::config::{Address, Config, Ports};
 use crate::logging::{self, Lines};
@@ -140,7 +141,13 @@ fn run(config: &Config, sockets: Vec<Sockets>, format: LogFormat) -> Result<(), 
         // A node writes its kept file only in `leave`. Without that file, the next start would mistake this stop for a
         // crash.
         let leaving = servers.iter().zip(&config.nodes).filter(|(server, _)| server.keeper.is_some());
-        let left = futures_util::future::join_all(leaving.map(|(server, node)| server.leave(&node.id))).await;
+        let left = tokio::select! {
+            left = futures_util::future::join_all(leaving.map(|(server, node)| server.leave(&node.id))) => left,
+            Ok(()) = until_told_again() => {
+                let unwritten = servers.iter().filter(|server| keep::tell_unwritten(server.keeper.as_ref())).count();
+                return if unwritten > 0 { Err(ServerError::Unwritten) } else { Ok(()) };
+            }
+        };
         futures_util::future::join_all(servers.into_iter().map(Server::stop)).await;
         left.into_iter().collect()
     })

@@ -4,15 +4,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use jumpgate_core::journal::Survivor;
 use jumpgate_core::node::{ControlCore, ControlEvent, Ending, HostAction, KeptEvent};
 use jumpgate_gateway::service::Core as _;
 use jumpgate_types::api::{AdminReport, Error, Prospect};
+use jumpgate_types::base::PartitionId;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{error, info, warn};
 
-use super::keep::Keeper;
+use super::keep::{Keeper, Unwritten};
 use super::{Server, ServerError, hand_over};
 use crate::runtime::{ControlInput, Engine, EventSink, Host};
 
@@ -23,6 +25,8 @@ const ORDERS_MAX: usize = 1024;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How often a node warns while those files leave no room for a new kept file.
 const WARN_EVERY: Duration = Duration::from_secs(60);
+/// How often a node tries again to write its kept file.
+const WRITES_AGAIN_EVERY: Duration = Duration::from_secs(1);
 /// The longest wait for the answers to clients' last requests.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
@@ -58,7 +62,11 @@ pub(super) fn load_at_start(
     engine: &Arc<Engine>,
     core: &mut ControlCore,
 ) -> Result<(), ServerError> {
-    match keeper.map(|keeper| keeper.load(engine)).transpose().map_err(ServerError::system("starting the journal"))? {
+    match keeper
+        .map(|keeper| keeper.load(engine, None))
+        .transpose()
+        .map_err(ServerError::system("starting the journal"))?
+    {
         Some(ControlInput::Folder(folder)) => core.handle_folder(engine.now(), *folder),
         Some(ControlInput::Files(files)) => core.handle_files(engine.now(), *files),
         _ => {}
@@ -107,7 +115,8 @@ pub(super) fn start(
                     hand_over::tell_stay(&engine.last_copies(), &name, is_copying, &mut first_report);
                 }
                 (HostAction::Delete(file), Some(keeper)) => _ = blocking(move || keeper.delete(file)).await,
-                (HostAction::Reload, Some(keeper)) => reload(keeper, &engine).await,
+                (HostAction::Reload, Some(keeper)) => reload(keeper, &engine, None).await,
+                (HostAction::OfferMemory, Some(keeper)) => offer_memory(keeper, &engine, &name).await,
                 (HostAction::KeepAndReload, Some(keeper)) => keep_and_reload(keeper, &engine, &name).await,
                 _ => {}
             }
@@ -136,31 +145,56 @@ async fn keep_and_reload(keeper: Arc<Keeper>, engine: &Arc<Engine>, name: &str) 
     if keeper.has_room(engine.load().memory_bytes) {
         info!("most nodes have ended and kept their data: {name} keeps its own, and founds the next cluster with them");
         let _ = end_and_write(Arc::clone(&keeper), engine).await;
-        reload(keeper, engine).await;
+        reload(keeper, engine, None).await;
     }
 }
 
-async fn reload(keeper: Arc<Keeper>, engine: &Arc<Engine>) {
+async fn offer_memory(keeper: Arc<Keeper>, engine: &Arc<Engine>, name: &str) {
+    info!("the cluster has lost its majority: {name} leaves it, and takes its copies to the next one");
+    let survivor = engine.end().await.map(|offer| {
+        let partitions = (0..offer.copies.len()).map(|number| PartitionId(number as u16));
+        let copies = partitions.filter_map(|partition| Some((partition, engine.take_kept(partition)?))).collect();
+        Survivor { offer, level: engine.level(), copies }
+    });
+    reload(keeper, engine, survivor).await;
+}
+
+async fn reload(keeper: Arc<Keeper>, engine: &Arc<Engine>, survivor: Option<Survivor>) {
     let shards = Arc::clone(engine);
-    let loaded =
-        blocking(move || keeper.load(&shards).inspect_err(|error| error!("the files can't be loaded: {error}")).ok());
+    let loaded = blocking(move || {
+        keeper.load(&shards, survivor).inspect_err(|error| error!("the files can't be loaded: {error}")).ok()
+    });
     // If loading fails, the node stops. Without its files it would help to found an empty cluster.
     engine.submit_control(loaded.await.unwrap_or(ControlInput::Stop)).await;
 }
 
-/// Ends the node and writes its file. Returns whether it had anything to write.
+/// Ends the node and writes its file. Returns whether it had anything to write. If no disk takes its data, the node keeps
+/// that in memory and tries again, until a second signal ends it.
 async fn end_and_write(keeper: Arc<Keeper>, engine: &Arc<Engine>) -> Result<bool, ServerError> {
     let Some(offer) = engine.end().await else { return Ok(false) };
-    let engine = Arc::clone(engine);
-    let write = move || {
-        let is_journaled = keeper.close_journal();
-        let is_written = keeper.write(&engine, &offer);
-        if is_journaled && !is_written {
+    let closing = Arc::clone(&keeper);
+    let (is_journaled, mut data) = (blocking(move || closing.close_journal()).await, Unwritten::new(offer));
+    for tries in 0_u64.. {
+        let (writing, engine) = (Arc::clone(&keeper), Arc::clone(engine));
+        let is_written;
+        (is_written, data) = blocking(move || (writing.write(&engine, &mut data), data)).await;
+        if is_written {
+            return Ok(true);
+        } else if is_journaled {
+            keeper.give_up_writing();
             warn!("the journal has all that this node has committed, so the next start continues with that");
+            return Ok(true);
+        } else if !data.is_whole() {
+            break;
+        } else if tries.is_multiple_of(WARN_EVERY.as_secs()) {
+            warn!(
+                "this node doesn't end yet, because its data is on no disk. Make room in its folder: it tries again every \
+                 second. A second SIGTERM or SIGINT ends it at once, and loses that data"
+            );
         }
-        is_written || is_journaled
-    };
-    blocking(write).await.then_some(true).ok_or(ServerError::Unwritten)
+        tokio::time::sleep(WRITES_AGAIN_EVERY).await;
+    }
+    Err(ServerError::Unwritten)
 }
 
 /// Runs `work` on a thread that may block. After a panic there, the result is the default.

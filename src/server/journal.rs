@@ -1,5 +1,6 @@
 //! A node's journal: its loading, and its thread. `jumpgate_core::journal` decides what is written, synced and deleted.
 
+use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,7 +8,7 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use indicatif::HumanBytes;
-use jumpgate_core::journal::{self, Files, Journal, JournalOptions, Loaded};
+use jumpgate_core::journal::{self, Files, Journal, JournalOptions, Loaded, Survivor};
 use jumpgate_core::keep::{KeptError, Storage};
 use jumpgate_gateway::service::Core as _;
 use jumpgate_types::base::Slot;
@@ -41,6 +42,8 @@ pub(super) fn queue_bytes(pool_bytes: u64) -> usize {
 pub(super) struct Journaler {
     node: String,
     pub(super) paths: JournalPaths,
+    /// See [`private_files::open`].
+    is_trusted: bool,
     running: Mutex<Option<Running>>,
 }
 
@@ -56,21 +59,42 @@ impl Journaler {
     /// The journaler of the node in `slot`; `None` if `[cluster] journal` isn't set.
     pub(super) fn of(config: &Config, slot: Slot) -> Option<Self> {
         let node = config.nodes.get(slot.index())?.id.clone();
-        Some(Self { paths: JournalPaths::new(config.journal_folder(slot)?, &node), node, running: Mutex::default() })
+        let (paths, is_trusted) =
+            (JournalPaths::new(config.journal_folder(slot)?, &node), config.cluster.trust_folders);
+        Some(Self { paths, is_trusted, node, running: Mutex::default() })
     }
 
-    /// Checks that a file can be created in the journal's folder. Changes nothing.
+    /// Checks that the journal's folder takes a file, and would give it back at the next start. Changes nothing.
     ///
     /// # Errors
-    /// If no file can be created there.
+    /// If it doesn't.
     pub(super) fn check(&self) -> Result<(), ServerError> {
         let folder = &self.paths.folder;
         // Probe the nearest existing folder: one that the check created might belong to the wrong user.
         let existing = folder.ancestors().find(|folder| folder.symlink_metadata().is_ok()).unwrap_or(".".as_ref());
-        let probe = existing.join(format!("check-{}.probe", std::process::id()));
         self.warn_of_memory(existing);
-        private_files::create(&probe).and_then(|_| std::fs::remove_file(probe)).map_err(|error| {
-            ServerError::Refused(format!("[cluster] journal: {} can't be used: {error}", folder.display()))
+        self.probe(existing)
+    }
+
+    /// Refuses a folder in which this node has never written a journal, and can't write one. A node whose disk fails later
+    /// does start, because the cluster needs it.
+    ///
+    /// # Errors
+    /// For such a folder.
+    pub(super) fn require_folder(&self) -> Result<(), ServerError> {
+        if self.paths.has_files() { Ok(()) } else { self.probe(&self.paths.folder) }
+    }
+
+    fn probe(&self, place: &std::path::Path) -> Result<(), ServerError> {
+        let path = place.join(format!("check-{}-{}.probe", self.node, std::process::id()));
+        let probed = private_files::replace(&path).and_then(|mut file| {
+            let written =
+                private_files::require_private(&file, self.is_trusted).and_then(|()| file.write_all(b"probe"));
+            written.and(std::fs::remove_file(&path))
+        });
+        probed.map_err(|error| {
+            let (folder, why) = (&self.paths.folder, private_files::with_cure(&error, &self.paths.folder));
+            ServerError::Refused(format!("[cluster] journal: {} can't be used: {why}", folder.display()))
         })
     }
 
@@ -83,27 +107,30 @@ impl Journaler {
         }
     }
 
-    /// Gives `storage` the best copies of the kept file and the journal, and starts the thread of a new journal. Also
-    /// returns why the kept file can't be used, if so.
+    /// Gives `storage` the best copies of the journal and of the `survivor` or the kept file, and starts the thread of a new
+    /// journal. Also returns why the kept file can't be used, if so.
     ///
     /// # Errors
     /// If a thread can't be started.
     pub(super) fn load(
         &self,
         storage: &mut dyn Storage,
+        survivor: Option<Survivor>,
         engine: &Arc<Engine>,
     ) -> std::io::Result<(Files, Option<KeptError>)> {
         self.close();
         let _watch = self.watch_loading();
-        let (mut disk, begun) = (JournalFolder::new(self.paths.clone())?, Instant::now());
+        let (mut disk, begun) = (JournalFolder::new(self.paths.clone(), self.is_trusted)?, Instant::now());
         let size = |number: &u64| self.paths.file(number).metadata().map_or(0, |metadata| metadata.len());
         let bytes = HumanBytes(self.paths.numbers().iter().map(size).sum());
         if bytes.0 >= 2 * SLACK_BYTES {
             info!("{} reads its journal, {bytes}", self.node);
         }
         let options = JournalOptions::of(engine.options(), engine.node(), engine.now(), SLACK_BYTES);
-        let Loaded { files, kept_error, flaws, journal } =
-            journal::load(storage, &mut disk, options, engine.now(), unix_ms());
+        let Loaded { files, kept_error, flaws, journal } = match survivor {
+            Some(survivor) => journal::load_survivor(survivor, storage, &mut disk, options, engine.now(), unix_ms()),
+            None => journal::load(storage, &mut disk, options, engine.now(), unix_ms()),
+        };
         for (number, flaw) in flaws {
             let path = if number == 0 { self.paths.folder.clone() } else { self.paths.file(number) };
             match flaw.hides_data() {

@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `n1.journal.7` | one file of the journal |
 //! | `n1.journal.7.aside` | set aside: never loaded, and deleted only by an operator |
-//! | `n1.journal.behind` | empty; the node has run on while it couldn't write |
+//! | `n1.journal.promise` | the cluster's promise. It is deleted while the journal is behind |
+//! | `n1.journal.behind` | empty; says the same to release 0.4.0 |
 //!
 //! A second thread syncs and deletes. Both may take long, and appends go on meanwhile.
 //!
@@ -15,7 +16,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, BufReader, Read, Seek as _, Write as _};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -28,6 +29,9 @@ use super::private_files;
 
 const ASIDE: &str = ".aside";
 const BEHIND: &str = "behind";
+const PROMISE: &str = "promise";
+/// No promise file is longer.
+const PROMISE_BYTES_MAX: u64 = 4096;
 const BUFFER_BYTES: usize = 1 << 20;
 /// How many bytes identify a file. They include the salt in its header.
 const BEGINNING_BYTES: usize = 64;
@@ -69,15 +73,21 @@ impl JournalPaths {
         self.ends().iter().flatten().filter_map(|end| number(end)).collect()
     }
 
+    /// Whether the folder has any file of this node.
+    pub(super) fn has_files(&self) -> bool {
+        self.ends().is_ok_and(|ends| !ends.is_empty())
+    }
+
     /// Whether a running process holds the lock on one of the files.
     pub(super) fn are_in_use(&self) -> bool {
         let is_locked = |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
         self.numbers().iter().any(|number| File::open(self.file(number)).is_ok_and(is_locked))
     }
 
-    /// Creates the `.behind` file, which says that the node has kept running after its journal's last entries.
+    /// Notes that the node has kept running after its journal's last entries.
     pub(super) fn note_behind(&self) {
-        // The error is dropped. A later start then can't know that the journal is behind.
+        let _ = fs::remove_file(self.file(PROMISE));
+        // A full disk may refuse this file. From level 5 on, the missing promise says enough.
         let _ = private_files::create(&self.file(BEHIND));
     }
 
@@ -105,7 +115,11 @@ fn number(digits: &str) -> Option<u64> {
 #[derive(Debug)]
 pub(super) struct JournalFolder {
     paths: JournalPaths,
+    /// See [`private_files::open`].
+    is_trusted: bool,
     open: BTreeMap<u64, Arc<File>>,
+    /// The promise file, once this process has written it.
+    promise: Option<Arc<File>>,
     /// The first bytes of each file that was there at the start, or that this process has written.
     known: BTreeMap<u64, Vec<u8>>,
     jobs: Sender<Job>,
@@ -124,13 +138,13 @@ enum Job {
 impl JournalFolder {
     /// # Errors
     /// If its thread can't be started.
-    pub(super) fn new(paths: JournalPaths) -> io::Result<Self> {
+    pub(super) fn new(paths: JournalPaths, is_trusted: bool) -> io::Result<Self> {
         let ((jobs, waiting), (done, results), folder) = (channel(), channel(), paths.folder.clone());
         let thread =
             thread::Builder::new().name("journal-sync".to_owned()).spawn(move || drive(&folder, &waiting, &done))?;
         let known =
             paths.numbers().into_iter().map(|number| (number, paths.beginning(number).unwrap_or_default())).collect();
-        Ok(Self { paths, open: BTreeMap::new(), known, jobs, results, thread })
+        Ok(Self { paths, is_trusted, open: BTreeMap::new(), promise: None, known, jobs, results, thread })
     }
 
     /// Waits until the second thread has done all queued syncs and deletions.
@@ -153,7 +167,7 @@ impl JournalFolder {
 }
 
 fn drive(folder: &Path, jobs: &Receiver<Job>, done: &Sender<io::Result<()>>) {
-    let sync_folder = || File::open(folder)?.sync_all();
+    let sync_folder = || private_files::sync_folder(folder);
     for job in jobs {
         match job {
             Job::Sync(files, waiting) => {
@@ -192,7 +206,12 @@ fn sync(path: &Path, file: &File) -> io::Result<()> {
 impl Disk for JournalFolder {
     fn list(&self) -> io::Result<Listing> {
         let ends = self.paths.ends()?;
+        let mut promise = Vec::new();
+        // A promise that can't be read is like none.
+        let _ = private_files::open(&self.paths.file(PROMISE), self.is_trusted)
+            .and_then(|file| file.take(PROMISE_BYTES_MAX).read_to_end(&mut promise));
         Ok(Listing {
+            promise,
             numbers: ends.iter().filter_map(|end| number(end)).collect(),
             highest: ends.iter().filter_map(|end| number(end.strip_suffix(ASIDE).unwrap_or(end))).max().unwrap_or(0),
             is_behind: ends.iter().any(|end| end == BEHIND),
@@ -200,7 +219,7 @@ impl Disk for JournalFolder {
     }
 
     fn open(&mut self, number: u64) -> io::Result<Box<dyn Read>> {
-        let file = private_files::open(&self.paths.file(number))?;
+        let file = private_files::open(&self.paths.file(number), self.is_trusted)?;
         // A disk that has become read-only still has its data.
         let _ = file.sync_data();
         Ok(Box::new(BufReader::with_capacity(BUFFER_BYTES, file)))
@@ -238,6 +257,7 @@ impl Disk for JournalFolder {
 
     fn begin_sync(&mut self) {
         let files = self.open.iter().map(|(number, file)| (self.paths.file(number), Arc::clone(file)));
+        let files = files.chain(self.promise.clone().map(|file| (self.paths.file(PROMISE), file)));
         let _ = self.jobs.send(Job::Sync(files.collect(), thread::current()));
     }
 
@@ -266,6 +286,24 @@ impl Disk for JournalFolder {
             ),
             Err(error) => warn!("{} can't be set aside: move it away ({error})", path.display()),
         }
+    }
+
+    fn write_promise(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let path = self.paths.file(PROMISE);
+        let file = match self.promise.take() {
+            Some(file) => Ok(file),
+            None => File::options().write(true).open(&path).or_else(|_| private_files::replace(&path)).map(Arc::new),
+        };
+        let file =
+            file.and_then(|file| file.write_all_at(bytes, 0).map(|()| file)).map_err(|error| self.named(&error))?;
+        self.promise = Some(file);
+        Ok(())
+    }
+
+    fn remove_promise(&mut self) {
+        self.promise = None;
+        let _ = fs::remove_file(self.paths.file(PROMISE));
+        let _ = self.jobs.send(Job::SyncFolder);
     }
 
     fn set_behind(&mut self, is_behind: bool) {

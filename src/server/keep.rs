@@ -2,7 +2,8 @@
 //!
 //! A file is written as `n1.kept.part`, and renamed when it is complete. No rename replaces another file.
 
-use std::fs::{self, File};
+use std::collections::BTreeMap;
+use std::fs;
 use std::io::{self, BufReader, BufWriter, Read, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,7 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use indicatif::{HumanBytes, HumanCount};
-use jumpgate_core::keep::{FileName, Folder, KeptError, Offer, Reader, Storage, Writer};
+use jumpgate_core::journal::Survivor;
+use jumpgate_core::keep::{FileName, Folder, KeptData, KeptError, Offer, Reader, Storage, Writer};
 use jumpgate_core::node::message::SetAside;
 use jumpgate_core::replica::KeptCopy;
 use jumpgate_gateway::service::Core as _;
@@ -19,6 +21,7 @@ use jumpgate_types::base::{PartitionId, Slot};
 use tracing::{error, info, warn};
 
 use super::ServerError;
+use super::foreign_files::ForeignFiles;
 use super::journal::Journaler;
 use super::keep_space::{self, Space};
 use super::memory_plan::MemoryPlan;
@@ -53,9 +56,12 @@ pub(super) struct Keeper {
     cluster: String,
     file: PathBuf,
     journaler: Option<Journaler>,
+    foreign: ForeignFiles,
+    /// See [`private_files::open`].
+    is_trusted: bool,
     /// The most memory that the node's tables may take.
     memory_bytes_max: u64,
-    /// The file is being written.
+    /// The file is being written, or will be tried again.
     is_writing: AtomicBool,
     /// The file could not be marked as used.
     is_unmarked: AtomicBool,
@@ -65,7 +71,7 @@ impl Keeper {
     /// The keeper of the node in `slot`; `None` if neither `[cluster] keep` nor `journal` is set.
     ///
     /// # Errors
-    /// If the folder of `keep` can't be used, or another process writes this node's journal.
+    /// If a folder can't be used, or another process writes this node's journal.
     pub(super) fn of(config: &Config, slot: Slot) -> Result<Option<Arc<Self>>, ServerError> {
         let Some(file) = config.kept_file(slot) else { return Ok(None) };
         let keeper = Self::new(config, slot, file);
@@ -78,8 +84,11 @@ impl Keeper {
                 paths.folder.display()
             )));
         }
+        keeper.journaler.as_ref().map_or(Ok(()), Journaler::require_folder)?;
         if config.cluster.keep.is_some() {
             keeper.require_folder(keeper.folder())?;
+            // Nothing shows whether this is the node's first start, and an upgrade must not keep a node from starting.
+            keeper.require_private_files(keeper.folder()).unwrap_or_else(|refusal| error!("{refusal}"));
         }
         Ok(Some(Arc::new(keeper)))
     }
@@ -96,7 +105,8 @@ impl Keeper {
         // a name of its own, because a running node may be using the usual one.
         let existing = keeper.folder().ancestors().find(|folder| fs::symlink_metadata(folder).is_ok());
         let stand_in = existing.unwrap_or(Path::new(".")).join(format!("check-{}", std::process::id()));
-        Self::new(config, slot, stand_in).require_folder(keeper.folder())?;
+        let stand_in = Self::new(config, slot, stand_in);
+        stand_in.require_folder(keeper.folder()).and_then(|()| stand_in.require_private_files(keeper.folder()))?;
         let Some(name) = keeper.names().into_iter().find(|name| !name.is_aside()) else { return Ok(()) };
         keeper.open(name).and_then(|source| Reader::begin(source, &keeper.cluster)).map(drop).map_err(|error| {
             ServerError::Refused(format!("[cluster] keep: {} can't be used: {error}", keeper.path(name).display()))
@@ -109,6 +119,8 @@ impl Keeper {
             cluster: config.cluster.name.clone(),
             file,
             journaler: Journaler::of(config, slot),
+            foreign: ForeignFiles::of(config, slot),
+            is_trusted: config.cluster.trust_folders,
             memory_bytes_max: MemoryPlan::find(&config.limits, 1).data_bytes,
             is_writing: AtomicBool::new(false),
             is_unmarked: AtomicBool::new(false),
@@ -118,9 +130,7 @@ impl Keeper {
     /// Refuses a folder in which no file can be created, and warns of a small one. The error names the path
     /// `configured`.
     fn require_folder(&self, configured: &Path) -> Result<(), ServerError> {
-        self.probe(0).map_err(|error| {
-            ServerError::Refused(format!("[cluster] keep: {} can't be used: {error}", configured.display()))
-        })?;
+        self.probe(|_| Ok(())).map_err(|error| refusal(&error, configured))?;
         if let Some(shortage) = Space::of(self.folder()).shortage(self.memory_bytes_max) {
             warn!(
                 "[cluster] keep: {} may not be able to keep all of its data when all nodes are stopped: {shortage}",
@@ -128,6 +138,12 @@ impl Keeper {
             );
         }
         Ok(())
+    }
+
+    /// Refuses a folder whose files the next start would refuse.
+    fn require_private_files(&self, configured: &Path) -> Result<(), ServerError> {
+        self.probe(|file| private_files::require_private(file, self.is_trusted))
+            .map_err(|error| refusal(&error, configured))
     }
 
     fn folder(&self) -> &Path {
@@ -165,21 +181,20 @@ impl Keeper {
         names
     }
 
-    /// Checks that a file of `bytes` can be written.
-    fn probe(&self, bytes: u64) -> io::Result<()> {
+    /// Creates a file, does `check` with it, and deletes it.
+    fn probe(&self, check: impl FnOnce(&fs::File) -> io::Result<()>) -> io::Result<()> {
         let path = self.with_end(".probe");
-        let file = private_files::replace(&path)?;
-        let reserved = if bytes > 0 { keep_space::reserve(&file, self.folder(), bytes) } else { Ok(()) };
-        reserved.and(fs::remove_file(path))
+        check(&private_files::replace(&path)?).and(fs::remove_file(path))
     }
 
     // ---- the start ---------------------------------------------------------------------------------------------
 
-    /// Loads the newest file and the journal into the shards of `engine`. Returns what to tell the control core.
+    /// Loads the journal, and the newest file or the copies of a `survivor`, into the shards of `engine`. Returns what to tell
+    /// the control core.
     ///
     /// # Errors
     /// If the journal's threads can't be started.
-    pub(super) fn load(&self, engine: &Arc<Engine>) -> io::Result<ControlInput> {
+    pub(super) fn load(&self, engine: &Arc<Engine>, survivor: Option<Survivor>) -> io::Result<ControlInput> {
         let bytes = self.file.metadata().map_or(0, |metadata| metadata.len());
         if let Some(shortage) = self.file.parent().and_then(|folder| keep_space::shortage_of_loading(folder, bytes)) {
             warn!(
@@ -190,20 +205,37 @@ impl Keeper {
         }
         let (begun, mut loading) = (Instant::now(), Loading { keeper: self, engine });
         let Some(journaler) = &self.journaler else {
-            let (folder, error) = Folder::load(&mut loading, &self.cluster, engine.now(), unix_ms());
+            let (mut folder, error) = Folder::load(&mut loading, &self.cluster, engine.now(), unix_ms());
             self.tell_loaded(&folder, error, begun);
+            self.look_for_foreign_files(&mut folder);
             return Ok(ControlInput::Folder(Box::new(folder)));
         };
-        let (files, error) = journaler.load(&mut loading, engine)?;
+        let (mut files, error) = journaler.load(&mut loading, survivor, engine)?;
         self.tell_loaded(&files.folder, error, begun);
+        self.look_for_foreign_files(&mut files.folder);
         Ok(ControlInput::Files(Box::new(files)))
+    }
+
+    fn look_for_foreign_files(&self, folder: &mut Folder) {
+        if folder.report.data != KeptData::Nothing {
+            return;
+        }
+        folder.note_foreign(self.foreign.find());
+        if !folder.foreign.is_empty() {
+            warn!(
+                "{} has no files of its own, but has found {}. If nodes were renamed or their folders swapped, stop all nodes, \
+                 and undo that or rename the files. Until then no empty cluster is founded",
+                self.node,
+                folder.foreign.join(", ")
+            );
+        }
     }
 
     fn tell_loaded(&self, folder: &Folder, error: Option<KeptError>, begun: Instant) {
         let path = self.path(folder.read.unwrap_or(FileName::Kept));
         if let Some(error) = error {
             error!("[cluster] keep: {} can't be used: {error}", path.display());
-        } else if let Some(offer) = folder.report.offer() {
+        } else if let Some(offer) = folder.read.and(folder.report.offer()) {
             info!(
                 "{} has kept copies of {} partitions, written {} ago and read within {:.1?}",
                 self.node,
@@ -235,7 +267,7 @@ impl Keeper {
 
     /// Opens a file that only this user can have written.
     fn open(&self, name: FileName) -> Result<Box<dyn Read>, KeptError> {
-        let file = private_files::open(&self.path(name))?;
+        let file = private_files::open(&self.path(name), self.is_trusted)?;
         Ok(Box::new(BufReader::with_capacity(BUFFER_BYTES, file)))
     }
 
@@ -286,7 +318,7 @@ impl Keeper {
         fs::rename(self.path(from), self.path(to))?;
         // The rename must survive a power cut, but the caller can't wait for the disk.
         let folder = self.folder().to_owned();
-        std::thread::spawn(move || File::open(folder).and_then(|folder| folder.sync_all()));
+        std::thread::spawn(move || private_files::sync_folder(&folder));
         Ok(())
     }
 
@@ -359,17 +391,18 @@ impl Keeper {
 
     /// Whether a file of `bytes` can be written. Logs why not.
     pub(super) fn has_room(&self, bytes: u64) -> bool {
-        let refusal = self.probe(bytes).err();
+        let refusal = self.probe(|file| keep_space::reserve(file, self.folder(), bytes)).err();
         refusal.iter().for_each(|error| error!("[cluster] keep: {} can't be written: {error}", self.file.display()));
         refusal.is_none()
     }
 
-    /// Writes `offer` and the copies of the ended `engine`. Returns whether the file is complete.
-    pub(super) fn write(&self, engine: &Engine, offer: &Offer) -> bool {
+    /// Writes the file of an ended `engine`. Returns whether it is complete. After a failure, the caller may try again
+    /// if [`Unwritten::is_whole`].
+    pub(super) fn write(&self, engine: &Engine, data: &mut Unwritten) -> bool {
         let begun = Instant::now();
         self.is_writing.store(true, Ordering::Relaxed);
-        let written = self.try_write(engine, offer);
-        self.is_writing.store(false, Ordering::Relaxed);
+        let written = self.try_write(engine, data);
+        self.is_writing.store(written.is_err(), Ordering::Relaxed);
         match written {
             Ok((keys, bytes)) => {
                 info!(
@@ -384,27 +417,37 @@ impl Keeper {
             }
             Err(error) => {
                 let _ = fs::remove_file(self.part());
-                error!("[cluster] keep: {} can't be written: {error}", self.file.display());
+                if data.error.replace(error.kind()) != Some(error.kind()) {
+                    error!("[cluster] keep: {} can't be written: {error}", self.file.display());
+                }
                 false
             }
         }
     }
 
-    fn try_write(&self, engine: &Engine, offer: &Offer) -> io::Result<(u64, u64)> {
+    /// Notes that the file won't be tried again.
+    pub(super) fn give_up_writing(&self) {
+        self.is_writing.store(false, Ordering::Relaxed);
+    }
+
+    fn try_write(&self, engine: &Engine, data: &mut Unwritten) -> io::Result<(u64, u64)> {
+        let (offer, frees) = (&data.offer, keep_space::lies_in_memory(self.folder()));
         let file = private_files::replace(&self.part())?;
         // Reserve first: if the data doesn't fit, no copy has been freed yet.
-        keep_space::reserve(&file, self.folder(), engine.kept_bytes())?;
+        keep_space::reserve(&file, self.folder(), *data.bytes.get_or_insert_with(|| engine.kept_bytes()))?;
         let out = BufWriter::with_capacity(BUFFER_BYTES, file);
         // A reader counts every time to live from the time in the head, so all copies are written as of that moment.
         let (now, now_unix_ms) = (engine.now(), unix_ms());
         let mut writer = Writer::begin_at(engine.level(), out, &self.cluster, offer, now_unix_ms)?;
         let mut keys = 0;
         for partition in (0..offer.copies.len()).map(|number| PartitionId(number as u16)) {
-            // Each copy is freed once it is written, so a file on tmpfs can reuse its memory.
-            if let Some(copy) = engine.take_kept(partition) {
+            data.taken.extend(engine.take_kept(partition).map(|copy| (partition, copy)));
+            if let Some(copy) = data.taken.get(&partition) {
                 keys += copy.table.len() as u64;
-                writer.copy(now, partition, &copy)?;
+                writer.copy(now, partition, copy)?;
             }
+            // A file on tmpfs needs the memory of the copies that it has. Elsewhere they stay, for another try.
+            data.has_freed |= frees && data.taken.remove(&partition).is_some();
         }
         let mut file = writer.end()?.into_inner().map_err(io::IntoInnerError::into_error)?;
         file.flush()?;
@@ -414,8 +457,39 @@ impl Keeper {
         file.sync_all()?;
         self.make_way(FileName::Kept)?;
         fs::rename(self.part(), &self.file)?;
-        File::open(self.folder())?.sync_all()?;
+        private_files::sync_folder(self.folder())?;
         Ok((keys, bytes))
+    }
+}
+
+fn refusal(error: &io::Error, folder: &Path) -> ServerError {
+    ServerError::Refused(format!(
+        "[cluster] keep: {} can't be used: {}",
+        folder.display(),
+        private_files::with_cure(error, folder)
+    ))
+}
+
+/// What an ended node has yet to write to its file.
+#[derive(Debug, Default)]
+pub(super) struct Unwritten {
+    offer: Offer,
+    /// The size of the copies, and those that an earlier try has taken from the shards.
+    bytes: Option<u64>,
+    taken: BTreeMap<PartitionId, KeptCopy>,
+    has_freed: bool,
+    /// Why the last try has failed.
+    error: Option<io::ErrorKind>,
+}
+
+impl Unwritten {
+    pub(super) fn new(offer: Offer) -> Self {
+        Self { offer, ..Self::default() }
+    }
+
+    /// Whether a try has failed, and all copies are still in memory.
+    pub(super) const fn is_whole(&self) -> bool {
+        self.error.is_some() && !self.has_freed
     }
 }
 

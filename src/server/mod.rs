@@ -34,6 +34,7 @@ mod certificates;
 mod check;
 mod credential_files;
 mod dev;
+mod foreign_files;
 mod ftp;
 mod gateway_tls;
 mod hand_over;
@@ -457,6 +458,7 @@ fn options(config: &Config, slot: Slot, memory: &MemoryPlan) -> Options {
         replicas_auto: config.cluster.replicas == Replicas::Auto,
         keeps: config.kept_file(slot).is_some(),
         journal_queue_bytes: config.cluster.journal.as_ref().map(|_| journal::queue_bytes(memory.pool_bytes)),
+        restarts_need_all: config.cluster.restarts_need_all,
         sync_interval: config.cluster.sync_interval,
         replace_after: config.cluster.replace_after,
         demote_after: config.cluster.demote_after,

@@ -29,11 +29,12 @@ class Disk:
         self.syncs = 0
 
     def sizes(self):
-        """Of each name. The node may be running."""
+        """Of each file but the promise. The node may be running."""
         sizes = {}
         for file in self.folder.iterdir():
             with contextlib.suppress(FileNotFoundError):
-                sizes[file.name] = file.stat().st_size
+                if file.suffix != ".promise":
+                    sizes[file.name] = file.stat().st_size
         return sizes
 
     def read_record(self, until):

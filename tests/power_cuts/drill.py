@@ -23,6 +23,8 @@ DATA_FACTOR_MAX, SLACK_MAX = 6, 32 * MIB
 # Each start or rewrite that a kill interrupts leaves one more file, and on a busy machine that may be all of them. With more
 # files than these, the nodes get the time to delete them.
 FILES_MAX = 6
+# How soon a majority must serve without the other nodes.
+MAJORITY_SERVES_WITHIN = 10
 
 
 class Kind(NamedTuple):
@@ -32,6 +34,10 @@ class Kind(NamedTuple):
     has_long_outage: bool = False
     # The power goes, right after the start.
     strikes_again: bool = False
+    # One node stays away until the loss is judged.
+    has_absentee: bool = False
+    # That node has died earlier, and another one lives on.
+    has_survivor: bool = False
 
 
 # In turn, so that a short run has each.
@@ -42,6 +48,8 @@ KINDS = [
     Kind("processes", has_power=True),
     Kind("power, for long", has_long_outage=True),
     Kind("processes, in a rewrite, then power", has_power=True, rewrites=True, strikes_again=True),
+    Kind("power, and one stays away", has_absentee=True),
+    Kind("one, later all but one", has_absentee=True, has_survivor=True),
 ]
 
 
@@ -67,9 +75,9 @@ class Outcome(NamedTuple):
 
 
 class Drill:
-    def __init__(self, nodes, lie_seconds):
+    def __init__(self, nodes, lie_seconds, kinds):
         self.nodes, self.lie_seconds, self.loads = nodes, lie_seconds, all_loads()
-        self.kinds, self.damages = itertools.cycle(KINDS), collections.Counter()
+        self.kinds, self.damages = itertools.cycle(kinds), collections.Counter()
         for load in self.loads:
             insist(nodes, load.space, load.prepare)
         insist(nodes, 0, Client.ask, "WAITAOF", 1, 0, 0)
@@ -78,19 +86,25 @@ class Drill:
         if self.measure_folders()[0] > FILES_MAX:
             self.leave_alone()
         kind = next(self.kinds)
-        killed_at, waited = self.load_and_kill(kind)
+        absentee, survivor = random.sample(list(self.nodes.disks), 2)
+        absentee, survivor = kind.has_absentee and absentee, kind.has_survivor and survivor
+        if absentee:
+            self.leave_alone()
+        killed_at, waited = self.load_and_kill(kind, absentee, survivor)
         files, folder_bytes = self.measure_folders()
         self.damage(kind.has_power, killed_at)
         time.sleep(LONG_OUTAGE if kind.has_long_outage else 0)
         interim_at = self.strike_again() if kind.strikes_again else math.inf
         began = time.monotonic()
-        self.nodes.start_all()
+        self.nodes.start_dead(but=absentee)
         self.nodes.wait_until_ready()
         start_seconds = time.monotonic() - began
+        if absentee and start_seconds > MAJORITY_SERVES_WITHIN + waited:
+            raise Failure(f"{kind.name}: the majority has served only after {start_seconds:.1f} s")
 
-        complete_until = self.complete_until()
+        complete_until = -math.inf if survivor and self.nodes.status()["journal"]["has_lost_nothing"] else self.complete_until()
         # The cluster that lived between two cuts may have got far enough that the time is about its own writes.
-        if complete_until >= interim_at:
+        if not 0 < complete_until < interim_at:
             complete_until = None
         bound = PROCESS_BOUND if kind.has_power and not kind.strikes_again else POWER_BOUND
         bound += waited if waited > USUAL_WAIT else 0
@@ -103,11 +117,15 @@ class Drill:
             lines = [f"  {killed_at - at:.3f} s before the kill: {what}" for at, what in late[:10]]
             heading = f"{kind.name}: {len(late)} acknowledged writes are missing. The last {bound:.3f} s may be lost{claim}"
             raise Failure("\n".join([heading, *lines]))
+        if survivor and self.nodes.size == 3 and missing:
+            raise Failure(f"{kind.name}: the survivor had {len(missing)} writes that are missing now, such as {missing[0].what}")
+        self.nodes.start_dead()
+        self.nodes.wait_until_ready()
         self.measure_folders()
         data_bytes = max(node["memory_bytes"] or 0 for node in self.nodes.status()["nodes"])
         return Outcome(kind, len(missing), loss, named, bound, start_seconds, files, folder_bytes, data_bytes)
 
-    def load_and_kill(self, kind):
+    def load_and_kill(self, kind, absentee, survivor):
         """Returns the time of the kill, and the longest wait of a client shortly before it."""
         traffic = Traffic(self.nodes, self.loads)
         try:
@@ -118,9 +136,14 @@ class Drill:
                     insist(self.nodes, MAIN, rewrite, node)
                 # While the copies are written, or around the deletion of the old file.
                 time.sleep(random.uniform(0, random.choice((0.15, 1.3))))
-            killed_at = self.nodes.kill_all()
-        finally:
+            if survivor:
+                self.nodes.kill([absentee])
+                self.nodes.wait_until_copied()
+            killed_at = self.nodes.kill([node for node in self.nodes.nodes if node != survivor])
+        except BaseException:
             self.nodes.stop()
+            raise
+        finally:
             traffic.stop()
         return killed_at, traffic.longest_wait(killed_at - POWER_BOUND - 1, killed_at)
 
@@ -130,11 +153,11 @@ class Drill:
     def strike_again(self):
         """While the nodes read their files, found the cluster, or write their copies anew. Returns when they started."""
         started_at = time.time()
-        self.nodes.start_all()
+        self.nodes.start_dead()
         if random.random() < 0.5:
             self.nodes.wait_until_ready()
         time.sleep(random.uniform(0, random.choice((0.3, 1.2))))
-        self.damage(False, self.nodes.kill_all())
+        self.damage(False, self.nodes.kill(list(self.nodes.nodes)))
         return started_at
 
     def complete_until(self):

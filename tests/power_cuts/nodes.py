@@ -1,11 +1,11 @@
-"""A cluster with journals, whose nodes die together."""
+"""A cluster with journals, most of whose nodes die together."""
 
 import json
 import math
 import time
 
 from disks import Disk, build_library
-from harness import Failure
+from harness import Failure, wait_until
 from servers import Cluster
 
 
@@ -20,24 +20,40 @@ class Nodes(Cluster):
         with open(self.work / f"n{node}.log", "a") as log:
             print(f"== {time.time():.3f} the drill: {text}", file=log)
 
-    def status(self, node=1):
-        return json.loads(self.wait(node, "/v1/cluster"))
+    def status(self):
+        return json.loads(self.wait(min(self.nodes), "/v1/cluster"))
 
-    def kill_all(self):
-        """Returns the Unix time at which all were still alive."""
+    def kill(self, nodes):
+        """Returns the Unix time at which they were still alive. `self.nodes` has only those that run."""
         for node, process in self.nodes.items():
             if process.poll() is not None:
                 raise Failure(f"n{node} has ended by itself, with status {process.returncode}")
-        killed_at = time.time()
-        for process in self.nodes.values():
+        killed_at, processes = time.time(), [self.nodes.pop(node) for node in nodes]
+        for process in processes:
             process.kill()
-        self.stop()
+        for process in processes:
+            process.wait()
         return killed_at
 
+    def start_dead(self, but=None):
+        for node in self.disks.keys() - self.nodes.keys() - {but}:
+            self.start(node)
+
+    def wait_until_copied(self):
+        """Until the nodes have noticed a death, and have replaced the copies that they can."""
+
+        def is_done():
+            status = self.status()
+            is_noticed = sum(node["role"] == "dead" for node in status["nodes"]) == self.size - len(self.nodes)
+            return is_noticed and status["partitions"]["full"] == status["partitions"]["total"]
+
+        wait_until(is_done, "the copies of a dead node to be replaced")
+
     def damage(self, has_power, synced_until=math.inf):
-        """After `kill_all`. Returns the kind of each change to a file."""
+        """Of the dead nodes. Returns the kind of each change to a file."""
         kinds = []
-        for node, disk in self.disks.items():
+        for node in self.disks.keys() - self.nodes.keys():
+            disk = self.disks[node]
             disk.read_record(synced_until)
             self.note(node, f"killed, with the files {disk.sizes()}")
             if not disk.syncs:

@@ -3,9 +3,11 @@
 
 All nodes are killed at a random moment: also during a rewrite, and again right after their start. Then their files lose
 what wasn't synced, by the record of a preloaded library: ends are cut off, sectors are zeroed, new files vanish, and
-deleted ones come back. In some rounds only the processes die. The drill fails if:
+deleted ones come back. In some rounds only the processes die. In others one node stays away, and another may survive.
+The drill fails if:
 
-  - the cluster doesn't start by itself;
+  - the cluster doesn't start by itself, or a majority takes over 10 s;
+  - of three nodes, a write is missing that the survivor had;
   - a transaction is half done;
   - a write or an undelivered job is missing that was acknowledged over 2 s before the kill; over 1 s if only the
     processes died. If a busy machine held a client up for over 0.3 s just then, that wait is added;
@@ -45,7 +47,7 @@ EXAMPLES = """the table:
   files, MiB       the most in one folder, at the kill
 
 examples:
-  python3 tests/power_cuts/run.py target/debug/jumpgate                    each kind of cut once, in half a minute
+  python3 tests/power_cuts/run.py target/debug/jumpgate                    each kind of cut once, in a minute
   python3 tests/power_cuts/run.py target/release/jumpgate --cuts 200 --nodes 5
   python3 tests/power_cuts/run.py target/debug/jumpgate --lying-disk 1.5   must fail, within about a minute
 """
@@ -56,6 +58,7 @@ def parse_options():
     add = parser.add_argument
     add("program", help="the path of jumpgate")
     add_number(parser, "--cuts", len(KINDS), "each takes about 5 s")
+    add("--only-majorities", action="store_true", help="only the kinds of cut after which a node stays away")
     add("--nodes", type=int, choices=(3, 5), default=3, help="3 by default")
     add("--lying-disk", type=float, default=0, metavar="SECONDS", help="ignore the syncs of the last seconds, to test the drill")
     add("--logs", type=pathlib.Path, metavar="FOLDER", help="where to make the folder of logs, which stays after a failure")
@@ -100,7 +103,7 @@ def main():
     print(f"Logs: {work}\n", flush=True)
     try:
         nodes = Nodes(options.program, work, options.nodes)
-        drill = Drill(nodes, options.lying_disk)
+        drill = Drill(nodes, options.lying_disk, [it for it in KINDS if it.has_absentee or not options.only_majorities])
         outcomes = run_cuts(drill, options.cuts)
         summarize(drill, outcomes)
         # It harms no data, so the other cuts have run first.

@@ -21,11 +21,12 @@ fn journaling() -> (Cluster, Scratch, Contents) {
     let stored = contents("journal/", 100);
     cluster.put_all(&ALL, &stored);
     assert_eq!(ask(&cluster, &["WAITAOF 1 1 0"]), ["[:1, :1]"]);
+    until("the promise is on the disks", || (journal(&cluster, 0)["majority_suffices"] == true).then_some(()));
     (cluster, scratch, stored)
 }
 
 /// The replies of the first node that runs.
-fn ask(cluster: &Cluster, commands: &[&str]) -> Vec<String> {
+pub(super) fn ask(cluster: &Cluster, commands: &[&str]) -> Vec<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let port = cluster.redis_standalone_port(cluster.running()[0]);
@@ -41,17 +42,18 @@ fn journal(cluster: &Cluster, node: usize) -> Value {
     cluster.http(node).ask("GET /v1/cluster", b"").map_or(Value::Null, |answer| answer.json()["journal"].clone())
 }
 
-fn command(cluster: &Cluster, arguments: &[&str]) -> String {
+pub(super) fn command(cluster: &Cluster, arguments: &[&str]) -> String {
     let ran = program(arguments).args(["--url", &cluster.config.nodes[0].advertise]).output().expect("it starts");
     String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned()
 }
 
+/// The files of a node's journal, without its promise.
 fn files(scratch: &Scratch, node: usize) -> Vec<PathBuf> {
     let entries = fs::read_dir(scratch.file(&format!("n{}", node + 1))).into_iter().flatten().flatten();
-    entries.map(|entry| entry.path()).collect()
+    entries.map(|entry| entry.path()).filter(|path| path.extension().is_none_or(|end| end != "promise")).collect()
 }
 
-fn start(cluster: &mut Cluster, nodes: &[usize]) {
+pub(super) fn start(cluster: &mut Cluster, nodes: &[usize]) {
     nodes.iter().for_each(|node| cluster.spawn(*node));
     cluster.wait_until_whole();
 }
@@ -94,7 +96,7 @@ fn a_survivor_goes_on_with_the_journals_of_the_majority_once_all_nodes_run() {
     let (mut cluster, _scratch, stored) = journaling();
     cluster.kill(&[1, 2]);
     until("it names the command", || {
-        command(&cluster, &["status"]).contains("waits for n2,n3, which may").then_some(())
+        command(&cluster, &["status"]).contains("missing nodes: the cluster waits for n2,n3").then_some(())
     });
     start(&mut cluster, &[1, 2]);
     cluster.expect(&ALL, &stored);
@@ -113,9 +115,12 @@ fn one_disk_may_be_gone_and_with_two_the_cluster_names_the_cost() {
     ["n2", "n3"].into_iter().for_each(wipe);
     ALL.iter().for_each(|node| cluster.spawn(*node));
     let said = until("it waits", || Some(command(&cluster, &["status"])).filter(|it| it.contains("are LOST, with")));
-    assert!(said.contains("--without n2,n3") && said.contains("database"), "{said}");
-    command(&cluster, &["init", "--force", "--without", "n2,n3", "--yes"]);
+    assert!(said.contains("jumpgate recover") && said.contains("database"), "{said}");
+    command(&cluster, &["recover", "--yes"]);
     cluster.wait_until("it is founded", |status| status.partitions.lost > 0);
+    command(&cluster, &["recover", "--yes"]);
+    cluster.wait_until_whole();
+    assert!(command(&cluster, &["recover"]).contains("nothing to do"));
 }
 
 #[test]
@@ -131,8 +136,6 @@ fn a_disk_that_is_gone_stops_no_client_and_the_journal_catches_up_by_itself() {
     let stored = contents("meanwhile/", 50);
     cluster.put_all(&ALL, &stored);
     assert_eq!(ask(&cluster, &["WAITAOF 1 1 50"])[0].split(' ').nth(1), Some(":0]"));
-    assert!(cluster.stop(1).success());
-    start(&mut cluster, &[1]);
     assert!(cluster.process(1).log().contains("this node's journal falls behind"));
     fs::remove_file(scratch.file("n2")).expect("it is there");
     until("it has caught up", || (!is_behind(&cluster)).then_some(()));
@@ -151,27 +154,58 @@ fn a_survivor_whose_journal_is_in_trouble_is_not_told_to_restart() {
     });
     until("it is reported", || command(&cluster, &["status"]).contains("journal of n1 falls behind").then_some(()));
     cluster.kill(&[1, 2]);
-    let said = until("a cure", || Some(command(&cluster, &["status"])).filter(|it| it.contains("unsafe-recover")));
-    assert!(!said.contains("restart the surviving"), "{said}");
+    let said = until("a cure", || Some(command(&cluster, &["status"])).filter(|it| it.contains("jumpgate recover")));
+    assert!(said.contains("mend the disk of n1 without a restart"), "{said}");
+}
+
+/// Waits until the first two nodes serve without the third.
+fn until_served(cluster: &Cluster, stored: &Contents) {
+    cluster
+        .wait_until("it serves", |status| status.quorum && status.partitions.total > 0 && status.partitions.lost == 0);
+    cluster.expect(&[0, 1], stored);
 }
 
 #[test]
-fn if_one_of_a_dead_majority_is_gone_the_named_cure_uses_the_journal_of_the_other() {
+fn a_survivor_and_a_restarted_node_go_on_without_a_dead_one_whose_files_override_nothing() {
+    let (mut cluster, _scratch, _) = journaling();
+    cluster.kill(&[2]);
+    let stored: Contents = contents("journal/", 100).into_iter().map(|(key, _)| (key, b"newer".to_vec())).collect();
+    cluster.put_all(&[0, 1], &stored);
+    cluster.kill(&[1]);
+    cluster.spawn(1);
+    until("a second cluster", || cluster.process(1).log().contains("complete up to").then_some(()));
+    until_served(&cluster, &stored);
+    start(&mut cluster, &[2]);
+    cluster.expect(&ALL, &stored);
+}
+
+#[test]
+fn two_of_three_nodes_start_after_each_power_cut() {
     let (mut cluster, _scratch, stored) = journaling();
+    for _ in 0..2 {
+        cluster.kill(&cluster.running());
+        (0..2).for_each(|node| cluster.spawn(node));
+        until_served(&cluster, &stored);
+    }
+}
+
+#[test]
+fn where_a_restart_needs_all_nodes_one_command_goes_on_without_one() {
+    let (scratch, stored) = (Scratch::new(), contents("all/", 50));
+    let mut cluster = Cluster::start_with(3, |config| {
+        (config.cluster.journal, config.cluster.restarts_need_all) = (Some(scratch.file("{node}")), true);
+        add_redis_standalone(config);
+    });
+    cluster.put_all(&ALL, &stored);
+    assert_eq!(ask(&cluster, &["WAITAOF 1 1 0"]), ["[:1, :1]"]);
     cluster.kill(&[1, 2]);
     cluster.spawn(1);
-    let cure = "restart the surviving nodes, and run: jumpgate init --force --without n3";
-    let said = until("it names the cure", || Some(command(&cluster, &["status"])).filter(|it| it.contains(cure)));
-    assert!(!said.contains("unsafe-recover"), "{said}");
-    until("unsafe-recover warns", || {
-        command(&cluster, &["unsafe-recover", "--dry-run"]).contains("JOURNALS OF n2 ARE SET ASIDE").then_some(())
-    });
-    cluster.stop(0);
-    cluster.spawn(0);
-    until("it waits", || command(&cluster, &["status"]).contains("waits for n3. Start them").then_some(()));
-    command(&cluster, &["init", "--force", "--without", "n3", "--yes"]);
-    cluster.wait_until("it serves", |status| status.quorum && status.partitions.full > 0);
-    cluster.expect(&[0, 1], &stored);
+    let plan =
+        || Some(command(&cluster, &["recover", "--dry-run"])).filter(|plan| plan.contains("journal folders of n3"));
+    until("it shows its plan", plan);
+    assert!(command(&cluster, &["status"]).contains("once a process runs for every node"));
+    until("it has recovered", || command(&cluster, &["recover", "--yes"]).contains("nothing to do").then_some(()));
+    until_served(&cluster, &stored);
 }
 
 #[test]
@@ -195,7 +229,7 @@ fn files_that_appear_under_a_running_node_stay_and_a_second_process_is_refused()
     until("it is named", || command(&cluster, &["status"]).contains("n1.journal.1 has appeared").then_some(()));
     cluster.kill(&[0]);
     cluster.spawn(0);
-    until("it asks", || command(&cluster, &["status"]).contains("jumpgate accept-loss").then_some(()));
+    until("it asks", || command(&cluster, &["status"]).contains("jumpgate recover").then_some(()));
     command(&cluster, &["accept-loss", "--yes"]);
     cluster.wait_until_whole();
     cluster.expect(&[0], &stored);

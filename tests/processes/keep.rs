@@ -96,13 +96,15 @@ fn of_three_nodes_one_is_killed() {
 }
 
 #[test]
-fn a_node_that_can_t_write_its_file_ends_with_a_failure_and_the_others_have_its_data() {
+fn a_node_that_can_t_write_its_file_fails_at_a_second_signal_and_the_others_have_its_data() {
     let (mut cluster, scratch) = keeping(3);
     let stored = contents("kept/", 100);
     cluster.put_all(&[0, 1, 2], &stored);
     let in_the_way = file(&scratch, 1).with_extension("kept.part");
     fs::create_dir(&in_the_way).expect("the folder is there");
     (0..3).for_each(|node| cluster.process(node).signal("TERM"));
+    until("it says why it stays", || cluster.process(1).log().contains("doesn't end yet").then_some(()));
+    cluster.process(1).signal("TERM");
     assert_eq!([0, 1, 2].map(|node| cluster.wait(node).code()), [Some(0), Some(1), Some(0)]);
     fs::remove_dir(&in_the_way).expect("it is empty");
     (0..3).for_each(|node| cluster.spawn(node));

@@ -20,6 +20,7 @@
 //! | `secrets` | secrets that are replaced under load, and many connections without a secret |
 //! | `keep` | a planned stop of all nodes, which loses nothing |
 //! | `journal` | all nodes are killed, and go on with their journals; disks in trouble |
+//! | `disks` | full, slow and shared disks, swapped folders, a wrong clock |
 //! | `memory_limit` | nodes find their limit of memory, and warn of a setting that doesn't fit |
 //! | `stops` | stopping nodes that have the last copies |
 //! | `threads` | busy clients of nodes with 1, 2 and 8 worker threads |
@@ -31,6 +32,7 @@
 mod access;
 mod advice;
 mod bench;
+mod disks;
 mod failures;
 mod faults;
 mod held_jobs;

@@ -15,6 +15,7 @@
 //! | `--no-redis` | leaves the Redis clients out |
 //! | `--restarts` | another scenario: nodes that keep their data are stopped, killed and started at any instant |
 //! | `--power-cuts` | another scenario: nodes with journals lose their power at any instant, and their disks fail |
+//! | `--majorities` | another scenario: a majority with journals has to go on while the others are absent, and members change |
 //! | `--backups` | a backup reads one partition after the other |
 //! | `--outages` | the network fails for 2 to 90 s, while Redis clients wait |
 //! | `--journals` | all nodes write journals, which are checked whenever one dies |
@@ -26,7 +27,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use jumpgate_sim::{Outcome, PowerCuts, Restarts, Scenario, WorldOptions};
+use jumpgate_sim::{Majorities, Outcome, PowerCuts, Restarts, Scenario, WorldOptions};
 use serde::{Deserialize, Serialize};
 
 /// As in the program itself. A seed allocates a lot, and this saves a twentieth of its time.
@@ -48,6 +49,7 @@ struct Arguments {
     no_redis: bool,
     restarts: bool,
     power_cuts: bool,
+    majorities: bool,
     journals: bool,
     backups: bool,
     outages: bool,
@@ -57,6 +59,11 @@ impl Arguments {
     fn run(&self, seed: u64, nodes: usize, verbose: bool) -> Outcome {
         if self.restarts {
             return Restarts { world: WorldOptions { verbose, ..Restarts::of(nodes).world } }.run(seed);
+        }
+        if self.majorities {
+            let mut scenario = Majorities::of(nodes);
+            scenario.world.verbose = verbose;
+            return scenario.run(seed);
         }
         if self.power_cuts {
             let mut scenario = PowerCuts::of(nodes);
@@ -78,6 +85,7 @@ impl Arguments {
             (self.no_redis, " --no-redis"),
             (self.restarts, " --restarts"),
             (self.power_cuts, " --power-cuts"),
+            (self.majorities, " --majorities"),
             (self.journals, " --journals"),
             (self.backups, " --backups"),
             (self.outages, " --outages"),
@@ -256,6 +264,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
         no_redis: false,
         restarts: false,
         power_cuts: false,
+        majorities: false,
         journals: false,
         backups: false,
         outages: false,
@@ -273,6 +282,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             "--no-redis" => arguments.no_redis = true,
             "--restarts" => arguments.restarts = true,
             "--power-cuts" => arguments.power_cuts = true,
+            "--majorities" => arguments.majorities = true,
             "--journals" => arguments.journals = true,
             "--backups" => arguments.backups = true,
             "--outages" => arguments.outages = true,

@@ -1,5 +1,5 @@
 //! A simulated disk for a journal. A power cut loses, tears and reorders the writes that weren't synced. The disk can
-//! also stall and fill up.
+//! also stall, fill up, refuse even empty files, and become read-only.
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, ErrorKind, Read};
@@ -18,6 +18,12 @@ pub(super) struct Disk {
     /// Files whose deletion isn't synced.
     removed: BTreeMap<u64, File>,
     is_behind: bool,
+    /// The promise file: what it has, what of that lasts, and what the present sync makes last.
+    promise: [Vec<u8>; 3],
+    /// While it is full, it takes no new file, not even an empty one.
+    pub(super) creates_nothing: bool,
+    /// It takes no change at all.
+    pub(super) is_read_only: bool,
     /// When the present sync ends, and the sizes that it makes last.
     sync: Option<(Instant, Vec<(u64, usize)>)>,
     /// The world's time.
@@ -56,6 +62,12 @@ impl Disk {
     pub(super) fn cut_power(&mut self, rng: &mut Rng) {
         self.handle_exit();
         self.files.extend(std::mem::take(&mut self.removed).into_iter().filter(|_| rng.below(2) == 0));
+        let [promise, synced, _] = &mut self.promise;
+        if promise != synced && rng.below(2) == 0 {
+            promise.clone_from(synced)
+        } else {
+            synced.clone_from(promise)
+        }
         self.files.retain(|_, file| file.synced.is_some() || rng.below(2) == 0);
         for File { bytes, synced, .. } in self.files.values_mut() {
             let from = synced.unwrap_or(0);
@@ -83,7 +95,8 @@ impl Disk {
     pub(super) fn synced_part(&self) -> Self {
         let synced = |file: &File| Some(File { bytes: file.bytes[..file.synced?].to_vec(), is_open: false, ..*file });
         let files = self.files.iter().filter_map(|(number, file)| Some((*number, synced(file)?))).collect();
-        Self { files, ..Self::default() }
+        let promise = &self.promise[1];
+        Self { files, promise: [promise.clone(), promise.clone(), Vec::new()], ..Self::default() }
     }
 
     /// Changes one byte of the largest file.
@@ -95,6 +108,15 @@ impl Disk {
         }
     }
 
+    /// Fails if the disk takes no change, or no new file if one `is_created`.
+    fn require_writable(&self, is_created: bool) -> io::Result<()> {
+        if self.is_read_only {
+            return Err(ErrorKind::ReadOnlyFilesystem.into());
+        }
+        let is_refused = is_created && self.creates_nothing && self.full.is_some_and(|(_, until)| self.now < until);
+        if is_refused { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
+    }
+
     fn file(&mut self, number: u64) -> &mut File {
         self.files.get_mut(&number).expect("the journal names a file that it has")
     }
@@ -103,7 +125,8 @@ impl Disk {
 impl journal::Disk for Disk {
     fn list(&self) -> io::Result<Listing> {
         let numbers = self.files.iter().filter(|(_, file)| !file.is_aside).map(|(number, _)| *number).collect();
-        Ok(Listing { numbers, highest: self.files.keys().max().copied().unwrap_or(0), is_behind: self.is_behind })
+        let highest = self.files.keys().max().copied().unwrap_or(0);
+        Ok(Listing { numbers, highest, is_behind: self.is_behind, promise: self.promise[0].clone() })
     }
 
     fn open(&mut self, number: u64) -> io::Result<Box<dyn Read>> {
@@ -113,6 +136,7 @@ impl journal::Disk for Disk {
     }
 
     fn create(&mut self, number: u64) -> io::Result<()> {
+        self.require_writable(true)?;
         self.removed.remove(&number);
         let replaced = self.files.insert(number, File { is_open: true, ..File::default() });
         assert!(replaced.is_none(), "the journal replaces its file {number}");
@@ -120,6 +144,7 @@ impl journal::Disk for Disk {
     }
 
     fn append(&mut self, number: u64, bytes: &[u8]) -> io::Result<()> {
+        self.require_writable(false)?;
         let full = self.full.filter(|(_, until)| self.now < *until);
         let room = full.map_or(usize::MAX, |(bytes_max, _)| bytes_max.saturating_sub(self.bytes()));
         let file = self.file(number);
@@ -135,6 +160,7 @@ impl journal::Disk for Disk {
     fn begin_sync(&mut self) {
         let sizes =
             self.files.iter().filter(|(_, file)| file.is_open).map(|(number, file)| (*number, file.bytes.len()));
+        self.promise[2] = self.promise[0].clone();
         let earlier = self.sync.replace((self.now + self.sync_takes, sizes.collect()));
         assert!(earlier.is_none(), "the journal begins two syncs");
     }
@@ -145,6 +171,7 @@ impl journal::Disk for Disk {
             return Some(Err(ErrorKind::TimedOut.into()));
         }
         self.removed.clear();
+        self.promise[1] = self.promise[2].clone();
         for (number, bytes) in sizes {
             self.files.entry(number).and_modify(|file| file.synced = Some(bytes));
         }
@@ -152,15 +179,33 @@ impl journal::Disk for Disk {
     }
 
     fn remove(&mut self, number: u64) {
-        self.removed.extend(self.files.remove_entry(&number));
+        if !self.is_read_only {
+            self.removed.extend(self.files.remove_entry(&number));
+        }
     }
 
     fn set_aside(&mut self, number: u64) {
-        self.file(number).is_aside = true;
-        self.set_aside += 1;
+        if !self.is_read_only {
+            self.file(number).is_aside = true;
+            self.set_aside += 1;
+        }
+    }
+
+    fn write_promise(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.require_writable(self.promise[0].is_empty())?;
+        self.promise[0] = bytes.to_vec();
+        Ok(())
+    }
+
+    fn remove_promise(&mut self) {
+        if !self.is_read_only {
+            self.promise = Default::default();
+        }
     }
 
     fn set_behind(&mut self, is_behind: bool) {
-        self.is_behind = is_behind;
+        if self.require_writable(is_behind).is_ok() {
+            self.is_behind = is_behind;
+        }
     }
 }

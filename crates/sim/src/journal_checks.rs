@@ -8,6 +8,7 @@
 //! | a partition is at one point of its history | the copy has a remembered digest |
 //! | no write is missing before the time that the cluster reports as complete | the first missing write was committed after that time, and after the time that any status has named |
 //! | only seconds are lost without an operator | the cluster ran for no longer than that after the first missing write |
+//! | nothing is lost that a survivor has | the copy is at least as far as those of survivors that the founders can reach |
 //! | no version repeats | new effects have higher versions than all of earlier clusters |
 //! | the outage counts for expiry | each expiry time is about where it was |
 
@@ -44,6 +45,8 @@ pub(super) struct Histories {
     deadlines: BTreeMap<(PartitionId, Version), u64>,
     /// A status has said that all before this time of day is on a disk.
     pub(super) promised_ms: u64,
+    /// Whether that promise holds even if a minority of the nodes stays away: each copy has been on all its disks.
+    pub(super) is_promise_on_all_disks: bool,
     /// Whether files were harmed in this round. A survivor's status still counts on them.
     pub(super) has_harmed_files: bool,
     /// Whether a disk was full in this round.
@@ -67,6 +70,10 @@ struct History {
     states: Vec<State>,
     /// The times of day from the first write that the last founding has lost, to that founding.
     lost: Option<Range<u64>>,
+    /// Whether the last founding lacked the files of some nodes.
+    lacked_files: bool,
+    /// The survivors that have left `cluster` with a copy: each one's slot, the life of its process, and the copy's digest.
+    survivors: Vec<(Slot, u64, Digest)>,
     /// The highest version so far, and the highest that no later one may have.
     version_max: Version,
     version_floor: Version,
@@ -161,7 +168,11 @@ impl World {
             let Some(copy) = self.nodes[slot.index()].node.as_ref().and_then(|node| replica(node, partition)) else {
                 continue;
             };
-            if copy.holds_all() && !is_known {
+            // A node that was cut off may still be in a cluster that another has replaced.
+            let founded_ms = |cluster: ClusterId| self.histories.founded_ms.get(&cluster);
+            let current = self.histories.cluster_of(partition).and_then(founded_ms);
+            let is_over = founded_ms(cluster).is_some_and(|founded_ms| Some(founded_ms) < current);
+            if copy.holds_all() && !is_known && !is_over {
                 self.note_first_copy(slot, &copy.clone(), cluster);
             } else if let Some(version) = is_known.then(|| self.histories.follow(copy, unix_ms)).flatten() {
                 self.complain(format!("journal: {partition} uses {version} again"));
@@ -173,7 +184,8 @@ impl World {
     pub(super) fn note_kept_tails(&mut self, slot: Slot) {
         let Some(node) = &self.nodes[slot.index()].node else { return };
         for (partition, history) in &mut self.histories.partitions {
-            let copy = replica(node, *partition).filter(|copy| copy.holds_all() && copy.uncommitted() > 0);
+            let copy = replica(node, *partition).filter(|_| node.view().cluster == history.cluster);
+            let copy = copy.filter(|copy| copy.holds_all() && copy.uncommitted() > 0);
             let digest = copy.and_then(|copy| copy.clone().take_copy()).map(|copy| copy.table.digest());
             // A delete may lead back to an earlier digest.
             let is_new = |digest: &Digest| history.find(*digest).is_none_or(|it| history.states[it].ended.is_some());
@@ -181,6 +193,18 @@ impl World {
                 let place = history.states.len() - 1;
                 history.states.insert(place, State { digest, ended: None });
             }
+        }
+    }
+
+    /// Notes how far the copies are that the process of `slot` takes to the next founding.
+    pub(super) fn note_survivor(&mut self, slot: Slot) {
+        let process = &self.nodes[slot.index()];
+        let Some(node) = &process.node else { return };
+        for (partition, history) in
+            self.histories.partitions.iter_mut().filter(|(_, it)| it.cluster == node.view().cluster)
+        {
+            let copy = replica(node, *partition).filter(|copy| copy.holds_all());
+            history.survivors.extend(copy.map(|copy| (slot, process.lives, copy.table().digest())));
         }
     }
 
@@ -200,27 +224,54 @@ impl World {
         let history = self.histories.partitions.entry(partition).or_default();
         // The writes after it are lost, and no later founding owes them.
         let place = history.find(copy.table().digest()).unwrap_or(history.states.len());
+        let is_there = |(slot, life, _): &(Slot, u64, Digest)| {
+            let process = &self.nodes[slot.index()];
+            process.node.is_some() && process.lives == *life && self.network.cuts.is_empty() && is_restored
+        };
+        let ended_ms = |state: Option<&State>| state.and_then(|state| state.ended).map_or(u64::MAX, |(at, _)| at);
+        // A delete may lead back to an earlier digest, so only a survivor's first state with its digest is certain.
+        let is_ahead = |(.., digest): &(Slot, u64, Digest)| {
+            let first = history.states.iter().find(|state| state.digest == *digest);
+            first.is_some() && ended_ms(first) > ended_ms(history.states.get(place))
+        };
+        let ahead = history.survivors.iter().copied().filter(is_there).find(is_ahead);
+        history.survivors.clear();
+        let is_new = history.states.is_empty();
+        history.lacked_files = origin.as_ref().is_some_and(|origin| origin.lacks_files);
         history.lost =
             history.states.get(place).and_then(|state| state.ended).map(|(lost_at, _)| lost_at + 1..founded_ms);
         history.states[place..].iter_mut().for_each(|state| state.ended = None);
         // Only a node's own files tell how far its clock was ahead.
         let Histories { is_blind, has_harmed_files, has_full_disk, .. } = self.histories;
         let knows_clocks = !is_blind && !has_harmed_files && !has_full_disk;
-        let repeats_none = origin.is_some_and(|origin| !origin.is_agreed) && knows_clocks;
+        let repeats_none = origin.is_some_and(|origin| !origin.is_agreed && !origin.lacks_files) && knows_clocks;
         (history.cluster, history.version_floor) =
             (cluster, if repeats_none { history.version_max } else { Version::ZERO });
         history.version_max = history.version_floor;
+        if is_new && copy.table().digest() != Table::default().digest() {
+            // A lone node has committed a write in the step in which it began.
+            history.states.push(State { digest: Table::default().digest(), ended: Some(at) });
+        }
         history.states.push(State { digest: copy.table().digest(), ended: None });
         history.take_table_of(copy, at);
+        if let Some((survivor, ..)) = ahead {
+            self.complain(format!("journal: {partition} lacks writes that a survivor has, in {survivor}"));
+        }
     }
 
     fn check_restored(&mut self, slot: Slot, copy: &Replica, origin: &Origin) {
         self.count("restored copy checked");
         let partition = copy.partition();
         let reported_ms = if origin.may_lack_writes { origin.complete_until_ms } else { Some(u64::MAX) };
+        let are_all_there = self.node(slot).is_some_and(|node| node.view().up.len() == self.options.nodes);
+        if !are_all_there && !self.histories.is_promise_on_all_disks {
+            self.histories.promised_ms = 0;
+        }
         let ended =
             self.check_digest(partition, copy.table().digest(), reported_ms.max(Some(self.histories.promised_ms)));
         let lost_before = self.histories.partitions.get(&partition).and_then(|history| history.lost.clone());
+        // A start without some nodes has lost only what they have. If it ended before it was on their disks, that is back.
+        let lost_before = lost_before.filter(|_| !self.histories.partitions[&partition].lacked_files);
         if lost_before.zip(reported_ms).is_some_and(|(lost, reported_ms)| lost.contains(&reported_ms)) {
             self.complain(format!("journal: {partition} is called complete up to a time that the last start has lost"));
         }

@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::time::Duration;
 
-use jumpgate_core::journal::{self, Journal, JournalOptions};
+use jumpgate_core::journal::{self, Journal, JournalOptions, Survivor};
 use jumpgate_core::keep::{FileName, KeptError, Storage};
 use jumpgate_core::node::{Node, ShardCore};
 use jumpgate_core::replica::KeptCopy;
@@ -32,6 +32,10 @@ pub(super) struct JournalHost {
     pub(super) hangs_until: Instant,
     /// Whether journal snapshots take seconds, as those of much data do.
     pub(super) scans_slowly: bool,
+    /// How long a survivor takes to read its journal.
+    pub(super) loads_for: Duration,
+    /// The memory of a process that is doing that.
+    pub(super) survivor: Option<Survivor>,
 }
 
 impl World {
@@ -48,8 +52,11 @@ impl World {
             host.disk = Disk::default();
         }
         host.disk.now = self.now;
-        let loaded =
-            journal::load(&mut Loading { host: &mut process.host, node, now }, &mut host.disk, options, now, unix_ms);
+        let (storage, disk) = (&mut Loading { host: &mut process.host, node, now }, &mut host.disk);
+        let loaded = match host.survivor.take() {
+            Some(survivor) => journal::load_survivor(survivor, storage, disk, options, now, unix_ms),
+            None => journal::load(storage, disk, options, now, unix_ms),
+        };
         let found = format!("{:?}, {:?}", loaded.files.folder.read, loaded.flaws);
         let is_damaged = loaded.flaws.iter().any(|(_, flaw)| flaw.hides_data());
         node.handle_files(now, loaded.files);
@@ -59,6 +66,20 @@ impl World {
             self.complain(format!("journal: {slot} finds its files damaged, but they were left alone: {found}"));
         }
         self.wake_journal(slot, self.now);
+    }
+
+    /// Lets the process of `slot` leave its cluster, and load its journal beside its copies in memory.
+    pub(super) fn offer_memory(&mut self, slot: Slot) {
+        self.note_last_copies(slot);
+        self.note_kept_tails(slot);
+        self.note_survivor(slot);
+        let process = &mut self.nodes[slot.index()];
+        let Some(node) = &mut process.node else { return };
+        process.journal.survivor = node.end_as_survivor(process.clock.show(self.now));
+        let (at, life) = (self.now + process.journal.loads_for, process.lives);
+        self.close_journal(slot);
+        self.push(at, Event::DelayedTask { slot, life, task: DelayedTask::Reload });
+        self.settle(slot);
     }
 
     /// Lets the journal of `slot` take the changes that its shards have queued.
@@ -79,7 +100,7 @@ impl World {
 
     pub(super) fn step_journal(&mut self, slot: Slot) {
         let (unix_ms, process) = (self.unix_ms(), &mut self.nodes[slot.index()]);
-        let JournalHost { disk, journal: Some(journal), due_at, hangs_until, scans_slowly } = &mut process.journal
+        let JournalHost { disk, journal: Some(journal), due_at, hangs_until, scans_slowly, .. } = &mut process.journal
         else {
             return;
         };
@@ -136,7 +157,7 @@ impl World {
             self.check_files(slot);
         }
         let host = &mut self.nodes[slot.index()].journal;
-        host.journal = None;
+        (host.journal, host.survivor) = (None, None);
         host.disk.handle_exit();
     }
 

@@ -21,6 +21,7 @@
 //! | `kept_checks`, `restarts` | the rules of kept data; [`Restarts`]: stops, kills and starts at any instant |
 //! | `disk`, `journals` | a disk that loses what wasn't synced; each slot's journal |
 //! | `journal_checks`, `power_cuts` | checks of a founding from journals; [`PowerCuts`]: all nodes die at any instant |
+//! | `majorities` | [`Majorities`]: a majority with journals goes on while the other nodes are absent |
 //! | `backups` | a backup that reads snapshots while faults happen |
 //! | `evictions` | values that full nodes evict |
 //! | `bit_rot`, `loss` | damaged copies; partitions that lose their last copy |
@@ -53,6 +54,7 @@ mod journals;
 mod kept_checks;
 mod linear;
 mod loss;
+mod majorities;
 mod network;
 mod planned_stop;
 mod power_cuts;
@@ -72,6 +74,7 @@ mod world;
 pub use bit_rot::Corruption;
 pub use clients::Clients;
 pub use firewall::{Chain, FirewallRule, Passage, Plane, PortMatch};
+pub use majorities::Majorities;
 pub use network::{Cut, Network};
 pub use planned_stop::KeptFile;
 pub use power_cuts::PowerCuts;

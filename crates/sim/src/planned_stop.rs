@@ -42,6 +42,7 @@ pub(super) enum DelayedTask {
     Write {
         reloads: bool,
     },
+    OfferMemory,
     Reload,
     Exit,
     /// A step of its journal.
@@ -192,6 +193,10 @@ impl World {
                     self.count("started over");
                     self.schedule(slot, DelayedTask::Write { reloads: true });
                 }
+                HostAction::OfferMemory => {
+                    self.count("memory offered");
+                    self.schedule(slot, DelayedTask::OfferMemory);
+                }
                 HostAction::ReportStay { is_copying: true } => self.count("stays while others get copies"),
                 HostAction::ReportStay { is_copying: false } => self.count("stays without copying"),
                 HostAction::Exit(Ending::Keep(_)) => self.schedule(slot, DelayedTask::Write { reloads: false }),
@@ -218,6 +223,7 @@ impl World {
                 self.begin_writing(slot);
                 self.schedule(slot, if reloads { DelayedTask::Reload } else { DelayedTask::Exit });
             }
+            DelayedTask::OfferMemory => self.offer_memory(slot),
             DelayedTask::Reload => {
                 self.close_journal(slot);
                 self.load_folder(slot);

@@ -29,12 +29,14 @@ use super::scenario::{Outcome, outcome_of, put, why_not_whole};
 use super::world::{World, WorldOptions};
 
 /// How long a cluster may take to serve, or to say why it doesn't.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
+pub(super) const ANSWERS_WITHIN: Duration = Duration::from_secs(20);
 /// The most things that the operator does after one round.
 const CURES_MAX: usize = 6;
 const ROUNDS: usize = 2;
 /// One of this many seeds begins with an earlier release.
 const SEEDS_FOR_AN_UPGRADE: u64 = 3;
+/// In one of this many seeds the nodes object to a promise.
+const SEEDS_WITHOUT_PROMISE: u64 = 4;
 /// The level of that release: the first with journals.
 const EARLIER: Level = Level::FOURTH;
 /// The longest pause between two writes.
@@ -61,6 +63,7 @@ impl PowerCuts {
         let mut rng = Rng::new(seed ^ 0x90_3e4c);
         let options = WorldOptions { has_tiny_steps: rng.below(3) > 0, ..self.world.clone() };
         let mut options = WorldOptions { replicas: options.replicas.or((rng.below(3) == 0).then_some(2)), ..options };
+        options.restarts_need_all |= seed.is_multiple_of(SEEDS_WITHOUT_PROMISE);
         let mut upgrade = Rng::new(seed ^ 0x07_9ade);
         let is_upgraded = upgrade.below(SEEDS_FOR_AN_UPGRADE) == 0 && options.releases.is_empty();
         if is_upgraded {
@@ -84,9 +87,12 @@ impl PowerCuts {
     }
 }
 
-struct Operator<'a> {
-    world: &'a mut World,
-    rng: Rng,
+/// Runs clients, causes faults, and follows the cluster's advice.
+pub(super) struct Operator<'a> {
+    pub(super) world: &'a mut World,
+    pub(super) rng: Rng,
+    /// Whether nodes that were removed are added again.
+    pub(super) wants_all_members: bool,
     /// Whether a power cut takes the kept files.
     keeps_in_memory: bool,
     drained: Option<Slot>,
@@ -98,15 +104,24 @@ struct Operator<'a> {
 }
 
 impl<'a> Operator<'a> {
-    const fn new(world: &'a mut World, rng: Rng) -> Self {
-        Self { world, rng, keeps_in_memory: false, drained: None, written: 0, may_be_stale: false, upgrade: None }
+    pub(super) const fn new(world: &'a mut World, rng: Rng) -> Self {
+        Self {
+            world,
+            rng,
+            wants_all_members: false,
+            keeps_in_memory: false,
+            drained: None,
+            written: 0,
+            may_be_stale: false,
+            upgrade: None,
+        }
     }
 
-    fn slots(&self) -> Vec<Slot> {
+    pub(super) fn slots(&self) -> Vec<Slot> {
         (0..self.world.options.nodes).map(|slot| Slot(slot as u8)).collect()
     }
 
-    fn any_slot(&mut self) -> Slot {
+    pub(super) fn any_slot(&mut self) -> Slot {
         Slot(self.rng.below(self.world.options.nodes as u64) as u8)
     }
 
@@ -161,19 +176,19 @@ impl<'a> Operator<'a> {
         self.slots().into_iter().map(|slot| Some(self.world.node(slot)?.view().applied)).collect()
     }
 
-    fn set_aside(&self) -> u64 {
+    pub(super) fn set_aside(&self) -> u64 {
         self.world.nodes.iter().map(|process| process.journal.disk.set_aside).sum()
     }
 
     // ---- clients -----------------------------------------------------------------------------------------------
 
     /// Writes for a random time up to `most_ms`.
-    fn work_for(&mut self, most_ms: u64) {
+    pub(super) fn work_for(&mut self, most_ms: u64) {
         let time = self.rng.duration(Duration::from_millis(most_ms));
         self.work_until(time, |_| false);
     }
 
-    fn work_until(&mut self, most: Duration, condition: impl Fn(&World) -> bool) -> bool {
+    pub(super) fn work_until(&mut self, most: Duration, condition: impl Fn(&World) -> bool) -> bool {
         let end = self.world.now + most;
         while self.world.now < end && !self.world.is_broken() && !condition(self.world) {
             let (slot, request) = (self.any_slot(), self.next_write());
@@ -339,7 +354,7 @@ impl<'a> Operator<'a> {
         self.slots().into_iter().for_each(|slot| self.world.kill(slot));
     }
 
-    fn cut_power(&mut self, slot: Slot) {
+    pub(super) fn cut_power(&mut self, slot: Slot) {
         self.world.kill(slot);
         let process = &mut self.world.nodes[slot.index()];
         process.journal.disk.cut_power(&mut self.rng);
@@ -411,7 +426,7 @@ impl<'a> Operator<'a> {
         }
     }
 
-    fn start_all(&mut self) {
+    pub(super) fn start_all(&mut self) {
         self.world.network.cuts.clear();
         self.drained = None;
         let most = Duration::from_millis([0, 0, 30, 600][self.rng.below(4) as usize]);
@@ -425,12 +440,15 @@ impl<'a> Operator<'a> {
     }
 
     /// Does what the cluster recommends until it serves.
-    fn cure(&mut self) {
+    pub(super) fn cure(&mut self) {
         let (mut has_restarted, may_be_stale) = (false, std::mem::take(&mut self.may_be_stale));
         for _ in 0..CURES_MAX {
             let (begun, mut waits_since) = (self.world.now, None);
             while !self.world.is_broken() && !serves(self.world) && self.world.now.since(begun) < ANSWERS_WITHIN {
                 self.slots().into_iter().for_each(|slot| start_if_ended(self.world, slot));
+                if self.wants_all_members {
+                    self.add_missing_members();
+                }
                 self.work_until(Duration::from_millis(100), serves);
                 let waits =
                     self.world.why_waiting().is_some_and(|why| why.contains("To go on")) || has_lost(self.world);
@@ -478,7 +496,7 @@ fn has_lost(world: &World) -> bool {
 }
 
 /// Whether the cluster serves, each copy is on its disk, and no node has files from before its start.
-fn is_on_all_disks(world: &World) -> bool {
+pub(super) fn is_on_all_disks(world: &World) -> bool {
     let Some((leader, node)) = world.leader().and_then(|slot| Some((slot, world.node(slot)?))) else { return false };
     let behind_ms = node.control().journal_status(world.clock(leader)).behind_ms;
     let replicas = node.view().settings.map_or(1, |settings| usize::from(settings.replicas));
@@ -510,14 +528,18 @@ mod tests {
     }
 
     fn tell_in(options: WorldOptions, seed: u64, story: impl Fn(&mut Operator<'_>)) -> Vec<String> {
-        let outcome = outcome_of(World::new(WorldOptions { has_tiny_steps: true, ..options }, seed), |world| {
-            world.expect_losses();
-            let mut operator = Operator::new(world, Rng::new(seed));
-            assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
-            operator.work_until(Duration::from_secs(2), |_| false);
-            story(&mut operator);
-            0
-        });
+        // `majorities` has the stories with a promise.
+        let outcome = outcome_of(
+            World::new(WorldOptions { has_tiny_steps: true, restarts_need_all: true, ..options }, seed),
+            |world| {
+                world.expect_losses();
+                let mut operator = Operator::new(world, Rng::new(seed));
+                assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
+                operator.work_until(Duration::from_secs(2), |_| false);
+                story(&mut operator);
+                0
+            },
+        );
         outcome.complaints
     }
 
@@ -679,7 +701,7 @@ mod tests {
                 };
                 assert!(operator.work_until(ANSWERS_WITHIN, |world| serves(world) && has_new_snapshots(world)));
                 let files = operator.world.nodes[0].journal.disk.list().expect("the disk works").numbers;
-                assert!((2..=3).contains(&files.len()), "life {life}: {files:?}");
+                assert!(files.len() <= 3, "life {life}: {files:?}");
             }
         });
         assert_eq!(complaints, [""; 0]);

@@ -280,7 +280,7 @@ impl World {
         let leader = self.leader().or_else(|| self.running().into_iter().find(leads))?;
         let status = self.node(leader)?.control().kept_status(self.clock(leader));
         let why = status.waiting?;
-        let action = match why.contains("jumpgate accept-loss") {
+        let action = match status.waits_for.is_empty() {
             true => AdminAction::AcceptLoss,
             false => AdminAction::InitForce { without: status.waits_for },
         };

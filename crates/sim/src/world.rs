@@ -51,6 +51,8 @@ pub struct WorldOptions {
     pub keeps: bool,
     /// Whether they have journals. Without `keeps`, no start reads them, and they are only checked.
     pub journals: bool,
+    /// Whether they object to a promise, so that each founding needs all nodes.
+    pub restarts_need_all: bool,
     /// Whether a [`Scenario`](super::Scenario) takes backups.
     pub backups: bool,
     /// What [`World::replicas`] begins with.
@@ -95,6 +97,7 @@ impl Default for WorldOptions {
             shards: 2,
             keeps: false,
             journals: false,
+            restarts_need_all: false,
             backups: false,
             replicas: None,
             sync_interval: Duration::from_millis(800),
@@ -426,6 +429,8 @@ impl World {
             keeps: self.keeps(slot),
             journal_queue_bytes: (self.options.journals && self.releases[slot.index()] >= Level::FOURTH)
                 .then_some(QUEUE_BYTES),
+            // A journal that no start reads can't keep a promise.
+            restarts_need_all: self.options.restarts_need_all || !self.options.keeps,
             sync_interval: self.options.sync_interval,
             timing: Timing::default(),
             timing_adapts: self.options.timing_adapts,

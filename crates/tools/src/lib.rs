@@ -12,6 +12,7 @@
 //! | `members` | `members`: those of a collection |
 //! | `status`, `locate` | `status`, `health`; `locate` |
 //! | `admin` | `node`, `transfer`, `init`, `unsafe-recover`, `accept-loss` |
+//! | `recover` | `recover`, which chooses among the last three |
 //! | `kept` | `delete-set-aside` |
 //! | `upgrade` | `upgrade` |
 //! | `kubernetes` | `kubernetes`: scales a StatefulSet, for the Helm chart |
@@ -61,6 +62,7 @@ mod moving;
 mod operation;
 mod output;
 mod pairs;
+mod recover;
 mod signals;
 mod sink;
 mod status;
@@ -89,6 +91,7 @@ pub use locate::Locate;
 pub use members::Members;
 pub use operation::Operating;
 pub use output::{Output, note, one_line, printable};
+pub use recover::Recover;
 pub use status::{Health, Status};
 pub use target::Target;
 pub use tool::Tool;

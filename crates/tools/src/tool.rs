@@ -4,7 +4,7 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::{
     AcceptLoss, Add, Append, Bench, Delete, DeleteSetAside, Failure, Get, Health, Init, Kubernetes, List, Locate,
-    Members, Node, Put, Status, Touch, Transfer, UnsafeRecover, Upgrade, Watch,
+    Members, Node, Put, Recover, Status, Touch, Transfer, UnsafeRecover, Upgrade, Watch,
 };
 
 /// The arguments of a command that needs nothing else to run.
@@ -27,4 +27,17 @@ macro_rules! tools {
 }
 
 tools!(Get, Put, Delete, Touch, Add, Append, List, Members, Locate, Watch);
-tools!(Status, Health, Node, Transfer, Init, UnsafeRecover, AcceptLoss, DeleteSetAside, Upgrade, Bench, Kubernetes);
+tools!(
+    Status,
+    Health,
+    Node,
+    Transfer,
+    Init,
+    Recover,
+    UnsafeRecover,
+    AcceptLoss,
+    DeleteSetAside,
+    Upgrade,
+    Bench,
+    Kubernetes
+);

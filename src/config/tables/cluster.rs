@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use jumpgate_types::base::{Options, limits};
 
+use super::gateway::SWITCH;
 use crate::config::read::Raw;
 use crate::config::setting::{DefaultSection, Section, Setting, set};
 use crate::config::{Config, show, values};
@@ -24,6 +25,10 @@ pub struct ClusterConfig {
     pub keep: Option<PathBuf>,
     /// The folder for a node's journal; by default there is none. See [`Config::journal_folder`].
     pub journal: Option<PathBuf>,
+    /// `restart_quorum = "all"`: even with journals, a cluster that has lost its majority goes on only when all nodes run.
+    pub restarts_need_all: bool,
+    /// Whether files in the folders of `keep` and `journal` are read whatever their owner and mode.
+    pub trust_folders: bool,
     /// How often copies are compared.
     pub sync_interval: Duration,
     /// After this time a silent node's copies are made on other nodes.
@@ -74,6 +79,8 @@ impl Default for ClusterConfig {
             partitions: Self::partitions_default(3),
             keep: None,
             journal: None,
+            restarts_need_all: false,
+            trust_folders: false,
             sync_interval: Duration::from_secs(10),
             replace_after: Duration::from_secs(10),
             demote_after: Duration::from_secs(30),
@@ -94,6 +101,8 @@ impl Replicas {
 
 pub(in crate::config) const SECTION: Section =
     Section { name: "cluster", settings: SETTINGS, check: |_, _| Ok(()), when_default: DefaultSection::Printed };
+
+const NEEDS_ALL: [(&str, bool); 2] = [("majority", false), ("all", true)];
 
 const SETTINGS: &[Setting] = &[
     Setting::new(
@@ -132,6 +141,18 @@ const SETTINGS: &[Setting] = &[
         "a node appends its writes here, so that they outlast the death of all nodes; {node} stands for its id",
         |config, raw| set(&mut config.cluster.journal, values::path(raw)),
         |config| show::path(config.cluster.journal.as_ref()?),
+    ),
+    Setting::new(
+        "restart_quorum",
+        "with journals: whether a majority of the nodes may go on after most have died, or only all",
+        |config, raw| set(&mut config.cluster.restarts_need_all, values::choice(raw, &NEEDS_ALL)),
+        |config| show::choice(config.cluster.restarts_need_all, &NEEDS_ALL),
+    ),
+    Setting::new(
+        "trust_folders",
+        "on: for a share that gives all files a fixed owner or mode",
+        |config, raw| set(&mut config.cluster.trust_folders, values::choice(raw, &SWITCH)),
+        |config| show::choice(config.cluster.trust_folders, &SWITCH),
     ),
     Setting::new(
         "sync_interval",

@@ -73,7 +73,7 @@ impl Default for GatewayConfig {
 
 const FOLLOWERS: [(&str, FollowerMode); 3] =
     [("relay", FollowerMode::Relay), ("redirect", FollowerMode::Redirect), ("route", FollowerMode::Route)];
-const SWITCH: [(&str, bool); 2] = [("on", true), ("off", false)];
+pub(super) const SWITCH: [(&str, bool); 2] = [("on", true), ("off", false)];
 
 pub(in crate::config) const SECTION: Section =
     Section { name: "gateway", settings: SETTINGS, check: |_, _| Ok(()), when_default: DefaultSection::Printed };

@@ -48,7 +48,8 @@ impl Engine {
         if self.options.journal_queue_bytes.is_some() {
             core.handle_disk(DiskReport::clone(&self.journal.report.load()));
             let briefing = Arc::new(core.briefing(now));
-            if self.journal.briefing.swap(Arc::clone(&briefing)).state.is_some() != briefing.state.is_some() {
+            let before = self.journal.briefing.swap(Arc::clone(&briefing));
+            if before.state.is_some() != briefing.state.is_some() || before.promise != briefing.promise {
                 self.journal.wake();
             }
         }

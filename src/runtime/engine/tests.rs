@@ -47,6 +47,7 @@ fn engine_with(transport: Arc<NoTransport>) -> Arc<Engine> {
         demote_after: Duration::from_secs(30),
         keeps: false,
         journal_queue_bytes: None,
+        restarts_need_all: false,
         sync_interval: Duration::from_secs(10),
         timing: Timing::default(),
         timing_adapts: true,

@@ -238,6 +238,7 @@ fn a_cluster_continues_with_the_journals_of_0_4_0() {
     let names = until("the journals of 0.4.0 are replaced", || {
         let files = std::fs::read_dir(journals.folder()).ok()?.flatten();
         let mut names: Vec<_> = files.map(|file| file.file_name().to_string_lossy().into_owned()).collect();
+        names.retain(|name| !name.ends_with(".promise"));
         names.sort();
         names.iter().all(|name| !name.ends_with(".journal.2")).then_some(names)
     });

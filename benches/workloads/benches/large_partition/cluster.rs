@@ -322,6 +322,7 @@ fn options(slot: usize) -> Options {
         replicas_auto: false,
         keeps: false,
         journal_queue_bytes: None,
+        restarts_need_all: false,
         sync_interval: Duration::from_secs(10),
         replace_after: Duration::from_secs(10),
         demote_after: Duration::from_secs(30),

@@ -6,6 +6,8 @@ use jumpgate_types::base::{
     ClusterId, InSyncChange, KeyHash, Level, LogIndex, NodeId, PartitionId, Slot, SlotSet, Version, limits,
 };
 
+use super::Promise;
+
 /// One decision. Nodes judge a command when they *apply* it, not when it is appended: the state may have changed in
 /// between.
 ///
@@ -94,6 +96,8 @@ pub enum Command {
     /// Founds a cluster with the data in its nodes' journals, and in any kept files.
     #[doc(alias = "FoundFromJournal")]
     Restore(Box<Restoration>),
+    /// Replaces the cluster's promise. Nodes with journals write it to their disks.
+    Promise(Promise),
 }
 
 /// The content of [`Command::Restore`]: the fields of [`Command::Resume`], and the origin of the data.
@@ -218,6 +222,7 @@ impl Command {
             | Self::Stopping { .. } => Level::FIRST,
             Self::RaiseLevel { .. } | Self::Resume { .. } => Level::SECOND,
             Self::Restore(_) => Level::FOURTH,
+            Self::Promise(_) => Level::FIFTH,
         }
     }
 
@@ -244,7 +249,7 @@ impl Command {
                 resumes(settings, founders, [in_sync, complete]) && origin.is_sound()
             }
             // Any set of slots is valid.
-            Self::SetRoster { .. } | Self::AcceptLoss => true,
+            Self::SetRoster { .. } | Self::AcceptLoss | Self::Promise(_) => true,
             // Each change is checked when it is applied.
             Self::ChangeInSync(_) => true,
         }

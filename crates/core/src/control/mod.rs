@@ -9,6 +9,7 @@
 //! | `command` | [`Command`], [`Settings`], [`Roster`]: the leader proposes commands, and all nodes apply them |
 //! | `state` | [`ControlState`]: the effects of commands, the partition table, the choice of primaries |
 //! | `lease` | [`LeaseGranter`] on the leader, [`LeaseHolder`] on every node: read leases |
+//! | `promise` | [`Promise`], [`Electorate`]: what lets a majority of the nodes found the next cluster |
 //! | `gossip` | [`GossipView`]: the reports about themselves that nodes pass around |
 //!
 //! Consensus is in `raft`, and the beginning of a cluster in `founding`. `node::member` connects the parts.
@@ -16,6 +17,7 @@
 mod command;
 mod gossip;
 mod lease;
+mod promise;
 mod state;
 
 pub use command::{Command, Origin, Recovery, Restoration, Roster, Settings};
@@ -24,5 +26,6 @@ pub use gossip::{
     NodeKind, PeerReport,
 };
 pub use lease::{LeaseGrant, LeaseGranter, LeaseHolder, LeaseRequest};
+pub use promise::{Electorate, Promise};
 pub(crate) use state::is_settled;
 pub use state::{ControlState, NodeEntry};

@@ -24,7 +24,7 @@ use jumpgate_types::base::{
     SlotSet, limits,
 };
 
-use super::{Command, Origin, Recovery, Roster, Settings};
+use super::{Command, Electorate, Origin, Promise, Recovery, Roster, Settings};
 use crate::placement::PlacementMap;
 
 /// No real cluster reaches such epochs, change numbers or indices. Counting on from this limit can't overflow.
@@ -49,6 +49,7 @@ pub struct ControlState {
     recovery: Option<Recovery>,
     targets: Targets,
     origin: Option<Box<Origin>>,
+    promise: Promise,
 }
 
 /// The node registered in one slot.
@@ -146,6 +147,7 @@ impl ControlState {
                 is_founded && self.take_over_copies(epoch, in_sync, complete, found)
             }
             Command::Restore(restoration) => self.on_found_from_journal(epoch, restoration),
+            Command::Promise(promise) => self.on_promise(*promise),
             Command::ChangeInSync(changes) => {
                 changes.iter().filter(|change| self.on_change_in_sync(epoch, change)).count() > 0
             }
@@ -310,6 +312,12 @@ impl ControlState {
     }
 
     fn on_recover(&mut self, epoch: Epoch, survivors: &[NodeId]) -> bool {
+        // The survivors become the only voters, so the promise ends. It is always the default below level 5.
+        if self.promise != Promise::default() {
+            let run = Promise::next_run(self.promise.run, true);
+            let electorate = Electorate { decided: (run, LogIndex(epoch.0)), ..Electorate::default() };
+            self.promise = Promise { run, electorate };
+        }
         for entry in &mut self.nodes {
             let survives = entry.node.is_some_and(|node| survivors.contains(&node));
             *entry = if survives {

@@ -13,7 +13,11 @@
 //!
 //! The cluster's id is derived from all incarnations, so processes that see the same incarnations propose the same
 //! cluster. A process that has accepted has promised nothing yet. It may give up and take a new incarnation at any
-//! time. A majority is never enough: the others could be the survivors of a cluster with data.
+//! time. A majority isn't enough: the others could be the survivors of a cluster with data.
+//!
+//! That changes if the processes hold [promises](crate::control::Promise). Then the founders are the slots of the
+//! electorate, and a majority of holders may leave the silent ones out. Each of those gets a *placeholder*: a voter that
+//! never answers, until a process of its slot takes the vote over.
 //!
 //! If a configured node is gone for good, an operator says so ([`Bootstrap::force`]). Announcements spread the named
 //! slots, and every process leaves them out unless it hears one of them. Only the operator can know that these nodes
@@ -28,6 +32,8 @@ use bincode::{Decode, Encode};
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{ClusterId, Generation, Incarnation, Instant, NodeId, Rng, Slot, SlotSet};
 
+use super::standing::Holders;
+
 /// How often a process without a cluster announces itself. Founding takes a few of these intervals, and each costs one
 /// small datagram a peer.
 pub(super) const ANNOUNCE_EVERY: Duration = Duration::from_millis(50);
@@ -36,6 +42,13 @@ const HEARD_FOR: Duration = Duration::from_secs(1);
 /// How long a process that has accepted a cluster waits for the others to accept it. A random time of up to the same
 /// length is added, so that the processes don't all give up together again and again.
 const ACCEPT_FOR: Duration = Duration::from_secs(2);
+/// The same, once a founder has accepted another cluster. That happens if a node starts just as the others leave it out.
+const DISAGREE_FOR: Duration = Duration::from_millis(300);
+
+/// Whether `node` is no process, but stands for a slot that was absent at the founding.
+pub(crate) fn is_placeholder(node: NodeId) -> bool {
+    node.incarnation == Incarnation::default()
+}
 
 /// What a process says about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -76,7 +89,7 @@ pub enum BootstrapOutput {
     Founded {
         /// Its id.
         cluster: ClusterId,
-        /// Its founders, sorted by slot.
+        /// Its founders and placeholders, sorted by slot.
         founders: Vec<NodeId>,
     },
     /// This process has a new incarnation and is BLANK again.
@@ -95,6 +108,10 @@ pub struct Bootstrap {
     accepted: Option<Accepted>,
     /// The slots that an operator has declared missing. The founding doesn't wait for them.
     without: SlotSet,
+    /// The promises of this process and of those that it hears.
+    holders: Holders,
+    /// Whether a majority of holders has waited long enough for the others.
+    may_leave_out: bool,
     has_founded: bool,
     /// See [`Bootstrap::hold`].
     is_held: bool,
@@ -115,9 +132,17 @@ struct Heard {
     at: Instant,
 }
 
-#[derive(Clone, Copy, Debug)]
+impl Heard {
+    const fn is_member(&self) -> bool {
+        matches!(self.announcement, Announcement::Member { .. })
+    }
+}
+
+#[derive(Clone, Debug)]
 struct Accepted {
     cluster: ClusterId,
+    /// The voters of that cluster, sorted by slot.
+    founders: Vec<NodeId>,
     gives_up_at: Instant,
 }
 
@@ -131,6 +156,8 @@ impl Bootstrap {
             heard: vec![None; slots],
             accepted: None,
             without: SlotSet::EMPTY,
+            holders: Holders::default(),
+            may_leave_out: false,
             has_founded: false,
             is_held: false,
             began_at: now,
@@ -149,13 +176,18 @@ impl Bootstrap {
         let before =
             self.heard[from.slot.index()].replace(Heard { incarnation: from.incarnation, announcement, at: now });
         let is_other_life = before.is_some_and(|before| before.incarnation != from.incarnation);
-        if let Some(accepted) = self.accepted {
+        if let Some(accepted) = &mut self.accepted {
             // The peer has restarted or belongs to another cluster, so the accepted cluster can't be founded.
             let is_elsewhere =
                 matches!(announcement, Announcement::Member { cluster, .. } if cluster != accepted.cluster);
             if is_other_life || is_elsewhere {
                 self.give_up(now);
                 return;
+            }
+            let disagrees =
+                matches!(announcement, Announcement::Accepted { cluster, .. } if cluster != accepted.cluster);
+            if disagrees && self.holders.electorate.is_in_force() {
+                accepted.gives_up_at = accepted.gives_up_at.min(now + DISAGREE_FOR);
             }
         }
         self.heed_operator(now, from.slot, announcement);
@@ -193,6 +225,17 @@ impl Bootstrap {
         self.is_held = is_held;
     }
 
+    /// Notes who holds promises, and whether a majority of them may found a cluster now.
+    pub(crate) const fn note_holders(&mut self, holders: Holders, may_leave_out: bool) {
+        (self.holders, self.may_leave_out) = (holders, may_leave_out);
+    }
+
+    /// The slots that the founding needs by the promises; `None` if no promise is in force, or an operator has overruled it.
+    pub(crate) fn electorate(&self) -> Option<SlotSet> {
+        let slots = self.holders.electorate.slots();
+        (self.holders.electorate.is_in_force() && slots.intersection(self.without).is_empty()).then_some(slots)
+    }
+
     fn is_heard(&self, now: Instant, slot: Slot) -> bool {
         self.heard[slot.index()].is_some_and(|heard| now.since(heard.at) < HEARD_FOR)
     }
@@ -214,7 +257,7 @@ impl Bootstrap {
 
     /// Handles the passing of time.
     pub fn handle_timeout(&mut self, now: Instant) {
-        if self.accepted.is_some_and(|accepted| now >= accepted.gives_up_at) {
+        if self.accepted.as_ref().is_some_and(|accepted| now >= accepted.gives_up_at) {
             self.give_up(now);
         }
         self.maybe_accept(now);
@@ -235,14 +278,13 @@ impl Bootstrap {
     #[must_use]
     pub fn member_heard_at(&self, now: Instant, slot: Slot) -> Option<Instant> {
         let heard = self.heard.get(slot.index())?.as_ref()?;
-        (matches!(heard.announcement, Announcement::Member { .. }) && now.since(heard.at) < HEARD_FOR)
-            .then_some(heard.at)
+        (heard.is_member() && now.since(heard.at) < HEARD_FOR).then_some(heard.at)
     }
 
     /// When [`Bootstrap::handle_timeout`] is due next.
     #[must_use]
     pub fn poll_timeout(&self) -> Instant {
-        self.accepted.map_or(self.announce_at, |accepted| self.announce_at.min(accepted.gives_up_at))
+        self.accepted.as_ref().map_or(self.announce_at, |accepted| self.announce_at.min(accepted.gives_up_at))
     }
 
     /// The next output, until there is none.
@@ -254,9 +296,8 @@ impl Bootstrap {
     #[must_use]
     pub fn announcement(&self) -> Announcement {
         let without = self.without;
-        self.accepted.map_or(Announcement::Blank { without }, |Accepted { cluster, .. }| Announcement::Accepted {
-            cluster,
-            without,
+        self.accepted.as_ref().map_or(Announcement::Blank { without }, |&Accepted { cluster, .. }| {
+            Announcement::Accepted { cluster, without }
         })
     }
 
@@ -267,35 +308,61 @@ impl Bootstrap {
         self.announce_at = now + ANNOUNCE_EVERY;
     }
 
-    /// BLANK → ACCEPTED, once every slot is heard and none belongs to a cluster.
+    /// BLANK → ACCEPTED, once the founders are heard and none belongs to a cluster.
     fn maybe_accept(&mut self, now: Instant) {
-        if self.accepted.is_some()
-            || self.is_held
-            || now < self.rests_until
-            || !self.every_peer(now, |heard| !matches!(heard.announcement, Announcement::Member { .. }))
-        {
+        if self.accepted.is_some() || self.is_held || now < self.rests_until {
             return;
         }
-        let cluster = cluster_id(&self.cluster_name, &self.founders());
+        let founders = match self.electorate() {
+            Some(slots) => self.founders_by_promise(now, slots),
+            None => self.every_peer(now, |heard| !heard.is_member()).then(|| self.all_founders()),
+        };
+        let Some(founders) = founders else { return };
+        let cluster = cluster_id(&self.cluster_name, &founders);
         let gives_up_at = now + ACCEPT_FOR + self.rng.duration(ACCEPT_FOR);
-        self.accepted = Some(Accepted { cluster, gives_up_at });
+        self.accepted = Some(Accepted { cluster, founders, gives_up_at });
         self.announce(now);
     }
 
-    /// ACCEPTED → member, once all have accepted the same cluster or one has begun it.
+    /// A process or a placeholder for each of the `slots`; `None` if these processes may not found a cluster yet.
+    fn founders_by_promise(&self, now: Instant, slots: SlotSet) -> Option<Vec<NodeId>> {
+        let process = |slot: Slot| if slot == self.me.slot { Some(self.me) } else { self.heard(now, slot) };
+        let hears_member =
+            SlotSet::first(self.heard.len()).iter().any(|slot| self.member_heard_at(now, slot).is_some());
+        let are_enough =
+            slots.iter().all(|slot| process(slot).is_some()) || self.may_leave_out && self.holders.are_majority();
+        let placeholder =
+            |slot| is_enforced(Rule::AbsentFoundersGetPlaceholders).then(|| NodeId::new(slot, Incarnation::default()));
+        let founders = slots.iter().filter_map(|slot| process(slot).or_else(|| placeholder(slot)));
+        (slots.contains(self.me.slot) && are_enough && !hears_member).then(|| founders.collect())
+    }
+
+    /// ACCEPTED → member, once all founders have accepted the same cluster or one has begun it.
     fn maybe_begin(&mut self, now: Instant) {
-        let Some(Accepted { cluster, .. }) = self.accepted.filter(|_| !self.has_founded) else { return };
+        let Some(Accepted { cluster, founders, .. }) = self.accepted.clone().filter(|_| !self.has_founded) else {
+            return;
+        };
         let has_begun = |heard: &Heard| matches!(heard.announcement, Announcement::Member { cluster: theirs, .. } if theirs == cluster);
         let has_accepted = |heard: &Heard| {
             matches!(heard.announcement, Announcement::Accepted { cluster: theirs, .. } if theirs == cluster)
                 || has_begun(heard)
         };
-        let any_began = self.heard.iter().flatten().any(has_begun);
-        if any_began || self.every_peer(now, has_accepted) {
+        let agrees = |founder: &NodeId| {
+            let heard = self.heard.get(founder.slot.index()).copied().flatten();
+            *founder == self.me
+                || is_placeholder(*founder)
+                || heard.is_some_and(|heard| now.since(heard.at) < HEARD_FOR && has_accepted(&heard))
+        };
+        let have_all = if is_enforced(Rule::FoundingNeedsAll) {
+            founders.iter().all(agrees)
+        } else {
+            self.every_peer(now, has_accepted)
+        };
+        if have_all || self.heard.iter().flatten().any(has_begun) {
             // Announce once more, so that the others needn't wait for the next interval.
             self.announce(now);
             self.has_founded = true;
-            self.outputs.push(BootstrapOutput::Founded { cluster, founders: self.founders() });
+            self.outputs.push(BootstrapOutput::Founded { cluster, founders });
         }
     }
 
@@ -321,7 +388,7 @@ impl Bootstrap {
         })
     }
 
-    fn founders(&self) -> Vec<NodeId> {
+    fn all_founders(&self) -> Vec<NodeId> {
         let there = SlotSet::first(self.heard.len()).difference(self.without);
         let founders = there.iter().map(|slot| {
             let incarnation = self.heard[slot.index()].map_or(Incarnation::default(), |heard| heard.incarnation);

@@ -8,6 +8,9 @@ use jumpgate_types::base::{Options, SlotSet};
 use crate::control::Recovery;
 use crate::journal::{Cost, describe_cost, describe_shortfall};
 
+/// The command for every wait of a cluster with journals.
+const RECOVER: &str = "jumpgate recover";
+
 /// An event about a founding, or about the files that a node has loaded for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeptEvent {
@@ -99,6 +102,9 @@ impl KeptEvent {
     #[must_use]
     pub fn describe(&self, options: &Options) -> String {
         let names = |slots: &SlotSet| configured_names(*slots, options);
+        if let Some(why) = options.journal_queue_bytes.and_then(|_| self.describe_with_journal(options)) {
+            return why;
+        }
         match self {
             Self::Nothing => "the cluster is new and empty".to_owned(),
             Self::Resumed(found) => {
@@ -107,23 +113,12 @@ impl KeptEvent {
             Self::Incomplete { missing, is_certain, found } => {
                 describe_incomplete(*missing, *is_certain, found, options)
             }
-            Self::Superseded { missing, others, found } => {
-                let why = match others.is_empty() {
-                    true => "the cluster has run since it was written, so newer writes may be missing".to_owned(),
-                    false => format!("that of {} is from another run of the cluster", names(others)),
-                };
-                let command = command_without(*missing, options);
-                format!(
-                    "nodes have kept data, and {why}. With the best of it: {}. To go on with that: {command}",
-                    Counts(found)
-                )
-            }
+            Self::Superseded { missing, others, found } => describe_superseded(*missing, *others, found, options),
             Self::Absent(slots) => format!(
                 "this node has kept data, and waits for {names}. Start them, or go on without them: jumpgate init --force \
                  --without {names}",
                 names = names(slots)
             ),
-            Self::StillRunning(_) if options.journal_queue_bytes.is_some() => self.describe_journals(options),
             Self::StillRunning(slots) => format!(
                 "this node has kept data, and {} still belongs to a cluster that doesn't let it in. If that cluster has lost \
                  its majority, stop these nodes too, and start them again",
@@ -154,34 +149,54 @@ impl KeptEvent {
                 names(slots)
             ),
             Self::OutOfUse => "this node's kept file won't be used again".to_owned(),
-            Self::JournalsIncomplete { .. } | Self::MajoritySilent(_) => self.describe_journals(options),
+            Self::JournalsIncomplete { .. } | Self::MajoritySilent(_) => {
+                self.describe_with_journal(options).unwrap_or_default()
+            }
         }
     }
 
-    fn describe_journals(&self, options: &Options) -> String {
+    /// Why a cluster with journals waits. There are three reasons, and one command. `None` for other events.
+    fn describe_with_journal(&self, options: &Options) -> Option<String> {
         let names = |slots: SlotSet| configured_names(slots, options);
-        match self {
-            Self::JournalsIncomplete { missing, others, is_certain, found, cost } => format!(
-                "nodes have journals, but {}. With what there is, {}. To go on with that: {}",
-                describe_shortfall(*missing, *others, *is_certain, options.slots, names),
-                describe_cost(cost, found),
-                command_without(*missing, options)
-            ),
-            Self::MajoritySilent(slots) => format!(
-                "the cluster has no majority, and waits for {}, which may still lead elsewhere. Once a process runs for every \
-                 node, it goes on by itself with memory and journals. If they are gone for good, restart the surviving nodes, \
-                 and run: {}",
-                names(*slots),
-                command_without(*slots, options)
-            ),
+        Some(match self {
+            Self::Absent(slots) | Self::Unheard(slots) | Self::FoundersSilent(slots) | Self::MajoritySilent(slots) => {
+                format!(
+                    "missing nodes: the cluster waits for {}. Start them, and mend any journal that is behind: it then goes on by \
+                 itself. If they are gone for good: {RECOVER}",
+                    names(*slots)
+                )
+            }
             Self::StillRunning(slots) => format!(
-                "this node has a journal, and {} still belongs to a cluster that doesn't let it in. If that cluster has lost \
-                 its majority, it goes on once a process runs for every node",
+                "missing nodes: {} still belongs to a cluster that doesn't let this node in. If that cluster has lost its \
+                 majority, start the other nodes. If they are gone for good: {RECOVER}",
                 names(*slots)
             ),
-            _ => String::new(),
-        }
+            Self::JournalsIncomplete { missing, others, is_certain, found, cost } => format!(
+                "{}: {}. With what there is, {}. To go on with that: {RECOVER}",
+                if others.is_empty() { "old partitions" } else { "foreign files" },
+                describe_shortfall(*missing, *others, *is_certain, options.slots, names),
+                describe_cost(cost, found),
+            ),
+            Self::Incomplete { missing, is_certain, found } => {
+                let reason = if *found == Recovery::default() { "foreign files" } else { "old partitions" };
+                format!("{reason}: {}", describe_incomplete(*missing, *is_certain, found, options))
+            }
+            Self::Superseded { missing, others, found } => {
+                let reason = if others.is_empty() { "old partitions" } else { "foreign files" };
+                format!("{reason}: {}", describe_superseded(*missing, *others, found, options))
+            }
+            _ => return None,
+        })
     }
+}
+
+fn describe_superseded(missing: SlotSet, others: SlotSet, found: &Recovery, options: &Options) -> String {
+    let why = match others.is_empty() {
+        true => "the cluster has run since it was written, so newer writes may be missing".to_owned(),
+        false => format!("that of {} is from another run of the cluster", configured_names(others, options)),
+    };
+    let command = command_without(missing, options);
+    format!("nodes have kept data, and {why}. With the best of it: {}. To go on with that: {command}", Counts(found))
 }
 
 /// The names of the `slots` that cluster.toml has. Kept files may name further slots, which have no name.
@@ -193,6 +208,7 @@ fn configured_names(slots: SlotSet, options: &Options) -> String {
 /// The command that founds the cluster without the files of `missing`.
 fn command_without(missing: SlotSet, options: &Options) -> String {
     match configured_names(missing, options).as_str() {
+        _ if options.journal_queue_bytes.is_some() => RECOVER.to_owned(),
         "" => "jumpgate accept-loss".to_owned(),
         names => format!("jumpgate init --force --without {names}"),
     }

@@ -4,7 +4,7 @@
 //! a founder                                  the first leader
 //!   │ a report about its files, every 200 ms ──▶ │ waits until every founder has reported
 //!   │ ◀── FoundingWaits, with the reason ─────── │ if data is missing: waits for more files, or for an operator
-//!   │ ◀── in the log: RaiseLevel, then Found, Resume or Restore
+//!   │ ◀── in the log: RaiseLevel, Promise, then Found, Resume or Restore
 //! ```
 //!
 //! Nothing here outlasts a change of leader. The founders report to the next leader again.
@@ -12,12 +12,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
-use jumpgate_types::base::{Instant, Level, NodeId, Options, Slot, SlotSet};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
+use jumpgate_types::base::{Instant, Level, LogIndex, NodeId, Options, Slot, SlotSet};
 
 use super::event::KeptEvent;
-use crate::control::{Command, Origin, Recovery, Restoration, Settings};
-use crate::journal::{self, JournalReport, Outcome};
+use super::standing::{Holders, Standing};
+use crate::control::{Command, Electorate, Origin, Promise, Recovery, Restoration, Settings};
+use crate::journal::{self, JournalReport, Outcome, Witnesses};
 use crate::keep::{Choice, KeptData, Plan, Report};
 
 /// How long the first leader waits for founders that haven't announced their levels. Release 0.1.0 never announces them.
@@ -25,14 +26,22 @@ const LEVELS_AWAITED_FOR: Duration = Duration::from_millis(500);
 /// How long the first leader waits for reports before it tells operators that some are missing. It goes on waiting after
 /// that, because any founder may have the only copy of a partition.
 const REPORTS_AWAITED_FOR: Duration = Duration::from_secs(1);
+/// How long the leader waits for the founders' disks, if all nodes are there. It then founds the cluster all the same.
+const PROMISES_AWAITED_FOR: Duration = Duration::from_secs(1);
 /// How often the leader chooses among the files again while data is missing.
 const PLANS_EVERY: Duration = Duration::from_millis(100);
 
 /// The founders, as the first leader sees them at one moment.
 #[derive(Debug)]
 pub(crate) struct Founders {
-    /// The voters of the control log, the leader included, sorted by slot.
+    /// The voters of the control log, the leader included, sorted by slot. The absent ones are left out.
     pub(crate) voters: Vec<Founder>,
+    /// The slots that a promise lets the founding go on without: their voters are placeholders, or have fallen silent.
+    pub(crate) absent: SlotSet,
+    /// The electorate that binds the voters, if one does.
+    pub(crate) electorate: Electorate,
+    /// The promise in the log; the default until the leader has proposed one.
+    pub(crate) promise: Promise,
     /// How long the leader has led.
     pub(crate) led_for: Duration,
 }
@@ -47,6 +56,8 @@ pub(crate) struct Founder {
     pub(crate) is_stopping: bool,
     /// The highest level that its program knows; `None` if it hasn't announced that.
     pub(crate) level_max: Option<Level>,
+    /// Its standing; `None` if it has told none.
+    pub(crate) standing: Option<Standing>,
 }
 
 impl Founder {
@@ -64,6 +75,31 @@ impl Founders {
             return None;
         }
         Some(self.voters.iter().map(Founder::level).fold(options.speaks, Level::min))
+    }
+
+    fn standings(&self) -> impl Iterator<Item = (NodeId, Standing)> + Clone {
+        self.voters.iter().filter_map(|founder| Some((founder.node, founder.standing?)))
+    }
+
+    /// The promise for the new run; `None` if the log has it already, or no founder has ever held a promise.
+    fn next_promise(&self) -> Option<Promise> {
+        let promises = || self.standings().filter_map(|(_, standing)| standing.promise);
+        let loaded = self.standings().map(|(_, standing)| standing.loaded.number).max().unwrap_or_default();
+        if self.promise.run > loaded || loaded == 0 && promises().all(|promise| promise == Promise::default()) {
+            return None;
+        }
+        // An operator has left slots out, so the voters aren't the electorate. The promise is withdrawn then.
+        let is_forced = !self.electorate.is_in_force() && promises().any(|promise| promise.electorate.is_in_force());
+        let run = Promise::next_run(promises().map(|promise| promise.run).fold(loaded, u64::max), is_forced);
+        let from = if is_forced { self.slots_where(|_| true) } else { SlotSet::EMPTY };
+        let withdrawn = Electorate { decided: (run, LogIndex::ZERO), from, to: SlotSet::EMPTY };
+        Some(Promise { run, electorate: if self.electorate.is_in_force() { self.electorate } else { withdrawn } })
+    }
+
+    /// Whether a majority has the promise of the log on its disks.
+    fn has_promised(&self) -> bool {
+        let has_it = |founder: &Founder| founder.standing.is_some_and(|it| it.promise == Some(self.promise));
+        self.electorate.is_majority(self.slots_where(has_it))
     }
 
     fn contains(&self, node: NodeId) -> bool {
@@ -85,6 +121,8 @@ pub(crate) enum Decision {
     },
     /// Raise the cluster's level to `level` if it is lower, and then propose `command`.
     Propose { level: Option<Level>, command: Command },
+    /// Raise the cluster's level to 5, and propose this promise.
+    Promise(Promise),
 }
 
 /// An operator's permission to found the cluster although data is missing.
@@ -106,6 +144,8 @@ pub(crate) struct FirstLeader {
     obstacle: Option<KeptEvent>,
     /// When the leader next chooses among the files.
     plans_at: Instant,
+    /// Since when the leader has waited for the founders' disks to take the promise.
+    promised_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -159,6 +199,9 @@ impl FirstLeader {
             // A consent that doesn't lead to a founding is dropped, so the next choice uses all files again.
             return if self.consent.take().is_some() { Decision::Wait { news: None } } else { self.wait_for(obstacle) };
         }
+        if let Some(decision) = self.await_promises(now, founders, common) {
+            return decision;
+        }
         self.obstacle = None;
         let founders = founders.voters.iter().map(|founder| founder.node).collect();
         let Some(outcome) = outcome else {
@@ -168,6 +211,27 @@ impl FirstLeader {
         let level = if is_enforced(Rule::ResumingKeepsTheLevel) { outcome.choice.level } else { common };
         let level = Some(level).filter(|level| raised_to < Some(*level));
         Decision::Propose { level, command: command_with_data(outcome, founders, options) }
+    }
+
+    /// The step that has to come before the founding command, if the founders hold promises.
+    fn await_promises(&mut self, now: Instant, founders: &Founders, common: Level) -> Option<Decision> {
+        let holders = Holders { electorate: founders.electorate, ..Holders::among(founders.standings()) };
+        let needs_majority = !founders.absent.is_empty() && self.consent.is_none();
+        if needs_majority && !holders.are_majority() {
+            return Some(self.wait_for(KeptEvent::Unheard(founders.absent)));
+        } else if common < Level::FIFTH {
+            // The journals may not have recorded level 5 yet, but a promise shows that the upgrade was finished.
+            let too_old = founders.slots_where(|founder| founder.level() < Level::FIFTH);
+            return founders.electorate.is_in_force().then(|| self.wait_for(KeptEvent::TooOld(too_old)));
+        } else if let Some(promise) = founders.next_promise() {
+            return Some(Decision::Promise(promise));
+        } else if !holders.are_majority() || requires(Rule::FoundersPromiseFirst, founders.has_promised()) {
+            return None;
+        }
+        if now.since(*self.promised_at.get_or_insert(now)) < PROMISES_AWAITED_FOR {
+            return Some(Decision::Wait { news: None });
+        }
+        needs_majority.then(|| self.wait_for(KeptEvent::Unheard(founders.absent)))
     }
 
     /// The founders that have reported a file.
@@ -185,7 +249,10 @@ impl FirstLeader {
             // Release 0.1.0 sends no report. But only if a founder answers heartbeats does the lack of an announced level
             // show that release: the announcements of a silent founder may have been lost.
             let is_first_release = answers && node != options.me && founder.level() < Level::SECOND;
-            let has_reported = is_first_release || self.reports_of(founders).any(|report| report.from == node);
+            let has_standing = founder.standing.is_some() || founder.level().min(options.speaks) < Level::FIFTH;
+            let is_complete =
+                |report: &FounderReport| report.from == node && (report.journal.is_none() || has_standing);
+            let has_reported = is_first_release || self.reports_of(founders).any(is_complete);
             let may_end = !answers || forbids(Rule::StoppedFoundersKeepData, is_stopping);
             let rule = if answers { Rule::LiveFoundersAreHeard } else { Rule::SilentFoundersAreAwaited };
             (!has_reported || has_files && may_end) && (founders.led_for < REPORTS_AWAITED_FOR || is_enforced(rule))
@@ -196,7 +263,12 @@ impl FirstLeader {
     pub(super) fn outcome_without(&self, founders: &Founders, given_up: SlotSet) -> Option<Outcome> {
         let kept = self.reports_of(founders).map(|report| (report.from, report.kept.clone()));
         let journals = self.reports_of(founders).filter_map(|report| Some((report.from, report.journal.clone()?)));
-        journal::choose(&kept.collect(), &journals.collect(), given_up)
+        let witnesses = Witnesses {
+            electorate: founders.electorate,
+            holders: Holders::among(founders.standings()).slots,
+            runs: founders.standings().map(|(node, standing)| (node.slot, standing.loaded)).collect(),
+        };
+        journal::choose(&kept.collect(), &journals.collect(), &witnesses, given_up)
     }
 
     /// The reports of the present founders. Another process in the same slot may have sent one earlier.

@@ -1,13 +1,15 @@
 //! Founding: how processes that know no cluster begin one, empty or with the data in their files.
 //!
 //! No vote and no control log is on disk. So a cluster is founded at its first start, and again, with a new id, whenever
-//! all its nodes have ended. The processes that found it are its *founders*.
+//! most of its nodes have ended. The processes that found it are its *founders*.
 //!
 //! 1. **The founders agree on an id.** Every configured slot must take part, because a silent process could belong to a
-//!    cluster that still runs. The founders then become the voters of an empty Raft log, and elect the *first leader*.
+//!    cluster that still runs. With a [promise](crate::control::Promise), a majority is enough.
+//!    The founders then become the voters of an empty Raft log, and elect the *first leader*.
 //! 2. **Each founder reports its files** to the first leader. A founder without files reports that, too.
 //! 3. **The first leader chooses the data,** and proposes one of three commands. If the files lack more than the table
-//!    allows, it waits for the missing nodes, or until an operator accepts the loss.
+//!    allows, it waits for the missing nodes, or until an operator accepts the loss. If the founders hold promises,
+//!    it first has them write the number of the new run to their disks.
 //! 4. **Every node applies the command,** which creates the partition table. From then on the cluster serves clients.
 //!
 //! | the founders have | command | the copies are chosen by | may be lost without an operator |
@@ -20,7 +22,8 @@
 //!
 //! | file | step | has |
 //! |---|---|---|
-//! | `bootstrap` | 1 | [`Bootstrap`]: the unanimous agreement, or the discovery that a cluster exists already |
+//! | `bootstrap` | 1 | [`Bootstrap`]: the agreement, or the discovery that a cluster exists already |
+//! | `standing` | 1, 3 | [`Standing`]: which processes hold promises |
 //! | `leader` | 3 | `FirstLeader`: which founders the first leader waits for, and which level and command it proposes |
 //! | `operator` | 1, 3 | `jumpgate init --force`: leaving nodes out, and accepting the loss of their data |
 //! | `event` | | [`KeptEvent`]: what operators are told about a founding, and why it waits |
@@ -39,8 +42,12 @@ mod bootstrap;
 mod event;
 mod leader;
 mod operator;
+mod standing;
 
+pub(crate) use bootstrap::is_placeholder;
 pub use bootstrap::{Announcement, Bootstrap, BootstrapOutput};
 pub use event::KeptEvent;
 pub(crate) use leader::{Decision, FirstLeader, Founder, Founders};
-pub(crate) use operator::{found_without, plan_loss};
+pub(crate) use operator::{found_without, plan_loss, warn_of_left_out};
+pub use standing::{Activity, Standing};
+pub(crate) use standing::{Holders, Standings};

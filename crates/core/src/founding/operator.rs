@@ -61,6 +61,7 @@ pub(crate) fn found_without(
     }
     steps.push(format!("if a cluster with data lives on {missing}, there are two clusters from then on"));
     steps.push("a missing node joins empty when it is started".to_owned());
+    steps.extend(options.journal_queue_bytes.map(|_| warn_of_left_out(&missing)));
     Ok(AdminReport { steps, recovered: None })
 }
 
@@ -117,6 +118,14 @@ pub(crate) fn plan_loss(
     }
     let left = choice.map(|choice| recovery_of(&choice.plan));
     Ok((AdminReport { steps, recovered: left.as_ref().map(Recovered::from) }, Consent { given_up, left }))
+}
+
+/// The step of a plan that goes on without the nodes `names`, which have journals.
+pub(crate) fn warn_of_left_out(names: &str) -> String {
+    format!(
+        "move the files out of the journal folders of {names} before these nodes start again. Otherwise they may bring \
+         their old data back, or found a second cluster"
+    )
 }
 
 fn names(options: &Options, slots: SlotSet) -> String {

@@ -1,11 +1,12 @@
 //! What the control core and the journal tell each other. Each side reads only the latest value from the other.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bincode::{Decode, Encode};
-use jumpgate_types::base::{ClusterId, Generation, Instant, Level, LogIndex, NodeId, Version};
+use jumpgate_types::base::{ClusterId, Generation, Instant, Level, LogIndex, NodeId, SlotSet, Version};
 
-use crate::control::Origin;
+use crate::control::{Origin, Promise};
 use crate::keep::Offer;
 use crate::placement::PartitionSet;
 
@@ -34,6 +35,21 @@ pub struct Briefing {
     pub elsewhere: Vec<Instant>,
     /// What to do with the journal files that this process found when it loaded.
     pub inherited: Fate,
+    /// What the promise file should have; `None` if it should stay as it is.
+    pub promise: Option<Promise>,
+    /// The run, for the journal to record with `state`.
+    pub run: RecordedRun,
+    /// Whether this process has founded the cluster, new and empty.
+    pub began_empty: bool,
+}
+
+/// What a journal records about its run, from level 5 on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct RecordedRun {
+    /// See [`Promise::run`].
+    pub number: u64,
+    /// The other nodes whose journals were behind. A read-only or hanging disk can't say that of itself.
+    pub late: SlotSet,
 }
 
 /// What a node knows about its cluster, as its journal records it.
@@ -80,8 +96,8 @@ pub enum Fate {
 pub struct DiskReport {
     /// See [`Briefing::journal`].
     pub journal: u64,
-    /// The instant of the last synced checkpoint, and the partitions whose whole snapshots it covers. Continued copies
-    /// don't count.
+    /// The instant of the last synced checkpoint, and the partitions that it covers. A continued copy counts only if the
+    /// earlier journal has its base, because a kept file may be in memory.
     pub on_disk: Option<(Instant, PartitionSet)>,
     /// When the last sync ended, or nothing was left to sync.
     pub synced_at: Instant,
@@ -93,4 +109,8 @@ pub struct DiskReport {
     pub is_rewriting: bool,
     /// Whether a later snapshot on some disk has replaced each copy that the process loaded.
     pub has_replaced_inherited: bool,
+    /// The promise that is on the disk; `None` while the journal is behind.
+    pub promise: Option<Promise>,
+    /// The shorter time of the last two syncs. A single slow sync says little about a disk.
+    pub syncs_take: Duration,
 }

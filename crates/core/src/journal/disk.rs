@@ -15,6 +15,8 @@ pub struct Listing {
     pub highest: u64,
     /// See [`Disk::set_behind`].
     pub is_behind: bool,
+    /// The content of the promise file; empty if there is none.
+    pub promise: Vec<u8>,
 }
 
 /// A node's folder. Its files have numbers, and only grow. Each function that can fail returns the system's error.
@@ -35,8 +37,8 @@ pub trait Disk {
     /// Closes a file.
     fn close(&mut self, number: u64);
 
-    /// Begins to sync the folder, and what has been appended to the open files so far. Only one sync is under way at a
-    /// time.
+    /// Begins to sync the folder, the promise file, and what has been appended to the open files so far. Only one sync is
+    /// under way at a time.
     fn begin_sync(&mut self);
 
     /// Takes the result of the sync; `None` while it is under way. With `waits`, it blocks until the sync has ended.
@@ -48,8 +50,14 @@ pub trait Disk {
     /// Gives a closed file a name under which only an operator deletes it.
     fn set_aside(&mut self, number: u64);
 
-    /// Records whether the node has kept running after its last checkpoint. This must take no room, because the disk
-    /// may be full.
+    /// Overwrites the promise file in place, or creates it.
+    fn write_promise(&mut self, bytes: &[u8]) -> io::Result<()>;
+
+    /// Deletes the promise file, and begins to sync the folder.
+    fn remove_promise(&mut self);
+
+    /// Records whether the node has kept running after its last checkpoint, for a start below level 5. A full disk may
+    /// refuse that.
     fn set_behind(&mut self, is_behind: bool);
 }
 

@@ -26,7 +26,7 @@ use jumpgate_types::base::{ClusterId, NodeId, PartitionId, Position, Version};
 use jumpgate_types::codec;
 use thiserror::Error;
 
-use super::briefing::RecordedState;
+use super::briefing::{RecordedRun, RecordedState};
 use super::report::Moment;
 use crate::placement::PartitionSet;
 use crate::replica::ScannedRecord;
@@ -72,6 +72,8 @@ pub(super) enum Entry {
     /// The first entry. `name` is the cluster's, `follows` is the earlier process whose kept file the writer has
     /// loaded, and `version` is what the writer's clock would have given a write when it loaded.
     Head { name: String, follows: Option<NodeId>, version: Version },
+    /// The run of the file's cluster. Only clusters of level 5 write it.
+    Run(RecordedRun),
 }
 
 /// Why a file isn't read to its end.

@@ -17,13 +17,16 @@ use std::time::Duration;
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{ClusterId, Instant, Level, PartitionId, Position, Version};
 
+use super::briefing::{DiskReport, RecordedRun};
 use super::disk::{Disk, Listing};
 use super::file::{self, Entry, Flaw, RawEntry};
 use super::plan::VERSION_LEAP_MICROS;
+use super::promise_file;
 use super::report::{Holdings, JournalReport, LoadedCopy};
 use super::survey::{Snapshot, Survey};
 use super::writer::{Inheritance, Journal, JournalOptions};
-use crate::keep::{FileName, Folder, KeptData, KeptError, Report, Storage};
+use crate::keep::{FileName, Folder, KeptData, KeptError, Offer, Report, Storage};
+use crate::placement::PartitionSet;
 use crate::replica::KeptCopy;
 use crate::store::{Aged, Effect};
 
@@ -55,6 +58,23 @@ pub struct Files {
     pub journal: u64,
     /// Whether the folder had files of an earlier journal.
     pub has_inherited: bool,
+    /// What the journal has recorded about the run of the loaded copies.
+    pub run: RecordedRun,
+    /// The loaded copies that the journal itself has, to their last effects.
+    pub journaled: PartitionSet,
+    /// The first report of the new journal.
+    pub disk: DiskReport,
+}
+
+/// The memory of a process that has left a cluster without a majority. It takes the place of a kept file.
+#[derive(Debug)]
+pub struct Survivor {
+    /// What the process knew about its cluster, and which copies it has.
+    pub offer: Offer,
+    /// The level of that cluster.
+    pub level: Level,
+    /// The copies.
+    pub copies: BTreeMap<PartitionId, KeptCopy>,
 }
 
 /// Gives the shards the best copy of each partition, and begins the next file. `unix_ms` is the time of day at `now`.
@@ -66,24 +86,64 @@ pub fn load(
     unix_ms: u64,
 ) -> Loaded {
     let mut staging = StagingStorage { storage, copies: BTreeMap::new() };
-    let (mut folder, kept_error) = Folder::load(&mut staging, &options.cluster_name, now, unix_ms);
-    let StagingStorage { storage, mut copies } = staging;
-    let mut flaws = Vec::new();
-    let mut listing = disk.list().unwrap_or_else(|error| {
-        flaws.push((0, Flaw::Io(error)));
-        Listing::default()
-    });
-    listing.numbers.sort_unstable();
+    let (folder, kept_error) = Folder::load(&mut staging, &options.cluster_name, now, unix_ms);
+    Loaded { kept_error, ..load_journal(staging, folder, disk, options, now, unix_ms) }
+}
+
+/// Like [`load`], with the copies of `survivor` in place of those in a kept file.
+pub fn load_survivor(
+    Survivor { offer, level, copies }: Survivor,
+    storage: &mut dyn Storage,
+    disk: &mut dyn Disk,
+    options: JournalOptions,
+    now: Instant,
+    unix_ms: u64,
+) -> Loaded {
+    let unread = Folder::list(storage, &options.cluster_name);
+    let report = Report { data: KeptData::Offer(Box::new(offer)), level, unix_ms, ..unread.report };
+    load_journal(
+        StagingStorage { storage, copies },
+        Folder { report, read: None, ..unread },
+        disk,
+        options,
+        now,
+        unix_ms,
+    )
+}
+
+/// Whether `source` is a journal file that has recorded a cluster with this `name`.
+pub fn has_recorded_cluster(source: impl Read, name: &str) -> bool {
+    let mut has_state = false;
+    let mut visit = |raw: RawEntry<'_>| {
+        let entry = raw.decode()?;
+        has_state = matches!(entry, Entry::State(_));
+        Ok(!has_state && !matches!(entry, Entry::Head { name: other, .. } if other != name))
+    };
+    file::read(source, &mut visit).is_ok() && has_state
+}
+
+/// Adds the journal to what `folder` reports and `staging` has.
+fn load_journal(
+    StagingStorage { storage, mut copies }: StagingStorage<'_>,
+    mut folder: Folder,
+    disk: &mut dyn Disk,
+    options: JournalOptions,
+    now: Instant,
+    unix_ms: u64,
+) -> Loaded {
+    let (listing, mut flaws) = sorted_listing(disk);
     let mut surveys: Vec<Survey> =
         listing.numbers.iter().map(|number| Survey::of(disk, *number, &options.cluster_name)).collect();
 
     let follows = folder.report.offer().map(|offer| offer.life);
     let mut holdings = last_known_state(&mut folder.report, &surveys);
-    let mut replaced = Vec::new();
+    let (mut replaced, mut journaled) = (Vec::new(), PartitionSet::default());
     if let Some(holdings) = &mut holdings {
         let chains = choose_copies(holdings, &mut folder.report, &surveys, &mut copies);
-        replay_all(disk, &mut surveys, &chains, &mut copies, now, unix_ms);
+        // After a boot the clock may be behind the files. Times to live must count at least up to their end.
+        replay_all(disk, &mut surveys, &chains, &mut copies, now, unix_ms.max(holdings.unix_ms));
         holdings.note_loaded(&copies);
+        journaled = journaled_copies(holdings, &surveys, &chains);
         holdings.leap_for_unrecorded_runs(&surveys);
         replaced = replaced_files(holdings, &surveys, &chains, &copies);
     }
@@ -95,10 +155,19 @@ pub fn load(
 
     let hides_data = |survey: &Survey| survey.flaw.as_ref().is_some_and(Flaw::hides_data);
     let is_damaged = !flaws.is_empty() || surveys.iter().any(hides_data);
+    let last = surveys.iter().rev().find(|survey| survey.state.is_some());
+    let promise = promise_file::decode(&listing.promise);
+    // From level 5 on, no program has written these files that doesn't keep a promise file.
+    let lacks_promise =
+        promise.is_none() && last.and_then(|last| last.state.as_ref()).is_some_and(|it| it.level >= Level::FIFTH);
+    let is_behind = listing.is_behind || lacks_promise;
+    // A promise vouches for journal files. Without any, the node is like one with a new disk.
+    let promise = (!is_behind && !is_damaged).then(|| promise.filter(|_| last.is_some()).unwrap_or_default());
+    let run = last.filter(|last| last.cluster() == holdings.as_ref().map(Holdings::cluster)).map(|last| last.run);
     // If the journal was behind or is damaged, the cluster may have run on long after its last checkpoint. So the
     // node's earlier processes are no witnesses of the cluster's end.
     let lives = surveys.iter().rev().flat_map(|survey| survey.lives.iter().rev().copied());
-    let lives = lives.filter(|_| !forbids(Rule::LateJournalsAreNoWitnesses, listing.is_behind || is_damaged));
+    let lives = lives.filter(|_| !forbids(Rule::LateJournalsAreNoWitnesses, is_behind || is_damaged));
     let report = JournalReport { lives: lives.take(LIVES_MAX).collect(), holdings };
     if folder.report.offer().is_none() && (report.holdings.is_some() || is_damaged) {
         // The report must show that this node had data, even without a usable kept file. Otherwise a leader that knows
@@ -116,10 +185,36 @@ pub fn load(
         disk.remove(number);
     }
     flaws.extend(surveys.into_iter().filter_map(|survey| Some((survey.number, survey.flaw?))));
-    let inheritance = Inheritance { files, highest: listing.highest, loaded, follows, is_behind: listing.is_behind };
+    let (highest, has_inherited) = (listing.highest, !listing.numbers.is_empty());
+    let inheritance = Inheritance { files, highest, loaded, follows, is_behind, promise, journaled: journaled.clone() };
     let journal = Journal::begin(options, inheritance, disk, now, unix_ms);
-    let files = Files { folder, report, journal: journal.report().journal, has_inherited: !listing.numbers.is_empty() };
-    Loaded { files, kept_error, flaws, journal }
+    let (disk, run) = (journal.report().clone(), run.unwrap_or_default());
+    let files = Files { folder, report, journal: disk.journal, has_inherited, run, journaled, disk };
+    Loaded { files, kept_error: None, flaws, journal }
+}
+
+/// The files on `disk`, the oldest first. If the folder can't be read, there are none, and a flaw says why.
+fn sorted_listing(disk: &dyn Disk) -> (Listing, Vec<(u64, Flaw)>) {
+    match disk.list() {
+        Ok(mut listing) => {
+            listing.numbers.sort_unstable();
+            (listing, Vec::new())
+        }
+        Err(error) => (Listing::default(), vec![(0, Flaw::Io(error))]),
+    }
+}
+
+/// The loaded copies that the journal has without a kept file.
+fn journaled_copies(holdings: &Holdings, surveys: &[Survey], chains: &BTreeMap<PartitionId, Chain>) -> PartitionSet {
+    let is_journaled = |partition: PartitionId, copy: &LoadedCopy| {
+        let is_whole_in = |survey: &Survey| {
+            let snapshot = survey.snapshots.get(&partition).filter(|_| survey.cluster() == Some(copy.cluster));
+            snapshot.is_some_and(|snapshot| snapshot.base.is_none() && snapshot.last == copy.last)
+        };
+        chains.get(&partition).map_or_else(|| surveys.iter().any(is_whole_in), |chain| chain[0].1.base.is_none())
+    };
+    let copies = (0..).map(PartitionId).zip(&holdings.copies);
+    copies.filter(|(partition, copy)| copy.is_some_and(|copy| is_journaled(*partition, &copy))).map(|it| it.0).collect()
 }
 
 /// The last state that the node has recorded, in its journal or its kept file, with only the kept file's copies so far.
@@ -149,6 +244,8 @@ fn last_known_state(kept: &mut Report, surveys: &[Survey]) -> Option<Holdings> {
         (Some(of_kept), Some(mut of_journal)) if of_journal.is_related_to(&of_kept) => {
             if of_kept.cluster() == of_journal.cluster() {
                 of_journal.knows_later_run = of_kept.knows_later_run;
+                // A process that has recorded nothing may have seen an operator give up data that these files have.
+                of_journal.state.has_suspect_files |= of_journal.state.offer.life != of_kept.state.offer.life;
                 if of_kept.state.offer.age() >= of_journal.state.offer.age() {
                     of_journal.state.offer = of_kept.state.offer;
                 }
@@ -279,7 +376,9 @@ fn replay_all(
         };
         let read = disk.open(survey.number).map_err(Flaw::Io).and_then(|source| file::read(source, &mut visit));
         survey.flaw = read.err().or(mismatch).or(survey.flaw.take());
-        for (partition, Replay { snapshot, copy, .. }) in replays.into_iter().filter(|(_, replay)| replay.has_ended) {
+        for (partition, Replay { snapshot, mut copy, .. }) in replays.into_iter().filter(|(_, replay)| replay.has_ended)
+        {
+            copy.table.note_loaded(copy.version_max, now, unix_ms);
             copies.insert(partition, KeptCopy { last: snapshot.last, ..copy });
         }
     }

@@ -30,6 +30,7 @@
 //! | `disk` | [`Disk`], [`Shards`]: what the journal needs from its process |
 //! | `briefing` | [`Briefing`], [`DiskReport`]: what the journal and the control core tell each other |
 //! | `writer` | [`Journal`]: writes snapshots and checkpoints, syncs, rewrites, and retries after a disk error |
+//! | `promise_file` | the file that shows that the journal wasn't behind, and has the cluster's promise |
 //! | `survey` | the first pass over a file, which finds its snapshots |
 //! | `load` | [`load`]: a node's best copy of each partition, from its journal and its kept file |
 //! | `report` | [`JournalReport`]: what a node tells the first leader about those copies |
@@ -45,18 +46,19 @@ mod event;
 mod file;
 mod load;
 mod plan;
+mod promise_file;
 mod report;
 mod survey;
 #[cfg(test)]
 pub(crate) mod tests;
 mod writer;
 
-pub use briefing::{Briefing, DiskReport, Fate, RecordedState};
+pub use briefing::{Briefing, DiskReport, Fate, RecordedRun, RecordedState};
 pub use disk::{Copies, Disk, Listing, Shards};
 pub use event::JournalEvent;
 pub(crate) use event::{describe_cost, describe_shortfall};
 pub use file::{FORMAT, Flaw};
-pub use load::{Files, Loaded, load};
-pub use plan::{Cost, LOST_MS_MAX, Outcome, choose};
+pub use load::{Files, Loaded, Survivor, has_recorded_cluster, load, load_survivor};
+pub use plan::{Cost, LOST_MS_MAX, Outcome, Witnesses, choose};
 pub use report::{Holdings, JournalReport, LoadedCopy, Moment};
 pub use writer::{Journal, JournalOptions};

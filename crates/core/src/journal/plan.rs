@@ -2,11 +2,13 @@
 //!
 //! 1. If the kept files have every acknowledged write, and no journal knows more, [their plan](Choice) counts.
 //! 2. Otherwise one lineage counts: a cluster that no other reported cluster was founded from, with its ancestors.
-//!    Among several, a lineage whose end is witnessed (4) beats the others, and then the one with the newest files.
+//!    Of related lineages the one with the higher run number counts. Among the rest, a lineage whose end is witnessed (4)
+//!    beats the others, and then the one with the newest files.
 //! 3. Each partition continues with its best copy in any file of that lineage. That copy has every write of the other
 //!    copies, so it is complete up to the last checkpoint of any of them.
 //! 4. The end of the last cluster is *witnessed* if a majority of its voters has journals that reach to their end. The
 //!    cluster can't have run on without one of these voters, so the newest checkpoint is from the end of the run.
+//!    A majority of nodes that hold promises shows the same.
 //! 5. An operator must agree unless the end is witnessed, no other lineage may be later, no partition is newly lost,
 //!    and each partition has a checkpoint from at most [`LOST_MS_MAX`] before the newest one.
 
@@ -16,9 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{ClusterId, Generation, Level, LogIndex, NodeId, PartitionId, Slot, SlotSet, Version};
 
-use super::briefing::RecordedState;
+use super::briefing::{RecordedRun, RecordedState};
 use super::report::{Holdings, JournalReport, LoadedCopy, Moment};
-use crate::control::Origin;
+use crate::control::{Electorate, Origin, Promise};
 use crate::keep::{Choice, Holders, Plan, Report};
 
 /// How far a partition's last checkpoint may lie before the newest checkpoint of any node, without an operator being
@@ -38,6 +40,17 @@ pub struct Outcome {
     pub origin: Option<Origin>,
     /// What is lost; `None` if the kept files alone count.
     pub cost: Option<Cost>,
+}
+
+/// What the founders' promises and run numbers add to their reports. The default is for founders without any.
+#[derive(Clone, Debug, Default)]
+pub struct Witnesses {
+    /// The electorate that is in force.
+    pub electorate: Electorate,
+    /// The founders that hold promises.
+    pub holders: SlotSet,
+    /// What each founder's journal has recorded about its last run.
+    pub runs: BTreeMap<Slot, RecordedRun>,
 }
 
 /// What a founding from journals loses.
@@ -69,6 +82,7 @@ impl Outcome {
 pub fn choose(
     reports: &BTreeMap<NodeId, Report>,
     journals: &BTreeMap<NodeId, JournalReport>,
+    witnesses: &Witnesses,
     given_up: SlotSet,
 ) -> Option<Outcome> {
     let kept = Choice::of(reports, given_up);
@@ -86,6 +100,7 @@ pub fn choose(
         holdings: reports.clone().filter_map(holdings).collect(),
         lives: journals.values().flat_map(|journal| journal.lives.iter().copied()).collect(),
         stopped: reports.clone().filter_map(|(_, report)| Some(report.offer()?.life)).collect(),
+        witnesses: witnesses.clone(),
     };
     let stopped = reports.filter_map(|(_, report)| report.offer());
     let stopped = stopped.filter(|offer| kept.as_ref().is_some_and(|kept| kept.cluster == offer.cluster));
@@ -106,6 +121,7 @@ struct FounderFiles {
     lives: BTreeSet<NodeId>,
     /// The ended processes that have written a kept file.
     stopped: BTreeSet<NodeId>,
+    witnesses: Witnesses,
 }
 
 /// The files of a cluster, and of those that it was founded from.
@@ -149,8 +165,9 @@ impl FounderFiles {
         let is_last =
             |cluster: &ClusterId| self.holdings.values().all(|node| !node.state.origin.ancestors.contains(cluster));
         let clusters: BTreeSet<ClusterId> = self.holdings.values().map(Holdings::cluster).filter(is_last).collect();
-        let mut outcomes: Vec<Outcome> =
-            clusters.into_iter().filter_map(|cluster| self.lineage(cluster).outcome(self)).collect();
+        let lineages: Vec<Lineage<'_>> = clusters.into_iter().map(|cluster| self.lineage(cluster)).collect();
+        let counts = |lineage: &&Lineage<'_>| !lineages.iter().any(|other| other.outranks(lineage, self));
+        let mut outcomes: Vec<Outcome> = lineages.iter().filter(counts).filter_map(|it| it.outcome(self)).collect();
         outcomes.sort_by_key(|Outcome { choice, .. }| (choice.plan.is_certain, choice.unix_ms));
         let mut best = outcomes.pop()?;
         let rivals = |Outcome { choice, .. }: &Outcome| choice.plan.is_certain || choice.unix_ms > best.choice.unix_ms;
@@ -164,6 +181,25 @@ impl Lineage<'_> {
     /// How many clusters of the lineage came before `cluster`; `None` if it isn't in the lineage.
     fn depth(&self, cluster: ClusterId) -> Option<usize> {
         self.clusters.iter().position(|known| *known == cluster)
+    }
+
+    /// What the journals of the last cluster have recorded about its run, each with its last checkpoint.
+    fn runs<'a>(&'a self, files: &'a FounderFiles) -> impl Iterator<Item = (RecordedRun, Option<Moment>)> {
+        let own = self.holdings.iter().filter(|(_, node)| self.clusters.last() == Some(&node.cluster()));
+        own.filter_map(|(slot, node)| Some((*files.witnesses.runs.get(slot)?, node.newest)))
+    }
+
+    /// Whether the files of `node` have a cluster in common with this lineage.
+    fn is_related_to(&self, node: &Holdings) -> bool {
+        node.state.origin.ancestors.iter().chain([&node.cluster()]).any(|cluster| self.clusters.contains(cluster))
+    }
+
+    /// Whether this lineage has taken over from `other`, which ended before most disks had a trace of it. A forced run
+    /// outranks nothing, because the nodes that it has left out may have run for longer.
+    fn outranks(&self, other: &Self, files: &FounderFiles) -> bool {
+        let number = |lineage: &Self| lineage.runs(files).map(|(run, _)| run.number).max().unwrap_or_default();
+        (1..Promise::FORCED_LEAP / 2).contains(&number(self).saturating_sub(number(other)))
+            && forbids(Rule::HigherRunsWin, other.holdings.values().any(|node| self.is_related_to(node)))
     }
 
     fn copies(&self, partition: PartitionId) -> impl Iterator<Item = (Slot, LoadedCopy)> {
@@ -185,10 +221,23 @@ impl Lineage<'_> {
         self.holdings.values().map(known).max().unwrap_or_default()
     }
 
-    /// Whether a majority of the last voters has journals that reach to their end, so that [`Self::clock_ms`] is when
-    /// the last cluster ended.
+    /// Whether a majority has journals that reach to their end, so that [`Self::clock_ms`] is when the last cluster ended.
     fn is_end_witnessed(&self, files: &FounderFiles) -> bool {
-        self.last_state().is_some_and(|last| last.offer.members.is_quorum(|voter| files.lives.contains(&voter)))
+        let late = self.late(files);
+        let has_witnessed = |voter: NodeId| files.lives.contains(&voter) && !late.contains(voter.slot);
+        let related = files.holdings.iter().filter(|(_, node)| self.is_related_to(node)).map(|(slot, _)| *slot);
+        let holders = files.witnesses.holders.intersection(related.collect()).difference(late);
+        files.witnesses.electorate.is_majority(holders)
+            || self.last_state().is_some_and(|last| last.offer.members.is_quorum(has_witnessed))
+    }
+
+    /// The nodes whose journals another journal names as behind, and which have no later checkpoint than that one.
+    fn late(&self, files: &FounderFiles) -> SlotSet {
+        let named = self.runs(files).flat_map(|(run, newest)| run.late.iter().map(move |slot| (slot, newest)));
+        let is_late = |(slot, newest): &(Slot, Option<Moment>)| {
+            forbids(Rule::JournalsNameLateOnes, files.holdings.get(slot).is_none_or(|node| node.newest <= *newest))
+        };
+        named.filter(is_late).map(|(slot, _)| slot).collect()
     }
 
     /// The nodes of the last cluster that have reported no files of this lineage.

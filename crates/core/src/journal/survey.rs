@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jumpgate_types::base::rule::{Rule, requires};
 use jumpgate_types::base::{ClusterId, Epoch, NodeId, PartitionId, Position, Version};
 
-use super::briefing::RecordedState;
+use super::briefing::{RecordedRun, RecordedState};
 use super::disk::Disk;
 use super::file::{self, Entry, Flaw, RawEntry};
 use super::report::Moment;
@@ -19,6 +19,8 @@ pub(super) struct Survey {
     pub(super) lives: Vec<NodeId>,
     /// The last state in the file.
     pub(super) state: Option<RecordedState>,
+    /// The last run in the file.
+    pub(super) run: RecordedRun,
     /// The last snapshot of each partition that is whole, or continues a loaded copy.
     pub(super) snapshots: BTreeMap<PartitionId, Snapshot>,
     /// The last checkpoint in the file.
@@ -79,6 +81,7 @@ impl Survey {
         match raw.decode()? {
             Entry::Head { name: other, .. } if other != name => return Err(Flaw::OtherCluster(other)),
             Entry::Head { follows, version, .. } => (self.follows, self.version_max) = (follows, version),
+            Entry::Run(run) => self.run = run,
             Entry::Life(life) => self.lives.push(life),
             Entry::State(state) if state.offer.is_sound() && state.origin.is_sound() => self.state = Some(*state),
             Entry::Checkpoint { moment, partitions, version_max } => {

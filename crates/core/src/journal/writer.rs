@@ -18,13 +18,15 @@ use jumpgate_types::api::Key;
 use jumpgate_types::base::rule::{Rule, is_enforced, requires};
 use jumpgate_types::base::{ClusterId, Instant, NodeId, Options, PartitionId, Position, Seq, ShardId, Version};
 
-use super::briefing::{Briefing, DiskReport, Fate, RecordedState};
+use super::briefing::{Briefing, DiskReport, Fate, RecordedRun, RecordedState};
 use super::disk::{Copies, Disk, Shards};
 use super::file::{BlockWriter, Entry};
+use super::promise_file::PromiseFile;
 use super::report::Moment;
+use crate::control::Promise;
 use crate::placement::PartitionSet;
 use crate::replica::{Change, JournalSnapshotPart};
-use crate::store::Effect;
+use crate::store::{Effect, Table};
 
 /// How often a checkpoint is written and synced.
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(1);
@@ -91,6 +93,10 @@ pub(super) struct Inheritance {
     /// See [`Entry::Head`].
     pub(super) follows: Option<NodeId>,
     pub(super) is_behind: bool,
+    /// The promise to go on with; `None` if the journal was behind or is damaged.
+    pub(super) promise: Option<Promise>,
+    /// The loaded copies that the earlier files have, to their last effects.
+    pub(super) journaled: PartitionSet,
 }
 
 /// One node's journal, from one loading of its files until it leaves its cluster.
@@ -104,9 +110,15 @@ pub struct Journal {
     next_number: u64,
     /// The cluster's state in the last briefing that had one.
     state: Option<Arc<RecordedState>>,
+    /// The run in that briefing.
+    run: RecordedRun,
+    promise: PromiseFile,
     /// When the last snapshot of each partition stopped getting changes. For loaded copies, `began_at` stands in.
     ended_at: BTreeMap<PartitionId, Instant>,
     began_at: Instant,
+    began_unix_ms: u64,
+    /// How long the last sync took.
+    sync_took: Duration,
     scan: Option<Scan>,
     /// The partitions that wait for a snapshot; the last one is scanned first.
     scan_queue: Vec<PartitionId>,
@@ -142,6 +154,7 @@ struct File {
     is_open: bool,
     life: NodeId,
     state: Option<Arc<RecordedState>>,
+    run: RecordedRun,
     /// The snapshots in this file that still get changes.
     live: BTreeMap<PartitionId, SnapshotState>,
     /// The partitions whose snapshots in this file are under a synced checkpoint, and have no successor yet.
@@ -207,6 +220,7 @@ struct WrittenCheckpoint {
 /// A sync that is under way.
 #[derive(Debug)]
 struct Sync {
+    began_at: Instant,
     sizes: Vec<(u64, u64)>,
     checkpoint: Option<WrittenCheckpoint>,
     scan_bytes: usize,
@@ -233,8 +247,12 @@ impl Journal {
             inherited,
             files: Vec::new(),
             state: None,
+            run: RecordedRun::default(),
+            promise: PromiseFile::default(),
             ended_at: BTreeMap::new(),
             began_at: now,
+            began_unix_ms: unix_ms,
+            sync_took: Duration::ZERO,
             scan: None,
             scan_queue: Vec::new(),
             looks_at: now,
@@ -252,7 +270,9 @@ impl Journal {
             unix_ms,
             changes: Vec::new(),
         };
-        if let Err(error) = journal.open_file(disk).and_then(|()| journal.write_and_wait(disk)) {
+        let promised = journal.inherited.promise.map_or(Ok(()), |promise| journal.promise.begin(promise, disk));
+        if let Err(error) = promised.and_then(|()| journal.open_file(disk)).and_then(|()| journal.write_and_wait(disk))
+        {
             journal.fail(error.to_string(), disk);
         }
         journal
@@ -287,7 +307,11 @@ impl Journal {
         (self.now, self.unix_ms, self.ahead_bytes) = (now, unix_ms, self.ahead_bytes.saturating_sub(due_bytes));
         let blank = Briefing { me: self.options.me, ..Briefing::default() };
         let briefing = if briefing.journal == self.id() { briefing } else { &blank };
+        let is_first_state = self.state.is_none() && briefing.state.is_some();
         self.apply_briefing(briefing, disk);
+        if is_first_state && briefing.began_empty {
+            self.record_empty_beginning();
+        }
         let is_scanning = self.try_step(briefing, shards, disk).unwrap_or_else(|error| {
             self.fail(error.to_string(), disk);
             false
@@ -329,6 +353,7 @@ impl Journal {
         self.options.me = briefing.me;
         if briefing.state.is_some() {
             self.state.clone_from(&briefing.state);
+            self.run = briefing.run;
         }
         if briefing.inherited != Fate::Stay {
             for (number, has_unloaded_data) in self.inherited.files.drain(..) {
@@ -355,6 +380,7 @@ impl Journal {
             self.open_file(disk)?;
         }
         self.record_identity_and_state(false);
+        self.wants_sync |= self.promise.update(briefing.promise, disk)?;
         let mut is_scanning = false;
         if let Some(cluster) = self.state.as_ref().map(|state| state.offer.cluster) {
             self.maybe_begin_checkpoint(briefing);
@@ -395,20 +421,24 @@ impl Journal {
             version: self.options.version,
         };
         [head, Entry::Life(life)].iter().for_each(|entry| _ = blocks.add(self.unix_ms, NO_PARTITION, entry));
-        let (live, needed) = Default::default();
-        self.files.push(File { number, blocks, is_open: true, life, state: None, live, needed, change_bytes: 0 });
+        let (live, needed, run) = Default::default();
+        self.files.push(File { number, blocks, is_open: true, life, state: None, run, live, needed, change_bytes: 0 });
         (self.rewritten, self.wants_rewrite, self.wants_sync) = (None, false, true);
         (self.scan_queue, self.looks_at, self.report.is_rewriting) = (Vec::new(), self.now, false);
         Ok(())
     }
 
-    /// Records what must not wait: a new identity, a file's first state, and a state that changes `has_suspect_files`.
-    /// With `is_due`, it records any new state.
+    /// Records what must not wait: a new identity or run, a file's first state, and a state that changes
+    /// `has_suspect_files`. With `is_due`, it records any new state.
     fn record_identity_and_state(&mut self, is_due: bool) {
         let (me, unix_ms) = (self.options.me, self.unix_ms);
         let Some(file) = self.files.last_mut().filter(|file| file.is_open) else { return };
         if std::mem::replace(&mut file.life, me) != me {
             file.blocks.add(unix_ms, NO_PARTITION, &Entry::Life(me));
+            self.wants_sync = true;
+        }
+        if std::mem::replace(&mut file.run, self.run) != self.run {
+            file.blocks.add(unix_ms, NO_PARTITION, &Entry::Run(self.run));
             self.wants_sync = true;
         }
         let is_new = |state: &&Arc<RecordedState>| {
@@ -419,6 +449,26 @@ impl Journal {
             file.blocks.add(unix_ms, NO_PARTITION, &Entry::State(Box::new(RecordedState::clone(state))));
             (file.state, self.wants_sync) = (Some(Arc::clone(state)), true);
         }
+    }
+
+    /// Records the first state of a new cluster together with an empty snapshot of every partition. Otherwise a start
+    /// after a kill in the first moments would take all partitions for lost.
+    fn record_empty_beginning(&mut self) {
+        self.record_identity_and_state(false);
+        let (Some(file), Some(state)) = (self.files.last_mut().filter(|file| file.is_open), &self.state) else {
+            return;
+        };
+        let partitions = PartitionSet::first(state.offer.holders.len() as u16);
+        let (digest, version_max) = (Table::default().digest(), Version::ZERO);
+        for partition in partitions.iter() {
+            let begin = Entry::Begin { last: Position::ZERO, overlaps: false, recent: Vec::new() };
+            [begin, Entry::Whole { digest, version_max }]
+                .iter()
+                .for_each(|it| _ = file.blocks.add(self.unix_ms, partition, it));
+            self.ended_at.insert(partition, self.now);
+        }
+        let moment = Moment { clock_ms: 0, unix_ms: self.began_unix_ms };
+        file.blocks.add(self.unix_ms, NO_PARTITION, &Entry::Checkpoint { moment, partitions, version_max });
     }
 
     fn is_rewrite_due(&self) -> bool {
@@ -437,13 +487,15 @@ impl Journal {
         if self.sync.is_some() {
             return Ok(());
         }
-        if self.open_files().all(|file| file.blocks.synced == file.blocks.written()) {
+        let has_promised = self.promise.is_synced();
+        if has_promised && self.open_files().all(|file| file.blocks.synced == file.blocks.written()) {
             (self.report.synced_at, self.wants_sync) = (self.now, false);
         }
         if std::mem::take(&mut self.wants_sync) || self.unsynced_scan_bytes >= UNSYNCED_BYTES_MAX / 2 {
             let sizes = self.open_files().map(|file| (file.number, file.blocks.written())).collect();
-            self.sync =
-                Some(Sync { sizes, checkpoint: self.unsynced_checkpoint.take(), scan_bytes: self.unsynced_scan_bytes });
+            let (checkpoint, scan_bytes) = (self.unsynced_checkpoint.take(), self.unsynced_scan_bytes);
+            self.sync = Some(Sync { began_at: self.now, sizes, checkpoint, scan_bytes });
+            self.promise.begin_sync();
             disk.begin_sync();
         }
         Ok(())
@@ -459,9 +511,11 @@ impl Journal {
 
     fn poll_sync(&mut self, disk: &mut dyn Disk, waits: bool) -> io::Result<()> {
         let Some(result) = self.sync.as_ref().and_then(|_| disk.poll_sync(waits)) else { return Ok(()) };
-        let Some(Sync { sizes, checkpoint, scan_bytes }) = self.sync.take() else { return Ok(()) };
+        let Some(Sync { began_at, sizes, checkpoint, scan_bytes }) = self.sync.take() else { return Ok(()) };
         result?;
-        self.report.synced_at = self.now;
+        let took = self.now.since(began_at);
+        self.report.syncs_take = took.min(std::mem::replace(&mut self.sync_took, took));
+        (self.report.synced_at, self.report.promise) = (self.now, self.promise.synced());
         self.unsynced_scan_bytes = self.unsynced_scan_bytes.saturating_sub(scan_bytes);
         for (number, bytes) in sizes {
             self.files.iter_mut().filter(|file| file.number == number).for_each(|file| file.blocks.synced = bytes);
@@ -478,6 +532,8 @@ impl Journal {
             if requires(Rule::ContinuedCopiesStay, snapshot == SnapshotState::Whole) {
                 whole.insert(partition);
                 self.give_up(partition, number);
+            } else if self.inherited.journaled.contains(partition) {
+                whole.insert(partition);
             }
         }
         self.report.on_disk = Some((checkpoint.at, whole));
@@ -486,6 +542,9 @@ impl Journal {
                 disk.set_behind(false);
             }
             (self.retry, self.report.trouble) = (None, None);
+        }
+        if !self.inherited.is_behind {
+            self.promise.note_caught_up();
         }
     }
 
@@ -554,6 +613,8 @@ impl Journal {
         self.sync.iter_mut().for_each(|sync| sync.checkpoint = None);
         // Files without a needed snapshot may be what has filled the disk.
         self.files.extract_if(.., |file| file.needed.is_empty()).for_each(|file| disk.remove(file.number));
+        self.promise.withdraw(disk);
+        self.report.promise = None;
         disk.set_behind(true);
         self.inherited.is_behind = true;
         let pause = self.retry.map_or(RETRY_AFTER_MIN, |(_, pause)| (2 * pause).min(RETRY_AFTER_MAX));
@@ -717,6 +778,10 @@ impl Journal {
         }
         self.checkpoint_at = self.now + CHECKPOINT_EVERY;
         let Some((at, clock_ms)) = briefing.current_at.filter(|(at, _)| self.now.since(*at) < CHECKPOINT_EVERY) else {
+            if self.report.on_disk.is_none() {
+                // The leader's first answer is on its way, and the first checkpoint shouldn't wait a second for it.
+                self.checkpoint_at = self.now + LOOK_EVERY;
+            }
             self.record_identity_and_state(true);
             return self.wants_sync = true;
         };

@@ -103,6 +103,8 @@ pub struct Folder {
     pub has_used: bool,
     /// The time since that file was written.
     pub age: Duration,
+    /// Files of other nodes, for operators. They are named only if this node has no data of its own.
+    pub foreign: Vec<String>,
 }
 
 impl Folder {
@@ -115,6 +117,17 @@ impl Folder {
             let is_alone = present.iter().all(|file| file.is_aside());
             storage.rename_unfinished(if is_alone { FileName::Kept } else { FileName::Kept.aside(&present) });
         }
+        let mut folder = Self::list(storage, name);
+        let error = folder.read.and_then(|file| folder.read_copies(storage, file, name, now, unix_ms).err());
+        if error.is_some() {
+            storage.drop_given();
+            (folder.report.data, folder.report.level) = (KeptData::Unusable, Level::SECOND);
+        }
+        (folder, error)
+    }
+
+    /// Finds the file that a start reads, and the clusters that the used files show to be superseded. Loads no copy.
+    pub(crate) fn list(storage: &dyn Storage, name: &str) -> Self {
         let mut names = storage.names();
         names.sort_unstable();
         let read = names.first().copied().filter(|file| !file.is_aside());
@@ -127,12 +140,15 @@ impl Folder {
             let reader = storage.open(*file).and_then(|source| Reader::begin(source, name));
             folder.report.superseded.extend(reader.map(|reader| reader.offer().cluster));
         }
-        let error = read.and_then(|file| folder.read_copies(storage, file, name, now, unix_ms).err());
-        if error.is_some() {
-            storage.drop_given();
-            (folder.report.data, folder.report.level) = (KeptData::Unusable, Level::SECOND);
+        folder
+    }
+
+    /// Notes that the folder has these files of other nodes, and none with data of this node. The nodes were probably renamed
+    /// or their folders swapped, so the node reports data that it can't use. Then no empty cluster is founded silently.
+    pub fn note_foreign(&mut self, files: Vec<String>) {
+        if !files.is_empty() {
+            (self.report.data, self.report.level, self.foreign) = (KeptData::Unusable, Level::SECOND, files);
         }
-        (folder, error)
     }
 
     fn read_copies(
@@ -145,7 +161,8 @@ impl Folder {
     ) -> Result<(), KeptError> {
         let mut reader = Reader::begin(storage.open(file)?, name)?;
         self.age = Duration::from_millis(unix_ms.saturating_sub(reader.unix_ms()));
-        while let Some((partition, copy)) = reader.next_copy(now, self.age)? {
+        while let Some((partition, mut copy)) = reader.next_copy(now, self.age)? {
+            copy.table.note_loaded(copy.version_max, now, unix_ms.max(reader.unix_ms()));
             storage.give(partition, copy);
         }
         self.report.data = KeptData::Offer(Box::new(reader.offer().clone()));

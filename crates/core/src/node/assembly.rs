@@ -22,7 +22,7 @@ use super::{
     ControlCore, ControlEvent, ControlOutput, HostAction, Load, Path, ShardCore, ShardOutput, Submitted, Turn, TurnId,
     View,
 };
-use crate::journal::{Copies, Disk, Files, Journal, Shards};
+use crate::journal::{Copies, Disk, Files, Journal, Shards, Survivor};
 use crate::keep::{Folder, KeptData, KeptError, Offer, Reader, Writer};
 use crate::replica::KeptCopy;
 #[cfg(any(test, feature = "sim"))]
@@ -371,6 +371,21 @@ impl Node {
         // Give every shard the last view, which says that the process has ended.
         self.shard_ids().for_each(|shard| _ = self.shard(now, shard));
         Some(self.write_kept_file(now, unix_ms, offer))
+    }
+
+    /// Like [`Node::handle_end`], for [`HostAction::OfferMemory`]. Returns the copies themselves.
+    pub fn end_as_survivor(&mut self, now: Instant) -> Option<Survivor> {
+        let offer = self.control.handle_end(now);
+        self.drain(now);
+        let (mut offer, mut copies) = (offer?, std::collections::BTreeMap::new());
+        for shard in self.shard_ids() {
+            let shard = self.shard(now, shard);
+            for (partition, last) in shard.kept().collect::<Vec<_>>() {
+                offer.copies[partition.index()] = Some(last);
+                copies.extend(shard.take_kept(partition).map(|copy| (partition, copy)));
+            }
+        }
+        Some(Survivor { offer, level: self.control.view().level, copies })
     }
 
     /// The bytes of a kept file with `offer` and the shards' copies.

@@ -12,7 +12,7 @@ use super::Report;
 use super::RoomReport;
 use super::feed::{FeedBody, FeedMessage, Interest, Since, SincePart, TopicReport};
 use crate::control::{GossipEntry, LeaseGrant, LeaseRequest};
-use crate::founding::Announcement;
+use crate::founding::{Announcement, Standing};
 use crate::journal::JournalReport;
 pub use crate::placement::PartitionSet;
 use crate::store::Digest;
@@ -42,6 +42,8 @@ pub enum PulseMessage {
     Folder(FolderNote),
     /// How much memory the sender's process has left.
     Room(RoomReport),
+    /// The sender's promise. It comes with [`Self::Speaks`].
+    Standing(Standing),
 }
 
 /// A node's report to all others about its kept files.
@@ -79,6 +81,7 @@ impl PulseMessage {
             Self::Speaks(_) => Level::SECOND,
             Self::Folder(_) => Level::THIRD,
             Self::Room(_) => Level::FOURTH,
+            Self::Standing(_) => Level::FIFTH,
         }
     }
 }

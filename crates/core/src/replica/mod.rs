@@ -920,6 +920,11 @@ impl Replica {
         Some(copy)
     }
 
+    /// See [`Table::correct_deadlines`].
+    pub(crate) fn correct_deadlines(&mut self, unix_ms_at_zero: u64, count: usize) {
+        self.table.correct_deadlines(unix_ms_at_zero, count);
+    }
+
     /// Begins with a kept copy. Epochs of the former cluster mean nothing in the new one.
     pub fn restore(&mut self, copy: KeptCopy) {
         let KeptCopy { table, last, version_max } = copy;

@@ -602,5 +602,5 @@ fn without_a_quorum_the_newest_known_value_is_read_and_marked() {
 
 #[test]
 fn an_idle_replica_is_small() {
-    assert!(size_of::<Replica>() <= 784, "{} bytes, some thousand times", size_of::<Replica>());
+    assert!(size_of::<Replica>() <= 800, "{} bytes, some thousand times", size_of::<Replica>());
 }

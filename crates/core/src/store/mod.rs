@@ -40,6 +40,7 @@ mod expiry;
 mod garbage;
 mod gateway_writes;
 mod index;
+mod loaded;
 mod recent;
 mod record;
 mod records;

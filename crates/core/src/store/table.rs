@@ -74,6 +74,8 @@ pub struct Table {
     share: Share,
     /// Dropped data that waits for [`Table::take_garbage`]. With `None`, dropped data is freed at once.
     garbage: Option<Garbage>,
+    /// Set while the table is one that was read from a file.
+    pub(super) loaded: Option<Box<super::loaded::Loaded>>,
 }
 
 impl Table {
@@ -470,6 +472,8 @@ impl Table {
 
     /// From now on deletes leave tombstones, because a scan brings records that may be older.
     pub fn begin_scan(&mut self) {
+        // The records that arrive have their deadlines by another node's clock.
+        self.loaded = None;
         if is_enforced(Rule::ScansRememberDeletes) {
             self.tombstones.get_or_insert_default();
         }

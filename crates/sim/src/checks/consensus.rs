@@ -13,7 +13,7 @@
 //! | leader append-only | a leader never removes or changes an entry of its log |
 //! | one change of members at a time | a leader appends a change only after all earlier changes and an entry of its own term are committed |
 //! | no node goes back | the state that an incarnation reports of itself never gets older |
-//! | one cluster | no cluster is founded while a member of another cluster is alive |
+//! | one cluster | no cluster is founded while a member of another cluster is alive; with a promise, while a quorum of its members is |
 
 use std::collections::BTreeMap;
 
@@ -86,7 +86,11 @@ impl Consensus {
     pub(crate) fn handle_founding(&self, processes: &[Process], cluster: ClusterId) -> Result<(), String> {
         let other = all_living(processes).find(|node| {
             let theirs = node.view().cluster;
-            theirs != ClusterId::NONE && theirs != cluster && node.view().settings.is_some()
+            let is_member = |voter| living(processes, voter).is_some_and(|voter| voter.view().cluster == theirs);
+            let has_promise = node.control().state().is_some_and(|state| state.promise().electorate.is_in_force());
+            let may_decide =
+                !has_promise || node.control().raft().is_some_and(|raft| is_quorum(raft.membership(), is_member));
+            theirs != ClusterId::NONE && theirs != cluster && node.view().settings.is_some() && may_decide
         });
         match other {
             Some(node) => Err(format!(

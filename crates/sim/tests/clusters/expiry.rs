@@ -78,6 +78,7 @@ fn options() -> Options {
         replicas_auto: true,
         keeps: false,
         journal_queue_bytes: None,
+        restarts_need_all: false,
         sync_interval: Duration::from_secs(3600),
         replace_after: Duration::from_secs(10),
         demote_after: Duration::from_secs(30),

@@ -13,7 +13,7 @@ const UNIX_MS_MAX: u64 = 253_402_300_799_999;
 
 /// The lines below the tables; none without a journal.
 pub(super) fn lines(FullStatus { status, journal, .. }: &FullStatus) -> Vec<String> {
-    let JournalStatus { nodes, behind_ms, loss_at_start, .. } = journal;
+    let JournalStatus { nodes, behind_ms, loss_at_start, majority_suffices, .. } = journal;
     let mut lines = Vec::new();
     if !nodes.is_empty() && !status.cluster_id.is_empty() {
         let reach = behind_ms.first().map_or("some partitions are on no disk".to_owned(), |behind_ms| {
@@ -23,6 +23,10 @@ pub(super) fn lines(FullStatus { status, journal, .. }: &FullStatus) -> Vec<Stri
             format!("{} {}{}", it.node, BinaryBytes(it.bytes), if it.is_rewriting { " (rewriting)" } else { "" })
         };
         lines.push(format!("journal: {reach}; {}", nodes.iter().map(size).collect::<Vec<_>>().join(", ")));
+        let needed = if *majority_suffices { "a majority of them" } else { "all of them" };
+        lines.extend(
+            (status.nodes.len() > 2).then(|| format!("if most nodes die, the cluster needs {needed} to go on")),
+        );
     }
     lines.extend(loss_at_start.map(|loss| match loss.complete_until_ms {
         Some(unix_ms) => format!(

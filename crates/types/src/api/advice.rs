@@ -52,7 +52,7 @@ pub fn lines(answer: &FullStatus) -> Vec<String> {
     let FullStatus { status, kept, journal, .. } = answer;
     let mut lines = Vec::from_iter(kept.waiting.iter().map(|why| format!("waiting: {why}")));
     lines.extend(damage(answer));
-    lines.extend(no_quorum::advice(status, &journal.nodes).iter().flat_map(|text| text.lines().map(str::to_owned)));
+    lines.extend(no_quorum::advice(status, journal).iter().flat_map(|text| text.lines().map(str::to_owned)));
     for NodeJournal { node, trouble, lost_partitions, .. } in &journal.nodes {
         lines.extend(trouble.iter().map(|why| format!("warning: the journal of {node} falls behind: {why}")));
         if *lost_partitions > 0 {
@@ -62,7 +62,8 @@ pub fn lines(answer: &FullStatus) -> Vec<String> {
         }
     }
     if status.quorum && status.partitions.lost > 0 {
-        lines.push("to give lost partitions up and use their keys again: jumpgate accept-loss".to_owned());
+        let command = if journal.nodes.is_empty() { "accept-loss" } else { "recover" };
+        lines.push(format!("to give lost partitions up and use their keys again: jumpgate {command}"));
         lines.push("after that, a backup restores them: jumpgate import FILE --merge".to_owned());
     }
     lines.extend(short_copies::explain(status));

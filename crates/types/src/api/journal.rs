@@ -16,6 +16,8 @@ pub struct JournalStatus {
     pub loss_at_start: Option<LossAtStart>,
     /// Whether the cluster was founded with files that had every acknowledged write.
     pub has_lost_nothing: bool,
+    /// Whether a majority of the nodes may go on without the others. If not, a restart of most nodes needs all of them.
+    pub majority_suffices: bool,
 }
 
 /// The journal of one node.
@@ -48,8 +50,13 @@ pub struct LossAtStart {
 }
 
 impl JournalStatus {
-    pub(super) const EMPTY: Self =
-        Self { nodes: Vec::new(), behind_ms: Vec::new(), loss_at_start: None, has_lost_nothing: false };
+    pub(super) const EMPTY: Self = Self {
+        nodes: Vec::new(),
+        behind_ms: Vec::new(),
+        loss_at_start: None,
+        has_lost_nothing: false,
+        majority_suffices: false,
+    };
 
     /// Whether there is nothing to tell.
     #[must_use]

@@ -56,6 +56,9 @@ impl Level {
                 "a backup fits into nodes of the size that it came from, and an import reports evictions",
                 "a tracked read waits for earlier invalidations, and cluster clients can load functions at every node",
                 "a popped job isn't repeated because its reply or its confirmation has to wait, and jobs cost less",
+                "with journals, a majority of the nodes goes on by itself after any fault. In return silent nodes keep their \
+                 votes: five nodes no longer outlast three deaths, one after the other, without `jumpgate node remove`. \
+                 `[cluster] restart_quorum = \"all\"` keeps the earlier rule",
             ],
             _ => &[],
         }

@@ -105,7 +105,9 @@ pub struct Options {
     /// The most bytes of committed changes that may wait for the journal; `None` without a journal. A node with a
     /// journal also has `keeps` set.
     pub journal_queue_bytes: Option<usize>,
-    /// A voter that is silent for this long loses its vote.
+    /// Whether this node objects to a promise, so that a founding needs all nodes even with journals.
+    pub restarts_need_all: bool,
+    /// A voter that is silent for this long loses its vote, unless a promise is in force.
     pub demote_after: Duration,
     /// How often all copies are compared, and all records hashed again. Hashing takes longer if there are many records.
     pub sync_interval: Duration,

@@ -474,6 +474,28 @@ rules! {
     OutagesCountForExpiry,
     /// The survivors of a lost majority wait for an operator, although the others are back with their journals.
     SurvivorsJoinJournals,
+    /// The voters shrink although a promise is in force, so a minority leads on while the majority founds a cluster.
+    SilentNodesKeepVotes,
+    /// The founders become the only voters, so the promise ends, and the next fault needs an operator.
+    AbsentFoundersGetPlaceholders,
+    /// A cluster serves although most disks know nothing of it, and a later founding revives the run before.
+    FoundersPromiseFirst,
+    /// A journal on a full disk passes for one that reaches to the end.
+    FailedJournalsDeleteTheirPromise,
+    /// A journal on a read-only disk passes for one that reaches to the end, although another journal knows better.
+    JournalsNameLateOnes,
+    /// A survivor begins a generation alone while the others found a cluster.
+    PromisesRuleOutGenerations,
+    /// A founding waits for an operator although the absent node is back with its copies.
+    AbsentNodesJoinFoundings,
+    /// Nodes are added before most disks know that, and a majority of the earlier nodes founds a second cluster.
+    VoterChangesAwaitPromises,
+    /// The files of a run that ended at once make the cluster wait for an operator.
+    HigherRunsWin,
+    /// The nodes that an operator has left out outrank the forced run, and nobody is asked.
+    ForcedRunsLeap,
+    /// Restarted nodes found a cluster while a survivor still reads its journal, and the survivor's newest writes are lost.
+    FoundersAwaitSurvivors,
 }
 
 #[cfg(feature = "sim")]

@@ -113,7 +113,8 @@ pub fn decode<T: Decode<()>>(bytes: &[u8]) -> Result<T, CodecError> {
 }
 
 /// Decodes a value of fixed size from the start of `bytes`, and doesn't read the rest.
-pub(crate) fn decode_start<T: Decode<()> + Copy>(bytes: &[u8]) -> Option<T> {
+#[must_use]
+pub fn decode_start<T: Decode<()> + Copy>(bytes: &[u8]) -> Option<T> {
     bincode::decode_from_slice(bytes, standard()).ok().map(|(value, _)| value)
 }
 

@@ -53,7 +53,7 @@ mod header;
 mod keyring;
 mod payload;
 
-pub(crate) use bounded::decode_start;
+pub use bounded::decode_start;
 pub use bounded::{decode, encode_into, encoded_bytes};
 pub use by_hand::{PartReader, PartWriter};
 pub use envelope::{Envelope, NameHash};

@@ -6,7 +6,7 @@ use jumpgate_types::base::{
 };
 
 use super::{ControlState, NodeEntry};
-use crate::control::{Origin, Recovery, Restoration, Roster, Settings};
+use crate::control::{Origin, Promise, Recovery, Restoration, Roster, Settings};
 
 impl ControlState {
     pub(super) fn on_found_empty(
@@ -76,6 +76,17 @@ impl ControlState {
     #[must_use]
     pub fn origin(&self) -> Option<&Origin> {
         self.origin.as_deref()
+    }
+
+    /// What nodes with journals keep in their promise files.
+    #[must_use]
+    pub const fn promise(&self) -> Promise {
+        self.promise
+    }
+
+    pub(super) fn on_promise(&mut self, promise: Promise) -> bool {
+        // Snapshots of lower levels can't store a promise.
+        self.level >= Level::FIFTH && std::mem::replace(&mut self.promise, promise) != promise
     }
 
     pub(super) fn on_found_from_journal(&mut self, epoch: Epoch, restoration: &Restoration) -> bool {

@@ -224,6 +224,7 @@ struct MemoryDisk {
     files: BTreeMap<u64, Vec<u8>>,
     aside: BTreeSet<u64>,
     is_behind: bool,
+    promise: Vec<u8>,
     fault: Option<DiskFault>,
     /// How often the journal has tried to create a file.
     creations: usize,
@@ -246,7 +247,8 @@ impl Disk for MemoryDisk {
     fn list(&self) -> io::Result<Listing> {
         self.fail_if(DiskFault::Unreadable, ErrorKind::PermissionDenied)?;
         let highest = self.files.keys().chain(&self.aside).copied().max().unwrap_or(0);
-        Ok(Listing { numbers: self.files.keys().copied().collect(), highest, is_behind: self.is_behind })
+        let (numbers, promise) = (self.files.keys().copied().collect(), self.promise.clone());
+        Ok(Listing { numbers, highest, is_behind: self.is_behind, promise })
     }
 
     fn open(&mut self, number: u64) -> io::Result<Box<dyn Read>> {
@@ -281,6 +283,15 @@ impl Disk for MemoryDisk {
     fn set_aside(&mut self, number: u64) {
         self.files.remove(&number);
         self.aside.insert(number);
+    }
+
+    fn write_promise(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.promise = bytes.to_vec();
+        Ok(())
+    }
+
+    fn remove_promise(&mut self) {
+        self.promise.clear();
     }
 
     fn set_behind(&mut self, is_behind: bool) {

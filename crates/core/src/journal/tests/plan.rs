@@ -76,7 +76,7 @@ impl Founders {
     }
 
     fn choose(&self) -> Option<Outcome> {
-        choose(&self.reports, &self.journals, self.given_up)
+        choose(&self.reports, &self.journals, &crate::journal::Witnesses::default(), self.given_up)
     }
 }
 

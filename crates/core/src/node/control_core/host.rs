@@ -24,6 +24,9 @@ pub enum HostAction {
     /// If the disk has room for a kept file: call [`super::ControlCore::handle_end`], write the file, and go on as for
     /// [`Self::Reload`].
     KeepAndReload,
+    /// Call [`super::ControlCore::handle_end`], close the journal, and load it again beside the copies in memory. See
+    /// [`crate::journal::load_survivor`].
+    OfferMemory,
     /// Tell operators that the node was told to stop, and keeps running because it has the last copies of some
     /// partitions.
     ReportStay {

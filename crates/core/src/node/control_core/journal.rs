@@ -25,7 +25,8 @@ use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{ClusterId, Instant, Level, LogIndex, NodeId, PartitionId, Slot, Version};
 
 use super::{ControlCore, ControlOutput};
-use crate::journal::{Briefing, DiskReport, RecordedState};
+use crate::control::Promise;
+use crate::journal::{Briefing, DiskReport, Moment, RecordedRun, RecordedState};
 use crate::node::message::{ControlMessage, DiskNote, JournalNote};
 use crate::node::{ControlEvent, JournalEvent};
 use crate::placement::PartitionSet;
@@ -36,6 +37,8 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 const ASKED_FOR: Duration = Duration::from_secs(5);
 /// A disk that confirms no sync for this long is in trouble.
 const SLOW_AFTER: Duration = Duration::from_secs(5);
+/// With slower syncs, a power cut loses more than the two seconds that operators expect.
+const SYNC_TIME_MAX: Duration = Duration::from_secs(1);
 /// How often a lasting trouble is logged.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
@@ -56,6 +59,9 @@ pub(super) struct JournalWatch {
     /// The state for the journal, cached by the sum of the last and the applied log index, which grows with either.
     state: Option<(LogIndex, Arc<RecordedState>)>,
     pub(super) disk: DiskReport,
+    /// Stands in for [`DiskReport::on_disk`] until the first checkpoint: when this process founded the cluster, and the copies
+    /// that were on its disk then.
+    founded_on_disk: Option<(Instant, PartitionSet)>,
     /// When this node last logged its journal's trouble; `None` once the journal has caught up.
     logged_at: Option<Instant>,
 }
@@ -88,7 +94,7 @@ fn on_disk_until(note: &DiskNote, asked_at: Instant) -> Instant {
 }
 
 impl ControlCore {
-    const fn has_journal(&self) -> bool {
+    pub(super) const fn has_journal(&self) -> bool {
         self.options.journal_queue_bytes.is_some()
     }
 
@@ -153,6 +159,7 @@ impl ControlCore {
             self.journals = JournalWatch {
                 cluster: view.cluster,
                 clock: (now, clock_ms),
+                founded_on_disk: self.keeper.founded_with_journaled(&view).map(|partitions| (now, partitions)),
                 disk,
                 logged_at,
                 ..JournalWatch::default()
@@ -184,6 +191,9 @@ impl ControlCore {
             Some("it begins when the upgrade is finished: jumpgate upgrade --finish".to_owned())
         } else if disk.trouble.is_none() && waited >= SLOW_AFTER && disk.journal == self.keeper.journal() {
             Some(format!("the disk has confirmed nothing for {} s", waited.as_secs()))
+        } else if disk.trouble.is_none() && disk.syncs_take > SYNC_TIME_MAX {
+            let (takes, loses) = (disk.syncs_take.as_secs_f64(), (2 * disk.syncs_take).as_secs() + 1);
+            Some(format!("a sync of its disk takes {takes:.1} s, so a power cut would lose up to {loses} s"))
         } else {
             disk.trouble.clone()
         }
@@ -205,9 +215,10 @@ impl ControlCore {
 
     fn disk_note(&self, now: Instant) -> Option<DiskNote> {
         let disk = &self.journals.disk;
+        let on_disk = disk.on_disk.as_ref().or(self.journals.founded_on_disk.as_ref());
         self.has_journal().then(|| DiskNote {
-            age_ms: disk.on_disk.as_ref().map(|(at, _)| now.since(*at).as_millis() as u64 + 1),
-            partitions: disk.on_disk.as_ref().map(|(_, partitions)| partitions.clone()).unwrap_or_default(),
+            age_ms: on_disk.map(|(at, _)| now.since(*at).as_millis() as u64 + 1),
+            partitions: on_disk.map(|(_, partitions)| partitions.clone()).unwrap_or_default(),
             bytes: disk.bytes,
             is_rewriting: disk.is_rewriting,
             trouble: self.trouble(now),
@@ -220,12 +231,39 @@ impl ControlCore {
         self.journals.peers.get(&slot).filter(|peer| self.view.registered(slot) == Some(peer.node))
     }
 
+    /// Whether the node in `slot` has said that its last synced checkpoint is long ago.
+    pub(super) fn is_disk_silent(&self, now: Instant, slot: Slot) -> bool {
+        let peer = self.journal_peer(slot).filter(|peer| now.since(peer.asked_at) < SLOW_AFTER);
+        let disk = peer.and_then(|peer| peer.disk.as_ref()).filter(|disk| disk.trouble.is_some());
+        disk.is_some_and(|disk| disk.age_ms.is_none_or(|age_ms| Duration::from_millis(age_ms) >= SLOW_AFTER))
+    }
+
+    /// The last moment up to which this node knows every decision of its cluster. Its in-sync copies have each write from before.
+    pub(super) fn current_moment(&self) -> Option<Moment> {
+        let at = self.journals.current_at.filter(|_| self.journals.cluster == self.view.cluster)?;
+        Some(Moment {
+            clock_ms: self.journals.clock_ms(at),
+            unix_ms: self.options.unix_micros_at_zero / 1000 + at.0 / 1_000_000,
+        })
+    }
+
+    /// The promise that this node's disk should have; `None` if it should keep what it has. A joining node applies old
+    /// entries first, and must not go back to their promises.
+    fn due_promise(&self) -> Option<Promise> {
+        let state = self.state()?;
+        let is_due = match state.settings() {
+            Some(_) => state.node(self.me.slot).node == Some(self.me) || self.keeper.has_founded(self.view.cluster),
+            None => state.promise() != Promise::default(),
+        };
+        is_due.then(|| state.promise())
+    }
+
     /// What this node's journal should know. The shards must have its view before the journal gets it.
     pub fn briefing(&mut self, now: Instant) -> Briefing {
         let view = Arc::clone(&self.view);
         let (journal, me) = (self.keeper.journal(), self.me);
         let (is_founded, inherited) = (self.keeper.has_known_cluster(), self.keeper.journal_fate());
-        let blank = Briefing { journal, me, is_founded, inherited, ..Briefing::default() };
+        let blank = Briefing { journal, me, is_founded, inherited, promise: self.due_promise(), ..Briefing::default() };
         // A rejoining node records no state until it has judged its loaded files. From a newer state, the next process
         // couldn't tell what the cluster has lost since those files were written.
         let may_record = self.journals.cluster == view.cluster && !self.keeper.is_rejoining();
@@ -254,6 +292,8 @@ impl ControlCore {
             current_at: self.journals.current_at.map(|at| (at, self.journals.clock_ms(at))),
             version: Version(self.options.unix_micros_at_zero + now.0 / 1000),
             held: partitions().filter(is_held).collect::<PartitionSet>(),
+            run: RecordedRun { number: self.promise().run, late: self.late_journals(now) },
+            began_empty: self.keeper.began_empty(),
             elsewhere: partitions().map(|partition| self.elsewhere_until(partition)).collect(),
             ..blank
         }
@@ -299,15 +339,20 @@ impl ControlCore {
         // `behind_ms[n]` says how old a write must be to be on n + 1 disks. Add the disks, the most current first, and
         // note the lag whenever every partition has gained another disk.
         notes.sort_by_key(|(.., until)| std::cmp::Reverse(*until));
+        // A majority may go on without the node that was the first to sync a write. So with a promise, a write counts only once
+        // each working journal has synced after it.
+        let working = notes.iter().filter(|(_, note, until)| note.trouble.is_none() && *until > Instant::ZERO);
+        let slowest = working.map(|(.., until)| *until).min().filter(|_| self.promise().electorate.is_in_force());
         let mut disks = vec![0; if notes.is_empty() { 0 } else { self.view.table.len() }];
         for (_, note, until) in notes {
             note.partitions
                 .iter()
                 .for_each(|partition| disks.get_mut(partition.index()).into_iter().for_each(|count| *count += 1));
             if disks.iter().min().is_some_and(|count| *count > status.behind_ms.len()) {
-                status.behind_ms.extend(behind_ms(until));
+                status.behind_ms.extend(behind_ms(slowest.map_or(until, |slowest| slowest.min(until))));
             }
         }
+        status.majority_suffices = self.does_majority_suffice(now);
         let founding = self.state().filter(|state| state.settings().is_some());
         let origin = founding.and_then(|state| state.origin()).filter(|origin| origin.may_lack_writes);
         status.loss_at_start = origin.map(|origin| LossAtStart::new(origin.complete_until_ms));

@@ -32,11 +32,12 @@ use jumpgate_types::base::{
 use super::{ControlCore, ControlOutput, HostAction, Phase};
 use crate::control::Origin;
 use crate::founding::Announcement;
-use crate::journal::{Fate, Files, Holdings, JournalReport};
+use crate::journal::{Fate, Files, Holdings, JournalReport, LOST_MS_MAX, Moment, RecordedRun};
 use crate::keep::{FileName, Folder, KeptData, Offer, Report};
 use crate::node::member::Member;
 use crate::node::message::{FolderNote, SetAside};
 use crate::node::{ControlEvent, JournalEvent, KeptEvent, View};
+use crate::placement::PartitionSet;
 use crate::raft::Membership;
 
 /// How often files and peers are checked.
@@ -78,6 +79,12 @@ pub(super) struct Keeper {
     ended_at_level: Level,
     /// The last logged reason for waiting.
     logged: Option<KeptEvent>,
+    /// See [`Folder::foreign`].
+    foreign: Vec<String>,
+    /// The cluster that this process has founded, and whether it began new and empty with a journal.
+    founded: (ClusterId, bool),
+    /// What this process knew when it left its cluster to offer its memory.
+    survived: Option<Survived>,
     set_aside: SetAside,
     announced: BTreeMap<Slot, Announced>,
     notes: BTreeMap<Slot, (FolderNote, Instant)>,
@@ -97,6 +104,33 @@ struct JournalFiles {
     are_suspect: bool,
     /// How many of the files' partitions the cluster had lost at the last check. A rise is logged.
     logged_lost: u32,
+    /// See [`Files::run`] and [`Files::journaled`].
+    run: RecordedRun,
+    journaled: PartitionSet,
+}
+
+/// What a survivor knows about its copies in memory, even if its journal has recorded nothing.
+#[derive(Debug)]
+struct Survived {
+    cluster: ClusterId,
+    origin: Origin,
+    run: u64,
+    /// Its in-sync copies have every write from before this moment.
+    current_at: Option<Moment>,
+}
+
+impl Survived {
+    /// Adds this knowledge to what was loaded.
+    fn complete(self, files: &mut Files) {
+        let Some(holdings) = files.report.holdings.as_mut().filter(|it| it.cluster() == self.cluster) else { return };
+        let (slot, holders) = (holdings.state.offer.life.slot, &holdings.state.offer.holders);
+        let in_sync = holdings.copies.iter_mut().zip(holders).filter(|(_, holders)| holders.in_sync.contains(slot));
+        for copy in in_sync.filter_map(|(copy, _)| copy.as_mut()).filter(|copy| copy.cluster == self.cluster) {
+            copy.checkpoint = copy.checkpoint.max(self.current_at);
+        }
+        (holdings.newest, holdings.state.origin) = (holdings.newest.max(self.current_at), self.origin);
+        files.run.number = self.run;
+    }
 }
 
 /// How far the decision about the loaded files has come.
@@ -118,6 +152,7 @@ enum FileState {
 #[derive(Clone, Copy, Debug)]
 struct Announced {
     node: NodeId,
+    announcement: Announcement,
     is_member: bool,
     since: Instant,
     at: Instant,
@@ -125,14 +160,16 @@ struct Announced {
 
 impl Keeper {
     /// Begins anew with a folder that was just loaded.
-    fn take_folder(&mut self, Folder { report, read, has_used, age }: Folder) {
+    fn take_folder(&mut self, Folder { report, read, has_used, age, foreign }: Folder) {
         let has_older = has_used && read != Some(FileName::Used);
         let set_aside = self.set_aside;
-        *self = Self { report: Arc::new(report), file: read, has_older, age, set_aside, ..Self::default() };
+        *self = Self { report: Arc::new(report), file: read, has_older, age, foreign, set_aside, ..Self::default() };
     }
 
     /// Like [`Self::take_folder`], for a process with a journal.
-    fn take_files(&mut self, Files { folder, report, journal: id, has_inherited }: Files) {
+    fn take_files(&mut self, mut files: Files) {
+        self.survived.take().into_iter().for_each(|survived| survived.complete(&mut files));
+        let Files { folder, report, journal: id, has_inherited, run, journaled, .. } = files;
         self.take_folder(folder);
         let holdings = report.holdings.as_ref();
         let clock = holdings.map(|holdings| (holdings.cluster(), holdings.newest.unwrap_or_default().clock_ms));
@@ -142,6 +179,8 @@ impl Keeper {
             clock: clock.unwrap_or_default(),
             are_suspect: holdings.is_some_and(|holdings| holdings.state.has_suspect_files),
             logged_lost: 0,
+            run,
+            journaled,
             report: Arc::new(report),
         });
     }
@@ -157,6 +196,41 @@ impl Keeper {
     /// See [`Files::journal`].
     pub(super) fn journal(&self) -> u64 {
         self.journal.as_ref().map_or(0, |journal| journal.id)
+    }
+
+    /// What the loaded journal has recorded about its run.
+    pub(super) fn loaded_run(&self) -> RecordedRun {
+        self.journal.as_ref().map(|journal| journal.run).unwrap_or_default()
+    }
+
+    pub(super) const fn note_founding(&mut self, cluster: ClusterId) {
+        self.founded = (cluster, false);
+    }
+
+    pub(super) fn has_founded(&self, cluster: ClusterId) -> bool {
+        self.founded.0 == cluster
+    }
+
+    /// Whether this process has founded its cluster new and empty, at a level with journals.
+    pub(super) const fn began_empty(&self) -> bool {
+        self.founded.1
+    }
+
+    /// The partitions of which this founder has the cluster's first state on its disk, by the cluster's first `view`.
+    pub(super) fn founded_with_journaled(&self, view: &View) -> Option<PartitionSet> {
+        let journal = self.journal.as_ref().filter(|_| self.has_founded(view.cluster))?;
+        let in_sync = (0..).map(PartitionId).zip(view.table.iter()).filter(|(_, it)| it.in_sync.contains(view.me.slot));
+        Some(
+            in_sync
+                .map(|(partition, _)| partition)
+                .filter(|it| self.began_empty() || journal.journaled.contains(*it))
+                .collect(),
+        )
+    }
+
+    /// The recent announcements of other processes.
+    pub(super) fn announcements(&self, now: Instant) -> impl Iterator<Item = (Slot, Announcement)> {
+        self.announced(now).map(|announced| (announced.node.slot, announced.announcement))
     }
 
     /// What the journal should do with the files that this process has loaded.
@@ -268,10 +342,14 @@ impl ControlCore {
 
     /// Like [`ControlCore::handle_folder`], for a process with a journal.
     pub fn handle_files(&mut self, now: Instant, files: Files) {
-        let id = files.journal;
+        let disk = crate::journal::DiskReport { synced_at: now, ..files.disk.clone() };
         self.keeper.take_files(files);
         self.journals = super::JournalWatch::default();
-        self.handle_disk(crate::journal::DiskReport { journal: id, synced_at: now, ..Default::default() });
+        self.handle_disk(disk);
+        if self.majority.loading.take().is_none() {
+            // Nodes that start together take about as long to load, so the wait for absent ones begins only now.
+            self.majority.led_at = now;
+        }
         self.go_on_after_loading(now);
     }
 
@@ -302,6 +380,12 @@ impl ControlCore {
         if offer.is_some() && self.keeper.file == Some(FileName::Kept) {
             self.keeper.set_kept_file_aside("the node writes a newer file", &mut self.actions);
         }
+        if let Some(member) = self.member().filter(|_| self.has_journal() && self.departure.is_none()) {
+            let (cluster, origin) = (member.cluster(), member.state().origin().cloned().unwrap_or_default());
+            self.keeper.survived =
+                Some(Survived { cluster, origin, run: self.promise().run, current_at: self.current_moment() });
+            self.begin_loading(now);
+        }
         if is_enforced(Rule::NoAcksWhileKeeping) {
             self.fall_silent();
         }
@@ -323,6 +407,10 @@ impl ControlCore {
         let own = || self.obstacle(now).or_else(|| self.awaited_nodes(now));
         let own = || own().map(|event| (event.awaited(), event.describe(&self.options)));
         let waits = told.or_else(own).or_else(|| self.silent_founders(now));
+        let foreign = match self.keeper.foreign.join(", ") {
+            files if files.is_empty() => files,
+            files => format!(". {} has found only files of other nodes: {files}", name(self.me.slot)),
+        };
         let configured = SlotSet::first(self.options.slots);
         let set_aside = |slot: Slot| {
             let told = || self.keeper.note_of(now, slot).map(|note| note.set_aside);
@@ -332,7 +420,7 @@ impl ControlCore {
         };
         KeptStatus {
             waits_for: waits.iter().flat_map(|(slots, _)| slots.intersection(configured).iter().map(name)).collect(),
-            waiting: waits.map(|(_, why)| why),
+            waiting: waits.map(|(_, why)| why + &foreign),
             set_aside: configured.iter().filter_map(set_aside).collect(),
         }
     }
@@ -346,7 +434,8 @@ impl ControlCore {
     }
 
     /// Leaves the cluster, and looks for another one once the file is loaded again.
-    pub(super) fn end_and_reload(&mut self) {
+    pub(super) fn end_and_reload(&mut self, now: Instant) {
+        self.begin_loading(now);
         self.fall_silent();
         if self.departure.is_none() {
             self.actions.push_back(HostAction::Reload);
@@ -375,8 +464,9 @@ impl ControlCore {
         let is_same = |known: &&Announced| known.is_member == is_member && now.since(known.at) < ANNOUNCED_FOR;
         let known = self.keeper.announced.get(&node.slot).filter(is_same);
         let since = known.map_or(now, |known| known.since);
-        self.keeper.announced.insert(node.slot, Announced { node, is_member, since, at: now });
+        self.keeper.announced.insert(node.slot, Announced { node, announcement, is_member, since, at: now });
         self.hold_founding(now);
+        self.inform_bootstrap(now);
     }
 
     /// Holds the founding back while a node runs a release that can't continue with this process's file. As the leader,
@@ -404,7 +494,9 @@ impl ControlCore {
         };
         let running = lasting(&|announced| announced.is_member);
         let too_old = lasting(&|announced| !self.can_resume(announced.node));
-        let absent = bootstrap.silent(now).difference(self.outside());
+        let needed =
+            bootstrap.electorate().unwrap_or_else(|| SlotSet::first(self.options.slots).difference(self.outside()));
+        let absent = bootstrap.silent(now).intersection(needed);
         let has_members = self.keeper.announced(now).any(|announced| announced.is_member);
         let absent = if has_members { SlotSet::EMPTY } else { absent };
         [KeptEvent::StillRunning(running), KeptEvent::TooOld(too_old), KeptEvent::Absent(absent)]
@@ -441,14 +533,7 @@ impl ControlCore {
                 let silent = member
                     .silent_voters(now, ANNOUNCED_FOR)
                     .difference(self.keeper.announced(now).map(|announced| announced.node.slot).collect());
-                // A survivor whose disk takes nothing would lose its memory by a restart.
-                let journals = self.journal_status(now).nodes;
-                let are_healthy = self.keeper.journal.is_some() && journals.iter().all(|node| node.trouble.is_none());
-                if outside.is_empty() && are_healthy {
-                    KeptEvent::MajoritySilent(silent)
-                } else {
-                    KeptEvent::FilesOutside(outside)
-                }
+                if self.has_journal() { KeptEvent::MajoritySilent(silent) } else { KeptEvent::FilesOutside(outside) }
             }
             Phase::Member(member) if self.view.degraded_from.is_some_and(|from| now >= from) => {
                 KeptEvent::FoundersSilent(member.silent_voters(now, ANNOUNCED_FOR))
@@ -473,6 +558,7 @@ impl ControlCore {
         let waited = now.since(*self.keeper.since.get_or_insert(now));
         let unheard = outside.intersection(bootstrap.silent(now));
         if let Announcement::Blank { without } = bootstrap.announcement()
+            && bootstrap.electorate().is_none()
             && waited >= OUTSIDERS_AWAITED_FOR
             && !unheard.is_subset(without)
         {
@@ -497,6 +583,9 @@ impl ControlCore {
         }
         if !self.keeper.has_known_cluster() {
             self.report_restoration(now);
+            let view = &self.view;
+            self.keeper.founded.1 =
+                self.keeper.has_founded(view.cluster) && !view.goes_on && view.level >= Level::FOURTH;
         }
         let Phase::Member(member) = &self.phase else { return };
         let cluster = ClusterFacts {
@@ -541,25 +630,28 @@ impl ControlCore {
         }
     }
 
-    /// Writes a kept file and looks for a new cluster, if [`Keeper::should_start_over`] says so.
+    /// Leaves a cluster that has lost its majority, and takes this node's copies to the next founding.
     fn maybe_start_over(&mut self, now: Instant) {
-        let is_due = self.view.is_degraded(now) && self.departure.is_none() && now >= self.keeper.starts_over_at;
-        let Some(member) = self.member().filter(|_| is_due && is_enforced(Rule::StragglersStartOver)) else { return };
+        let is_due =
+            self.departure.is_none() && now >= self.keeper.starts_over_at && is_enforced(Rule::StragglersStartOver);
+        let Some(member) = self.member().filter(|member| is_due && member.raft().leader().is_none()) else { return };
         let cluster = LeaderlessCluster {
             id: member.cluster(),
             ancestors: member.state().origin().map_or(&[], |origin| &origin.ancestors),
             voters: member.raft().membership(),
             may_commit_without: &|nodes| member.raft().may_commit_without(nodes),
         };
-        if !self.keeper.should_start_over(now, self.me, &cluster) {
+        let is_outnumbered = self.view.is_degraded(now) && self.keeper.should_start_over(now, self.me, &cluster);
+        if !is_outnumbered && !self.should_give_up_cluster(now, member) {
             return;
         }
-        if self.keeper.is_rejoining() {
+        if self.keeper.is_rejoining() || self.view.settings.is_none() {
             // The node isn't registered yet, so the copies that count are still those in its files.
-            self.end_and_reload();
+            self.leave_cluster(now);
         } else {
             self.keeper.starts_over_at = now + STARTS_OVER_EVERY;
-            self.actions.push_back(HostAction::KeepAndReload);
+            let uses_journal = self.has_journal() && self.view.level >= Level::FOURTH;
+            self.actions.push_back(if uses_journal { HostAction::OfferMemory } else { HostAction::KeepAndReload });
         }
     }
 }
@@ -621,7 +713,8 @@ impl Keeper {
         let view = cluster.view;
         let Some(offer) = self.offer() else { return (false, false) };
         let Some(origin) = cluster.origin else { return (cluster.is_lossless && is_taken(view, offer), false) };
-        let is_taken = origin.taken.contains(view.me.slot) && origin.ancestors.contains(&offer.cluster);
+        let is_founder = origin.taken.contains(view.me.slot) && origin.ancestors.contains(&offer.cluster);
+        let is_taken = is_founder || self.holdings().is_some_and(|holdings| is_overtaken(holdings, origin));
         let may_have_lost = origin.is_agreed
             || origin.suspect.contains(view.me.slot)
             || view.generation != Generation::ZERO
@@ -793,6 +886,16 @@ impl FileState {
     const fn continued(view: &View) -> Self {
         Self::Continued { generation: view.generation, since: view.applied, checked: view.applied }
     }
+}
+
+/// Whether a founding with this `origin` has gone on without these files, and lacks no more of them than a power cut takes.
+fn is_overtaken(holdings: &Holdings, origin: &Origin) -> bool {
+    let ((generation, recorded), cluster) = (holdings.recorded, holdings.cluster());
+    origin.ancestors.last() == Some(&cluster)
+        && generation == Generation::ZERO
+        && holdings.state.offer.generation == Generation::ZERO
+        && holdings.newest.is_some_and(|newest| newest.clock_ms <= origin.clock_ms + LOST_MS_MAX)
+        && origin.last_loss.is_none_or(|(of, index)| of != cluster || index <= recorded)
 }
 
 /// Stands for whichever process was in `slot`.

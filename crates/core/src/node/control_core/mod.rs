@@ -28,6 +28,7 @@ mod departure;
 mod host;
 mod journal;
 mod keeper;
+mod majority;
 mod releases;
 mod status;
 
@@ -45,6 +46,7 @@ use jumpgate_types::base::{
 use jumpgate_types::codec::datagram::{self, Datagram};
 use jumpgate_types::codec::{CodecError, Envelope, Keyring, NameHash};
 use keeper::Keeper;
+use majority::MajorityWatch;
 
 use super::datagrams::{PulseOutbox, ReplayGuard};
 use super::health::measurements::Measurements;
@@ -55,7 +57,7 @@ use super::releases::Releases;
 use super::room::RoomWatch;
 use super::{ControlEvent, ControlOutput, Load, Resident, Shortage, View};
 use crate::control::{ControlState, FillingReport, Fullness, GossipView, HeldBackReport};
-use crate::founding::{Bootstrap, BootstrapOutput, found_without};
+use crate::founding::{Bootstrap, BootstrapOutput, found_without, is_placeholder};
 use crate::keep::KeptData;
 use crate::placement::KeyPlaces;
 use crate::raft::Raft;
@@ -73,6 +75,7 @@ pub struct ControlCore {
     releases: Arc<Releases>,
     keeper: Keeper,
     journals: JournalWatch,
+    majority: MajorityWatch,
     /// The stop that a signal has begun.
     departure: Option<Departure>,
     actions: VecDeque<HostAction>,
@@ -128,6 +131,7 @@ impl ControlCore {
             releases: Arc::default(),
             keeper: Keeper::default(),
             journals: JournalWatch::default(),
+            majority: MajorityWatch::new(now),
             departure: None,
             actions: VecDeque::new(),
             tells_levels_at: now,
@@ -277,6 +281,7 @@ impl ControlCore {
 
     /// Handles the passing of time. It may be called at any time.
     pub fn handle_timeout(&mut self, now: Instant) {
+        self.inform_bootstrap(now);
         match &mut self.phase {
             Phase::Bootstrapping(bootstrap) => bootstrap.handle_timeout(now),
             Phase::Member(member) => member.handle_timeout(now),
@@ -490,6 +495,7 @@ impl ControlCore {
         match message {
             PulseMessage::Speaks(levels) => return self.on_supported_levels(now, from, levels),
             PulseMessage::Folder(note) => return self.keeper.handle_note(now, from, note),
+            PulseMessage::Standing(standing) => return self.on_standing(now, from, standing),
             PulseMessage::Announce(announcement) if is_outside => self.note_announcement(now, from, announcement),
             _ => {}
         }
@@ -500,7 +506,7 @@ impl ControlCore {
             (Phase::Member(member), PulseMessage::Announce(announcement)) if is_outside => {
                 let to_slot = envelope.to.incarnation == Incarnation::default();
                 member.handle_announcement(now, from, to_slot, announcement, &self.load, &mut self.pulses);
-                self.tell_levels(ClusterId::NONE, from);
+                self.tell_levels(now, ClusterId::NONE, from);
             }
             (Phase::Member(_), PulseMessage::Room(report)) if !is_outside => {
                 if self.view.registered(from.slot) == Some(from) {
@@ -524,23 +530,22 @@ impl ControlCore {
     fn advance(&mut self, now: Instant) {
         self.maybe_tell_room(now);
         self.advance_departure(now);
+        self.advance_majority(now);
         self.advance_keeper(now);
         self.drain_bootstrap(now);
         self.outputs.extend(self.founding.expire(now));
         if let Phase::Member(member) = &mut self.phase {
             let mut out = Vec::new();
-            let releases = &self.releases;
-            let starts_anew = member.advance(now, &self.options, releases, &self.load, &mut self.pulses, &mut out);
+            let peers = (&self.releases, &self.majority.standings);
+            let starts_anew = member.advance(now, &self.options, peers, &self.load, &mut self.pulses, &mut out);
             // Publish the view before any message. A leader answers reads by its view, so its own shards must know a
             // decision before any other node does.
             if is_enforced(Rule::OwnShardsKnowFirst) {
                 self.tell_view(now);
             }
             self.outputs.extend(out);
-            if starts_anew && self.keeper.has_to_reload() {
-                self.end_and_reload();
-            } else if starts_anew {
-                self.start_anew(now);
+            if starts_anew {
+                self.leave_cluster(now);
             }
         }
         self.maybe_tell_levels(now);
@@ -576,8 +581,9 @@ impl ControlCore {
                     }
                 }
                 Some(BootstrapOutput::Founded { cluster, founders }) => {
-                    self.outputs
-                        .push_back(ControlOutput::Event(ControlEvent::Founded { cluster, nodes: founders.len() }));
+                    let nodes = founders.iter().filter(|founder| !is_placeholder(**founder)).count();
+                    self.outputs.push_back(ControlOutput::Event(ControlEvent::Founded { cluster, nodes }));
+                    self.keeper.note_founding(cluster);
                     let rng = self.rng.fork();
                     let mut member = Member::founder(&self.options, self.me, cluster, founders, now, rng);
                     member.keep_requests(self.founding.take());
@@ -588,6 +594,11 @@ impl ControlCore {
                 None => break,
             }
         }
+    }
+
+    /// Leaves a cluster in which this process holds no data, and looks for another one.
+    fn leave_cluster(&mut self, now: Instant) {
+        if self.keeper.has_to_reload() { self.end_and_reload(now) } else { self.start_anew(now) }
     }
 
     /// Takes a new incarnation and leaves the cluster.

@@ -7,8 +7,10 @@ use std::time::Duration;
 
 use jumpgate_types::base::{ClusterId, Instant, Level, NodeId, Slot, SupportedLevels};
 
+use super::majority::TELL_STANDING_EVERY;
 use super::{ControlCore, ControlOutput, Phase};
 use crate::control::ControlState;
+use crate::founding::Activity;
 use crate::node::ControlEvent;
 use crate::node::message::PulseMessage;
 
@@ -55,7 +57,10 @@ impl ControlCore {
         }
         let (cluster, listeners) = match &self.phase {
             Phase::Member(member) => (member.cluster(), member.peers(self.options.slots)),
-            Phase::Ended => return self.tells_levels_at = Instant::FAR,
+            Phase::Ended => match self.majority.loading.as_ref().filter(|_| self.standing(now).is_some()) {
+                Some((_, listeners)) => (ClusterId::NONE, listeners.iter().copied().map(Some).collect()),
+                None => return self.tells_levels_at = Instant::FAR,
+            },
             Phase::Bootstrapping(bootstrap) => {
                 let slots = (0..self.options.slots).map(|slot| Slot(slot as u8));
                 (ClusterId::NONE, slots.map(|slot| bootstrap.heard(now, slot)).collect())
@@ -63,15 +68,17 @@ impl ControlCore {
         };
         let me = self.me;
         for node in listeners.into_iter().flatten().filter(|node| *node != me) {
-            self.tell_levels(cluster, node);
+            self.tell_levels(now, cluster, node);
         }
         let is_founded = self.state().is_some_and(|state| state.settings().is_some());
-        self.tells_levels_at = now + if is_founded { TELL_LEVELS_EVERY } else { FOUNDERS_TELL_LEVELS_EVERY };
+        let is_leaderless = self.standing(now).is_some_and(|standing| standing.activity == Activity::Leaderless);
+        let pause = if is_leaderless { TELL_STANDING_EVERY } else { TELL_LEVELS_EVERY };
+        self.tells_levels_at = now + if is_founded { pause } else { FOUNDERS_TELL_LEVELS_EVERY };
     }
 
-    /// Tells `node` this node's release and levels and, if both know level 3, which files this node has. `cluster` is
+    /// Tells `node` this node's release and levels and, if it understands them, its files and its standing. `cluster` is
     /// [`ClusterId::NONE`] if either of them has no cluster.
-    pub(super) fn tell_levels(&mut self, cluster: ClusterId, node: NodeId) {
+    pub(super) fn tell_levels(&mut self, now: Instant, cluster: ClusterId, node: NodeId) {
         // Release 0.1.0 doesn't know this message.
         if self.options.speaks > Level::FIRST {
             let levels = self.levels();
@@ -81,5 +88,6 @@ impl ControlCore {
         if let Some(note) = self.keeper.note().filter(|_| is_understood) {
             self.pulses.push(cluster, node, PulseMessage::Folder(note));
         }
+        self.tell_standing(now, cluster, node);
     }
 }

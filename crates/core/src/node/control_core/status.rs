@@ -10,6 +10,7 @@ use jumpgate_types::base::{ClusterId, Instant, NodeId, Slot, Term, WhenFull};
 
 use super::Phase;
 use crate::control::{NodeKind, PeerReport};
+use crate::founding::is_placeholder;
 use crate::node::ControlCore;
 use crate::node::member::node_kind;
 use crate::node::supervisor::Upgrade;
@@ -171,6 +172,12 @@ impl ControlCore {
         // so it may never announce its release.
         let refused = self.refused(now).into_iter().find(|node| node.slot == slot && status.role == Role::Dead);
         status.too_old = refused.map(|node| self.levels_of(node).release.to_string());
+        let is_absent = |voter: &NodeId| voter.slot == slot && is_placeholder(*voter);
+        if self.node_in(slot).is_none()
+            && self.raft().is_some_and(|raft| raft.membership().voters.iter().any(is_absent))
+        {
+            (status.voter, status.role) = (true, Role::Dead);
+        }
         self.describe_outsider(now, slot, &mut status);
         self.describe_stranded_learner(slot, &mut status);
         status

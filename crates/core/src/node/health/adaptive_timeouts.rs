@@ -215,6 +215,11 @@ impl Need {
     }
 }
 
+/// The longest lease that a cluster with the times `base` grants.
+pub(crate) fn longest_lease(base: &Timing) -> Duration {
+    base.lease.mul_f64(FACTORS[FACTORS.len() - 1])
+}
+
 /// The measurements of one link.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Link {

@@ -115,7 +115,7 @@ impl Member {
         }
         self.require_leadership(options)?;
         let given_up = slots_of(options, without)?;
-        let founders = self.supervisor.founders(now, &self.raft, options);
+        let founders = self.supervisor.founders(now, &self.raft, &self.state, options);
         let (report, consent) = plan_loss(now, options, &self.supervisor.first_leader, &founders, given_up, without)?;
         if dry_run {
             return Ok((report, None));

@@ -49,7 +49,7 @@ use crate::control::{
     Command, ControlState, Fullness, FullnessReport, GOSSIP_EVERY, GossipEntry, GossipView, HeldBackReport, LeaseGrant,
     LeaseGranter, LeaseHolder, NodeKind,
 };
-use crate::founding::{Announcement, KeptEvent};
+use crate::founding::{Announcement, KeptEvent, Standings, is_placeholder};
 use crate::raft::PulseMessage::{PreVote, Vote};
 use crate::raft::{self, Entry, LogPosition, Membership, Payload, Raft, RaftOptions, RaftRole, Snapshot};
 
@@ -271,7 +271,7 @@ impl Member {
         let membership = self.raft.membership();
         let leader = self.raft.leader();
         let nodes = membership.outgoing.iter().chain(&membership.voters).chain(&membership.learners).chain(&leader);
-        for node in nodes {
+        for node in nodes.filter(|node| !is_placeholder(**node)) {
             if let Some(peer) = peers.get_mut(node.slot.index()) {
                 *peer = Some(*node);
             }
@@ -300,7 +300,11 @@ impl Member {
             PulseMessage::Gossip(entries) => self.gossip.handle_entries(now, self.me, &entries),
             // If this node hears a leader, it is a member, and the message is outdated.
             PulseMessage::Removed => self.is_removed |= self.raft.leader().is_none(),
-            PulseMessage::Announce(_) | PulseMessage::Speaks(_) | PulseMessage::Folder(_) | PulseMessage::Room(_) => {
+            PulseMessage::Announce(_)
+            | PulseMessage::Speaks(_)
+            | PulseMessage::Folder(_)
+            | PulseMessage::Room(_)
+            | PulseMessage::Standing(_) => {
                 return false;
             }
         }
@@ -397,12 +401,13 @@ impl Member {
         &mut self,
         now: Instant,
         options: &Options,
-        releases: &Arc<Releases>,
+        (releases, standings): (&Arc<Releases>, &Arc<Standings>),
         load: &LoadWatch,
         pulses: &mut PulseOutbox,
         out: &mut Vec<ControlOutput>,
     ) -> bool {
         self.supervisor.releases.clone_from(releases);
+        self.supervisor.standings.clone_from(standings);
         self.adapt_timeouts(now, options, out);
         self.note_contact(now);
         self.maybe_recover(now, options, out);
@@ -450,6 +455,7 @@ impl Member {
     fn drain_raft(&mut self, now: Instant, pulses: &mut PulseOutbox, out: &mut Vec<ControlOutput>) {
         while let Some(output) = self.raft.poll_output() {
             match output {
+                raft::Output::Pulse { to, .. } | raft::Output::Stream { to, .. } if is_placeholder(to) => {}
                 raft::Output::Pulse { to, message } => self.send_pulse(now, to, message, pulses),
                 raft::Output::Stream { to, message } => {
                     out.push(ControlOutput::Stream { to, message: ControlMessage::Raft(message) });
@@ -519,6 +525,7 @@ impl Member {
             | Command::SetRoster { .. }
             | Command::Recover { .. }
             | Command::AcceptLoss
+            | Command::Promise(_)
             | Command::Stopping { .. } => {}
             Command::Resume { found, .. } => {
                 out.push(ControlOutput::Event(ControlEvent::Kept(KeptEvent::Resumed(found))))
@@ -575,7 +582,7 @@ impl Member {
         if self.raft.leader().is_none() {
             peers.extend(self.gossip.nodes());
         }
-        peers.remove(&self.me);
+        peers.retain(|peer| *peer != self.me && !is_placeholder(*peer));
         if peers.is_empty() {
             return;
         }
@@ -822,7 +829,9 @@ impl Member {
             members.learners.iter().any(is_successor)
                 || !members.voters.contains(&founder) && members.voters.iter().any(is_successor)
         };
-        let is_left = |founder: NodeId| !self.supervisor.has_successor(founder) && !is_replaced(founder);
+        let is_left = |founder: NodeId| {
+            !is_placeholder(founder) && !self.supervisor.has_successor(founder) && !is_replaced(founder)
+        };
         self.state.settings().is_none() && !members.is_quorum(is_left)
     }
 

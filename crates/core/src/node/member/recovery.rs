@@ -156,6 +156,7 @@ impl Member {
         ]);
         steps.extend(after.recovery().into_iter().flat_map(|found| self.name_databases(found)));
         steps.extend(self.warn_of_journals(now, &alive, options));
+        steps.extend(options.journal_queue_bytes.map(|_| crate::founding::warn_of_left_out(&dead)));
         let mut report = report(steps);
         if dry_run {
             report.recovered = after.recovery().map(Recovered::from);
@@ -183,7 +184,7 @@ impl Member {
         (!names.is_empty()).then(|| {
             format!(
                 "THE JOURNALS OF {names} ARE SET ASIDE, although they may have what is lost here. To use them, answer no, \
-                 mend any survivor's disk that is in trouble, and do what `jumpgate status` says then"
+                 and run `jumpgate recover`"
             )
         })
     }

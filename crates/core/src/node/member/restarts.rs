@@ -10,15 +10,19 @@
 //! | the restarted voters were no majority | they may have declared the survivors down, and acknowledged writes without them |
 //! | a survivor is in sync for every partition | an operator decides about the loss |
 //!
+//! With a [promise](crate::control::Promise) in force they never do: the restarted nodes and another survivor could be a
+//! majority, and found a cluster meanwhile. All of them found one together instead.
+//!
 //! Like founding, this relies on each slot having one process at a time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jumpgate_types::base::rule::{Rule, requires};
+use jumpgate_types::base::rule::{Rule, forbids, requires};
 use jumpgate_types::base::{Instant, NodeId, Options, Slot, SlotSet};
 
 use super::Member;
+use crate::control::Command;
 use crate::node::{ControlEvent, ControlOutput};
 
 /// A process without a cluster announces itself every 50 ms. After this time without an announcement, it counts as
@@ -82,6 +86,7 @@ impl Member {
         let mut lost = self.raft.membership().all_voters();
         lost.retain(|voter| !alive.contains(voter));
         let is_safe = !self.measurements.has_just_woken(now)
+            && !forbids(Rule::PromisesRuleOutGenerations, self.may_have_promised())
             && self.check_recoverable(&alive).is_ok()
             && requires(Rule::LostVotersHaveEnded, lost.iter().all(|voter| self.has_ended(now, *voter)))
             && self.have_every_entry(&alive)
@@ -93,6 +98,12 @@ impl Member {
             let restarted: SlotSet = lost.iter().map(|voter| voter.slot).collect();
             out.push(ControlOutput::Event(ControlEvent::OutlastedRestarts { generation: self.generation, restarted }));
         }
+    }
+
+    /// Whether a promise is in force, or an entry that isn't applied here may have put one in force.
+    pub(super) fn may_have_promised(&self) -> bool {
+        let is_promise = |(_, command): (_, Option<Command>)| matches!(command, Some(Command::Promise(_)));
+        self.state.promise().electorate.is_in_force() || self.commands_after(self.state.applied()).any(is_promise)
     }
 
     /// Whether another process has taken the place of `voter`.

@@ -4,10 +4,13 @@
 use std::collections::BTreeMap;
 
 use jumpgate_types::base::rule::{Rule, is_enforced};
-use jumpgate_types::base::{PartitionId, PartitionRecord, Position};
+use jumpgate_types::base::{Instant, PartitionId, PartitionRecord, Position};
 
 use super::ShardCore;
 use crate::replica::{KeptCopy, Replica};
+
+/// How many records are looked at for late deadlines under one hold of the lock.
+const CORRECTED_AT_ONCE: usize = 4096;
 
 /// The kept copies of a shard without a cluster.
 #[derive(Debug, Default)]
@@ -16,6 +19,8 @@ pub(super) struct KeptCopies {
     given: BTreeMap<PartitionId, KeptCopy>,
     /// The replicas that were stopped when this process began to end. They get no more inputs.
     ended: Vec<Replica>,
+    /// The time of day at [`Instant::ZERO`] by which no restored copy has late deadlines.
+    corrected_for: Option<u64>,
 }
 
 impl KeptCopies {
@@ -75,6 +80,20 @@ impl ShardCore {
         self.kept_copies.take_ended(partition)
     }
 
+    /// Goes on correcting the deadlines of restored copies, if the system's clock has been set forward since they were read.
+    pub(super) fn correct_loaded_deadlines(&mut self, now: Instant) {
+        let at_zero = self.context.run_clock(Instant::ZERO).unix_micros / 1000;
+        let mut left = CORRECTED_AT_ONCE;
+        while self.kept_copies.corrected_for != Some(at_zero) && left > 0 {
+            let Some(late) = self.replicas.iter().find(|replica| replica.table().has_late_deadlines(at_zero)) else {
+                return self.kept_copies.corrected_for = Some(at_zero);
+            };
+            let (partition, count) = (late.partition(), left.min(late.table().len() + 1));
+            self.with_replica(now, partition, |replica, _| replica.correct_deadlines(at_zero, count));
+            left -= count;
+        }
+    }
+
     /// Gives the kept copies to the new replicas, if the cluster continues with them.
     pub(super) fn restore_kept(&mut self) {
         for (partition, copy) in self.kept_copies.take_given() {
@@ -90,6 +109,7 @@ impl ShardCore {
             }
             let index = self.replicas.index_of(partition);
             let changes = self.replicas[index].change(|replica| replica.restore(copy));
+            self.kept_copies.corrected_for = None;
             self.maybe_tap_restored(index);
             self.replicas.count_growth(&changes);
         }

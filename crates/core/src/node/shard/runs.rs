@@ -292,6 +292,7 @@ impl ShardCore {
     /// since the process started.
     pub fn handle_time_of_day(&mut self, now: Instant, unix_micros: u64) {
         self.context.set_time_of_day(now, unix_micros);
+        self.correct_loaded_deadlines(now);
     }
 
     /// The work since [`Self::catch_up_with`], for drafts and for applying effects. The unit is one search for a key.

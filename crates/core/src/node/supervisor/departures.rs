@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use jumpgate_types::base::rule::{Rule, forbids};
+use jumpgate_types::base::rule::{Rule, forbids, requires};
 use jumpgate_types::base::{Instant, LogIndex, NodeId, Options, Slot, SlotSet};
 
 use super::{Supervisor, propose};
@@ -18,7 +18,7 @@ const LEARNER_LOST_AFTER: Duration = Duration::from_secs(3);
 impl Supervisor {
     /// Takes away the votes of nodes that were silent for `demote_after`, if most of the remaining voters are up. So a
     /// cluster can lose more than half of its nodes, one after another. The nodes stay registered, because they may
-    /// hold data, and return as learners.
+    /// hold data, and return as learners. A promise that is in force forbids this.
     ///
     /// An odd number of voters remains, even if one of them is silent. For example, a majority of two voters is two, as
     /// it is of three. So a silent third voter does no harm, and helps if it returns while another one restarts.
@@ -44,7 +44,8 @@ impl Supervisor {
         }
         let stays = |node: &NodeId| silent.iter().all(|(_, other)| other != node);
         let rest: BTreeSet<NodeId> = membership.voters.iter().copied().filter(stays).collect();
-        if self.can_decide(now, raft, state, &rest, options) && raft.propose_voters(now, rest).is_ok() {
+        let is_allowed = requires(Rule::SilentNodesKeepVotes, self.may_have_voters(&rest, raft, state));
+        if is_allowed && self.can_decide(now, raft, state, &rest, options) && raft.propose_voters(now, rest).is_ok() {
             let demoted = silent.into_iter().map(|(silent_for, node)| ControlEvent::Demoted { node, silent_for });
             self.events.extend(demoted);
         }
@@ -121,8 +122,10 @@ impl Supervisor {
         if state.settings().is_none() || membership.is_joint() {
             return;
         }
-        if let Some(&voter) = membership.voters.iter().find(outside) {
-            let rest = membership.voters.iter().copied().filter(|&node| node != voter).collect();
+        let without =
+            |voter: &NodeId| (*voter, membership.voters.iter().copied().filter(|node| node != voter).collect());
+        let mut leaving = membership.voters.iter().filter(outside).map(without);
+        if let Some((voter, rest)) = leaving.find(|(_, rest)| self.may_have_voters(rest, raft, state)) {
             // Keep the vote while other voters are dead, because the majority may depend on it.
             if self.can_decide(now, raft, state, &rest, options) && raft.propose_voters(now, rest).is_ok() {
                 self.events.push(ControlEvent::Left { node: voter });

@@ -9,6 +9,7 @@
 //! | a voter that answers and isn't up | `NodeUp`, once it has the log; after a growing delay if it keeps failing |
 //! | a process that announces itself for a slot whose node is silent | to make it a Raft learner |
 //! | a learner that has the log | a joint change that gives it the slot's vote |
+//! | all nodes have journals; or their number changes | `Promise`. While it is in force, the voters change only with it |
 //! | a voter silent for `demote_after` | a joint change without it |
 //! | a node away for `replace_after` | `SetRoster` with its slot absent |
 //! | a node that was told to stop | `Stopping`; `NodeDown`, once it leads nothing and the others can do without it |
@@ -25,6 +26,7 @@
 
 mod admission;
 mod departures;
+mod electorate;
 mod stopping;
 mod upgrade;
 mod votes;
@@ -47,7 +49,7 @@ use super::health::streams::Streams;
 use super::health::{Evidence, Tolerated, acked_lately};
 use super::releases::Releases;
 use crate::control::{Command, ControlState, LeaseGranter};
-use crate::founding::{Decision, FirstLeader, Founder, Founders};
+use crate::founding::{Decision, FirstLeader, Founder, Founders, Standings, is_placeholder};
 use crate::journal::JournalReport;
 use crate::keep::Report;
 use crate::raft::Raft;
@@ -66,6 +68,8 @@ const EXPULSION_KEPT_FOR: Duration = Duration::from_secs(2);
 const JOINER_HEARD_FOR: Duration = Duration::from_millis(500);
 /// A process that was replaced in its slot is let in again once it has been heard for this long.
 const REPLACED_HEARD_FOR: Duration = Duration::from_secs(3);
+/// With a promise in force, a founding goes on without a founder that has been silent for this long.
+const FOUNDER_AWAITED_FOR: Duration = Duration::from_secs(2);
 /// How long the first node of a new generation tries to let the other survivors in.
 const SURVIVORS_CALLED_FOR: Duration = Duration::from_secs(10);
 
@@ -87,6 +91,8 @@ pub(super) struct Supervisor {
     pub(super) first_leader: FirstLeader,
     /// The release and levels of each node.
     pub(super) releases: Arc<Releases>,
+    /// The promise of each node.
+    pub(super) standings: Arc<Standings>,
     leadership: Option<Leadership>,
     events: Vec<ControlEvent>,
 }
@@ -122,6 +128,8 @@ struct Leadership {
     changed_at: Instant,
     /// The index of the last proposed `SetRoster`. The next one waits until it is applied.
     roster: Option<LogIndex>,
+    /// The same for `Promise`.
+    promise: Option<LogIndex>,
     streams: Streams,
     failures: FailureHistory,
     /// The slots of the roster that have no registered node, and since when this leader has waited for one.
@@ -272,6 +280,7 @@ impl Supervisor {
                 changing: None,
                 changed_at: Instant::ZERO,
                 roster: None,
+                promise: None,
                 streams: Streams::new(now, predecessor.map(|(node, _)| node)),
                 failures: FailureHistory::default(),
                 awaited: BTreeMap::new(),
@@ -312,6 +321,7 @@ impl Supervisor {
         self.admit_joiners(now, raft, state, options);
         self.report_second_processes(now, raft, options);
         self.tell_of_upgrades(now, state, options);
+        self.steer_electorate(now, raft, state);
         self.promote_learners(now, raft, state);
         self.drop_lost_learners(now, raft);
         self.demote_silent(now, raft, state, options);
@@ -328,7 +338,7 @@ impl Supervisor {
     }
 
     /// The voters as this leader sees them, for the decisions of a founding.
-    pub(super) fn founders(&self, now: Instant, raft: &Raft, options: &Options) -> Founders {
+    pub(super) fn founders(&self, now: Instant, raft: &Raft, state: &ControlState, options: &Options) -> Founders {
         let founder = |&node: &NodeId| {
             let is_me = node == options.me;
             let announced = self.releases.said_by(node).map(|levels| levels.newest);
@@ -337,10 +347,22 @@ impl Supervisor {
                 answers: is_me || raft.peer_acked_at(node).is_some_and(|acked| now.since(acked) < raft.timing().down),
                 is_stopping: self.is_stopping(node),
                 level_max: if is_me { Some(options.speaks) } else { announced },
+                standing: self.standings.of(node),
             }
         };
+        let electorate = self.electorate(raft, state);
+        let is_absent = |node: &&NodeId| {
+            let is_silent =
+                |leadership: &Leadership| now.since(leadership.heard_at(**node, raft)) >= FOUNDER_AWAITED_FOR;
+            let may_be_left_out = electorate.is_in_force() && **node != options.me;
+            is_placeholder(**node) || may_be_left_out && self.leadership.as_ref().is_some_and(is_silent)
+        };
+        let voters = || raft.membership().voters.iter();
         Founders {
-            voters: raft.membership().voters.iter().map(founder).collect(),
+            voters: voters().filter(|node| !is_absent(node)).map(founder).collect(),
+            absent: voters().filter(is_absent).map(|node| node.slot).collect(),
+            electorate,
+            promise: state.promise(),
             led_for: self.leadership.as_ref().map_or(Duration::MAX, |leadership| now.since(leadership.began_at)),
         }
     }
@@ -348,10 +370,12 @@ impl Supervisor {
     /// Proposes the command that founds the cluster, once [`FirstLeader::decide`] allows that.
     fn maybe_found(&mut self, now: Instant, raft: &mut Raft, state: &ControlState, options: &Options) {
         let Some(leadership) = &self.leadership else { return };
-        if state.settings().is_some() || leadership.founding.is_some_and(|index| state.applied() < index) {
+        let is_pending =
+            leadership.founding.is_some_and(|index| state.applied() < index) || self.is_promise_pending(state);
+        if state.settings().is_some() || is_pending {
             return;
         }
-        let founders = self.founders(now, raft, options);
+        let founders = self.founders(now, raft, state, options);
         let Some(common) = founders.common_level(options) else { return };
         let is_first_level = state.level() == Level::FIRST && leadership.raised_to.is_none();
         let has_files = !self.first_leader.with_files(&founders).is_empty();
@@ -363,6 +387,12 @@ impl Supervisor {
         let (level, command) = match self.first_leader.decide(now, &founders, common, raised_to, options) {
             Decision::Wait { news } => return self.events.extend(news.map(ControlEvent::Kept)),
             Decision::Propose { level, command } => (level, command),
+            Decision::Promise(promise) => {
+                if state.level() >= Level::FIFTH || self.raise_level(now, raft, Level::FIFTH).is_some() {
+                    self.propose_promise(now, raft, promise);
+                }
+                return;
+            }
         };
         // Raise the level first. If this leader dies between the two entries, the next leader founds at the same level.
         if level.is_some_and(|level| level > state.level() && self.raise_level(now, raft, level).is_none()) {
@@ -483,7 +513,8 @@ impl Supervisor {
         for joiner in self.joiners.values_mut() {
             let membership = raft.membership();
             let is_outside = state.settings().is_some() && !state.roster().slots.contains(joiner.node.slot);
-            if membership.contains(joiner.node) || is_outside {
+            let may_join = state.settings().is_some() || is_enforced(Rule::AbsentNodesJoinFoundings);
+            if membership.contains(joiner.node) || is_outside || !may_join {
                 continue;
             }
             let holder = membership.voters.iter().find(|voter| voter.slot == joiner.node.slot).copied();
@@ -519,18 +550,22 @@ impl Supervisor {
         if !membership.outgoing.is_empty() {
             return;
         }
-        let ready = membership.learners.iter().copied().find(|&learner| {
-            votes::may_vote(state, learner)
-                && raft.match_index(learner) >= Some(raft.commit_index())
-                && raft.peer_acked_at(learner).is_some_and(|acked| now.since(acked) < raft.timing().down)
-        });
-        if let Some(learner) = ready {
-            let stay = membership.voters.iter().copied().filter(|voter| voter.slot != learner.slot);
-            let voters: BTreeSet<NodeId> = stay.chain([learner]).collect();
+        let with = |learner: &NodeId| -> BTreeSet<NodeId> {
+            membership.voters.iter().filter(|voter| voter.slot != learner.slot).chain([learner]).copied().collect()
+        };
+        let ready = membership.learners.iter().filter(|learner| may_be_promoted(now, raft, state, **learner));
+        if let Some(voters) = ready.map(with).find(|voters| self.may_have_voters(voters, raft, state)) {
             // This fails during another change. The next round tries again.
             let _ = raft.propose_voters(now, voters);
         }
     }
+}
+
+/// Whether `learner` answers, has the log, and isn't about to end.
+fn may_be_promoted(now: Instant, raft: &Raft, state: &ControlState, learner: NodeId) -> bool {
+    votes::may_vote(state, learner)
+        && raft.match_index(learner) >= Some(raft.commit_index())
+        && raft.peer_acked_at(learner).is_some_and(|acked| now.since(acked) < raft.timing().down)
 }
 
 impl Leadership {

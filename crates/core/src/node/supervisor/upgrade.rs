@@ -13,6 +13,7 @@ use jumpgate_types::base::{Instant, Level, LogIndex, NodeId, Options, Slot};
 
 use super::{Supervisor, propose};
 use crate::control::{Command, ControlState};
+use crate::founding::is_placeholder;
 use crate::node::ControlEvent;
 use crate::raft::Raft;
 
@@ -58,7 +59,8 @@ impl Supervisor {
     /// Whether all members of the Raft group know `level`. Learners count, too, because they also get the entry that
     /// raises the level.
     pub(in crate::node) fn all_know_level(&self, raft: &Raft, options: &Options, level: Level) -> bool {
-        let others = raft.membership().all_members().into_iter().filter(|node| *node != options.me);
+        let others =
+            raft.membership().all_members().into_iter().filter(|node| *node != options.me && !is_placeholder(*node));
         options.speaks >= level && self.releases.common(others).is_none_or(|common| common >= level)
     }
 

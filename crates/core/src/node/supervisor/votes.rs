@@ -6,7 +6,8 @@
 //! 2. n2 and n3 are started again. They are new nodes, and n1 has one vote of three.
 //!
 //! So while n2 still votes, the leader makes the nodes that answer and stay the only voters. This is an ordinary joint
-//! change. Silent nodes stay registered, and get their votes back when they return.
+//! change. Silent nodes stay registered, and get their votes back when they return. With a promise in force the voters
+//! stay as they are, and the nodes found a new cluster after step 2.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,7 +50,7 @@ impl Supervisor {
             return;
         };
         let voters = staying.iter().map(|node| node.slot).collect();
-        if raft.propose_voters(now, staying).is_ok() {
+        if self.may_have_voters(&staying, raft, state) && raft.propose_voters(now, staying).is_ok() {
             self.events.push(ControlEvent::VotersShrink { node, voters });
         }
     }

@@ -1,6 +1,6 @@
 //! Why a cluster has no quorum, and the cheapest cure.
 
-use crate::api::{ClusterStatus, NodeJournal, NodeStatus, Role};
+use crate::api::{ClusterStatus, JournalStatus, NodeStatus, Role};
 
 /// Whether this voter has restarted, and its new process waits to be let in.
 #[must_use]
@@ -9,7 +9,7 @@ pub fn has_restarted(node: &NodeStatus) -> bool {
 }
 
 /// The advice for a cluster without a quorum; `None` if there is a quorum, or no cluster yet.
-pub(super) fn advice(status: &ClusterStatus, journals: &[NodeJournal]) -> Option<String> {
+pub(super) fn advice(status: &ClusterStatus, journal: &JournalStatus) -> Option<String> {
     if status.quorum {
         return None;
     }
@@ -41,13 +41,23 @@ pub(super) fn advice(status: &ClusterStatus, journals: &[NodeJournal]) -> Option
     if may_return {
         lines.push(format!("silent: {}. If they are cut off or paused, bring them back as they are", names(&silent)));
     }
-    let go_on = "once a process runs for every node, they go on by themselves with memory and journals";
-    let troubled: Vec<_> = journals.iter().filter(|it| it.trouble.is_some()).map(|it| it.node.as_str()).collect();
-    if !journals.is_empty() && troubled.is_empty() {
-        lines.push(go_on.to_owned());
+    let survivor = &alive.first()?.url;
+    if !journal.nodes.is_empty() {
+        let troubled = journal.nodes.iter().filter(|it| it.trouble.is_some()).map(|it| it.node.as_str());
+        let troubled = troubled.collect::<Vec<_>>().join(", ");
+        lines.extend((!troubled.is_empty()).then(|| format!("mend the disk of {troubled} without a restart")));
+        let enough = if journal.majority_suffices {
+            "most nodes run with working journals"
+        } else {
+            "a process runs for every node"
+        };
+        lines.push(format!("once {enough}, they go on by themselves with memory and journals"));
+        lines.push(format!(
+            "if that can't be, this shows what going on costs, and asks: jumpgate recover --url {survivor}"
+        ));
         return Some(lines.join("\n"));
     }
-    let mut if_not = if is_half {
+    let if_not = if is_half {
         let start = if silent.is_empty() { "" } else { "if they have ended, start them: " };
         lines.push(format!("{start}the survivors go on by themselves within seconds if they have every partition"));
         "otherwise"
@@ -57,11 +67,6 @@ pub(super) fn advice(status: &ClusterStatus, journals: &[NodeJournal]) -> Option
         lines.push("the survivors can't know whether the others acknowledged writes without them".to_owned());
         "waiting doesn't help"
     };
-    if !troubled.is_empty() {
-        lines.push(format!("mend the disk of {} without a restart. Then, {go_on}", troubled.join(", ")));
-        if_not = "if that can't be done";
-    }
-    let survivor = &alive.first()?.url;
     lines.push(format!("{if_not}. This shows what going on costs, and asks: jumpgate unsafe-recover --url {survivor}"));
     Some(lines.join("\n"))
 }
@@ -73,8 +78,8 @@ fn names(nodes: &[&NodeStatus]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::PartitionCounts;
     use crate::api::Role::{Candidate, Dead, Follower, Starting};
+    use crate::api::{NodeJournal, PartitionCounts};
 
     fn seen_by_n1(roles: &[Role]) -> ClusterStatus {
         let node = |(nth, role): (usize, &Role)| NodeStatus {
@@ -103,12 +108,18 @@ mod tests {
             (&[Candidate, Starting], &[3, 5]),
             (&[Candidate, Starting, Starting, Starting, Dead], &[4, 5]),
         ] {
-            let text = advice(&seen_by_n1(roles), &[]).expect("there is no quorum");
+            let text = advice(&seen_by_n1(roles), &JournalStatus::default()).expect("there is no quorum");
             let mut named: Vec<usize> = (0..cures.len()).filter(|nth| text.contains(cures[*nth])).collect();
             named.sort_by_key(|nth| text.find(cures[*nth]));
             assert_eq!(named, expected, "{roles:?}: {text}");
         }
-        assert_eq!(advice(&ClusterStatus { quorum: true, ..seen_by_n1(&[Follower, Follower, Dead]) }, &[]), None);
+        assert_eq!(
+            advice(
+                &ClusterStatus { quorum: true, ..seen_by_n1(&[Follower, Follower, Dead]) },
+                &JournalStatus::default()
+            ),
+            None
+        );
     }
 
     #[test]
@@ -116,28 +127,41 @@ mod tests {
         let mut status = seen_by_n1(&[Candidate, Starting]);
         status.nodes[0].release = Some("0.2.0".to_owned());
         assert!(
-            advice(&status, &[]).is_some_and(|text| !text.contains("by themselves") && text.contains("unsafe-recover"))
+            advice(&status, &JournalStatus::default())
+                .is_some_and(|text| !text.contains("by themselves") && text.contains("unsafe-recover"))
         );
     }
 
     #[test]
-    fn with_journals_the_cure_is_to_start_all_nodes() {
-        let journals = [NodeJournal::new("n1".to_owned())];
-        let text = advice(&seen_by_n1(&[Candidate, Starting, Dead]), &journals).expect("there is no quorum");
-        assert!(text.contains("by themselves") && !text.contains("unsafe-recover"), "{text}");
+    fn with_journals_the_cure_is_to_start_enough_nodes() {
+        for (majority_suffices, enough) in [(true, "once most nodes run"), (false, "runs for every node")] {
+            let journal = JournalStatus {
+                nodes: vec![NodeJournal::new("n1".to_owned())],
+                majority_suffices,
+                ..JournalStatus::default()
+            };
+            let text = advice(&seen_by_n1(&[Candidate, Starting, Dead]), &journal).expect("there is no quorum");
+            assert!(text.contains(enough) && !text.contains("unsafe-recover"), "{text}");
+        }
     }
 
     #[test]
     fn mending_a_disk_comes_before_a_forced_recovery() {
-        let journals = [NodeJournal { trouble: Some("it is full".to_owned()), ..NodeJournal::new("n1".to_owned()) }];
-        let text = advice(&seen_by_n1(&[Candidate, Starting, Starting]), &journals).expect("there is no quorum");
-        let (before, _) = text.split_once("unsafe-recover").expect("it is the last resort");
+        let nodes = vec![NodeJournal { trouble: Some("it is full".to_owned()), ..NodeJournal::new("n1".to_owned()) }];
+        let journal = JournalStatus { nodes, ..JournalStatus::default() };
+        let text = advice(&seen_by_n1(&[Candidate, Starting, Starting]), &journal).expect("there is no quorum");
+        let (before, _) = text.split_once("jumpgate recover").expect("it is the last resort");
         assert!(before.contains("mend the disk of n1") && !before.contains("doesn't help"), "{text}");
     }
 
     #[test]
     fn an_empty_process_points_to_a_member() {
-        let empty = |roles| advice(&ClusterStatus { partitions: PartitionCounts::default(), ..seen_by_n1(roles) }, &[]);
+        let empty = |roles| {
+            advice(
+                &ClusterStatus { partitions: PartitionCounts::default(), ..seen_by_n1(roles) },
+                &JournalStatus::default(),
+            )
+        };
         assert_eq!(empty(&[Starting; 3]), None);
         assert!(empty(&[Starting, Starting, Follower]).is_some_and(|text| text.ends_with("status --url http://n3")));
     }

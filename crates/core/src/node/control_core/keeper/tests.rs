@@ -303,7 +303,8 @@ fn a_survivor_starts_over_if_no_leader_is_possible_and_files_make_up_a_majority(
             };
             let node = NodeId::new(slot, Incarnation(2));
             let since = now - Duration::from_millis(restarted_ms);
-            keeper.announced.insert(slot, Announced { node, is_member: false, since, at: now });
+            let announcement = Announcement::Blank { without: SlotSet::EMPTY };
+            keeper.announced.insert(slot, Announced { node, announcement, is_member: false, since, at: now });
             keeper.handle_note(now, node, FolderNote { loaded, ..FolderNote::default() });
         }
         let cluster =

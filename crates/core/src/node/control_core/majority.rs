@@ -1,0 +1,184 @@
+//! The control core's part in a founding by a majority: it tells its [`Standing`], lets the bootstrap leave absent nodes
+//! out, and decides when a member gives up a cluster that has lost its majority.
+//!
+//! ```text
+//! n1 has survived, n2 has restarted, n3 is dead:
+//!
+//! n1: no leader for 3 s, and n1 and n2 hold promises ─▶ leaves, with its copies in memory ─┐
+//! n2: has waited 3 s for n3, and hears no member ──────────────────────────────────────────┴─▶ they found a cluster
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jumpgate_types::base::rule::{Rule, forbids};
+use jumpgate_types::base::{ClusterId, Instant, Level, NodeId, SlotSet};
+
+use super::{ControlCore, Phase};
+use crate::control::Promise;
+use crate::founding::{Activity, Announcement, Holders, Standing, Standings};
+use crate::node::health::adaptive_timeouts::longest_lease;
+use crate::node::member::Member;
+use crate::node::message::PulseMessage;
+
+/// How long a process has no leader before it goes on without silent nodes. They may be starting, and may have newer data.
+const ABSENT_AWAITED_FOR: Duration = Duration::from_secs(3);
+/// How long the other founders wait for a survivor that reads its journal. Its disk may hang.
+const LOADING_AWAITED_FOR: Duration = Duration::from_secs(60);
+/// How often a process without a leader repeats its standing.
+pub(super) const TELL_STANDING_EVERY: Duration = Duration::from_millis(200);
+
+/// What a process knows about the promises of all nodes.
+#[derive(Debug)]
+pub(super) struct MajorityWatch {
+    pub(super) standings: Arc<Standings>,
+    /// When this process last knew a leader, or else when it had loaded its files.
+    pub(super) led_at: Instant,
+    /// Since when this process has been loading its files for the next founding, and the processes that it tells so.
+    pub(super) loading: Option<(Instant, Vec<NodeId>)>,
+}
+
+impl MajorityWatch {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { standings: Arc::default(), led_at: now, loading: None }
+    }
+}
+
+impl ControlCore {
+    /// This process's standing; `None` if no node needs it.
+    pub(super) fn standing(&self, now: Instant) -> Option<Standing> {
+        let activity = match &self.phase {
+            Phase::Bootstrapping(_) => Activity::Searching,
+            Phase::Member(member) if member.raft().leader().is_some() => Activity::Led,
+            Phase::Member(_) => Activity::Leaderless,
+            Phase::Ended => {
+                let (since, _) = self.majority.loading.as_ref()?;
+                (now.since(*since) < LOADING_AWAITED_FOR).then_some(Activity::Loading)?
+            }
+        };
+        let is_needed = self.has_journal() || self.promise().electorate.is_in_force();
+        (is_needed && self.options.speaks >= Level::FIFTH).then(|| Standing {
+            promise: self.journals.disk.promise,
+            loaded: self.keeper.loaded_run(),
+            allows_majority: self.has_journal() && !self.options.restarts_need_all,
+            activity,
+        })
+    }
+
+    /// The promise of this node's cluster.
+    pub(super) fn promise(&self) -> Promise {
+        self.state().map(|state| state.promise()).unwrap_or_default()
+    }
+
+    /// Notes this process's own standing, and has it told at once if it has changed.
+    pub(super) fn advance_majority(&mut self, now: Instant) {
+        if self.member().is_some_and(|member| member.raft().leader().is_some()) {
+            self.majority.led_at = now;
+        }
+        let Some(standing) = self.standing(now) else { return };
+        let (standings, me) = (&mut self.majority.standings, self.me);
+        if standings.of(me) != Some(standing) {
+            self.tells_levels_at = now;
+            Arc::make_mut(standings).note(now, me, standing);
+        }
+    }
+
+    pub(super) fn on_standing(&mut self, now: Instant, from: NodeId, standing: Standing) {
+        Arc::make_mut(&mut self.majority.standings).note(now, from, standing);
+    }
+
+    /// Tells `node` this process's standing, if it can understand that.
+    pub(super) fn tell_standing(&mut self, now: Instant, cluster: ClusterId, node: NodeId) {
+        if let Some(standing) = self.standing(now).filter(|_| self.releases.of(node).newest >= Level::FIFTH) {
+            self.pulses.push(cluster, node, PulseMessage::Standing(standing));
+        }
+    }
+
+    /// Notes that this member leaves its cluster to load its files again, so that the other founders wait for it.
+    pub(super) fn begin_loading(&mut self, now: Instant) {
+        if self.has_journal() && self.departure.is_none() {
+            let others = self.majority.standings.recent(now).map(|(node, _)| node);
+            self.majority.loading = Some((now, others.collect()));
+        }
+    }
+
+    /// This process, and the others that were heard lately and know no leader.
+    pub(super) fn unled(&self, now: Instant) -> impl Iterator<Item = (NodeId, Standing)> + Clone {
+        let others = self.majority.standings.recent(now).filter(|(node, _)| node.slot != self.me.slot);
+        let own = self.standing(now).map(|standing| (self.me, standing));
+        others.chain(own).filter(|(_, standing)| standing.activity != Activity::Led)
+    }
+
+    /// Whether this process has been without a leader for so long that silent nodes count as absent. By then every lease
+    /// that has depended on this slot has ended, too.
+    fn has_awaited_absent(&self, now: Instant) -> bool {
+        now.since(self.majority.led_at) >= ABSENT_AWAITED_FOR.max(2 * longest_lease(&self.options.timing))
+    }
+
+    /// Tells the bootstrap which of the processes that it hears hold promises.
+    pub(super) fn inform_bootstrap(&mut self, now: Instant) {
+        let Phase::Bootstrapping(bootstrap) = &self.phase else { return };
+        let is_heard =
+            |(node, _): &(NodeId, Standing)| *node == self.me || bootstrap.heard(now, node.slot) == Some(*node);
+        let holders = Holders::among(self.unled(now).filter(is_heard));
+        let is_loading = |(node, standing): (NodeId, Standing)| {
+            standing.activity == Activity::Loading && bootstrap.heard(now, node.slot).is_none_or(|heard| heard == node)
+        };
+        let awaits_survivor = forbids(Rule::FoundersAwaitSurvivors, self.unled(now).any(is_loading));
+        let may_leave_out = self.has_awaited_absent(now) && !awaits_survivor;
+        if let Phase::Bootstrapping(bootstrap) = &mut self.phase {
+            bootstrap.note_holders(holders, may_leave_out);
+        }
+    }
+
+    /// Whether `member` should leave its cluster, because that has lost its majority and another cluster can take its place.
+    pub(super) fn should_give_up_cluster(&self, now: Instant, member: &Member) -> bool {
+        if !forbids(Rule::SurvivorsJoinJournals, self.has_awaited_absent(now)) {
+            return false;
+        }
+        let voters = member.raft().membership();
+        let restarted = self.keeper.announcements(now).map(|(slot, _)| slot).collect();
+        let silent = member.silent_voters(now, ABSENT_AWAITED_FOR).difference(restarted);
+        let is_alive = |voter: NodeId| {
+            let campaigns =
+                |(node, standing): (NodeId, Standing)| node == voter && standing.activity == Activity::Leaderless;
+            self.unled(now).any(campaigns)
+        };
+        if voters.is_quorum(is_alive) {
+            return false;
+        }
+        let ancestors = member.state().origin().map_or(&[][..], |origin| &origin.ancestors);
+        let is_successor = |(_, announcement)| match announcement {
+            Announcement::Member { cluster, .. } => {
+                member.state().promise().electorate.is_in_force()
+                    && cluster != member.cluster()
+                    && !ancestors.contains(&cluster)
+            }
+            // An operator has told a restarted node that the silent voters are gone.
+            Announcement::Blank { without } | Announcement::Accepted { without, .. } => {
+                self.has_journal() && !silent.is_empty() && silent.is_subset(without) && !without.contains(self.me.slot)
+            }
+        };
+        Holders::among(self.unled(now)).are_majority() || self.keeper.announcements(now).any(is_successor)
+    }
+
+    /// Whether a majority may go on without the other nodes. In a cluster with a leader that needs the promise on most disks.
+    pub(super) fn does_majority_suffice(&self, now: Instant) -> bool {
+        let Some(member) = self.member().filter(|member| member.state().settings().is_some()) else {
+            return !Holders::among(self.unled(now)).electorate.to.is_empty();
+        };
+        let is_holder = |voter: &&NodeId| self.majority.standings.of(**voter).is_some_and(|it| it.is_holder());
+        let holders = member.raft().membership().voters.iter().filter(is_holder).map(|voter| voter.slot);
+        let electorate = member.state().promise().electorate;
+        electorate.is_majority(if self.view.leader.is_some() { holders.collect() } else { electorate.slots() })
+    }
+
+    /// The slots whose journals are behind, as far as this node knows.
+    pub(super) fn late_journals(&self, now: Instant) -> SlotSet {
+        let lacks_promise = |node: NodeId| self.majority.standings.of(node).is_some_and(|it| it.promise.is_none());
+        let others = self.view.up.without(self.me.slot).iter().filter(|_| self.promise().electorate.is_in_force());
+        others
+            .filter(|slot| self.view.registered(*slot).is_some_and(lacks_promise) || self.is_disk_silent(now, *slot))
+            .collect()
+    }
+}

@@ -1,0 +1,340 @@
+//! The traps of a founding by a majority. Each story goes well, and goes wrong if its rule is broken.
+
+use jumpgate_types::base::rule::{Rule, with_broken};
+use jumpgate_types::base::{Generation, Level};
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn set(slots: &[u8]) -> SlotSet {
+    slots.iter().copied().map(Slot).collect()
+}
+
+/// Runs `story` once the promise is on all disks. Returns the complaints.
+fn tell(options: &WorldOptions, seed: u64, story: &dyn Fn(&mut Operator<'_>)) -> String {
+    let outcome = outcome_of(World::new(options.clone(), seed), |world| {
+        world.expect_losses();
+        let mut operator = Operator::new(world, Rng::new(seed));
+        assert!(operator.await_promises());
+        operator.work(1);
+        story(&mut operator);
+        0
+    });
+    outcome.complaints.join("; ")
+}
+
+fn options(nodes: usize) -> WorldOptions {
+    Majorities::of(nodes).world
+}
+
+/// Checks that `story` goes well, and that a complaint has these `words` if `rule` is broken.
+#[track_caller]
+fn assert_needed(rule: Rule, words: &str, options: &WorldOptions, story: impl Fn(&mut Operator<'_>)) {
+    let mut complaints = Vec::new();
+    for seed in 0..12 {
+        assert_eq!(tell(options, seed, &story), "", "seed {seed}");
+        complaints.push(with_broken(rule, || tell(options, seed, &story)));
+        if complaints.iter().any(|it| it.contains(words)) {
+            return;
+        }
+    }
+    panic!("{rule:?} is broken, and the complaints are {complaints:?}");
+}
+
+impl Operator<'_> {
+    fn work(&mut self, seconds: u32) {
+        self.work_until(seconds * SECOND, |_| false);
+    }
+
+    fn kill(&mut self, slots: &[u8]) {
+        set(slots).iter().for_each(|slot| self.cut_power(slot));
+    }
+
+    fn start(&mut self, slots: &[u8]) {
+        set(slots).iter().for_each(|slot| start_if_ended(self.world, slot));
+    }
+
+    /// Cuts all links between `slots` and the other nodes.
+    fn split_off(&mut self, slots: &[u8]) {
+        for other in SlotSet::first(self.world.options.nodes).difference(set(slots)).iter() {
+            set(slots).iter().for_each(|slot| self.world.network.cut_both_ways(slot, other, true, true));
+        }
+    }
+
+    fn disk(&mut self, slot: usize) -> &mut crate::disk::Disk {
+        &mut self.world.nodes[slot].journal.disk
+    }
+
+    fn expect_waiting(&mut self, words: &str) {
+        let waits = |world: &World| world.why_waiting().is_some_and(|why| why.contains(words));
+        if !self.work_until(SERVES_WITHIN, waits) && !self.world.is_broken() {
+            self.world.complain(format!("the cluster doesn't wait with {words:?}: {:?}", self.world.why_waiting()));
+        }
+    }
+}
+
+#[test]
+fn a_minority_does_not_lead_on_while_the_majority_founds_a_cluster() {
+    assert_needed(Rule::SilentNodesKeepVotes, "second cluster", &options(5), |operator| {
+        operator.kill(&[3, 4]);
+        operator.work(5);
+        operator.split_off(&[0, 1]);
+        operator.kill(&[2]);
+        operator.start(&[2, 3, 4]);
+        operator.work(6);
+    });
+}
+
+#[test]
+fn a_majority_goes_on_after_each_cut_while_a_node_stays_away() {
+    assert_needed(Rule::AbsentFoundersGetPlaceholders, "don't serve", &options(3), |operator| {
+        for _ in 0..3 {
+            operator.cut_all_and_start_without(set(&[2]));
+            operator.expect_service(set(&[2]), true);
+            operator.work(2);
+        }
+    });
+}
+
+#[test]
+fn a_run_that_only_one_disk_knows_of_does_not_begin() {
+    assert_needed(Rule::FoundersPromiseFirst, "no operator was asked", &options(3), |operator| {
+        operator.kill(&[0, 1, 2]);
+        operator.start(&[0, 1]);
+        operator.world.nodes[1].journal.hangs_until = Instant::FAR;
+        operator.work(12);
+        operator.world.nodes[1].journal.hangs_until = Instant::ZERO;
+        operator.cut_all_and_start_without(set(&[0]));
+        operator.expect_service(set(&[0]), true);
+    });
+}
+
+#[test]
+fn a_start_waits_after_the_disks_took_not_even_an_empty_file() {
+    assert_needed(Rule::FailedJournalsDeleteTheirPromise, "no operator was asked", &options(3), |operator| {
+        (0..3).for_each(|slot| {
+            (operator.disk(slot).full, operator.disk(slot).creates_nothing) = (Some((0, Instant::FAR)), true)
+        });
+        operator.work(8);
+        operator.kill(&[0, 1, 2]);
+        operator.bring_all_back();
+        operator.expect_waiting("may have run on");
+    });
+}
+
+#[test]
+fn a_read_only_disk_is_no_witness_if_another_journal_has_seen_it_fail() {
+    let options = WorldOptions { replicas: Some(3), ..options(3) };
+    assert_needed(Rule::JournalsNameLateOnes, "no operator was asked", &options, |operator| {
+        operator.disk(0).is_read_only = true;
+        operator.work(2);
+        operator.kill(&[2]);
+        operator.work(8);
+        operator.disk(0).is_read_only = false;
+        operator.cut_all_and_start_without(set(&[1]));
+        operator.expect_waiting("may have run on");
+    });
+}
+
+#[test]
+fn no_survivor_of_four_nodes_goes_on_alone_while_the_others_found_a_cluster() {
+    assert_needed(Rule::PromisesRuleOutGenerations, "second cluster", &options(4), |operator| {
+        operator.kill(&[2, 3]);
+        operator.start(&[2, 3]);
+        let has_begun =
+            |world: &World, slot| world.node(Slot(slot)).is_some_and(|it| it.view().generation != Generation::ZERO);
+        operator.work_until(2 * SECOND + SECOND / 2, |world| has_begun(world, 0) || has_begun(world, 1));
+        let alone = u8::from(has_begun(operator.world, 1));
+        operator.split_off(&[alone]);
+        operator.kill(&[1 - alone, 2, 3]);
+        operator.start(&[0, 1, 2, 3]);
+        operator.work(6);
+    });
+}
+
+#[test]
+fn a_founding_that_waits_goes_on_when_the_absent_node_is_back() {
+    let options = WorldOptions { replicas: Some(2), partitions: 32, ..options(5) };
+    assert_needed(Rule::AbsentNodesJoinFoundings, "don't serve", &options, |operator| {
+        operator.work(4);
+        let table = leading(operator.world).expect("a node leads").view().table.clone();
+        let owners = table[0].in_sync;
+        operator.cut_all_and_start_without(owners);
+        operator.expect_waiting("old partitions");
+        let returning = owners.lowest().expect("two nodes have the partition");
+        start_if_ended(operator.world, returning);
+        operator.expect_service(owners.without(returning), true);
+    });
+}
+
+#[test]
+fn the_earlier_members_found_no_second_cluster_after_nodes_were_added() {
+    assert_needed(Rule::VoterChangesAwaitPromises, "second cluster", &options(5), |operator| {
+        let change = |operator: &mut Operator<'_>, action: fn(String) -> AdminAction| {
+            for slot in [3, 4] {
+                leader(operator.world)
+                    .into_iter()
+                    .for_each(|at| operator.world.admin(at, action(node_name(Slot(slot)))));
+                operator.work(5);
+            }
+        };
+        change(operator, |node| AdminAction::RemoveNode { node });
+        (0..2).for_each(|slot| operator.disk(slot).is_read_only = true);
+        change(operator, |node| AdminAction::AddNode { node });
+        operator.world.histories.is_blind = true;
+        operator.split_off(&[0, 1]);
+        operator.kill(&[0, 1]);
+        (0..2).for_each(|slot| operator.disk(slot).is_read_only = false);
+        operator.start(&[0, 1]);
+        operator.work(6);
+    });
+}
+
+#[test]
+fn the_files_of_a_run_that_ended_at_once_make_no_cluster_wait() {
+    assert_needed(Rule::HigherRunsWin, "don't serve", &options(3), |operator| {
+        operator.cut_all_and_start_without(set(&[2]));
+        // The second node has its promise on the disk, and records nothing after that.
+        let has_promised = |world: &World| {
+            world.nodes[1].journal.journal.as_ref().is_some_and(|it| it.report().promise.is_some_and(|it| it.run > 0))
+        };
+        operator.world.run_until(SERVES_WITHIN, has_promised);
+        operator.world.nodes[1].journal.hangs_until = Instant::FAR;
+        operator.work(1);
+        operator.world.nodes[1].journal.hangs_until = Instant::ZERO;
+        for absent in [0, 2] {
+            operator.cut_all_and_start_without(set(&[absent]));
+            operator.expect_service(set(&[absent]), true);
+            operator.work(2);
+        }
+    });
+}
+
+#[test]
+fn an_operator_chooses_between_a_forced_run_and_that_of_the_nodes_it_has_left_out() {
+    let options = WorldOptions { replicas: Some(3), ..options(3) };
+    assert_needed(Rule::ForcedRunsLeap, "doesn't wait", &options, |operator| {
+        (operator.world.histories.is_blind, operator.world.histories.has_accepted_loss) = (true, true);
+        operator.cut_all_and_start_without(set(&[1, 2]));
+        for _ in 0..2 {
+            operator.work(2);
+            operator.world.admin(Slot(0), AdminAction::InitForce { without: vec!["n2".to_owned(), "n3".to_owned()] });
+        }
+        operator.work(2);
+        assert!(leading(operator.world).is_some_and(|node| node.view().settings.is_some()));
+        for _ in 0..2 {
+            operator.cut_all_and_start_without(set(&[0]));
+            operator.expect_service(set(&[0]), true);
+            operator.work(2);
+        }
+        operator.cut_all_and_start_without(SlotSet::EMPTY);
+        operator.expect_waiting("foreign files");
+    });
+}
+
+#[test]
+fn restarted_nodes_wait_for_a_survivor_that_reads_its_journal() {
+    assert_needed(Rule::FoundersAwaitSurvivors, "a survivor has", &options(3), |operator| {
+        operator.world.nodes[0].journal.loads_for = 6 * SECOND;
+        (1..3).for_each(|slot| operator.disk(slot).sync_takes = SECOND / 2);
+        operator.work(2);
+        operator.kill(&[1, 2]);
+        (1..3).for_each(|slot| operator.disk(slot).sync_takes = Duration::ZERO);
+        operator.start(&[1, 2]);
+        operator.expect_service(SlotSet::EMPTY, true);
+    });
+}
+
+#[test]
+fn hanging_disks_delay_no_failover_and_no_restart_of_one_node() {
+    let complaints = tell(&options(3), 0, &|operator| {
+        operator.world.nodes.iter_mut().for_each(|it| it.journal.hangs_until = Instant::FAR);
+        for _ in 0..3 {
+            let dead = leader(operator.world).expect("a node leads");
+            operator.world.kill(dead);
+            assert!(operator.work_until(SECOND, |world| serves_without(world, SlotSet::EMPTY.with(dead))));
+            operator.world.start(dead);
+            assert!(operator.work_until(3 * SECOND, crate::restarts::serves));
+        }
+    });
+    assert_eq!(complaints, "");
+}
+
+#[test]
+fn a_dead_node_is_replaced_and_the_new_members_go_on_by_a_majority() {
+    let complaints = tell(&options(4), 0, &|operator| {
+        let change = |operator: &mut Operator<'_>, action| {
+            operator.world.admin(leader(operator.world).expect("a node leads"), action);
+            operator.work(5);
+        };
+        change(operator, AdminAction::RemoveNode { node: "n4".to_owned() });
+        operator.kill(&[2]);
+        operator.work(2);
+        change(operator, AdminAction::AddNode { node: "n4".to_owned() });
+        change(operator, AdminAction::RemoveNode { node: "n3".to_owned() });
+        operator.cut_all_and_start_without(set(&[0, 2]));
+        operator.expect_service(set(&[0, 2]), true);
+    });
+    assert_eq!(complaints, "");
+}
+
+#[test]
+fn one_node_that_objects_or_has_no_journal_ends_the_promise() {
+    for has_journals in [true, false] {
+        let complaints = tell(&options(5), 0, &|operator| {
+            operator.stop(Slot(0));
+            (operator.world.options.restarts_need_all, operator.world.options.journals) = (has_journals, has_journals);
+            operator.start(&[0]);
+            operator.world.options.journals = true;
+            operator.work(4);
+            // Without a promise, silent nodes lose their votes.
+            operator.kill(&[3, 4]);
+            operator.work(5);
+            operator.kill(&[2]);
+            operator.expect_service(set(&[2, 3, 4]), true);
+        });
+        assert_eq!(complaints, "", "{has_journals}");
+    }
+}
+
+#[test]
+fn before_the_upgrade_is_finished_a_start_needs_all_nodes() {
+    let outcome = outcome_of(World::new(WorldOptions { releases: vec![Level::FOURTH], ..options(3) }, 0), |world| {
+        world.expect_losses();
+        let mut operator = Operator::new(world, Rng::new(0));
+        assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
+        operator.work(2);
+        operator.world.install(Slot(0), Level::NEWEST);
+        operator.cut_all_and_start_without(set(&[2]));
+        operator.work(10);
+        operator.expect_waiting("missing nodes");
+        operator.bring_all_back();
+        operator.cure();
+        operator.world.admin(leader(operator.world).expect("a node leads"), AdminAction::FinishUpgrade);
+        assert!(operator.await_promises());
+        operator.cut_all_and_start_without(set(&[2]));
+        operator.expect_service(set(&[2]), true);
+        0
+    });
+    assert_eq!(outcome.complaints, [""; 0]);
+}
+
+#[test]
+fn a_new_cluster_starts_by_itself_however_early_and_often_its_power_is_cut() {
+    for seed in 0..24 {
+        let outcome = outcome_of(World::new(options(1 + 2 * (seed as usize % 2)), seed), |world| {
+            world.expect_losses();
+            let mut operator = Operator::new(world, Rng::new(seed));
+            operator.world.nodes.iter_mut().for_each(|it| it.journal.scans_slowly = true);
+            for _ in 0..4 {
+                let is_founded = |world: &World| leading(world).is_some_and(|node| node.view().settings.is_some());
+                assert!(operator.work_until(SERVES_WITHIN, is_founded), "{:?}", operator.world.why_waiting());
+                operator.work_for(150);
+                operator.cut_all_and_start_without(SlotSet::EMPTY);
+            }
+            0
+        });
+        assert_eq!(outcome.complaints, [""; 0], "seed {seed}");
+    }
+}

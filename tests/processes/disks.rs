@@ -1,0 +1,179 @@
+//! Disks and clocks that would deceive a node with a journal. `disks.c` plays them.
+
+use std::fs;
+use std::process::Command;
+
+use jumpgate::config::Config;
+use jumpgate_testing::processes::{Cluster, Scratch, Start, add_redis_standalone, contents, until};
+
+use super::journal::{ask, command, start};
+
+/// Nodes with journals, and the switches of the faults that they all have.
+struct Disks {
+    cluster: Cluster,
+    scratch: Scratch,
+}
+
+impl Disks {
+    /// The nodes aren't started yet.
+    fn prepare(nodes: u16, change: impl FnOnce(&mut Config)) -> Self {
+        let scratch = Scratch::new();
+        let mut cluster = Cluster::prepare(nodes, |config| {
+            config.cluster.journal = Some(scratch.file("data/{node}"));
+            add_redis_standalone(config);
+            change(config);
+        });
+        let (source, library) = (scratch.file("disks.c"), scratch.file("disks.so"));
+        fs::write(&source, include_str!("disks.c")).expect("a file");
+        let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status();
+        assert!(compiled.expect("a C compiler is installed").success());
+        let variables = [("LD_PRELOAD", library), ("FAULTS", scratch.file(""))];
+        let environment = variables.map(|(name, path)| (name.to_owned(), path.display().to_string()));
+        for node in 0..nodes.into() {
+            cluster.start_by(node, Start { environment: environment.to_vec(), ..Start::default() });
+        }
+        Self { cluster, scratch }
+    }
+
+    /// One node that runs, with the key `k` on its disk.
+    fn single(fault: Option<&str>, change: impl FnOnce(&mut Config)) -> Self {
+        let mut disks = Self::prepare(1, change);
+        fault.into_iter().for_each(|fault| disks.set(fault, true));
+        start(&mut disks.cluster, &[0]);
+        assert_eq!(ask(&disks.cluster, &["SET k v", "WAITAOF 1 0 0"]), ["OK", "[:1, :0]"]);
+        disks
+    }
+
+    fn set(&self, fault: &str, is_on: bool) {
+        let switch = self.scratch.file(fault);
+        (if is_on { fs::write(switch, "") } else { fs::remove_file(switch) }).expect("the folder is there");
+    }
+
+    fn restart(&mut self) {
+        self.cluster.kill(&[0]);
+        start(&mut self.cluster, &[0]);
+    }
+
+    /// What the first node says when it refuses to start.
+    fn refusal(&self) -> String {
+        let ran = self.cluster.command(0).output().expect("the program starts");
+        assert_eq!(ran.status.code(), Some(2));
+        String::from_utf8_lossy(&ran.stderr).into_owned()
+    }
+
+    fn until_status(&self, part: &str) -> String {
+        until(part, || Some(command(&self.cluster, &["status"])).filter(|status| status.contains(part)))
+    }
+}
+
+#[test]
+fn a_node_that_has_never_written_its_journal_refuses_to_start_and_names_the_cure() {
+    let disks = Disks::prepare(1, |_| {});
+    disks.set("forbidden", true);
+    let refusal = disks.refusal();
+    assert!(refusal.contains("[cluster] journal:") && refusal.contains("chown"), "{refusal}");
+}
+
+#[test]
+fn a_share_with_a_fixed_mode_is_refused_at_the_first_start_unless_it_is_trusted() {
+    let disks = Disks::prepare(1, |_| {});
+    disks.set("share", true);
+    assert!(disks.refusal().contains("trust_folders"));
+    let mut disks = Disks::single(Some("share"), |config| config.cluster.trust_folders = true);
+    disks.restart();
+    assert_eq!(ask(&disks.cluster, &["GET k"]), ["\"v\""]);
+}
+
+#[test]
+fn a_folder_that_can_t_be_synced_has_a_journal() {
+    let mut disks = Disks::single(Some("no-folder-sync"), |_| {});
+    disks.restart();
+    assert_eq!(ask(&disks.cluster, &["GET k"]), ["\"v\""]);
+}
+
+#[test]
+fn after_a_disk_that_took_not_even_an_empty_file_the_start_waits() {
+    let mut disks = Disks::single(None, |_| {});
+    disks.set("full", true);
+    assert_eq!(ask(&disks.cluster, &["FLUSHDB"]), ["OK"]);
+    disks.until_status("falls behind");
+    disks.cluster.kill(&[0]);
+    disks.set("full", false);
+    disks.cluster.spawn(0);
+    assert!(disks.until_status("old partitions").contains("jumpgate recover"));
+    command(&disks.cluster, &["recover", "--yes"]);
+    disks.cluster.wait_until_whole();
+    assert_eq!(ask(&disks.cluster, &["GET k"]), ["\"v\""]);
+}
+
+#[test]
+fn a_planned_stop_waits_for_room_or_for_a_second_signal() {
+    for makes_room in [true, false] {
+        let mut disks = Disks::single(None, |_| {});
+        disks.set("full", true);
+        let stored = contents("late/", 100);
+        disks.cluster.put_all(&[0], &stored);
+        disks.cluster.process(0).signal("TERM");
+        until("it says why it stays", || disks.cluster.process(0).log().contains("doesn't end yet").then_some(()));
+        if makes_room {
+            disks.set("full", false);
+            assert!(disks.cluster.wait(0).success());
+            start(&mut disks.cluster, &[0]);
+            disks.cluster.expect(&[0], &stored);
+        } else {
+            assert_eq!(disks.cluster.stop(0).code(), Some(1));
+        }
+    }
+}
+
+#[test]
+fn nodes_with_swapped_folders_wait_and_name_the_files() {
+    let Disks { mut cluster, scratch } = Disks::prepare(2, |_| {});
+    start(&mut cluster, &[0, 1]);
+    assert_eq!(ask(&cluster, &["SET k v", "WAITAOF 1 1 0"])[0], "OK");
+    let swap = |cluster: &mut Cluster| {
+        cluster.kill(&[0, 1]);
+        for (from, to) in [("data/n1", "data/away"), ("data/n2", "data/n1"), ("data/away", "data/n2")] {
+            fs::rename(scratch.file(from), scratch.file(to)).expect("it is there");
+        }
+        (0..2).for_each(|node| cluster.spawn(node));
+    };
+    swap(&mut cluster);
+    let said = until("it waits", || Some(command(&cluster, &["status"])).filter(|it| it.contains("foreign files")));
+    assert!(said.contains("n1/n2.journal.1"), "{said}");
+    swap(&mut cluster);
+    cluster.wait_until_whole();
+    assert_eq!(ask(&cluster, &["GET k"]), ["\"v\""]);
+}
+
+#[test]
+fn a_node_that_is_killed_as_soon_as_it_serves_starts_again_and_has_its_data_on_a_disk() {
+    let mut disks = Disks::prepare(1, |_| {});
+    start(&mut disks.cluster, &[0]);
+    for _ in 0..5 {
+        assert_ne!(ask(&disks.cluster, &["LASTSAVE"]), [":0"]);
+        disks.restart();
+    }
+}
+
+#[test]
+fn keys_that_a_wrong_clock_has_revived_expire_once_the_clock_is_set() {
+    let mut disks = Disks::single(None, |_| {});
+    assert_eq!(ask(&disks.cluster, &["SET short v EX 5", "SET long v EX 3600", "WAITAOF 1 0 0"])[2], "[:1, :0]");
+    disks.cluster.kill(&[0]);
+    std::thread::sleep(std::time::Duration::from_secs(5));
+    disks.set("yesterday", true);
+    start(&mut disks.cluster, &[0]);
+    disks.set("yesterday", false);
+    let left = || ask(&disks.cluster, &["TTL long"])[0][1..].parse::<i64>().expect("a number");
+    until("the outage counts", || (left() <= 3595).then_some(()));
+    let (left, short) = (left(), ask(&disks.cluster, &["GET short"]));
+    assert!(left > 3000 && short == ["nil"], "{left} {short:?}");
+}
+
+#[test]
+fn slow_syncs_are_a_warning() {
+    let disks = Disks::single(None, |_| {});
+    disks.set("slow", true);
+    disks.until_status("a power cut would lose up to");
+}
