@@ -70,7 +70,7 @@ struct History {
     states: Vec<State>,
     /// The times of day from the first write that the last founding has lost, to that founding.
     lost: Option<Range<u64>>,
-    /// Whether the last founding lacked the files of some nodes.
+    /// Whether the last founding lacked the files of some nodes, or of all.
     lacked_files: bool,
     /// The survivors that have left `cluster` with a copy: each one's slot, the life of its process, and the copy's digest.
     survivors: Vec<(Slot, u64, Digest)>,
@@ -236,8 +236,7 @@ impl World {
         };
         let ahead = history.survivors.iter().copied().filter(is_there).find(is_ahead);
         history.survivors.clear();
-        let is_new = history.states.is_empty();
-        history.lacked_files = origin.as_ref().is_some_and(|origin| origin.lacks_files);
+        history.lacked_files = origin.as_ref().is_none_or(|origin| origin.lacks_files);
         history.lost =
             history.states.get(place).and_then(|state| state.ended).map(|(lost_at, _)| lost_at + 1..founded_ms);
         history.states[place..].iter_mut().for_each(|state| state.ended = None);
@@ -248,10 +247,6 @@ impl World {
         (history.cluster, history.version_floor) =
             (cluster, if repeats_none { history.version_max } else { Version::ZERO });
         history.version_max = history.version_floor;
-        if is_new && copy.table().digest() != Table::default().digest() {
-            // A lone node has committed a write in the step in which it began.
-            history.states.push(State { digest: Table::default().digest(), ended: Some(at) });
-        }
         history.states.push(State { digest: copy.table().digest(), ended: None });
         history.take_table_of(copy, at);
         if let Some((survivor, ..)) = ahead {
@@ -276,7 +271,10 @@ impl World {
             self.complain(format!("journal: {partition} is called complete up to a time that the last start has lost"));
         }
         let lost_ms = ended.map_or(0, |(_, run_ms)| self.histories.run_ms - run_ms);
-        let lost_ms_max = if self.histories.is_gentle { USUAL_LOSS_MS } else { LOST_MS_MAX + USUAL_LOSS_MS };
+        // After several cuts, the newest copy may be on a node that stays away.
+        let has_newest = !origin.lacks_files || self.histories.is_promise_on_all_disks;
+        let lost_ms_max =
+            if self.histories.is_gentle && has_newest { USUAL_LOSS_MS } else { LOST_MS_MAX + USUAL_LOSS_MS };
         if lost_ms > lost_ms_max && !origin.is_agreed && !self.histories.is_blind {
             self.complain(format!("journal: {partition} has lost {lost_ms} ms, and no operator was asked"));
         }

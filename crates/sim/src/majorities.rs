@@ -4,7 +4,7 @@
 //! | after | the majority must |
 //! |---|---|
 //! | one fault of a healthy cluster | serve within [`SERVES_WITHIN`] |
-//! | further cuts, each with another minority absent | do that, or say that partitions are old. Then the absent nodes must be enough to mend it |
+//! | further cuts, each with another minority absent | do that, or say that their files lack something. Then the absent nodes must be enough to mend it |
 //! | trouble with disks | serve, or say what it waits for |
 //!
 //! The checks of every input find two leaders, overlapping leases, and losses beyond those of a power cut.
@@ -243,7 +243,7 @@ impl Operator<'_> {
         let reasons: Vec<String> = present.filter_map(why).collect();
         let has_lost = leading(self.world).is_some_and(|node| node.view().table.iter().any(|it| it.primary.is_none()));
         let is_explained = match self.world.histories.is_gentle {
-            true => reasons.iter().any(|why| why.starts_with("old partitions") && !why.contains("may have run on")),
+            true => reasons.iter().any(|why| why.contains("To go on with that") && !why.contains("may have run on")),
             false => !reasons.is_empty() || has_lost,
         };
         self.world.count("waits for the absent");

@@ -330,6 +330,8 @@ fn a_new_cluster_starts_by_itself_however_early_and_often_its_power_is_cut() {
             for _ in 0..4 {
                 let is_founded = |world: &World| leading(world).is_some_and(|node| node.view().settings.is_some());
                 assert!(operator.work_until(SERVES_WITHIN, is_founded), "{:?}", operator.world.why_waiting());
+                // The checks must see a lone node's copies before its first write changes them.
+                operator.world.run(Duration::from_millis(5));
                 operator.work_for(150);
                 operator.cut_all_and_start_without(SlotSet::EMPTY);
             }

@@ -25,6 +25,8 @@ use crate::node::message::PulseMessage;
 const ABSENT_AWAITED_FOR: Duration = Duration::from_secs(3);
 /// How long the other founders wait for a survivor that reads its journal. Its disk may hang.
 const LOADING_AWAITED_FOR: Duration = Duration::from_secs(60);
+/// A new member stays for at least this long, until it has the standings of the other founders as members.
+const MEMBER_STAYS_FOR: Duration = Duration::from_secs(1);
 /// How often a process without a leader repeats its standing.
 pub(super) const TELL_STANDING_EVERY: Duration = Duration::from_millis(200);
 
@@ -34,13 +36,15 @@ pub(super) struct MajorityWatch {
     pub(super) standings: Arc<Standings>,
     /// When this process last knew a leader, or else when it had loaded its files.
     pub(super) led_at: Instant,
+    /// When this process last was in no cluster.
+    searched_at: Instant,
     /// Since when this process has been loading its files for the next founding, and the processes that it tells so.
     pub(super) loading: Option<(Instant, Vec<NodeId>)>,
 }
 
 impl MajorityWatch {
     pub(super) fn new(now: Instant) -> Self {
-        Self { standings: Arc::default(), led_at: now, loading: None }
+        Self { standings: Arc::default(), led_at: now, searched_at: now, loading: None }
     }
 }
 
@@ -72,8 +76,10 @@ impl ControlCore {
 
     /// Notes this process's own standing, and has it told at once if it has changed.
     pub(super) fn advance_majority(&mut self, now: Instant) {
-        if self.member().is_some_and(|member| member.raft().leader().is_some()) {
-            self.majority.led_at = now;
+        match self.member().map(|member| member.raft().leader()) {
+            Some(Some(_)) => self.majority.led_at = now,
+            Some(None) => {}
+            None => self.majority.searched_at = now,
         }
         let Some(standing) = self.standing(now) else { return };
         let (standings, me) = (&mut self.majority.standings, self.me);
@@ -133,7 +139,8 @@ impl ControlCore {
 
     /// Whether `member` should leave its cluster, because that has lost its majority and another cluster can take its place.
     pub(super) fn should_give_up_cluster(&self, now: Instant, member: &Member) -> bool {
-        if !forbids(Rule::SurvivorsJoinJournals, self.has_awaited_absent(now)) {
+        let is_due = self.has_awaited_absent(now) && now.since(self.majority.searched_at) >= MEMBER_STAYS_FOR;
+        if !forbids(Rule::SurvivorsJoinJournals, is_due) {
             return false;
         }
         let voters = member.raft().membership();
