@@ -3,6 +3,8 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use jumpgate::config::Config;
@@ -191,6 +193,34 @@ async fn no_job_comes_twice_while_a_script_keeps_writes_waiting() {
     workers.truncate(3);
     assert_eq!((script.answer().await.as_str(), workers[1].answer().await.as_str()), ("nil", "OK"));
     assert_eq!(settled_length(&cluster).await, ":0");
+}
+
+/// An unknown outcome would cast doubt on all held jobs of its node.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes long: run with --include-ignored"]
+async fn small_writes_behind_a_huge_one_have_known_outcomes() {
+    let cluster = Cluster::start_with(2, calm);
+    let (is_done, mut pushers) = (Arc::new(AtomicBool::new(false)), Vec::new());
+    for nth in 0..8 {
+        let (mut client, is_done) = (connect(&cluster, nth % 2).await, Arc::clone(&is_done));
+        pushers.push(tokio::spawn(async move {
+            while !is_done.load(Ordering::Relaxed) {
+                let reply = client.ask("LPUSH q job").await;
+                assert!(!reply.starts_with("!UNKNOWN"), "{reply}");
+                tokio::time::sleep(Duration::from_millis(30)).await;
+            }
+        }));
+    }
+    let numbers: Vec<String> = (0..300_000).map(|number: u32| number.to_string()).collect();
+    let members = numbers.iter().flat_map(|number| [number.as_bytes(); 2]);
+    let mut client = connect(&cluster, 0).await;
+    client.send_words(&[&b"ZADD"[..], b"z"].into_iter().chain(members).collect::<Vec<_>>()).await;
+    assert_eq!(client.answer().await, ":300000");
+    client.ask("ZUNIONSTORE copy 2 z z").await;
+    is_done.store(true, Ordering::Relaxed);
+    for pusher in pushers {
+        pusher.await.expect("each push was executed or refused");
+    }
 }
 
 #[tokio::test]

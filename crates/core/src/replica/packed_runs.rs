@@ -25,12 +25,14 @@ impl Replica {
         forbids(Rule::WritesAwaitPackedRuns, is_open)
     }
 
-    /// Whether this primary's last commit was a packed run. Backups begin to apply it only then, and may take seconds
-    /// before they acknowledge the next write.
+    /// Whether the next write may take seconds: a long run isn't committed yet, or the last commit was a packed run, which
+    /// backups begin to apply only then.
     #[must_use]
-    pub fn has_just_committed_packed_run(&self) -> bool {
+    pub fn is_behind_large_change(&self) -> bool {
         let applied = self.log.applied().seq;
-        self.primary.as_ref().is_some_and(|primary| primary.packed_through() == applied && applied != Seq::ZERO)
+        self.primary.as_ref().is_some_and(|primary| {
+            primary.long_run_through() > applied || primary.packed_through() == applied && applied != Seq::ZERO
+        })
     }
 
     /// Whether this primary replicates or applies a large change, for which requests have to wait.

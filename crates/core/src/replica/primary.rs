@@ -102,6 +102,10 @@ impl Primary {
         self.epoch_start
     }
 
+    pub(super) const fn long_run_through(&self) -> Seq {
+        self.long_run.0
+    }
+
     pub(super) const fn packed_through(&self) -> Seq {
         self.packed_through
     }

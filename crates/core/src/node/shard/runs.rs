@@ -56,7 +56,7 @@ const LONG_AFTER: Duration = Duration::from_millis(100);
 /// The shard ends a turn this long after the turn's thread should have ended it. That only happens on a stalled
 /// machine.
 const STALLED_AFTER: Duration = Duration::from_millis(1200);
-/// A script that has waited for a turn is begun only with this much time left, so that its gateway hears of the
+/// A run that has waited for a turn is begun only with this much time left, so that its gateway hears of the
 /// extension before it gives up.
 const NOTICE_TIME: Duration = Duration::from_millis(30);
 /// The records of a run are prefetched if it has at least `start` steps, and for at most `end` steps. Fewer steps gain
@@ -491,13 +491,14 @@ impl ShardCore {
             && let Some(mut work) = self.turns.dequeue(&mut queue)
         {
             keys += if let Operation::Batch(parts) = &work.request.operation { parts.len() } else { 1 };
-            if work.has_script() && work.deadline < now + NOTICE_TIME {
+            let is_run = matches!(work.request.operation, Operation::Run(..));
+            if is_run && work.deadline < now + NOTICE_TIME {
                 self.outbox.reply(work.origin, Err(kept_busy(partition)));
                 continue;
             }
             // A turn is normally extended after `LONG_AFTER`. In a long queue, that would be just too late for each
-            // script.
-            if work.has_script() && work.deadline < now + 2 * LONG_AFTER {
+            // script. Any other run would have too little time for its commit, and end with an unknown outcome.
+            if is_run && work.deadline < now + 2 * LONG_AFTER {
                 self.outbox.extend_deadline(now, &mut work);
             }
             self.route(now, work);
@@ -616,7 +617,7 @@ impl ShardCore {
         work.moved_bytes = moved_bytes(&outcome);
         let is_long = outcome.bytes > limits::LONG_BYTES || !outcome.pieces.is_empty();
         let index = self.replicas.index_of(partition);
-        if is_long || self.replicas[index].has_just_committed_packed_run() {
+        if is_long || self.replicas[index].is_behind_large_change() {
             self.outbox.extend_deadline(now, &mut work);
         }
         let Operation::Run(attempt, run) = &work.request.operation else { return };
