@@ -14,9 +14,9 @@ use crate::server::{self, LogFormat, ServerError};
 /// The arguments of `serve`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The node runs until SIGINT or SIGTERM. Then it finishes its requests and ends with exit code 0. Nothing is written to disk: a
-node that starts again is empty, and the others fill it. If all nodes stop, all data is gone, unless [cluster] keep names a
-folder for it.
+The node runs until SIGINT or SIGTERM. Then it finishes its requests and ends with exit code 0. A node that starts again is
+filled by the others. If all nodes end, all data is gone, unless [cluster] journal names a folder for it. [cluster] keep
+is enough for a planned stop.
 
 Examples:
   jumpgate serve --config cluster.toml --node n1

@@ -406,7 +406,7 @@ impl Keeper {
         match written {
             Ok((keys, bytes)) => {
                 info!(
-                    "{} keeps {} keys in {} ({}), written within {:.1?}: the cluster continues with them when all nodes start again",
+                    "{} keeps {} keys in {} ({}), written within {:.1?}: the cluster continues with them at its next start",
                     self.node,
                     HumanCount(keys),
                     self.file.display(),

@@ -169,7 +169,7 @@ fn until_served(cluster: &Cluster, stored: &Contents) {
 fn a_survivor_and_a_restarted_node_go_on_without_a_dead_one_whose_files_override_nothing() {
     let (mut cluster, _scratch, _) = journaling();
     cluster.kill(&[2]);
-    let stored: Contents = contents("journal/", 100).into_iter().map(|(key, _)| (key, b"newer".to_vec())).collect();
+    let stored: Contents = contents("journal/", 100).into_keys().map(|key| (key, b"newer".to_vec())).collect();
     cluster.put_all(&[0, 1], &stored);
     cluster.kill(&[1]);
     cluster.spawn(1);

@@ -14,6 +14,7 @@ mod tests;
 
 use std::time::Duration;
 
+use jumpgate_core::journal::Disk as _;
 use jumpgate_core::node::Node;
 use jumpgate_types::api::AdminAction;
 use jumpgate_types::base::{Instant, Rng, Slot, SlotSet};
@@ -95,6 +96,8 @@ impl Operator<'_> {
         self.world.histories.is_promise_on_all_disks = false;
         self.work_for(2500);
         self.bring_all_back();
+        // Between two cuts, a partition may have been without a primary for a long time.
+        self.may_be_stale |= cuts > 0;
         self.cure();
         let is_clean = is_plain && cuts == 0 && is_reachable;
         if is_clean && self.await_promises() && self.set_aside() > set_aside {
@@ -107,7 +110,18 @@ impl Operator<'_> {
         if !self.work_until(ANSWERS_WITHIN, |world| is_on_all_disks(world) && have_all_promised(world))
             && !self.world.is_broken()
         {
-            self.world.complain("majority: the disks are healthy, and don't all get the promise".to_owned());
+            let reports: Vec<_> = self
+                .world
+                .nodes
+                .iter()
+                .map(|it| {
+                    (
+                        it.journal.disk.list().map(|it| it.numbers),
+                        it.journal.journal.as_ref().map(|it| it.report().promise),
+                    )
+                })
+                .collect();
+            self.world.complain(format!("majority: the disks are healthy, and don't all get the promise: {reports:?}"));
         }
         !self.world.is_broken()
     }
@@ -135,7 +149,7 @@ impl Operator<'_> {
     /// Works until the electorate is at a random step of this change.
     fn change_member(&mut self, action: AdminAction) {
         leader(self.world).into_iter().for_each(|leader| self.world.admin(leader, action.clone()));
-        let is_changing = |world: &World| leading(world).is_some_and(|node| promise_is_changing(node));
+        let is_changing = |world: &World| leading(world).is_some_and(promise_is_changing);
         self.work_until(Duration::from_secs(3), is_changing);
         let most = [20, 300, 2500][self.rng.below(3) as usize];
         self.work_for(most);
@@ -235,16 +249,20 @@ impl Operator<'_> {
     /// Waits until the nodes serve without the `absent` ones. Unless they `must_serve`, they may say why they don't.
     fn expect_service(&mut self, absent: SlotSet, must_serve: bool) {
         let loading = self.world.nodes.iter().map(|it| it.journal.loads_for).max().unwrap_or_default();
-        if self.work_until(SERVES_WITHIN + loading, |world| serves_without(world, absent)) {
-            return self.world.count("served by a majority");
+        // The reasons are asked for twice, because a paused node that wakes up ends them.
+        let mut reasons = Vec::new();
+        for time in [SERVES_WITHIN / 2 + loading, SERVES_WITHIN / 2] {
+            if self.work_until(time, |world| serves_without(world, absent)) {
+                return self.world.count("served by a majority");
+            }
+            let present = self.world.running().into_iter().filter(|slot| !absent.contains(*slot));
+            let why = |slot: Slot| self.world.node(slot)?.control().kept_status(self.world.clock(slot)).waiting;
+            reasons.extend(present.filter_map(why));
         }
-        let present = self.world.running().into_iter().filter(|slot| !absent.contains(*slot));
-        let why = |slot: Slot| self.world.node(slot)?.control().kept_status(self.world.clock(slot)).waiting;
-        let reasons: Vec<String> = present.filter_map(why).collect();
-        let has_lost = leading(self.world).is_some_and(|node| node.view().table.iter().any(|it| it.primary.is_none()));
+        let is_founded = leading(self.world).is_some_and(|node| node.view().settings.is_some());
         let is_explained = match self.world.histories.is_gentle {
             true => reasons.iter().any(|why| why.contains("To go on with that") && !why.contains("may have run on")),
-            false => !reasons.is_empty() || has_lost,
+            false => !reasons.is_empty() || is_founded,
         };
         self.world.count("waits for the absent");
         if (must_serve || !is_explained) && !self.world.is_broken() {
@@ -254,6 +272,10 @@ impl Operator<'_> {
 
     /// Mends all disks and links, and makes every node a member again.
     fn bring_all_back(&mut self) {
+        // Only a start deletes the files that a read-only disk has kept.
+        let read_only: Vec<Slot> =
+            self.slots().into_iter().filter(|it| self.world.nodes[it.index()].journal.disk.is_read_only).collect();
+        read_only.into_iter().for_each(|slot| self.cut_power(slot));
         for process in &mut self.world.nodes {
             let disk = &mut process.journal.disk;
             (disk.creates_nothing, disk.is_read_only) = (false, false);

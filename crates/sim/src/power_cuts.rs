@@ -18,7 +18,7 @@ use std::time::Duration;
 use jumpgate_core::journal::{Disk as _, LOST_MS_MAX};
 use jumpgate_core::keep::FileName;
 use jumpgate_types::api::{AdminAction, Database, Key, KeySpace, Operation, Request};
-use jumpgate_types::base::{Generation, Level, LogIndex, Rng, Slot};
+use jumpgate_types::base::{Generation, Level, LogIndex, PartitionId, Rng, Slot};
 use jumpgate_types::redis::Step;
 
 use super::disk::Disk;
@@ -98,7 +98,7 @@ pub(super) struct Operator<'a> {
     drained: Option<Slot>,
     written: u64,
     /// Whether a partition may be only in the journals from before a lost majority, which are seconds behind the others.
-    may_be_stale: bool,
+    pub(super) may_be_stale: bool,
     /// Draws the releases while nodes may still start as the earlier one. It is apart, so that other choices stay the same.
     upgrade: Option<Rng>,
 }
@@ -195,9 +195,14 @@ impl<'a> Operator<'a> {
             if let Some(node) =
                 self.world.node(slot).filter(|node| node.view().settings.is_some() && !self.world.is_any_paused())
             {
+                // What a new cluster promises must not be held against the copies with which it begins.
+                let is_checked = |partition| self.world.histories.cluster_of(partition) == Some(node.view().cluster);
+                let has_begun = (0..node.view().table.len() as u16).map(PartitionId).all(is_checked);
                 let behind_ms = node.control().journal_status(self.world.clock(slot)).behind_ms;
-                let promised_ms =
-                    behind_ms.first().map_or(0, |behind_ms| self.world.unix_ms() - behind_ms - behind_ms / 500);
+                let promised_ms = behind_ms
+                    .first()
+                    .filter(|_| has_begun)
+                    .map_or(0, |behind_ms| self.world.unix_ms() - behind_ms - behind_ms / 500);
                 let histories = &mut self.world.histories;
                 histories.promised_ms =
                     if histories.has_harmed_files { 0 } else { histories.promised_ms.max(promised_ms) };

@@ -161,18 +161,21 @@ impl KeptEvent {
         Some(match self {
             Self::Absent(slots) | Self::Unheard(slots) | Self::FoundersSilent(slots) | Self::MajoritySilent(slots) => {
                 format!(
-                    "missing nodes: the cluster waits for {}. Start them, and mend any journal that is behind: it then goes on by \
+                    "missing nodes: the cluster waits for {}. Only nodes with a sound journal count towards a majority. \
+                 Start the others, or mend the disk of a running node: the cluster then goes on by \
                  itself. If they are gone for good: {RECOVER}",
                     names(*slots)
                 )
             }
             Self::StillRunning(slots) => format!(
-                "missing nodes: {} still belongs to a cluster that doesn't let this node in. If that cluster has lost its \
-                 majority, start the other nodes. If they are gone for good: {RECOVER}",
+                "missing nodes: {} still belongs to a cluster that doesn't let this node in. If this node was removed, \
+                 stop it, or let a member add it with `jumpgate node add`. If that cluster has lost its majority, start the other nodes. If they are \
+                 gone for good: {RECOVER}",
                 names(*slots)
             ),
             Self::JournalsIncomplete { missing, others, is_certain, found, cost } => format!(
-                "{}: {}. With what there is, {}. To go on with that: {RECOVER}",
+                "{}: {}. If some nodes don't run, start them: they may have better files. With what there is, {}. To go on with that: \
+                 {RECOVER}",
                 if others.is_empty() { "old partitions" } else { "foreign files" },
                 describe_shortfall(*missing, *others, *is_certain, options.slots, names),
                 describe_cost(cost, found),

@@ -51,6 +51,9 @@ pub(crate) fn found_without(
     let missing = names(missing);
     let mut steps = vec![match (has_file, options.keeps) {
         (true, _) => format!("{founders} continue without {missing}, with the data that they have kept"),
+        _ if options.journal_queue_bytes.is_some() => {
+            format!("{founders} found a cluster without {missing}, with all that they have in memory and in journals")
+        }
         (_, true) => {
             format!("{founders} found a cluster without {missing}; it is empty unless one of them has kept data")
         }

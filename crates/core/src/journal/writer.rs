@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_types::api::Key;
-use jumpgate_types::base::rule::{Rule, is_enforced, requires};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{ClusterId, Instant, NodeId, Options, PartitionId, Position, Seq, ShardId, Version};
 
 use super::briefing::{Briefing, DiskReport, Fate, RecordedRun, RecordedState};
@@ -568,7 +568,9 @@ impl Journal {
                 && self.files.iter().all(|file| !file.live.contains_key(partition))
                 && requires(Rule::MovedSnapshotsAwaitDisks, is_elsewhere)
         };
-        let released: Vec<_> = self.ended_at.keys().copied().chain(loaded).filter(is_released).collect();
+        // A slow sync may confirm a snapshot after it was released.
+        let needed = self.files.iter().flat_map(|file| file.needed.iter());
+        let released: Vec<_> = self.ended_at.keys().copied().chain(loaded).chain(needed).filter(is_released).collect();
         for partition in released {
             self.give_up(partition, u64::MAX);
             if self.ended_at.remove(&partition).is_some() {
@@ -771,13 +773,17 @@ impl Journal {
     // ---- checkpoints -------------------------------------------------------------------------------------------
 
     /// Begins a checkpoint if one is due. A node that hasn't confirmed its view with the leader for a second may have
-    /// been expelled, so it only records its state.
+    /// been expelled, so it only records its state. But a journal that was behind must catch up even without a leader, or
+    /// its node could never help to found the next cluster. Its checkpoint then names that earlier moment.
     fn maybe_begin_checkpoint(&mut self, briefing: &Briefing) {
         if self.pending.is_some() || self.now < self.checkpoint_at {
             return;
         }
         self.checkpoint_at = self.now + CHECKPOINT_EVERY;
-        let Some((at, clock_ms)) = briefing.current_at.filter(|(at, _)| self.now.since(*at) < CHECKPOINT_EVERY) else {
+        let catches_up =
+            forbids(Rule::JournalsCatchUpWithoutLeaders, self.inherited.is_behind && self.rewritten.is_some());
+        let is_usable = |(at, _): &(Instant, u64)| catches_up || self.now.since(*at) < CHECKPOINT_EVERY;
+        let Some((at, clock_ms)) = briefing.current_at.filter(is_usable) else {
             if self.report.on_disk.is_none() {
                 // The leader's first answer is on its way, and the first checkpoint shouldn't wait a second for it.
                 self.checkpoint_at = self.now + LOOK_EVERY;

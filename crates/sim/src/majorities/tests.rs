@@ -247,6 +247,22 @@ fn restarted_nodes_wait_for_a_survivor_that_reads_its_journal() {
 }
 
 #[test]
+fn a_survivor_whose_disk_is_mended_after_the_majority_was_lost_founds_the_next_cluster() {
+    assert_needed(Rule::JournalsCatchUpWithoutLeaders, "don't serve", &options(3), |operator| {
+        operator.kill(&[2]);
+        (operator.disk(0).full, operator.world.histories.has_full_disk) = (Some((0, Instant::FAR)), true);
+        operator.work(3);
+        operator.kill(&[1]);
+        operator.start(&[1]);
+        operator.work(5);
+        operator.expect_waiting("missing nodes");
+        operator.disk(0).full = None;
+        operator.work(8);
+        operator.expect_service(set(&[2]), true);
+    });
+}
+
+#[test]
 fn hanging_disks_delay_no_failover_and_no_restart_of_one_node() {
     let complaints = tell(&options(3), 0, &|operator| {
         operator.world.nodes.iter_mut().for_each(|it| it.journal.hangs_until = Instant::FAR);

@@ -23,10 +23,17 @@ pub(super) fn lines(FullStatus { status, journal, .. }: &FullStatus) -> Vec<Stri
             format!("{} {}{}", it.node, BinaryBytes(it.bytes), if it.is_rewriting { " (rewriting)" } else { "" })
         };
         lines.push(format!("journal: {reach}; {}", nodes.iter().map(size).collect::<Vec<_>>().join(", ")));
-        let needed = if *majority_suffices { "a majority of them" } else { "all of them" };
-        lines.extend(
-            (status.nodes.len() > 2).then(|| format!("if most nodes die, the cluster needs {needed} to go on")),
-        );
+        let idle: Vec<&str> =
+            status.nodes.iter().filter(|node| !node.voter && !node.outside).map(|it| &*it.name).collect();
+        let needs = match (majority_suffices, idle.is_empty()) {
+            (true, _) => "a majority of them to go on".to_owned(),
+            (false, true) => "all of them to go on".to_owned(),
+            (false, false) => {
+                format!("all of them to go on. A majority can suffice once {} votes or is removed", idle.join(", "))
+            }
+        };
+        let is_told = status.nodes.len() > 2 && status.quorum && status.partitions.total > 0;
+        lines.extend(is_told.then(|| format!("if most nodes die, the cluster needs {needs}")));
     }
     lines.extend(loss_at_start.map(|loss| match loss.complete_until_ms {
         Some(unix_ms) => format!(

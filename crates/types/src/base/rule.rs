@@ -496,6 +496,8 @@ rules! {
     ForcedRunsLeap,
     /// Restarted nodes found a cluster while a survivor still reads its journal, and the survivor's newest writes are lost.
     FoundersAwaitSurvivors,
+    /// A journal that was behind catches up, and gets its promise back, even while its node knows no leader.
+    JournalsCatchUpWithoutLeaders,
 }
 
 #[cfg(feature = "sim")]

@@ -121,8 +121,12 @@ struct Survived {
 
 impl Survived {
     /// Adds this knowledge to what was loaded.
-    fn complete(self, files: &mut Files) {
+    fn complete(mut self, files: &mut Files) {
         let Some(holdings) = files.report.holdings.as_mut().filter(|it| it.cluster() == self.cluster) else { return };
+        // The journal has followed the time of day, which may have been set since this process started.
+        if let Some((current, recorded)) = self.current_at.as_mut().zip(holdings.newest) {
+            current.unix_ms = (recorded.unix_ms + current.clock_ms).saturating_sub(recorded.clock_ms);
+        }
         let (slot, holders) = (holdings.state.offer.life.slot, &holdings.state.offer.holders);
         let in_sync = holdings.copies.iter_mut().zip(holders).filter(|(_, holders)| holders.in_sync.contains(slot));
         for copy in in_sync.filter_map(|(copy, _)| copy.as_mut()).filter(|copy| copy.cluster == self.cluster) {
@@ -409,7 +413,11 @@ impl ControlCore {
         let waits = told.or_else(own).or_else(|| self.silent_founders(now));
         let foreign = match self.keeper.foreign.join(", ") {
             files if files.is_empty() => files,
-            files => format!(". {} has found only files of other nodes: {files}", name(self.me.slot)),
+            files => format!(
+                "foreign files: {} has found only files of other nodes: {files}. If nodes were renamed or their folders swapped, \
+                 stop all nodes and undo that. Otherwise: ",
+                name(self.me.slot)
+            ),
         };
         let configured = SlotSet::first(self.options.slots);
         let set_aside = |slot: Slot| {
@@ -420,7 +428,9 @@ impl ControlCore {
         };
         KeptStatus {
             waits_for: waits.iter().flat_map(|(slots, _)| slots.intersection(configured).iter().map(name)).collect(),
-            waiting: waits.map(|(_, why)| why + &foreign),
+            waiting: waits.map(|(_, why)| {
+                if foreign.is_empty() { why } else { foreign + why.trim_start_matches("foreign files: ") }
+            }),
             set_aside: configured.iter().filter_map(set_aside).collect(),
         }
     }

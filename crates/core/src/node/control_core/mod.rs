@@ -57,7 +57,7 @@ use super::releases::Releases;
 use super::room::RoomWatch;
 use super::{ControlEvent, ControlOutput, Load, Resident, Shortage, View};
 use crate::control::{ControlState, FillingReport, Fullness, GossipView, HeldBackReport};
-use crate::founding::{Bootstrap, BootstrapOutput, found_without, is_placeholder};
+use crate::founding::{Announcement, Bootstrap, BootstrapOutput, found_without, is_placeholder};
 use crate::keep::KeptData;
 use crate::placement::KeyPlaces;
 use crate::raft::Raft;
@@ -98,7 +98,7 @@ pub struct ControlCore {
 #[derive(Debug)]
 enum Phase {
     /// The process knows no cluster. It tries to found one, or waits until a leader lets it in.
-    Bootstrapping(Bootstrap),
+    Bootstrapping(Box<Bootstrap>),
     Member(Box<Member>),
     /// The node has left its cluster and sends nothing, until its process exits or has loaded its files again.
     Ended,
@@ -124,7 +124,7 @@ impl ControlCore {
         Self {
             name,
             me,
-            phase: Phase::Bootstrapping(bootstrap),
+            phase: Phase::Bootstrapping(Box::new(bootstrap)),
             founding: FoundingRequests::default(),
             pulses: PulseOutbox::new(name),
             replays: ReplayGuard::new(options.slots),
@@ -433,6 +433,14 @@ impl ControlCore {
         if cluster == ClusterId::NONE {
             return Ok(());
         }
+        if let Phase::Bootstrapping(bootstrap) = &mut self.phase
+            && matches!(bootstrap.announcement(), Announcement::Accepted { cluster: accepted, .. } if accepted == cluster)
+        {
+            // Another founder's first message has overtaken its announcement. As a learner this process would have no vote.
+            bootstrap.handle_announcement(now, from, Announcement::Member { cluster, generation });
+            self.drain_bootstrap(now);
+            self.concerns_me(envelope)?;
+        }
         let (requests, holds) = match &mut self.phase {
             Phase::Member(member) if forbids(Rule::MessagesNameGeneration, member.generation() > generation) => {
                 // The sender has missed a forced recovery.
@@ -609,8 +617,13 @@ impl ControlCore {
         }
         self.take_identity(NodeId::new(self.me.slot, incarnation));
         let rng = self.rng.fork();
-        self.phase =
-            Phase::Bootstrapping(Bootstrap::new(self.me, self.options.slots, &self.options.cluster_name, now, rng));
+        self.phase = Phase::Bootstrapping(Box::new(Bootstrap::new(
+            self.me,
+            self.options.slots,
+            &self.options.cluster_name,
+            now,
+            rng,
+        )));
     }
 
     fn take_identity(&mut self, me: NodeId) {
