@@ -31,6 +31,7 @@
 //! | `control_input` | [`ControlInput`]: what other threads send to the control core |
 //! | `engine` | [`Engine`]: the shards behind their locks; implements [`jumpgate_gateway::service::Core`] |
 //! | `garbage` | the thread that frees what the shards have dropped |
+//! | `pool_loan` | how much memory the pool for clients borrows |
 //! | `pulse` | the control core's thread |
 //! | `sweeps` | the rounds in which threads give freed memory back to the system |
 //! | `transport` | [`StreamTransport`], [`PulseTransport`]: the network as the runtime needs it |
@@ -39,6 +40,7 @@ mod clock;
 mod control_input;
 mod engine;
 mod garbage;
+pub(crate) mod pool_loan;
 mod pulse;
 pub(crate) mod sweeps;
 mod transport;

@@ -131,6 +131,10 @@ impl<L: PulseTransport> Pulse<L> {
                     self.core
                         .handle_resident(now, resident.with_unread_replies(self.engine.pool().has_too_much_unread()));
                     self.engine.pool().set_short(self.core.is_near_real_limit());
+                    self.core
+                        .spare_memory()
+                        .into_iter()
+                        .for_each(|spare| super::pool_loan::lend(self.engine.pool(), spare));
                 }
                 self.engine.handle_kept_status(self.core.kept_status(now));
                 self.carry();

@@ -3,7 +3,7 @@
 //! ```text
 //! room = the limit of the process / the nodes in it - 48 MiB for the program
 //! data = 40 % of the room; after a death it grows by half, and the allocator adds a quarter: 75 %
-//! pool = 20 % of the room
+//! pool = 20 % of the room, and a loan of what the data leaves
 //! ```
 
 use indicatif::BinaryBytes;
@@ -12,18 +12,15 @@ use tracing::{info, warn};
 
 use super::machine_memory::{LimitOrigin, MemoryLimit};
 use crate::config::{LimitsConfig, Memory};
+use crate::runtime::pool_loan::{POOL_BYTES_MAX, PROGRAM_BYTES};
 
 const MIB: u64 = 1 << 20;
-/// The program, its threads and its tables of partitions.
-const PROGRAM_BYTES: u64 = 48 * MIB;
 /// A node with less room acts as if it had this much, and warns.
 const ROOM_BYTES_MIN: u64 = 16 * MIB;
 /// The room that a node assumes if it finds no limit. The data's share of it is [`Memory::AUTO_BYTES_MAX`].
 const UNKNOWN_ROOM_BYTES: u64 = 5 << 30;
 const DATA_PERCENT: u64 = 40;
 const POOL_PERCENT: u64 = 20;
-/// The largest pool. A larger one would only let clients wait longer before they are refused.
-const POOL_BYTES_MAX: u64 = 4 << 30;
 
 /// The memory of one node.
 #[derive(Clone, Debug)]

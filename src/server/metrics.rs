@@ -351,7 +351,7 @@ impl Numbers {
             Family::gauge("jumpgate_pool_bytes", "Memory that clients' requests, replies and connections take now.")
                 .of(Some(self.engine.pool().used_bytes() as u64)),
             Family::gauge("jumpgate_pool_limit_bytes", "The limit for jumpgate_pool_bytes.")
-                .of(Some(self.engine.pool().bytes_max() as u64)),
+                .of(Some(self.engine.pool().size() as u64)),
             Family::counter("jumpgate_pool_refusals_total", "Times that the pool had no room. Many then wait and ask again.")
                 .of(Some(self.engine.pool().refusals() as u64)),
             Family::counter(

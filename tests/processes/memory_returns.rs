@@ -124,14 +124,14 @@ async fn large_scripts_of_many_clients_share_the_pool() {
     };
     tokio::join!(futures_util::future::join_all(clients), small);
     let grown = mib(&cluster, "VmHWM:") - peak_before;
-    assert!(grown < 80, "with a pool of 40 MiB the node has grown by {grown} MiB");
+    assert!(grown < 200, "with a pool of 163 MiB, its loan included, the node has grown by {grown} MiB");
     until_resident_below(&cluster, before + 40);
 
     // At the cluster port the gateway would try a script itself that its primary finds too large.
     let mut client = Resp::connect((Ipv4Addr::LOCALHOST, cluster.redis_standalone_port(0)).into()).await;
-    let answer = insist(&mut client, &[b"EVAL", script(28).as_bytes(), b"1", b"k"]).await;
-    assert_eq!(answer, ":28", "all charges have returned");
-    let answer = insist(&mut client, &[b"EVAL", script(40).as_bytes(), b"1", b"k"]).await;
+    let answer = insist(&mut client, &[b"EVAL", script(100).as_bytes(), b"1", b"k"]).await;
+    assert_eq!(answer, ":100", "all charges have returned");
+    let answer = insist(&mut client, &[b"EVAL", script(160).as_bytes(), b"1", b"k"]).await;
     assert_eq!(answer, "!ERR the command needs too much memory, and nothing was done");
 }
 
@@ -158,11 +158,11 @@ async fn long_commands_that_fill_the_pool_are_executed() {
 async fn large_scripts_are_refused_while_a_client_holds_the_pool_and_their_database_goes_on() {
     let cluster = node(248, |_| {});
     let connect = || Resp::connect((Ipv4Addr::LOCALHOST, cluster.redis_standalone_port(0)).into());
-    let script = "local all = {} for i = 1, 20 do all[i] = ('x'):rep(1024):rep(1024 - i) end return #all";
+    let script = "local all = {} for i = 1, 60 do all[i] = ('x'):rep(1024):rep(1024 - i) end return #all";
     let (mut slow, mut small, words) = (connect().await, connect().await, [b"EVAL", script.as_bytes(), b"0"]);
     // A command counts twice while it arrives. This one keeps arriving.
-    slow.send_raw(format!("*2\r\n$4\r\nECHO\r\n${}\r\n", 13 << 20).as_bytes()).await;
-    slow.send_raw(&vec![b'x'; 12 << 20]).await;
+    slow.send_raw(format!("*2\r\n$4\r\nECHO\r\n${}\r\n", 45 << 20).as_bytes()).await;
+    slow.send_raw(&vec![b'x'; 44 << 20]).await;
     let trickle = async {
         loop {
             slow.send_raw(&[b'x'; 1024]).await;
@@ -188,7 +188,7 @@ async fn large_scripts_are_refused_while_a_client_holds_the_pool_and_their_datab
         () = tokio::time::sleep(Duration::from_secs(45)) => panic!("the scripts hang"),
     }
     drop(slow);
-    assert_eq!(insist(&mut small, &words).await, ":20");
+    assert_eq!(insist(&mut small, &words).await, ":60");
 }
 
 #[tokio::test]

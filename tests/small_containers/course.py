@@ -7,6 +7,7 @@ from callers import Http, Redis
 from client_loads import BlockedClients, IdleConnections, Scripts, SlowBodies, SlowReaders, Subscribers
 from data_loads import Collections, Database, LargeJobs, LargeValues, Reader, SmallKeys, Uploads
 from load import MIB, content
+from served_loads import SERVED
 from trial import PATIENCE, Aborted, Trial
 from watchers import Application, Gauge
 
@@ -14,8 +15,9 @@ DATA = [SmallKeys, Database, LargeValues, LargeJobs, Collections, Uploads]
 CLIENTS = [SlowReaders, BlockedClients, Subscribers, Scripts, SlowBodies]
 # A load has stages, each of which begins at the peak of the one before. Together, the clients meet full nodes, and the
 # idle connections come last because they might keep the others out.
-LOADS = {load.name: [[load]] for load in [*DATA, *CLIENTS, IdleConnections]}
+LOADS = {load.name: [[load]] for load in [*DATA, *CLIENTS, IdleConnections, *SERVED]}
 LOADS["together"] = [DATA, CLIENTS, [IdleConnections]]
+LOADS["reversed"] = [[IdleConnections], CLIENTS, DATA]
 # `[cluster] replace_after`. With more than two copies, the survivors take those of a dead node only then.
 REPLACE_SECONDS = 10
 # A flushed node still keeps its latest writes for viewers that return: up to an eighth of `memory`, which is 40 % of

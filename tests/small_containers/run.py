@@ -6,7 +6,7 @@ A load fails if:
 
   - a node ends, for example because the kernel kills it;
   - a client hangs, or gets an error that is neither a clear refusal nor that of a failover;
-  - it stores data and is never refused;
+  - it stores data and is never refused, or it is one of served_loads.py and is refused;
   - a small GET or pop stops or is refused for lack of memory, or a job of a queue never comes;
   - an acknowledged write is missing or changed;
   - the nodes' memory doesn't come back after FLUSHALL, or they take no large write.
@@ -57,8 +57,9 @@ def size(text):
 
 
 def parse_options():
-    loads = "".join(f"  {name:18}{stages[0][0].__doc__}\n" for name, stages in LOADS.items() if name != "together")
-    epilog = f"loads:\n{loads}  {'together':18}all of them at once\n\n{EXAMPLES}"
+    loads = "".join(f"  {name:18}{stages[0][0].__doc__}\n" for name, stages in LOADS.items() if len(stages) == 1)
+    epilog = f"loads:\n{loads}  {'together':18}data, and then the clients' loads, all at once\n"
+    epilog += f"  {'reversed':18}the same, but clients borrow the memory before the data comes\n\n{EXAMPLES}"
     parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
     add("program", help="the path of jumpgate")

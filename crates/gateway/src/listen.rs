@@ -13,8 +13,8 @@
 
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -22,12 +22,12 @@ use futures_util::future::join_all;
 use jumpgate_types::base::limits;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::service::{BoxFuture, Core};
-use crate::shared::connection::{Connection, Permit, refuse, set_socket_options};
+use crate::shared::connection::{Connection, Permit, connection_bytes, refuse, set_socket_options};
 use crate::shared::{Shared, collector};
 use crate::workers::client_tasks::ClientTask;
 use crate::{GatewayOptions, http, redis, workers};
@@ -38,11 +38,14 @@ const BACK_OFF_MAX: Duration = Duration::from_secs(1);
 
 /// How long a node that is about to stop answers after its last accept.
 const LAST_REQUESTS: Duration = Duration::from_millis(100);
-/// The resident memory of an idle connection, with its task and its buffers; and what TLS adds.
-const CONNECTION_BYTES: usize = 20 << 10;
-const TLS_BYTES: usize = 8 << 10;
-/// Connections beyond the limit, for health checks. A node at its limit is healthy, and monitoring has to see that.
+/// HTTP connections beyond the limit, for health checks and operators. A node at its limit is healthy, and they have to see that.
 const SPARES_MAX: usize = 32;
+/// Connections to the Sentinel port for which the pool has no room. Through them clients find another node.
+const SENTINEL_SPARES_MAX: usize = 256;
+/// How often a node checks whether connections must give memory back.
+const RECALLS_EVERY: Duration = Duration::from_secs(1);
+/// How often refused connections are logged.
+const REFUSALS_LOGGED_EVERY: Duration = Duration::from_secs(60);
 /// Refused connections that wait for their clients to close. Further ones are closed at once, which may reset them before their
 /// clients have read the refusal.
 const REFUSALS_MAX: usize = 64;
@@ -138,8 +141,9 @@ impl Gateway {
                 (redis_replica, Protocol::Redis(redis::Port::Standalone, redis::Role::Replica)),
                 (listeners.redis_sentinel, Protocol::Sentinel),
             ];
-            join_all(all.into_iter().filter_map(|(listener, protocol)| Some(acceptor.accept(listener?, protocol))))
-                .await;
+            let accepting =
+                all.into_iter().filter_map(|(listener, protocol)| Some(acceptor.accept(listener?, protocol)));
+            tokio::join!(join_all(accepting), acceptor.closing.run_until_cancelled(acceptor.give_back_memory()));
             acceptor.drain().await;
         })
     }
@@ -156,6 +160,8 @@ struct Acceptor {
     redis: Arc<redis::ServerState>,
     sentinel: Arc<redis::Sentinel>,
     sentinel_permits: Arc<Semaphore>,
+    sentinel_spares: Arc<Semaphore>,
+    refusal_logged_at: Mutex<Option<Instant>>,
     tracker: TaskTracker,
 }
 
@@ -172,6 +178,8 @@ impl Acceptor {
             http,
             sentinel: Arc::new(redis::Sentinel::new(Arc::clone(&shared))),
             sentinel_permits: Arc::new(Semaphore::new(permits.available_permits())),
+            sentinel_spares: Arc::new(Semaphore::new(SENTINEL_SPARES_MAX)),
+            refusal_logged_at: Mutex::default(),
             shared,
             closing,
             permits,
@@ -215,19 +223,19 @@ impl Acceptor {
         if let Err(error) = set_socket_options(&stream) {
             tracing::debug!(%peer, %error, "a connection's socket can't be tuned");
         }
-        // The spare connections are for health checks, which use HTTP.
         let (permits, spares, refusal) = match protocol {
             Protocol::Http => (&self.permits, Some(&self.spares), http::REFUSAL),
             Protocol::Redis(..) => (&self.permits, None, redis::REFUSAL),
-            Protocol::Sentinel => (&self.sentinel_permits, None, redis::REFUSAL),
+            Protocol::Sentinel => {
+                let has_place = self.sentinel_permits.available_permits() > 0;
+                (&self.sentinel_permits, has_place.then_some(&self.sentinel_spares), redis::REFUSAL)
+            }
         };
-        let bytes = CONNECTION_BYTES + if self.shared.options.tls.is_some() { TLS_BYTES } else { 0 };
-        // The fallback pool, whose size follows from `bodies_bytes_max`, has no share for connections.
-        let bytes = if self.shared.options.pool.is_some() { bytes } else { 0 };
-        let permit = Permit::take(permits, &self.shared.pool, bytes);
+        let permit = Permit::take(permits, &self.shared.pool, connection_bytes(&self.shared.options));
         let is_spare = permit.is_none();
         let Some(permit) = permit.or_else(|| Permit::take(spares?, &self.shared.pool, 0)) else {
             self.shared.options.traffic.connections_refused.add();
+            self.log_refusal();
             if let Ok(permit) = Arc::clone(&self.refusals).try_acquire_owned() {
                 self.tracker.spawn(async move {
                     refuse(stream, refusal).await;
@@ -254,6 +262,36 @@ impl Acceptor {
             Protocol::Sentinel => {
                 self.tracker.spawn(ClientTask::new(Arc::clone(&self.sentinel).serve(stream, peer, permit)));
             }
+        }
+    }
+
+    /// Closes the newest Redis connections whenever the node needs the memory that they have borrowed. Idle HTTP connections
+    /// end by themselves.
+    async fn give_back_memory(&self) {
+        loop {
+            sleep(RECALLS_EVERY).await;
+            let count = self.shared.pool.recalled_bytes().checked_div(connection_bytes(&self.shared.options));
+            let closed = self.redis.close_newest(count.unwrap_or(0));
+            if closed > 0 {
+                tracing::warn!(
+                    "this node has closed its {closed} newest Redis connections, because it needs their memory for data"
+                );
+            }
+        }
+    }
+
+    fn log_refusal(&self) {
+        let mut logged_at = self.refusal_logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged_at.is_none_or(|at| at.elapsed() >= REFUSALS_LOGGED_EVERY) {
+            *logged_at = Some(Instant::now());
+            let cure = match self.permits.available_permits() {
+                0 => "raise `[limits] connections`",
+                _ => "give it more memory",
+            };
+            let count = self.shared.options.traffic.connections.value();
+            tracing::warn!(
+                "this node refuses new clients, because it has {count} connections: {cure}, or use fewer connections"
+            );
         }
     }
 

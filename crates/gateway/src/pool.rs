@@ -3,13 +3,17 @@
 //!
 //! The owner of a charge asks the pool before it allocates. Dropping the charge gives the bytes back.
 //!
+//! A pool has a fixed size, and [borrows](Pool::set_loan) the memory that the node's data doesn't use. The shares below are
+//! of both together.
+//!
 //! # Invariants
 //!
 //! - Granted charges never add up to more than the pool, with two exceptions. If [forced](Charge::set) charges for
 //!   unread replies have filled the pool, small requests and connections still get a tenth each. And one long answer at
 //!   a time may [exceed the pool](Pool::reserve_passage).
 //! - Large charges leave a fifth of the pool to small ones. So locks, jobs and rate limits go on beside large commands.
-//! - Unread replies take at most half of the pool, and idle connections two fifths: see [`Purpose`].
+//! - Unread replies take at most half of the pool, and idle connections two fifths and most of the loan: see [`Purpose`].
+//! - When a loan is recalled, granted charges stay. Small requests still find room beside them.
 //! - Charges that wait to grow never wait for each other: see [`Charge::resize_by`].
 
 use std::sync::Arc;
@@ -31,6 +35,16 @@ pub(crate) const PAUSE: Duration = Duration::from_millis(5);
 #[derive(Debug)]
 pub struct Pool {
     bytes_max: usize,
+    /// The fields of the last [`Loan`].
+    lent: AtomicUsize,
+    lent_now: AtomicUsize,
+    lent_for_long: AtomicUsize,
+    /// How far small requests may fill the pool. After a recall this falls only as charges end.
+    small_requests_max: AtomicUsize,
+    /// See [`Pool::set_recalled`].
+    is_recalled: AtomicBool,
+    /// Whether a [`RightOfWay`] exists.
+    has_given_way: AtomicBool,
     used: AtomicUsize,
     /// The part of `used` of each [`Purpose`].
     used_for: [AtomicUsize; 4],
@@ -41,6 +55,28 @@ pub struct Pool {
     refusals: AtomicUsize,
 }
 
+/// The memory that a pool may use beyond its fixed size.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Loan {
+    /// All that the data leaves.
+    pub bytes: usize,
+    /// The part of it that the process has room for at the moment.
+    pub now_bytes: usize,
+    /// The part of it that the copies of a dead node wouldn't need.
+    pub lasting_bytes: usize,
+}
+
+/// A charge that only one client of a pool has at a time. Clients whose unread replies have used up their share would wait
+/// for each other for ever. With this charge one of them goes on, and the others follow in turn.
+#[derive(Debug)]
+pub(crate) struct RightOfWay(pub(crate) Charge);
+
+impl Drop for RightOfWay {
+    fn drop(&mut self) {
+        self.0.pool.has_given_way.store(false, Ordering::Release);
+    }
+}
+
 /// What a charge is for. The purpose says how long a charge may last, and so how much of the pool such charges may
 /// take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +85,8 @@ pub enum Purpose {
     Request,
     /// Replies, downloads, messages and events that clients haven't read yet. They may take half of the pool.
     Unread,
-    /// The buffers and subscriptions of connections. They may take two fifths of the pool.
+    /// The buffers and subscriptions of connections. They may take two fifths of the fixed size, and four fifths of the
+    /// lasting loan.
     Connection,
     /// A long answer during its short way to a gateway. See [`Pool::reserve_passage`].
     Passage,
@@ -84,6 +121,12 @@ impl Pool {
     pub fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
             bytes_max,
+            lent: AtomicUsize::new(0),
+            lent_now: AtomicUsize::new(0),
+            lent_for_long: AtomicUsize::new(0),
+            small_requests_max: AtomicUsize::new(bytes_max),
+            is_recalled: AtomicBool::new(false),
+            has_given_way: AtomicBool::new(false),
             used: AtomicUsize::new(0),
             used_for: Default::default(),
             waiting: AtomicUsize::new(0),
@@ -92,10 +135,42 @@ impl Pool {
         })
     }
 
-    /// The pool's size.
+    /// The pool's fixed size.
     #[must_use]
     pub const fn bytes_max(&self) -> usize {
         self.bytes_max
+    }
+
+    /// The pool's size at the moment, with its loan.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.bytes_max + self.lent_now.load(Ordering::Relaxed)
+    }
+
+    /// Replaces the loan. Only one thread may call this.
+    pub fn set_loan(&self, Loan { bytes, now_bytes, lasting_bytes }: Loan) {
+        self.lent.store(bytes, Ordering::Relaxed);
+        self.lent_now.store(now_bytes.min(bytes), Ordering::Relaxed);
+        self.lent_for_long.store(lasting_bytes.min(bytes), Ordering::Relaxed);
+        let beside_charges =
+            self.small_requests_max.load(Ordering::Relaxed).min(self.used_bytes() + self.bytes_max / 5);
+        self.small_requests_max.store(self.size().max(beside_charges), Ordering::Relaxed);
+    }
+
+    /// Sets whether the node needs the memory back that connections have beyond their present share.
+    pub fn set_recalled(&self, is_recalled: bool) {
+        self.is_recalled.store(is_recalled, Ordering::Relaxed);
+    }
+
+    /// How much connections must give back.
+    pub(crate) fn recalled_bytes(&self) -> usize {
+        let excess = self.used_bytes_for(Purpose::Connection).saturating_sub(self.share(Purpose::Connection));
+        if self.is_recalled.load(Ordering::Relaxed) { excess } else { 0 }
+    }
+
+    /// The right of way; `None` while another client has it.
+    pub(crate) fn take_right_of_way(self: &Arc<Self>) -> Option<RightOfWay> {
+        (!self.has_given_way.swap(true, Ordering::Acquire)).then(|| RightOfWay(self.charge(Purpose::Request)))
     }
 
     /// The sum of all charges.
@@ -136,7 +211,7 @@ impl Pool {
 
     /// The largest charge for `purpose`.
     #[must_use]
-    pub const fn charge_bytes_max(&self, purpose: Purpose) -> usize {
+    pub fn charge_bytes_max(&self, purpose: Purpose) -> usize {
         without_fifth(self.share(purpose))
     }
 
@@ -194,7 +269,7 @@ impl Pool {
     pub fn has_room(&self, purpose: Purpose, bytes: usize) -> bool {
         let fits =
             |used: &AtomicUsize, share| used.load(Ordering::Relaxed).saturating_add(bytes) <= self.limit(share, bytes);
-        fits(&self.used, self.bytes_max) && fits(&self.used_for[purpose as usize], self.share(purpose))
+        fits(&self.used, self.total(purpose, bytes)) && fits(&self.used_for[purpose as usize], self.share(purpose))
     }
 
     /// Whether `bytes` fit without using the fifth that is left to small charges. Meant for charges that are small, but
@@ -210,18 +285,18 @@ impl Pool {
         charge
     }
 
-    /// Whether `bytes` may be used although the pool is full. That is allowed up to twice the pool's size, unless the
+    /// Whether `bytes` may be used although the pool is full. That is allowed up to the fixed size once more, unless the
     /// process is near its real limit.
     #[must_use]
     pub fn may_exceed(&self, bytes: usize) -> bool {
-        !self.is_short() && self.used_bytes() + bytes <= 2 * self.bytes_max
+        !self.is_short() && self.used_bytes() + bytes <= self.size() + self.bytes_max
     }
 
     /// Whether unread replies fill more than four fifths of the pool, so that further writes should wait. Replies to
     /// writes can exceed their share, because they can't be refused.
     #[must_use]
     pub fn has_too_much_unread(&self) -> bool {
-        self.used_bytes_for(Purpose::Unread) > without_fifth(self.bytes_max)
+        self.used_bytes_for(Purpose::Unread) > without_fifth(self.size())
     }
 
     /// Whether a small charge of `bytes` is granted although unread replies fill the pool.
@@ -249,11 +324,25 @@ impl Pool {
         false
     }
 
-    const fn share(&self, purpose: Purpose) -> usize {
+    /// The most that all charges for `purpose` may take.
+    pub(crate) fn share(&self, purpose: Purpose) -> usize {
+        let whole = self.bytes_max + self.lent.load(Ordering::Relaxed);
         match purpose {
-            Purpose::Request | Purpose::Passage => self.bytes_max,
-            Purpose::Unread => self.bytes_max / 2,
-            Purpose::Connection => self.bytes_max / 5 * 2,
+            Purpose::Request | Purpose::Passage => whole.max(self.small_requests_max.load(Ordering::Relaxed)),
+            Purpose::Unread => whole / 2,
+            Purpose::Connection => self.bytes_max / 5 * 2 + without_fifth(self.lent_for_long.load(Ordering::Relaxed)),
+        }
+    }
+
+    /// The size of the whole pool for a charge of `charge_bytes`.
+    fn total(&self, purpose: Purpose, charge_bytes: usize) -> usize {
+        match purpose {
+            Purpose::Request if charge_bytes <= self.small_bytes() => self.small_requests_max.load(Ordering::Relaxed),
+            // With a loan the shares overlap, and must not leave requests without room.
+            Purpose::Unread | Purpose::Connection => {
+                self.size().saturating_sub(self.bytes_max / 10).max(self.bytes_max)
+            }
+            _ => self.size(),
         }
     }
 
@@ -298,7 +387,7 @@ impl Charge {
         };
         let of_purpose = &pool.used_for[self.purpose as usize];
         if take(of_purpose, pool.share(self.purpose)) {
-            if take(&pool.used, pool.bytes_max) {
+            if take(&pool.used, pool.total(self.purpose, bytes)) {
                 self.bytes = bytes;
                 return Ok(());
             }
@@ -334,7 +423,7 @@ impl Charge {
         while matches!(result, Err(Refusal::InUse { .. })) && Instant::now() + PAUSE < deadline {
             let others = pool.waiting.fetch_add(held, Ordering::Relaxed);
             let _waiting = Waiting { pool: &pool, bytes: held };
-            let room = pool.limit(pool.bytes_max, bytes).saturating_sub(pool.used_bytes_for(Purpose::Connection));
+            let room = pool.limit(pool.size(), bytes).saturating_sub(pool.used_bytes_for(Purpose::Connection));
             if held > 0 && others + bytes > room {
                 break;
             }
@@ -439,6 +528,23 @@ mod tests {
         let _held = (fill(Purpose::Unread), fill(Purpose::Connection));
         assert_eq!(pool.used_bytes(), 36 * MIB);
         assert!(pool.has_room(Purpose::Request, pool.small_bytes()) && !pool.has_room(Purpose::Unread, 1));
+    }
+
+    #[test]
+    fn a_loan_makes_room_and_its_recall_stops_no_small_request() {
+        let pool = Pool::new(40 * MIB);
+        pool.set_loan(Loan { bytes: 120 * MIB, now_bytes: 0, lasting_bytes: 0 });
+        assert_eq!(pool.charge(Purpose::Request).add(100 * MIB), Err(Refusal::InUse { bytes: 100 * MIB }));
+        pool.set_loan(Loan { bytes: 120 * MIB, now_bytes: 120 * MIB, lasting_bytes: 40 * MIB });
+        let _large = pool.reserve(Purpose::Request, 100 * MIB).expect("room");
+        let connections: Vec<Charge> = std::iter::from_fn(|| pool.reserve(Purpose::Connection, MIB / 4).ok()).collect();
+        assert_eq!(connections.len() / 4, 16 + 32);
+        pool.set_loan(Loan::default());
+        assert!(pool.reserve(Purpose::Request, pool.small_bytes()).is_ok());
+        assert!(!pool.has_room(Purpose::Request, MIB) && !pool.has_room(Purpose::Connection, 1));
+        assert_eq!(pool.recalled_bytes(), 0, "connections stay while the node has room");
+        pool.set_recalled(true);
+        assert_eq!(pool.recalled_bytes(), 32 * MIB);
     }
 
     #[test]

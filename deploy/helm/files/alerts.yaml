@@ -127,7 +127,7 @@ groups:
         expr: increase(jumpgate_client_connections_refused_total[5m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is at [limits] connections"
+          summary: "{{ $labels.instance }} is at its limit of connections"
       - alert: JumpgateViewersCutOff
         expr: increase(jumpgate_feed_cut_off_total{reason="too_slow"}[10m]) > 10
         labels: { severity: warning }

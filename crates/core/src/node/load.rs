@@ -22,6 +22,9 @@ const LEVELS: [(Fullness, u64); 4] = [
 ];
 pub(super) const OVERFULL_PERCENT: u64 = 160;
 pub(super) const TIGHT_PERCENT: u64 = 90;
+/// A write doesn't fit if the node would then be fuller than this. It is more than 100, because an eviction frees its
+/// memory only after the commit.
+pub(super) const FITS_PERCENT: u64 = 110;
 /// A node is less full again only when it is this far below the limit. Otherwise every few writes would change the log
 /// and all views.
 const BACK_PERCENT: u64 = 5;

@@ -57,7 +57,7 @@ pub use load::{FillingLoad, Load, Shortage};
 pub use long_messages::LongMessage;
 #[cfg(any(test, feature = "sim"))]
 pub use member::validation::ABOVE_LEVEL;
-pub use room::{Resident, RoomReport, Rooms};
+pub use room::{Resident, RoomReport, Rooms, SpareMemory};
 pub use shard::{COMMAND_TIME_MAX, HOLD_WORK_MAX, Path, ShardCore, ShardOutput, Submitted, Turn, TurnId};
 pub use view::{Clocks, View};
 

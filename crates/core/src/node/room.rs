@@ -19,8 +19,8 @@ use bincode::{Decode, Encode};
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, NodeId, Slot, SlotSet};
 
-use super::ControlEvent;
-use super::load::{Load, OVERFULL_PERCENT, TIGHT_PERCENT};
+use super::load::{FITS_PERCENT, Load, OVERFULL_PERCENT, TIGHT_PERCENT};
+use super::{ControlEvent, View};
 use crate::control::Fullness;
 
 /// From this share of its real limit on, a node is full. The rest is for pops, reads and fills that have begun.
@@ -32,6 +32,8 @@ const NO_ROOM_PERCENT: u64 = 92;
 const BACK_PERCENT: u64 = 3;
 /// The resident size of a copy, in percent of its accounted size.
 const RESIDENT_PERCENT: u64 = 125;
+/// After the death of one of three nodes, a survivor holds this much of what it held, in percent.
+const AFTER_DEATH_PERCENT: u64 = 150;
 /// The pace lets a node's room last at least this long: several times as long as it takes to measure a resident size
 /// and to report it.
 const ROOM_LASTS: Duration = Duration::from_millis(500);
@@ -72,6 +74,35 @@ impl Resident {
     /// One node's part of what is left below `percent` of the limit.
     const fn room_below(self, percent: u64) -> u64 {
         self.share(percent).saturating_sub(self.bytes) / self.nodes
+    }
+}
+
+/// The memory that a node's data leaves to the program and its clients, before the node is full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SpareMemory {
+    /// Beside the data that the node holds.
+    pub beside_data_bytes: u64,
+    /// Beside the data that it may have to hold after a death. Only this is for uses that last, such as connections.
+    pub after_death_bytes: u64,
+    /// How much its process may grow at the moment. Freed memory returns only after some seconds.
+    pub unused_bytes: u64,
+    /// Whether the node lacks the room for writes or for a copy, so that lasting uses must give back what they have borrowed.
+    pub is_needed: bool,
+}
+
+impl SpareMemory {
+    /// For a process of this `resident` size with `data_bytes`. The fullest node of its cluster has `most_data_bytes`.
+    fn new(resident: Resident, data_bytes: u64, most_data_bytes: u64, is_needed: bool) -> Self {
+        let beside = |bytes: u64| {
+            (resident.share(STRAINED_PERCENT) / resident.nodes).saturating_sub(bytes / 100 * RESIDENT_PERCENT)
+        };
+        Self {
+            beside_data_bytes: beside(data_bytes),
+            after_death_bytes: beside(most_data_bytes.max(data_bytes) / 100 * AFTER_DEATH_PERCENT),
+            unused_bytes: resident.room_below(STRAINED_PERCENT),
+            is_needed,
+        }
     }
 }
 
@@ -232,6 +263,12 @@ impl RoomWatch {
         (fullness != before).then_some(ControlEvent::ProcessMemory { fullness, bytes, bytes_max })
     }
 
+    /// See [`SpareMemory::new`]; `None` before the first measurement.
+    pub(super) fn spare(&self, view: &View, data_bytes: u64, most_data_bytes: u64) -> Option<SpareMemory> {
+        let is_needed = self.fullness >= Fullness::Full || self.unfit(view.up).contains(view.me.slot);
+        Some(SpareMemory::new(self.resident?, data_bytes, most_data_bytes, is_needed))
+    }
+
     /// Takes the report of a registered node.
     pub(super) fn handle_report(&mut self, from: NodeId, report: RoomReport) {
         if self.heard.get(&from).is_none_or(|known| known.number < report.number) {
@@ -254,7 +291,8 @@ impl RoomWatch {
     }
 
     /// Tells this node's shards its own room. Returns a report if the others should hear it now.
-    pub(super) fn update(&mut self, now: Instant, me: Slot, load: &Load, data_bytes_max: u64) -> Option<RoomReport> {
+    pub(super) fn update(&mut self, now: Instant, view: &View, load: &Load, data_bytes_max: u64) -> Option<RoomReport> {
+        let spare_percent = if view.has_all_nodes() { FITS_PERCENT } else { TIGHT_PERCENT };
         let (resident, (told, told_at)) = (self.resident?, self.told);
         let copy_bytes = |resident_percent, data_percent| {
             // A learner's partial copy counts as free, because a new fill replaces it. Otherwise the remains of an
@@ -272,15 +310,16 @@ impl RoomWatch {
             // A copy takes its memory for good, so it may only fill the process until that is full. The room above is
             // for messages in transit.
             needed_copy_bytes: copy_bytes(STRAINED_PERCENT, OVERFULL_PERCENT),
-            // A copy that isn't needed must not be the reason why writes are refused.
-            spare_copy_bytes: copy_bytes(STRAINED_PERCENT - BACK_PERCENT, TIGHT_PERCENT),
+            // A copy of another node must not be the reason why writes are refused. This node's own share must fit again
+            // after a restart.
+            spare_copy_bytes: copy_bytes(STRAINED_PERCENT - BACK_PERCENT, spare_percent),
             is_strained: self.fullness >= Fullness::Full,
             has_unread_replies: resident.has_unread_replies,
             unfit: load.filling.unfit,
         };
         let is_due = report.is_news_after(&told) || told_at.is_none_or(|at| now.since(at) >= TOLD_EVERY);
         is_due.then(|| {
-            self.rooms.set(me, &report);
+            self.rooms.set(view.me.slot, &report);
             self.told = (report, Some(now));
             report
         })

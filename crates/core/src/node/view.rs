@@ -171,14 +171,19 @@ impl View {
     }
 
     /// The nodes that get no more data of `partition`, because they are short of memory. The nodes in `needing_data`
-    /// still get it until they are overfull.
+    /// still get it until they are overfull, and so do all nodes while none has to hold the copies of another.
     #[must_use]
     pub fn shut_out(&self, partition: PartitionId) -> SlotSet {
         let Shortage { tight, overfull, .. } = self.shortage;
-        if tight.is_empty() {
-            return SlotSet::EMPTY;
+        if tight.is_empty() || self.has_all_nodes() {
+            return overfull;
         }
         tight.difference(self.needing_data(partition)).union(overfull)
+    }
+
+    /// Whether all nodes are up and should hold data, so that each is filled only with its own share.
+    pub(super) fn has_all_nodes(&self) -> bool {
+        self.roster.slots.is_subset(self.roster.staying().intersection(self.up))
     }
 
     /// The nodes that are filled with `partition` even when they are short of memory: the learners that `min_copies`

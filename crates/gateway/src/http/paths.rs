@@ -61,6 +61,11 @@ pub(crate) fn is_open(path: &str) -> bool {
     OPEN.contains(&path)
 }
 
+/// Whether a path is one of those that operators need at the connection limit.
+pub(crate) fn is_for_operators(path: &str) -> bool {
+    path == "/v1/cluster" || path.starts_with("/v1/admin/")
+}
+
 /// Whether a path works under any host name and at the connection limit.
 pub(crate) fn is_monitoring(path: &str) -> bool {
     MONITORING.contains(&path)

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::Shared;
+use super::{GatewayOptions, Shared};
 use crate::pool::{Charge, Pool, Purpose};
 
 /// How long a refused client may take to close.
@@ -21,6 +21,22 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// don't read would then use up the kernel's memory for TCP, and cut the nodes off from each other.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
+
+/// The resident memory of an idle connection, with its task and its buffers; and what TLS adds.
+const CONNECTION_BYTES: usize = 20 << 10;
+const TLS_BYTES: usize = 8 << 10;
+
+/// What a connection takes from the pool. The fallback pool, whose size follows from `bodies_bytes_max`, has no share for that.
+pub(crate) fn connection_bytes(options: &GatewayOptions) -> usize {
+    let bytes = CONNECTION_BYTES + if options.tls.is_some() { TLS_BYTES } else { 0 };
+    if options.pool.is_some() { bytes } else { 0 }
+}
+
+/// How many connections the node takes at the moment, by its setting and its memory.
+pub(crate) fn connections_max(shared: &Shared) -> usize {
+    let fitting = shared.pool.share(Purpose::Connection).checked_div(connection_bytes(&shared.options));
+    fitting.unwrap_or(usize::MAX).min(shared.options.connections_max)
+}
 
 /// Until it is dropped, a connection counts as open, holds its place within the limit, and delays a shutdown.
 pub(crate) struct Connection {

@@ -55,7 +55,7 @@ use super::member::{ADMIN_REQUESTS_MAX, Member, PendingRequest, slots_of};
 use super::message::{ControlMessage, PulseMessage};
 use super::releases::Releases;
 use super::room::RoomWatch;
-use super::{ControlEvent, ControlOutput, Load, Resident, Shortage, View};
+use super::{ControlEvent, ControlOutput, Load, Resident, Shortage, SpareMemory, View};
 use crate::control::{ControlState, FillingReport, Fullness, GossipView, HeldBackReport};
 use crate::founding::{Announcement, Bootstrap, BootstrapOutput, found_without, is_placeholder};
 use crate::keep::KeptData;
@@ -263,6 +263,15 @@ impl ControlCore {
         self.outputs.extend(self.room.handle_resident(resident).map(ControlOutput::Event));
         self.load.handle_process(self.room.fullness());
         self.advance(now);
+    }
+
+    /// The memory that this node's data leaves to its clients; `None` before the first [`Self::handle_resident`].
+    #[must_use]
+    pub fn spare_memory(&self) -> Option<SpareMemory> {
+        let others =
+            self.gossip().into_iter().flat_map(|gossip| self.view.up.iter().filter_map(|slot| gossip.entry(slot)));
+        let most_kib = others.map(|(entry, _)| entry.memory_kib).max().unwrap_or_default();
+        self.room.spare(&self.view, self.load.load().memory_bytes, u64::from(most_kib) << 10)
     }
 
     /// Whether this node is full by its resident size.
@@ -669,7 +678,7 @@ impl ControlCore {
     /// Tells the shards and the other nodes how much memory this process has left, if a report is due.
     fn maybe_tell_room(&mut self, now: Instant) {
         let (view, me) = (&self.view, self.me);
-        let report = self.room.update(now, me.slot, &self.load.load(), self.options.memory_bytes_max_at(view.level));
+        let report = self.room.update(now, view, &self.load.load(), self.options.memory_bytes_max_at(view.level));
         let Some(report) = report.filter(|_| view.level >= Level::FOURTH && view.me == me) else { return };
         for to in view.up.without(me.slot).iter().filter_map(|slot| view.registered(slot)) {
             self.pulses.push(view.cluster, to, PulseMessage::Room(report));

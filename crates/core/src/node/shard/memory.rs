@@ -21,6 +21,7 @@ use super::ShardCore;
 use super::context::Context;
 use super::eviction::{Payment, Progress, STEPS_BY_WRITE_MAX};
 use super::in_flight::{Work, keys_of};
+use crate::node::load::FITS_PERCENT;
 use crate::replica::{Reads, Replica};
 use crate::store::{LastUse, RECORD_OVERHEAD_BYTES};
 
@@ -31,9 +32,6 @@ const SURCHARGE_PERCENT_MAX: u64 = 5;
 /// shortage at 90 % already (`node/load.rs`), and then the primaries of all its partitions evict. But much may be
 /// written until they hear of it.
 const SHORT_PERCENT: u64 = 100;
-/// A write doesn't fit if the node would then be fuller than this. It is more than 100, because an eviction frees its
-/// memory only after the commit.
-const FITS_PERCENT: u64 = 110;
 /// The most that is evicted in advance for all waiting writes of a shard, in percent of the memory, unless a single
 /// write needs more.
 const AWAITED_PERCENT_MAX: u64 = 1;

@@ -27,7 +27,7 @@ pub(super) fn admit<B>(
     }
     hosts.check(request)?;
     let (options, path) = (&connection.shared.options, request.uri().path());
-    if connection.is_spare && !paths::is_monitoring(path) {
+    if connection.is_spare && !paths::is_monitoring(path) && !paths::is_for_operators(path) {
         options.traffic.connections_refused.add();
         return Err(Problem::at_connection_limit());
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 
-use crate::pool::{Charge, Pool, Purpose};
+use crate::pool::{Charge, Pool, Purpose, RightOfWay};
 use crate::redis::protocol::Output;
 
 /// Answers are sent before the following ones are ready once they have so many bytes, or this fraction of the pool.
@@ -36,6 +36,8 @@ pub(super) struct Outgoing {
     is_held_back: bool,
     /// The pool's memory for answers that the socket hasn't taken.
     charge: Charge,
+    /// The memory for those that don't fit into `charge`, because other clients' answers wait, too.
+    right_of_way: Option<RightOfWay>,
     /// This many bytes may wait even if the pool is full.
     burst_bytes: usize,
     /// Whether more answers must wait because other clients use the pool's memory.
@@ -70,6 +72,7 @@ impl Outgoing {
             leaving: Output::default(),
             is_held_back: false,
             charge: pool.charge(Purpose::Unread),
+            right_of_way: None,
             burst_bytes: BURST_BYTES_MAX.min(pool.bytes_max() / BURST_PART_MAX),
             is_short: false,
             waits: None,
@@ -126,6 +129,7 @@ impl Outgoing {
             }
             (self.is_held_back, self.is_short, self.waits) = (false, false, None);
             self.charge.set(0);
+            self.right_of_way = None;
             return Poll::Ready(Ok(()));
         }
     }
@@ -174,17 +178,26 @@ impl Outgoing {
         self.is_short = false;
         if bytes <= self.burst_bytes {
             self.charge.set(if is_known { bytes } else { 0 });
+            self.right_of_way = None;
             return true;
         }
-        let may_grow = is_known && bytes <= BYTES_MAX;
+        if !is_known || bytes > BYTES_MAX {
+            return false;
+        }
         // Answers that wait here may use half of the memory for unread replies. The other half is for replies on their
         // way to clients that do read.
         let (pool, more) = (self.charge.pool(), bytes.saturating_sub(self.charge.bytes()));
-        let fits = more == 0 || pool.has_room(Purpose::Unread, more + pool.charge_bytes_max(Purpose::Unread) / 2);
-        self.is_short = may_grow && !fits;
-        if may_grow && fits {
+        let half = pool.charge_bytes_max(Purpose::Unread) / 2;
+        if more == 0 || pool.has_room(Purpose::Unread, more + half) {
             self.charge.set(bytes);
+            self.right_of_way.iter_mut().for_each(|RightOfWay(charge)| charge.set(0));
+            return true;
         }
-        may_grow && fits
+        if bytes <= half && self.right_of_way.is_none() {
+            self.right_of_way = pool.take_right_of_way();
+        }
+        let way = self.right_of_way.as_mut().filter(|_| bytes <= half);
+        self.is_short = way.is_none_or(|RightOfWay(charge)| charge.resize(more).is_err());
+        !self.is_short
     }
 }

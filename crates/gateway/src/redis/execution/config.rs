@@ -203,7 +203,7 @@ fn settings(shared: &Shared, executor: &Executor) -> Vec<Setting> {
         text("cluster-require-full-coverage", &"no", None),
         text("databases", &databases, None),
         text("latency-monitor-threshold", &0, None),
-        text("maxclients", &options.connections_max, Some("[limits] connections")),
+        text("maxclients", &crate::shared::connection::connections_max(shared), Some("[limits] connections")),
         bytes("maxmemory", shared.core.usage().memory_limit_bytes, "[limits] memory"),
         text("maxmemory-policy", &eviction_policy(options, port), Some(policy_source)),
         text(EVENTS, &executor.hub().flags(), None),

@@ -55,6 +55,11 @@ pub(crate) struct ServerState {
 }
 
 impl ServerState {
+    /// Closes the newest `count` connections. Returns how many there were.
+    pub(crate) fn close_newest(&self, count: usize) -> usize {
+        self.clients.kill_newest(count)
+    }
+
     pub(crate) fn new(pool: &Arc<Pool>) -> Self {
         Self {
             pool: Arc::clone(pool),

@@ -90,7 +90,7 @@ pub(super) async fn answer(shared: &Shared, executor: &mut Executor, sections: &
     }
     if info.begin("Clients") {
         info.add("connected_clients", shared.options.traffic.connections.value());
-        info.add("maxclients", shared.options.connections_max);
+        info.add("maxclients", crate::shared::connection::connections_max(shared));
         info.add("pubsub_clients", shared.options.traffic.redis.pubsub.subscribers.value());
         info.add("tracking_clients", executor.hub().tracking_clients());
         info.add("blocked_clients", executor.server.blocked.count());

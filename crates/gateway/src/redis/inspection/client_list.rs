@@ -94,6 +94,13 @@ impl ClientList {
         client.is_killed.store(true, Ordering::Release);
     }
 
+    /// Closes the newest `count` connections. Returns how many there were.
+    pub(crate) fn kill_newest(&self, count: usize) -> usize {
+        let newest: Vec<_> = lock(&self.0).values().rev().take(count).cloned().collect();
+        newest.iter().for_each(|client| client.kill());
+        newest.len()
+    }
+
     /// When the oldest write began that a client still waits for.
     pub(crate) fn writing_since(&self) -> Option<base::Instant> {
         let oldest = lock(&self.0).values().map(|client| client.writing_since.load(Ordering::Acquire)).min();

@@ -1,0 +1,113 @@
+"""Loads that need much of a container, and that nodes with little data must serve without one refusal."""
+
+import concurrent.futures
+import contextlib
+import resource
+import subprocess
+
+from load import MIB, Load, content
+from resp import Connection
+from trial import PATIENCE
+
+
+class Served(Load):
+    def connect(self, node, port=None):
+        connection = Connection(port or self.cluster.standalone_port(node))
+        connection.socket.settimeout(PATIENCE)
+        return contextlib.closing(connection)
+
+    def expect(self, node, what, commands):
+        """Sends all commands before it reads. Returns the replies."""
+        try:
+            with self.connect(node) as connection:
+                connection.send(commands)
+                replies = [connection.read() for _ in commands]
+        except OSError as error:
+            self.trial.fail(f"{what} at n{node}: {error!r}")
+            return []
+        if errors := [reply.error for reply in replies if reply.error]:
+            self.trial.fail(f"{what} at n{node}: {errors[0]}")
+        return replies
+
+
+class Pipelines(Served):
+    """8 clients at once send 60,000 GETs each, with 30 MB of replies, before they read"""
+
+    name = "pipelines"
+
+    def start(self):
+        # Long keys, so that the kernel's buffers can't take all commands.
+        node, key = self.cluster.primary(), "k" * 200
+        self.expect(node, "SET", [("SET", key, content(0, 500))])
+        with concurrent.futures.ThreadPoolExecutor(8) as threads:
+            list(threads.map(lambda _: self.expect(node, "a pipeline", [("GET", key)] * 60_000), range(8)))
+
+
+class LongReplies(Served):
+    """HGETALL of 28 MB at each node"""
+
+    name = "long-replies"
+
+    def start(self):
+        self.expect(self.cluster.primary(), "HSET", [("HSET", "hash", nth, content(nth, 1000)) for nth in range(28_000)])
+        for node in self.cluster.present():
+            self.expect(node, "HGETALL", [("HGETALL", "hash")])
+
+
+class Transactions(Served):
+    """MULTI with 100,000 GETs, and with 50 MB of SETs"""
+
+    name = "transactions"
+
+    def start(self):
+        primary = self.cluster.primary()
+        for node in (primary, primary % self.cluster.size + 1):
+            self.expect(node, "MULTI with GETs", [("MULTI",), *(("GET", f"key{nth}") for nth in range(100_000)), ("EXEC",)])
+        sets = (("SET", f"key{nth}", content(nth, 10_000)) for nth in range(5000))
+        self.expect(primary, "MULTI with SETs", [("MULTI",), *sets, ("EXEC",)])
+
+
+class Connections(Served):
+    """5,000 clients at one node, then as many as it takes; operators and Sentinel clients still get in"""
+
+    name = "connections"
+
+    def start(self):
+        node = self.cluster.primary() % self.cluster.size + 1
+        most = int(self.expect(node, "CONFIG GET", [("CONFIG", "GET", "maxclients")])[0].value[1].value)
+        if most + 1000 > resource.getrlimit(resource.RLIMIT_NOFILE)[0]:
+            return
+        with contextlib.ExitStack() as clients:
+            count = 0
+            with contextlib.suppress(OSError):
+                while not clients.enter_context(self.connect(node)).pipeline([("PING",)])[0].error:
+                    count += 1
+            if count < max(5000, 0.95 * most):
+                self.trial.fail(f"n{node} has taken {count} clients, and its maxclients is {most}")
+            with self.connect(node, self.cluster.sentinel_port(node)) as sentinel:
+                if error := sentinel.pipeline([("PING",)])[0].error:
+                    self.trial.fail(f"the Sentinel port at the limit: {error}")
+            status = subprocess.run([self.cluster.program, "status", "--url", self.cluster.url(node)], capture_output=True)
+            if status.returncode:
+                self.trial.fail(f"jumpgate status at the limit: {status.stderr.decode()}")
+
+
+class ReturningCopy(Served):
+    """The primary of a database that fills it restarts, and gets its copy again"""
+
+    name = "returning-copy"
+
+    def start(self):
+        node = self.cluster.primary()
+        with self.connect(node) as connection:
+            batch = [("RPUSH", "full", content(nth, MIB // 16)) for nth in range(16)]
+            while not any(reply.error.startswith("OOM") for reply in connection.pipeline(batch)):
+                self.trial.check()
+        self.trial.victim = node
+        self.cluster.kill(node)
+        self.trial.hold(2)
+        self.cluster.bring_back()
+        self.cluster.wait(node, "/readyz/copies")
+
+
+SERVED = [Pipelines, LongReplies, Transactions, Connections, ReturningCopy]
