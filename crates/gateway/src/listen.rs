@@ -265,16 +265,16 @@ impl Acceptor {
         }
     }
 
-    /// Closes the newest Redis connections whenever the node needs the memory that they have borrowed. Idle HTTP connections
+    /// Closes the idlest Redis connections whenever the node needs the memory that they have borrowed. Idle HTTP connections
     /// end by themselves.
     async fn give_back_memory(&self) {
         loop {
             sleep(RECALLS_EVERY).await;
             let count = self.shared.pool.recalled_bytes().checked_div(connection_bytes(&self.shared.options));
-            let closed = self.redis.close_newest(count.unwrap_or(0));
+            let closed = self.redis.close_idlest(count.unwrap_or(0));
             if closed > 0 {
                 tracing::warn!(
-                    "this node has closed its {closed} newest Redis connections, because it needs their memory for data"
+                    "this node has closed its {closed} idlest Redis connections, because it needs their memory for data"
                 );
             }
         }

@@ -55,9 +55,9 @@ pub(crate) struct ServerState {
 }
 
 impl ServerState {
-    /// Closes the newest `count` connections. Returns how many there were.
-    pub(crate) fn close_newest(&self, count: usize) -> usize {
-        self.clients.kill_newest(count)
+    /// Closes the `count` idlest connections. Returns how many there were.
+    pub(crate) fn close_idlest(&self, count: usize) -> usize {
+        self.clients.kill_idlest(count)
     }
 
     pub(crate) fn new(pool: &Arc<Pool>) -> Self {

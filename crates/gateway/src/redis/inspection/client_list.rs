@@ -94,11 +94,17 @@ impl ClientList {
         client.is_killed.store(true, Ordering::Release);
     }
 
-    /// Closes the newest `count` connections. Returns how many there were.
-    pub(crate) fn kill_newest(&self, count: usize) -> usize {
-        let newest: Vec<_> = lock(&self.0).values().rev().take(count).cloned().collect();
-        newest.iter().for_each(|client| client.kill());
-        newest.len()
+    /// Closes the `count` connections that have been idle for the longest time. Blocked clients and subscribers come last.
+    /// Returns how many there were.
+    pub(crate) fn kill_idlest(&self, count: usize) -> usize {
+        let mut clients: Vec<_> = if count > 0 { lock(&self.0).values().cloned().collect() } else { Vec::new() };
+        clients.sort_by_cached_key(|client| {
+            let Description { is_blocked, activity, .. } = &*client.description();
+            (*is_blocked || activity.subscriptions != [0; 3], activity.last.map_or(client.begun, |(_, at)| at))
+        });
+        clients.truncate(count);
+        clients.iter().for_each(|client| client.kill());
+        clients.len()
     }
 
     /// When the oldest write began that a client still waits for.
