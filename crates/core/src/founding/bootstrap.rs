@@ -225,7 +225,7 @@ impl Bootstrap {
         self.is_held = is_held;
     }
 
-    /// Notes who holds promises, and whether a majority of them may found a cluster now.
+    /// Notes which nodes hold promises, and whether a majority of the nodes may now found a cluster without the silent ones.
     pub(crate) const fn note_holders(&mut self, holders: Holders, may_leave_out: bool) {
         (self.holders, self.may_leave_out) = (holders, may_leave_out);
     }

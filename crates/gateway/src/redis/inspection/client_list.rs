@@ -172,7 +172,8 @@ impl Listed {
         self.writing_since.store(self.writing_since.load(Ordering::Relaxed).min(now.0), Ordering::Relaxed);
     }
 
-    /// Notes that the current commands have their replies. Whoever sees this also sees the refusals among them.
+    /// Notes that this client waits for no write any more. A task that reads this in [`ClientList::writing_since`] also sees
+    /// any refusal that those writes have got.
     #[inline]
     pub(crate) fn on_replied(&self) {
         self.writing_since.store(base::Instant::FAR.0, Ordering::Release);
