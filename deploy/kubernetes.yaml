@@ -242,7 +242,7 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 3
             failureThreshold: 6
-          # A node takes about 40 % of its limit for data; more than 2 GiB only with JUMPGATE_LIMITS_MEMORY.
+          # A node takes 40 to 60 % of its limit for data.
           resources:
             requests: {cpu: "1", memory: 5200Mi}
             limits: {memory: 5200Mi}

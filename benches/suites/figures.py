@@ -27,6 +27,7 @@ OTHERS = [
     "curves rest",
     "curves load",
     "curves import",
+    "capacity",
     "hit-rate --memory 64MiB --rounds 1",
     "journal",
     "backup --rounds 1",

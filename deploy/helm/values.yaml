@@ -10,7 +10,7 @@ toolsImage: ""
 imagePullPolicy: IfNotPresent
 imagePullSecrets: [] # names
 
-# The limit of each node's container, in Mi or Gi. A node takes about 40 % of it for data.
+# The limit of each node's container, in Mi or Gi. A node takes 40 to 60 % of it for data.
 memory: 1Gi
 # The processor time that is reserved for each node. Give it 1 in production.
 cpu: 250m
@@ -44,7 +44,7 @@ tls:
 # With the journal, the data outlasts the death of all pods. Each node gets a volume.
 journal:
   enabled: false
-  size: 4Gi # four times the data, or twice `memory`
+  size: 4Gi # four times the data, or 2.5 times `memory`
   storageClass: ""
 
 backup:

@@ -205,7 +205,7 @@ impl Engine {
     /// The limit for data that is in force.
     #[must_use]
     pub fn memory_bytes_max(&self) -> u64 {
-        self.options.memory_bytes_max_at(self.view.load().level)
+        self.view.load().memory_bytes_max(&self.options)
     }
 
     pub(crate) fn options(&self) -> &Options {

@@ -21,7 +21,7 @@ pub(crate) fn obstacles(config: &Config, slot: Slot, insecure: bool) -> Vec<Serv
         refuse_shared_ports(config, slot),
     ];
     access_notice::log_access(config, slot);
-    MemoryPlan::find(&config.limits, 1).warn_of_misfit();
+    MemoryPlan::find(config, 1).warn_of_misfit();
     results.into_iter().filter_map(Result::err).collect()
 }
 

@@ -120,7 +120,7 @@ fn run(config: &Config, sockets: Vec<Sockets>, format: LogFormat) -> Result<(), 
     open_files::raise();
     let (out, _printed) = Lines::to_stdout();
     let nodes = sockets.len() as u16;
-    let memory = MemoryPlan::find(&config.limits, nodes);
+    let memory = MemoryPlan::find(config, nodes);
     memory.log("each node");
     let config = config.clone();
     workers::run(workers::count(&config, nodes.into()), async move {

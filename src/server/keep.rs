@@ -121,7 +121,7 @@ impl Keeper {
             journaler: Journaler::of(config, slot),
             foreign: ForeignFiles::of(config, slot),
             is_trusted: config.cluster.trust_folders,
-            memory_bytes_max: MemoryPlan::find(&config.limits, 1).data_bytes,
+            memory_bytes_max: MemoryPlan::find(config, 1).most_data_bytes(),
             is_writing: AtomicBool::new(false),
             is_unmarked: AtomicBool::new(false),
         }

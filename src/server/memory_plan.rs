@@ -1,17 +1,22 @@
 //! How a node divides the memory that it may really use between its data and its clients.
 //!
 //! ```text
-//! room = the limit of the process / the nodes in it - 48 MiB for the program
-//! data = 40 % of the room; after a death it grows by half, and the allocator adds a quarter: 75 %
-//! pool = 20 % of the room, and a loan of what the data leaves
+//! room   = the limit of the process / the nodes in it - 48 MiB for the program
+//! data   = at least 40 % of the room; after a death it grows by half, and the allocator adds a quarter: 75 %
+//! budget = 65 % of the room, for all data of the cluster; no death adds to that, and the allocator makes it 81 %
+//! pool   = 20 % of the room, and a loan of what the data leaves
 //! ```
+
+use std::path::PathBuf;
 
 use indicatif::BinaryBytes;
 use jumpgate_types::api::MemoryLimits;
+use jumpgate_types::base::Slot;
 use tracing::{info, warn};
 
+use super::keep_space::lies_in_memory;
 use super::machine_memory::{LimitOrigin, MemoryLimit};
-use crate::config::{LimitsConfig, Memory};
+use crate::config::{Config, LimitsConfig, Memory};
 use crate::runtime::pool_loan::{POOL_BYTES_MAX, PROGRAM_BYTES};
 
 const MIB: u64 = 1 << 20;
@@ -20,6 +25,7 @@ const ROOM_BYTES_MIN: u64 = 16 * MIB;
 /// The room that a node assumes if it finds no limit. The data's share of it is [`Memory::AUTO_BYTES_MAX`].
 const UNKNOWN_ROOM_BYTES: u64 = 5 << 30;
 const DATA_PERCENT: u64 = 40;
+const BUDGET_PERCENT: u64 = 65;
 const POOL_PERCENT: u64 = 20;
 
 /// The memory of one node.
@@ -29,6 +35,8 @@ pub(super) struct MemoryPlan {
     pub(super) process: Option<MemoryLimit>,
     /// The limit for keys, values and their overhead.
     pub(super) data_bytes: u64,
+    /// The node may exceed that limit while all data of its cluster is below this size; `None` if it may not.
+    pub(super) budget_bytes: Option<u64>,
     /// The size of the pool for connections, requests and replies.
     pub(super) pool_bytes: u64,
     /// The nodes that share the process.
@@ -38,8 +46,13 @@ pub(super) struct MemoryPlan {
 
 impl MemoryPlan {
     /// The plan for each of `nodes` in this process.
-    pub(super) fn find(limits: &LimitsConfig, nodes: u16) -> Self {
-        Self::new(limits, MemoryLimit::find(), nodes.into())
+    pub(super) fn find(config: &Config, nodes: u16) -> Self {
+        let plan = Self::new(&config.limits, MemoryLimit::find(), nodes.into());
+        let mut kept_files = (0..config.nodes.len()).filter_map(|slot| config.kept_file(Slot(slot as u8)));
+        // The folder may not exist yet.
+        let is_in_memory = |file: PathBuf| file.ancestors().find(|it| it.is_dir()).is_some_and(lies_in_memory);
+        // A kept file in memory takes as much again as the data, and only the floor leaves room for that.
+        if kept_files.any(is_in_memory) { Self { budget_bytes: None, ..plan } } else { plan }
     }
 
     fn new(limits: &LimitsConfig, process: Option<MemoryLimit>, nodes: u64) -> Self {
@@ -52,7 +65,17 @@ impl MemoryPlan {
             Memory::Bytes(bytes) => bytes,
         };
         let pool_bytes = share(POOL_PERCENT).min(POOL_BYTES_MAX);
-        Self { process, data_bytes, pool_bytes, nodes, setting }
+        let budget_bytes = process.as_ref().filter(|_| setting == Memory::Auto).map(|limit| match limit.origin {
+            // Other programs may share the machine, so the cap of the data applies to the budget, too.
+            LimitOrigin::Machine => data_bytes * BUDGET_PERCENT / DATA_PERCENT,
+            LimitOrigin::Cgroup(_) | LimitOrigin::Ulimit => share(BUDGET_PERCENT),
+        });
+        Self { process, data_bytes, budget_bytes, pool_bytes, nodes, setting }
+    }
+
+    /// The most data that clients can put on the node.
+    pub(super) fn most_data_bytes(&self) -> u64 {
+        self.budget_bytes.unwrap_or(self.data_bytes)
     }
 
     /// The gauge that tells the node its resident size; `None` if the process's limit isn't known.
@@ -74,6 +97,7 @@ impl MemoryPlan {
     /// The limits that `node` reports at `/v1/limits`, once its cluster has the newest level.
     pub(super) fn limits(&self, node: String) -> MemoryLimits {
         MemoryLimits::new(node, self.data_bytes, self.pool_bytes, self.process_bytes_max(), self.misfit())
+            .with_budget(self.budget_bytes)
     }
 
     /// Logs how much memory `node` takes, and why.
@@ -86,6 +110,9 @@ impl MemoryPlan {
         };
         let (data, pool) = (BinaryBytes(self.data_bytes), BinaryBytes(self.pool_bytes));
         info!("{node} takes {data} of memory for data ({why}) and {pool} for its clients: {}", self.origin());
+        if let Some(budget) = self.budget_bytes.map(BinaryBytes) {
+            info!("{node} takes more for data as long as the whole cluster has less than {budget}, counted once");
+        }
         self.warn_of_misfit();
     }
 
@@ -177,6 +204,18 @@ mod tests {
         assert_eq!(plan(Memory::Auto, 768, 3).data_bytes / MIB, 83, "nodes of one process share");
         let unknown = MemoryPlan::new(&LimitsConfig::default(), None, 1);
         assert_eq!((unknown.data_bytes, unknown.pool_bytes, unknown.misfit()), (2 << 30, 1 << 30, None));
+    }
+
+    #[test]
+    fn only_a_node_without_a_setting_has_a_budget() {
+        let mib = |plan: MemoryPlan| plan.budget_bytes.map(|bytes| bytes / MIB);
+        let alone = |process_mib: u64| {
+            let limit = MemoryLimit { bytes: process_mib * MIB, origin: LimitOrigin::Ulimit };
+            MemoryPlan::new(&LimitsConfig::default(), Some(limit), 1)
+        };
+        assert_eq!([256, 512, 16384].map(alone).map(mib), [Some(135), Some(301), Some(10618)]);
+        assert_eq!(mib(plan(Memory::Auto, 16384, 1)), Some(3328), "a machine may be shared");
+        assert_eq!([Memory::Percent(40), Memory::Bytes(MIB)].map(|setting| mib(plan(setting, 512, 1))), [None; 2]);
     }
 
     #[test]

@@ -344,7 +344,7 @@ impl Numbers {
                 "Bytes that this node holds: keys, values and overhead, copies included; idempotency keys; the feed's last changes.",
             )
             .of(Some(load.memory_bytes)),
-            Family::gauge("jumpgate_memory_limit_bytes", "The limit for jumpgate_memory_bytes: `[limits] memory`.")
+            Family::gauge("jumpgate_memory_limit_bytes", "The limit in force for jumpgate_memory_bytes.")
                 .of(Some(self.engine.memory_bytes_max())),
             Family::gauge("jumpgate_process_memory_limit_bytes", "The lowest memory limit of the machine and the cgroups.")
                 .of(self.process_bytes_max),

@@ -180,7 +180,7 @@ impl Server {
     /// # Errors
     /// If the configuration or the system prevents it.
     pub fn start(config: &Config, slot: Slot, sockets: Sockets, events: EventSink) -> Result<Self, ServerError> {
-        let memory = MemoryPlan::find(&config.limits, 1);
+        let memory = MemoryPlan::find(config, 1);
         memory.log(&config.nodes[slot.index()].id);
         Self::start_with(options(config, slot, &memory), config, &memory, sockets, events)
     }
@@ -196,7 +196,7 @@ impl Server {
         slot: Slot,
         sockets: Sockets,
     ) -> Result<Self, ServerError> {
-        let memory = MemoryPlan::find(&config.limits, 1);
+        let memory = MemoryPlan::find(config, 1);
         let options = Options { speaks: level_max, ..options(config, slot, &memory) };
         Self::start_with(options, config, &memory, sockets, Arc::new(|_, _| {}))
     }
@@ -472,6 +472,7 @@ fn options(config: &Config, slot: Slot, memory: &MemoryPlan) -> Options {
         key_bytes_max: config.limits.key_bytes.min(limits::KEY_BYTES_MAX),
         memory_bytes_max: memory.data_bytes,
         earlier_memory_bytes_max: memory.earlier_data_bytes(),
+        memory_budget_bytes: memory.budget_bytes.unwrap_or(0),
         when_full: config.limits.when_full,
         evict_in_databases: config.limits.evict_in_databases,
         requests_max: REQUESTS_MAX * cores_each,

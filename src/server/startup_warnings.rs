@@ -54,7 +54,7 @@ pub(super) async fn warn_of_ignored_settings(server: &Server, config: &Config) {
 
 /// Logs that a node of an upgraded cluster has a higher limit for data than fits its machine.
 pub(super) fn warn_of_earlier_memory_limit(server: &Server, config: &Config, node: &NodeConfig) {
-    let memory = MemoryPlan::find(&config.limits, 1);
+    let memory = MemoryPlan::find(config, 1);
     if memory.earlier_data_bytes() == Some(server.engine.memory_bytes_max()) {
         memory.warn_of_earlier_limit(&node.id);
     }

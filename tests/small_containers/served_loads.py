@@ -4,10 +4,14 @@ import concurrent.futures
 import contextlib
 import resource
 import subprocess
+import time
 
 from load import MIB, Load, content
 from resp import Connection
 from trial import PATIENCE
+
+# Less than the time for which a command waits for memory that is in use.
+AT_ONCE = 4
 
 
 class Served(Load):
@@ -52,6 +56,22 @@ class LongReplies(Served):
         self.expect(self.cluster.primary(), "HSET", [("HSET", "hash", nth, content(nth, 1000)) for nth in range(28_000)])
         for node in self.cluster.present():
             self.expect(node, "HGETALL", [("HGETALL", "hash")])
+
+
+class TooLongReply(Served):
+    """LRANGE of a list that takes 40 % of the container is answered, or refused at once as too long"""
+
+    name = "too-long-reply"
+
+    def start(self):
+        job = content(0, MIB // 16)
+        for _ in range(self.cluster.limit * 4 // 10 // MIB):
+            self.expect(self.cluster.primary(), "RPUSH", [("RPUSH", "long", *[job] * 16)])
+        for node in self.cluster.present():
+            with self.connect(node) as connection:
+                began, error = time.monotonic(), connection.pipeline([("LRANGE", "long", 0, -1)])[0].error
+            if error and (not error.startswith("ERR") or time.monotonic() - began > AT_ONCE):
+                self.trial.fail(f"LRANGE at n{node}, after {time.monotonic() - began:.1f} s: {error}")
 
 
 class Transactions(Served):
@@ -110,4 +130,4 @@ class ReturningCopy(Served):
         self.cluster.wait(node, "/readyz/copies")
 
 
-SERVED = [Pipelines, LongReplies, Transactions, Connections, ReturningCopy]
+SERVED = [Pipelines, LongReplies, TooLongReply, Transactions, Connections, ReturningCopy]

@@ -73,6 +73,8 @@ pub struct WorldOptions {
     pub recording: bool,
     /// The memory of each node; `None` for more than any node needs, without checks of it.
     pub memory_bytes: Option<u64>,
+    /// Nodes may exceed that memory while all data of the cluster is below this size.
+    pub memory_budget_bytes: u64,
     /// The real limit of the process in each slot; empty if nodes don't watch their resident size.
     pub process_bytes: Vec<u64>,
     /// Whether nodes evict values when they run short of memory.
@@ -108,6 +110,7 @@ impl Default for WorldOptions {
             secrets: String::new(),
             recording: false,
             memory_bytes: None,
+            memory_budget_bytes: 0,
             process_bytes: Vec::new(),
             evicts: false,
             evict_in_databases: EvictInDatabases::default(),
@@ -442,6 +445,7 @@ impl World {
             key_bytes_max: 1024,
             memory_bytes_max: self.options.memory_bytes.unwrap_or(1 << 30),
             earlier_memory_bytes_max: None,
+            memory_budget_bytes: self.options.memory_budget_bytes,
             evict_in_databases: self.options.evict_in_databases,
             when_full: match self.options.evicts && self.releases[slot.index()] >= Level::SECOND {
                 true => WhenFull::Evict,

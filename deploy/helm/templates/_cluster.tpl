@@ -33,7 +33,7 @@ bind_gateway = "0.0.0.0:7501"
 {{- /* For `kubectl exec`. */}}
 {{- $_ := set $all "JUMPGATE_URL" "http://127.0.0.1:7501" }}
 {{- $mebibytes := mul (regexFind "[0-9]+" .Values.memory) (ternary 1024 1 (hasSuffix "Gi" .Values.memory)) }}
-{{- /* By itself a node takes 2 GiB at most. This is "40%", which earlier releases can't read. */}}
+{{- /* By itself a node may have only 2 GiB. This is "40%", which earlier releases can't read. */}}
 {{- if gt $mebibytes 5200 }}
 {{- $_ := set $all "JUMPGATE_LIMITS_MEMORY" (print (div (mul (sub $mebibytes 48) 40) 100) "MiB") }}
 {{- end }}

@@ -59,6 +59,7 @@ fn engine_with(transport: Arc<NoTransport>) -> Arc<Engine> {
         key_bytes_max: 1024,
         memory_bytes_max: 1 << 20,
         earlier_memory_bytes_max: Some(4 << 20),
+        memory_budget_bytes: 0,
         when_full: WhenFull::Refuse,
         evict_in_databases: EvictInDatabases::Expiring,
         requests_max: 10,

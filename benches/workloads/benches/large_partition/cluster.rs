@@ -336,6 +336,7 @@ fn options(slot: usize) -> Options {
         key_bytes_max: limits::KEY_BYTES_MAX,
         memory_bytes_max: 1 << 40,
         earlier_memory_bytes_max: None,
+        memory_budget_bytes: 0,
         when_full: WhenFull::Refuse,
         evict_in_databases: EvictInDatabases::default(),
         filling_bytes_max: 1 << 20,

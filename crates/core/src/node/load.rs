@@ -38,6 +38,8 @@ pub struct Load {
     pub keys: u64,
     /// The size of keys, values and overhead.
     pub memory_bytes: u64,
+    /// The size of the cluster's data that only other nodes hold. It is zero on a node without a budget.
+    pub elsewhere_bytes: u64,
     /// The progress of its learners.
     pub filling: FillingLoad,
     /// All records were hashed, and all backups compared with their primaries, at this time or later; `None` if that
@@ -98,6 +100,7 @@ impl Load {
         Self {
             keys: self.keys + other.keys,
             memory_bytes: self.memory_bytes + other.memory_bytes,
+            elsewhere_bytes: self.elsewhere_bytes.saturating_add(other.elsewhere_bytes),
             filling: FillingLoad {
                 learners: self.filling.learners + other.filling.learners,
                 done_bytes: self.filling.done_bytes + other.filling.done_bytes,

@@ -158,6 +158,7 @@ impl NodeMessage {
             | Self::Digests(_) => Level::FIRST,
             Self::AskOldest { .. } | Self::AskCensus { .. } => Level::THIRD,
             Self::Interest(_) | Self::FetchPublications { .. } | Self::Topics(_) => Level::THIRD,
+            Self::Sizes(_) => Level::FIFTH,
         }
     }
 }
@@ -365,6 +366,8 @@ pub enum NodeMessage {
     },
     /// The sender's clients have subscribed or unsubscribed.
     Topics(TopicReport),
+    /// The size in bytes of each partition that one shard of the sender leads.
+    Sizes(Vec<(PartitionId, u64)>),
 }
 
 /// The digest that a backup's copy of one partition should have.

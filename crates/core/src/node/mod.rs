@@ -24,6 +24,7 @@
 //! | `control_output` | [`ControlOutput`]: what the control core asks its runtime to send, show or answer |
 //! | `datagrams` | the numbering of sent datagrams, and the refusal of replayed ones |
 //! | `releases` | which release each node runs |
+//! | `memory_limit` | how much data a node may hold |
 //! | `room` | how much memory the process of each node has left below the limit of its container or machine |
 //!
 //! Sockets, threads and clocks are in the crate `jumpgate`, JSON and HTTP in `jumpgate_gateway`.
@@ -39,6 +40,7 @@ mod health;
 mod load;
 mod long_messages;
 mod member;
+mod memory_limit;
 pub mod message;
 mod message_bytes;
 mod releases;

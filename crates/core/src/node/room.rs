@@ -19,7 +19,8 @@ use bincode::{Decode, Encode};
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, NodeId, Slot, SlotSet};
 
-use super::load::{FITS_PERCENT, Load, OVERFULL_PERCENT, TIGHT_PERCENT};
+use super::load::Load;
+use super::memory_limit::MemoryLimit;
 use super::{ControlEvent, View};
 use crate::control::Fullness;
 
@@ -291,17 +292,16 @@ impl RoomWatch {
     }
 
     /// Tells this node's shards its own room. Returns a report if the others should hear it now.
-    pub(super) fn update(&mut self, now: Instant, view: &View, load: &Load, data_bytes_max: u64) -> Option<RoomReport> {
-        let spare_percent = if view.has_all_nodes() { FITS_PERCENT } else { TIGHT_PERCENT };
+    pub(super) fn update(&mut self, now: Instant, view: &View, load: &Load, limit: MemoryLimit) -> Option<RoomReport> {
         let (resident, (told, told_at)) = (self.resident?, self.told);
-        let copy_bytes = |resident_percent, data_percent| {
+        let copy_bytes = |resident_percent, data_bytes_max: u64| {
             // A learner's partial copy counts as free, because a new fill replaces it. Otherwise the remains of an
             // aborted fill could keep the next fill out.
             let replaceable = load.filling.replaceable_bytes;
             let data_bytes = load.memory_bytes.saturating_sub(replaceable);
             let process =
                 Resident { bytes: resident.bytes.saturating_sub(replaceable / 100 * RESIDENT_PERCENT), ..resident };
-            let by_data = (data_bytes_max / 100).saturating_mul(data_percent).saturating_sub(data_bytes);
+            let by_data = data_bytes_max.saturating_sub(data_bytes);
             by_data.min(process.room_below(resident_percent) / RESIDENT_PERCENT * 100)
         };
         let report = RoomReport {
@@ -309,10 +309,11 @@ impl RoomWatch {
             bytes: resident.room_below(NO_ROOM_PERCENT),
             // A copy takes its memory for good, so it may only fill the process until that is full. The room above is
             // for messages in transit.
-            needed_copy_bytes: copy_bytes(STRAINED_PERCENT, OVERFULL_PERCENT),
-            // A copy of another node must not be the reason why writes are refused. This node's own share must fit again
-            // after a restart.
-            spare_copy_bytes: copy_bytes(STRAINED_PERCENT - BACK_PERCENT, spare_percent),
+            needed_copy_bytes: copy_bytes(STRAINED_PERCENT, limit.with_needed_copies()),
+            spare_copy_bytes: copy_bytes(
+                STRAINED_PERCENT - BACK_PERCENT,
+                limit.with_spare_copies(load.memory_bytes, view.has_all_nodes()),
+            ),
             is_strained: self.fullness >= Fullness::Full,
             has_unread_replies: resident.has_unread_replies,
             unfit: load.filling.unfit,

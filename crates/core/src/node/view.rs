@@ -12,12 +12,13 @@ use jumpgate_requests::blocking::Faults;
 use jumpgate_types::api::{HashSlotMap, Key, Location, PartitionMap, PartitionState, Prospect};
 use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{
-    ClusterId, Generation, Instant, KeyHash, Level, LogIndex, NodeId, PartitionId, PartitionRecord, PartitionTable,
-    Slot, SlotSet, Term, Timing, Version, hash_slot, limits,
+    ClusterId, Generation, Instant, KeyHash, Level, LogIndex, NodeId, Options, PartitionId, PartitionRecord,
+    PartitionTable, Slot, SlotSet, Term, Timing, Version, hash_slot, limits,
 };
 use jumpgate_types::codec::Envelope;
 
 use super::faults::FaultWatch;
+use super::memory_limit::MemoryLimit;
 use super::{Rooms, Shortage};
 use crate::control::{Roster, Settings, is_settled};
 use crate::placement::{KeyPlaces, PlacementMap};
@@ -54,6 +55,8 @@ pub struct View {
     pub shortage: Shortage,
     /// How much memory each node's process has left. This changes without a new view.
     pub rooms: Arc<Rooms>,
+    /// This node's last [`Load::elsewhere_bytes`](super::Load::elsewhere_bytes). It changes without a new view, too.
+    pub elsewhere_bytes: Arc<AtomicU64>,
     /// The leader, if this node knows one.
     pub leader: Option<NodeId>,
     /// Without a leader: the time from which this node answers degraded reads and refuses writes.
@@ -103,6 +106,16 @@ impl View {
     #[must_use]
     pub fn record(&self, partition: PartitionId) -> Option<&PartitionRecord> {
         self.table.get(partition.index())
+    }
+
+    /// The memory for keys, values and their overhead that this node has at the moment.
+    #[must_use]
+    pub fn memory_bytes_max(&self, options: &Options) -> u64 {
+        self.memory_limit(options).bytes()
+    }
+
+    pub(super) fn memory_limit(&self, options: &Options) -> MemoryLimit {
+        MemoryLimit::new(options, self.level, self.elsewhere_bytes.load(Ordering::Relaxed))
     }
 
     /// How many nodes must have a partition before a file with it may be deleted.

@@ -11,7 +11,7 @@ use jumpgate_types::api::{
     Response,
 };
 use jumpgate_types::base::rule::{Rule, with_broken};
-use jumpgate_types::base::{Blob, PartitionId, PartitionRecord, Slot};
+use jumpgate_types::base::{Blob, Level, PartitionId, PartitionRecord, Slot};
 use jumpgate_types::redis::Reply;
 
 /// The virtual time within which everything must happen.
@@ -226,6 +226,87 @@ fn the_copies_of_dead_nodes_do_not_fill_the_survivors_beyond_their_reserve() {
     assert!(is_done(&mut world, put(0, RECORD_BYTES)));
 }
 
+// ---- budgets --------------------------------------------------------------------------------------------------------
+
+/// What a node of 25 MiB has without a setting: a floor of 8 MiB, and this.
+const BUDGET: u64 = 13 << 20;
+
+fn with_budget(nodes: usize) -> WorldOptions {
+    WorldOptions {
+        memory_bytes: Some(8 << 20),
+        memory_budget_bytes: BUDGET,
+        process_bytes: vec![21 << 20; nodes],
+        partitions: 64,
+        ..larger(nodes)
+    }
+}
+
+/// The numbers of keys that lie in the partitions of the keys in `beside`, or all numbers if that is empty.
+fn keys_beside(world: &World, beside: std::ops::Range<usize>) -> Vec<usize> {
+    let partitions: Vec<_> = beside.map(|nth| world.partition_of(&key(nth))).collect();
+    let is_wanted = |nth: &usize| partitions.is_empty() || partitions.contains(&world.partition_of(&key(*nth)));
+    (0..).filter(is_wanted).take(1000).collect()
+}
+
+/// Fills so many `partitions`, or all, until 20 writes were refused, and kills the primary of the first key. Returns the data in
+/// percent of the budget, and whether all partitions have got two copies again.
+fn filled_to_its_budget(nodes: usize, partitions: usize, first: usize) -> (u64, bool) {
+    let mut world = formed(with_budget(nodes));
+    let (keys, mut refused) = (keys_beside(&world, first..first + partitions), 0);
+    let is_wanted = |nth: &&usize| {
+        refused += usize::from(refused < 20 && !is_done(&mut world, put(**nth, RECORD_BYTES)));
+        refused < 20
+    };
+    let written = keys.iter().take_while(is_wanted).count() - 19;
+    world.kill(record(&world, keys[0]).primary.expect("it has one"));
+    let mut flood = Flood::default();
+    flood.watch(&mut world, Duration::from_secs(10), |_| false);
+    assert!(flood.peak_percent < 92 && !world.is_broken(), "{flood:?} {:?}", world.complaints());
+    let view = world.node(world.running()[0]).expect("it runs").view();
+    ((written * RECORD_BYTES * 100) as u64 / BUDGET, view.table.iter().all(|record| record.in_sync.len() >= 2))
+}
+
+#[test]
+fn data_fills_the_budget_however_it_is_spread_and_survives_a_death_with_two_copies() {
+    for (nodes, partitions, first) in
+        [(3, 0, 0), (3, 1, 0), (3, 2, 1), (3, 2, 5), (3, 3, 9), (4, 1, 0), (5, 1, 0), (5, 2, 3)]
+    {
+        let (percent, has_copies) = filled_to_its_budget(nodes, partitions, first);
+        assert!((85..=105).contains(&percent) && has_copies, "{nodes} {partitions} {first}: {percent} %, {has_copies}");
+    }
+}
+
+#[test]
+fn a_partition_beyond_the_floor_takes_every_write_through_a_rolling_restart() {
+    let mut world = formed(with_budget(3));
+    let keys = &keys_beside(&world, 0..1)[..340];
+    keys.iter().for_each(|nth| assert!(is_done(&mut world, put(*nth, RECORD_BYTES))));
+    for slot in world.running() {
+        world.kill(slot);
+        let at = world.running()[0];
+        for step in 0..1500 {
+            let answer = world.ask(at, put(keys[0], 100));
+            assert!(!matches!(answer, Some(Err(Error::MemoryFull { .. }))), "{slot}, step {step}");
+            world.run(Duration::from_millis(50));
+            if step == 100 {
+                world.start(slot);
+            } else if step > 120 && is_whole(&world) {
+                break;
+            }
+        }
+        assert!(is_whole(&world), "{slot} hasn't got its copies");
+    }
+}
+
+#[test]
+fn a_node_has_no_budget_until_the_upgrade_is_finished() {
+    let mut world =
+        formed(WorldOptions { releases: vec![Level::FOURTH, Level::NEWEST, Level::NEWEST], ..with_budget(3) });
+    let keys = keys_beside(&world, 0..1);
+    let written = keys.iter().take_while(|nth| is_done(&mut world, put(**nth, RECORD_BYTES))).count();
+    assert!((200..=256).contains(&written) && !world.is_broken(), "{written} {:?}", world.complaints());
+}
+
 // ---- real limits ----------------------------------------------------------------------------------------------------
 
 /// A cluster whose processes are killed at these sizes in MiB, long before their `memory` is used up.
@@ -422,6 +503,7 @@ fn each_broken_rule_of_real_limits_does_harm() {
                 flood.missing(&mut world) > 0
             }
             Rule::CopiesMustFit => without_room_for_a_copy().0.resident_percent(N1) >= 85,
+            Rule::DataElsewhereCounts => !filled_to_its_budget(3, 0, 0).1,
             other => unreachable!("{other:?} has no test"),
         });
         assert!(is_harmful, "nothing went wrong without {rule:?}");

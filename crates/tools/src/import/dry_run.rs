@@ -9,7 +9,7 @@ use indicatif::BinaryBytes;
 use jumpgate_client::client::{Client, ClientError};
 use jumpgate_types::api::members::{Member, Part};
 use jumpgate_types::api::stream_members::StreamMember;
-use jumpgate_types::api::{ClusterStatus, CollectionKind, Key, KeyError, KeySpace};
+use jumpgate_types::api::{ClusterStatus, CollectionKind, Key, KeyError, KeySpace, MemoryLimits};
 use jumpgate_types::base::{Level, limits};
 
 use super::collections::part;
@@ -53,6 +53,7 @@ struct Rules {
 
 pub(super) struct DryRun {
     status: Option<ClusterStatus>,
+    memory: Option<MemoryLimits>,
     rules: Rules,
     is_merge: bool,
     needs: BTreeMap<KeySpace, Need>,
@@ -84,7 +85,8 @@ impl DryRun {
             may_write: told.as_ref().is_none_or(|told| told.may_write),
             prefixes: told.map(|told| told.prefixes()).unwrap_or_default(),
         };
-        Ok(Self { status, rules, is_merge, needs: BTreeMap::new(), open_bytes: 0, open_names: BTreeSet::new() })
+        let memory = if is_reached { client.memory_limits().await.ok().flatten() } else { None };
+        Ok(Self { status, memory, rules, is_merge, needs: BTreeMap::new(), open_bytes: 0, open_names: BTreeSet::new() })
     }
 
     pub(super) const fn knows_cluster(&self) -> bool {
@@ -187,7 +189,14 @@ impl DryRun {
         let nodes = status.nodes.iter().filter(|node| node.in_sync > 0).count().max(1) as u64;
         let main = self.needs.get(&KeySpace::Main).map_or(0, |need| need.bytes);
         let needed = self.total().bytes - main + main * u64::from(status.replicas).min(nodes) / nodes;
-        Some(Room { needed, held, limit })
+        let memory = self.memory.as_ref();
+        let by_share = Room { needed, held, limit: memory.and_then(|it| it.data_bytes_min).unwrap_or(limit) };
+        // Within its budget, a node has room for all data of the cluster.
+        let all_copies: u64 = status.nodes.iter().filter_map(|node| node.memory_bytes).sum();
+        let held = held.max(all_copies / u64::from(status.replicas).clamp(1, nodes));
+        let by_budget =
+            memory.and_then(|it| it.budget_bytes).map(|limit| Room { needed: self.total().bytes, held, limit });
+        by_budget.into_iter().chain([by_share]).min_by_key(|room| (room.needed + room.held) * 1000 / room.limit.max(1))
     }
 }
 

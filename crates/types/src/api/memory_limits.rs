@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::Level;
+
 /// The member `memory` of `/v1/limits`: how much memory one node may use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -15,6 +17,12 @@ pub struct MemoryLimits {
     /// The limit for data once the cluster's upgrade is finished; `None` if it doesn't change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_bytes_after_upgrade: Option<u64>,
+    /// The lowest that this limit can fall, if it changes with the data of other nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_bytes_min: Option<u64>,
+    /// The node may exceed `data_bytes_min` while all data of the cluster, counted once, is below this size.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub budget_bytes: Option<u64>,
     /// The memory for connections, requests and replies.
     pub pool_bytes: u64,
     /// The lowest limit of the machine and the process's cgroups; `None` if it isn't known.
@@ -34,7 +42,32 @@ impl MemoryLimits {
         process_bytes: Option<u64>,
         warning: Option<String>,
     ) -> Self {
-        Self { node, data_bytes, data_bytes_after_upgrade: None, pool_bytes, process_bytes, warning }
+        Self {
+            node,
+            data_bytes,
+            data_bytes_after_upgrade: None,
+            data_bytes_min: None,
+            budget_bytes: None,
+            pool_bytes,
+            process_bytes,
+            warning,
+        }
+    }
+
+    /// These limits for a node that may have a budget.
+    #[must_use]
+    pub fn with_budget(self, budget_bytes: Option<u64>) -> Self {
+        Self { data_bytes_min: budget_bytes.map(|_| self.data_bytes), budget_bytes, ..self }
+    }
+
+    /// These limits as they are reported in a cluster of `level`, while `data_bytes` is in force.
+    #[must_use]
+    pub fn at_level(self, level: Level, data_bytes: u64) -> Self {
+        if level >= Level::FIFTH {
+            Self { data_bytes, ..self }
+        } else {
+            self.with_budget(None).with_limit_in_force(data_bytes)
+        }
     }
 
     /// These limits as they are reported while `data_bytes` is in force.
@@ -50,7 +83,7 @@ impl MemoryLimits {
 pub struct MemoryUse {
     /// The data of the fullest node.
     pub memory_bytes: u64,
-    /// The lowest `[limits] memory`.
+    /// That node's limit.
     pub memory_limit_bytes: u64,
     /// Whether a full node evicts keys, instead of refusing writes.
     pub evicts: bool,

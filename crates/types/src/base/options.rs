@@ -127,10 +127,12 @@ pub struct Options {
     pub script_time_max: Duration,
     /// The largest key that is accepted.
     pub key_bytes_max: usize,
-    /// The memory for keys, values and their overhead on this node. [`Self::memory_bytes_max_at`] is the limit in force.
+    /// The memory for keys, values and their overhead on this node, at least. See also [`Self::memory_bytes_max_at`].
     pub memory_bytes_max: u64,
     /// The limit that replaces `memory_bytes_max` while the cluster is below [`Level::FOURTH`], if any.
     pub earlier_memory_bytes_max: Option<u64>,
+    /// The node may exceed `memory_bytes_max` while all data of the cluster, counted once, is below this size. Zero forbids that.
+    pub memory_budget_bytes: u64,
     /// What this node's primaries do when memory runs short.
     pub when_full: WhenFull,
     /// Which keys of databases the primaries may evict.
@@ -160,7 +162,7 @@ impl Options {
         self.names.get(slot.index()).map_or("?", String::as_str)
     }
 
-    /// The memory for keys, values and their overhead in a cluster of `level`.
+    /// The least memory for keys, values and their overhead in a cluster of `level`.
     #[must_use]
     pub fn memory_bytes_max_at(&self, level: Level) -> u64 {
         self.earlier_memory_bytes_max.filter(|_| level < Level::FOURTH).unwrap_or(self.memory_bytes_max)

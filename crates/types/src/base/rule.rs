@@ -406,6 +406,8 @@ rules! {
     PrimariesKeepPace,
     /// A node is filled with a part of a copy that it has no room for.
     CopiesMustFit,
+    /// A node uses its whole budget, and has no room left for the copies of a dead node.
+    DataElsewhereCounts,
     /// A digest still contains deleted records.
     DigestsDropDeleted,
     /// Copies are compared although they have applied different writes.
@@ -496,8 +498,18 @@ rules! {
     ForcedRunsLeap,
     /// Restarted nodes found a cluster while a survivor still reads its journal, and the survivor's newest writes are lost.
     FoundersAwaitSurvivors,
-    /// A journal that was behind catches up, and gets its promise back, even while its node knows no leader.
+    /// A journal that was behind never gets its promise back while its node knows no leader.
     JournalsCatchUpWithoutLeaders,
+    /// A founder becomes a learner if the first message of another founder overtakes that founder's announcement.
+    FoundersStayVoters,
+    /// A founding leaves out a node that was being removed, although only that node has some partition.
+    LastHoldersStay,
+    /// A file stays for ever if a slow sync confirms its snapshot of a partition that has moved away meanwhile.
+    LateSnapshotsAreReleased,
+    /// Keys that were loaded under a clock that was behind live on after the clock is set.
+    LoadedDeadlinesFollowTheClock,
+    /// Nodes that find only each other's files found an empty cluster.
+    ForeignFilesCount,
 }
 
 #[cfg(feature = "sim")]
@@ -721,8 +733,13 @@ mod switch {
         ];
 
         /// `crates/sim/tests/clusters/memory.rs` notices these. They need processes that are near their real limits.
-        pub const OF_REAL_LIMITS: [Self; 4] =
-            [Self::ResidentSizeCounts, Self::ResidentSizeEvictsNothing, Self::PrimariesKeepPace, Self::CopiesMustFit];
+        pub const OF_REAL_LIMITS: [Self; 5] = [
+            Self::ResidentSizeCounts,
+            Self::ResidentSizeEvictsNothing,
+            Self::PrimariesKeepPace,
+            Self::CopiesMustFit,
+            Self::DataElsewhereCounts,
+        ];
 
         /// `mutants --journals` notices these. They need disks, and power cuts.
         pub const OF_JOURNALS: [Self; 14] = [

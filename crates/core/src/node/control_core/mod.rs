@@ -34,6 +34,7 @@ mod status;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use departure::Departure;
 pub use host::{Ending, HostAction};
@@ -252,8 +253,8 @@ impl ControlCore {
     /// Notes the load of this node's tables, for the status of all nodes.
     pub fn handle_load(&mut self, now: Instant, load: Load) {
         self.has_news_of_memory = true;
-        let event =
-            self.load.handle(now, load, self.options.memory_bytes_max_at(self.view.level), self.options.when_full);
+        self.view.elsewhere_bytes.store(load.elsewhere_bytes, Ordering::Relaxed);
+        let event = self.load.handle(now, load, self.view.memory_bytes_max(&self.options), self.options.when_full);
         self.outputs.extend(event.map(ControlOutput::Event));
     }
 
@@ -443,6 +444,7 @@ impl ControlCore {
             return Ok(());
         }
         if let Phase::Bootstrapping(bootstrap) = &mut self.phase
+            && is_enforced(Rule::FoundersStayVoters)
             && matches!(bootstrap.announcement(), Announcement::Accepted { cluster: accepted, .. } if accepted == cluster)
         {
             // Another founder's first message has overtaken its announcement. As a learner this process would have no vote.
@@ -678,7 +680,7 @@ impl ControlCore {
     /// Tells the shards and the other nodes how much memory this process has left, if a report is due.
     fn maybe_tell_room(&mut self, now: Instant) {
         let (view, me) = (&self.view, self.me);
-        let report = self.room.update(now, view, &self.load.load(), self.options.memory_bytes_max_at(view.level));
+        let report = self.room.update(now, view, &self.load.load(), view.memory_limit(&self.options));
         let Some(report) = report.filter(|_| view.level >= Level::FOURTH && view.me == me) else { return };
         for to in view.up.without(me.slot).iter().filter_map(|slot| view.registered(slot)) {
             self.pulses.push(view.cluster, to, PulseMessage::Room(report));
@@ -718,6 +720,7 @@ impl ControlCore {
             let_go: state.let_go(),
             shortage: self.shortage(),
             rooms: Arc::clone(self.room.rooms()),
+            elsewhere_bytes: Arc::clone(&self.view.elsewhere_bytes),
             leader,
             degraded_from,
             term: member.raft().term(),

@@ -239,7 +239,7 @@ impl ControlCore {
     fn describe_myself(&self, now: Instant, status: &mut NodeStatus) {
         status.keys = Some(self.load().keys);
         status.memory_bytes = Some(self.load().memory_bytes);
-        status.memory_limit_bytes = Some(self.options().memory_bytes_max_at(self.view().level));
+        status.memory_limit_bytes = Some(self.view().memory_bytes_max(self.options()));
         status.evicted_keys = (self.options().when_full == WhenFull::Evict).then_some(self.load().evicted_keys);
         status.verification = Some(VerificationStatus {
             verified_ms: self.load().verified_at.map(|at| now.since(at).as_millis() as u64),

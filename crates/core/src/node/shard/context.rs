@@ -67,9 +67,9 @@ impl Context {
         self.view.settings.map_or(self.options.partitions, |settings| settings.partitions)
     }
 
-    /// The node's memory limit at the cluster's level.
+    /// The node's memory limit at the moment.
     pub(super) fn memory_bytes_max(&self) -> u64 {
-        self.options.memory_bytes_max_at(self.view.level)
+        self.view.memory_bytes_max(&self.options)
     }
 
     /// Whether this process was paused until a moment ago. A request that is read now may then have waited in a socket

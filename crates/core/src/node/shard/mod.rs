@@ -53,6 +53,7 @@
 //! | `publications` | [`Publications`] | sends and receives what Redis clients publish |
 //! | `rings` | [`Rings`] | limits the recent effects that all replicas keep together |
 //! | `memory` | | admits, delays or refuses a write by the memory limit |
+//! | `sizes` | [`Sizes`] | the sizes of partitions that other nodes hold, for that limit |
 //! | `pace` | [`Pace`] | slows down writes and fills for processes with little room |
 //! | `eviction`, `candidates` | [`Evictor`] | which shard evicts for a write, and which value |
 
@@ -84,6 +85,7 @@ mod requests;
 mod rings;
 mod runs;
 mod scans;
+mod sizes;
 mod turn_time;
 mod unresponsive;
 mod validation;
@@ -121,6 +123,7 @@ use rings::Rings;
 pub use runs::{HOLD_WORK_MAX, Turn, TurnId};
 use runs::{HoldWork, Turns};
 use scans::Scans;
+use sizes::Sizes;
 pub use turn_time::COMMAND_TIME_MAX;
 use unresponsive::Unresponsive;
 use verify::Verifier;
@@ -248,6 +251,7 @@ pub struct ShardCore {
     unresponsive: Unresponsive,
     verifier: Verifier,
     kept_copies: KeptCopies,
+    sizes: Sizes,
     pace: Pace,
     evictor: Evictor,
     /// When to look next for partitions that other nodes should lead.
@@ -263,6 +267,7 @@ impl ShardCore {
     #[must_use]
     pub fn new(id: ShardId, options: Arc<Options>) -> Self {
         let seed = options.seed ^ u64::from(id.0);
+        let memory_bytes = options.memory_bytes_max / u64::from(options.shards);
         Self {
             replicas: Replicas::new(id, options.shards),
             outbox: Outbox::new(id, &options),
@@ -275,7 +280,7 @@ impl ShardCore {
             sweep_at: Instant::ZERO,
             turns: Turns::default(),
             hold_work: HoldWork::default(),
-            cursors: Cursors::new(seed ^ 0x5ca9).within(options.memory_bytes_max / u64::from(options.shards)),
+            cursors: Cursors::new(seed ^ 0x5ca9).within(memory_bytes),
             waiters: Waiters::default(),
             holds: Holds::default(),
             field_expiry: FieldExpiry::default(),
@@ -288,6 +293,7 @@ impl ShardCore {
             unresponsive: Unresponsive::default(),
             verifier: Verifier::new(seed),
             kept_copies: KeptCopies::default(),
+            sizes: Sizes::new(memory_bytes),
             pace: Pace::new(),
             evictor: Evictor::new(seed ^ 0x0e71_c7ed),
             give_back_at: Instant::FAR,
@@ -387,6 +393,7 @@ impl ShardCore {
                 publications.on_fetch(from, partition, after, replicas, outbox);
             }
             NodeMessage::Topics(report) => publications.on_report(now, from, report),
+            NodeMessage::Sizes(sizes) => self.sizes.on_report(&sizes, context, replicas),
             NodeMessage::Digests(digests) => self.on_digests(now, from, digests),
             NodeMessage::AskCensus { id, wanted } => {
                 let part = census::shard_part(now, &wanted, context, replicas);
@@ -512,6 +519,9 @@ impl ShardCore {
         if now >= self.publications.due_at() {
             self.publications.renew(now, &self.context, &mut self.outbox);
         }
+        if now >= self.sizes.due_at(&self.context, &self.replicas) {
+            self.sizes.tell(now, &self.context, &self.replicas, &mut self.outbox);
+        }
         if now >= self.give_back_at {
             self.give_back(now);
         }
@@ -541,6 +551,7 @@ impl ShardCore {
             .min(self.holds.due_at())
             .min(self.field_expiry.due_at())
             .min(self.scans.due_at())
+            .min(self.sizes.due_at(&self.context, &self.replicas))
             .min(self.pace.due_at())
     }
 
@@ -587,6 +598,7 @@ impl ShardCore {
         Load {
             keys: self.replicas.table_keys(),
             memory_bytes: self.memory_bytes(),
+            elsewhere_bytes: self.sizes.elsewhere_bytes(&self.context, &self.replicas),
             filling,
             evicted_keys: self.evictor.evicted_keys(),
             evicted_bytes: self.evictor.evicted_bytes(),

@@ -276,6 +276,7 @@ impl ShardCore {
         self.evictor.forget();
         self.verifier.stop();
         self.scans.forget();
+        self.sizes.forget();
         self.context.lease_until = Instant::ZERO;
         self.feed.forget_followers();
         self.publications.forget_listeners();

@@ -63,7 +63,7 @@ impl Rings {
         let effects_max = context.options.feed_effects_max;
         let cores = effects_max.div_ceil(limits::FEED_EFFECTS_MAX).max(1);
         let effects_enough = if has_readers { effects_max } else { effects_max.min(UNSEEN_EFFECTS_MAX) };
-        let memory = context.memory_bytes_max() / u64::from(context.options.shards);
+        let memory = context.options.memory_bytes_max_at(context.view.level) / u64::from(context.options.shards);
         let bytes_max = ((cores * limits::FEED_BYTES_MAX) as u64).min(memory / MEMORY_PART);
         let is_busy = |ring: &Ring| {
             // A single large value is no reason to drop the newest effect before the oldest.

@@ -113,7 +113,7 @@ fn limits(shared: &Shared, call: &Call) -> HandlerResult {
         "string_bytes": shared.string_bytes_max(),
         "may_write": access.may_write,
         "prefixes_base64": Vec::from_iter(access.prefixes.iter().map(|prefix| to_base64(prefix))),
-        "memory": shared.options.memory.clone().map(|memory| memory.with_limit_in_force(in_force)),
+        "memory": shared.options.memory.clone().map(|memory| memory.at_level(shared.core.level(), in_force)),
     }))
 }
 

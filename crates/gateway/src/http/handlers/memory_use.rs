@@ -3,6 +3,7 @@
 //! A node's status has only its own evictions, and its sizes are a moment old. So this route asks the primary of every
 //! partition.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,10 +35,13 @@ pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
     let asked = stream::iter(0..partitions).map(|partition| ask(shared, partition, deadline));
     let answers: Vec<Option<ShardMemory>> = asked.buffer_unordered(ASKED_AT_ONCE).collect().await;
     let shards = || answers.iter().flatten();
-    let limit = shards().map(|shard| shard.memory_limit_bytes).min();
+    let fullness = |shard: &&ShardMemory| {
+        (shard.memory_bytes.saturating_mul(1000) / shard.memory_limit_bytes.max(1), Reverse(shard.memory_limit_bytes))
+    };
+    let fullest = shards().max_by_key(fullness).ok_or_else(|| Problem::not_ready("no primary has answered in time"))?;
     json(&MemoryUse {
-        memory_bytes: shards().map(|shard| shard.memory_bytes).max().unwrap_or(0),
-        memory_limit_bytes: limit.ok_or_else(|| Problem::not_ready("no primary has answered in time"))?,
+        memory_bytes: fullest.memory_bytes,
+        memory_limit_bytes: fullest.memory_limit_bytes,
         evicts: shards().any(|shard| shard.evicts),
         evicted_keys: shards().map(|shard| (format!("{}/{}", shard.node, shard.shard), shard.evicted_keys)).collect(),
     })
