@@ -1,5 +1,5 @@
 //! A simulated disk for a journal. A power cut loses, tears and reorders the writes that weren't synced. The disk can
-//! also stall, fill up, refuse even empty files, and become read-only.
+//! also stall, fill up, refuse even empty files, become read-only, behave like a network share, and hold another node's files.
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, ErrorKind, Read};
@@ -24,6 +24,12 @@ pub(super) struct Disk {
     pub(super) creates_nothing: bool,
     /// It takes no change at all.
     pub(super) is_read_only: bool,
+    /// It gives its files another owner, as some shares do, so the node doesn't open them.
+    pub(super) has_fixed_owner: bool,
+    /// It can't sync a folder, so a power cut may bring back any deleted file.
+    pub(super) syncs_no_folder: bool,
+    /// The files of another node that lie in this folder.
+    pub(super) foreign: Option<Box<Self>>,
     /// When the present sync ends, and the sizes that it makes last.
     sync: Option<(Instant, Vec<(u64, usize)>)>,
     /// The world's time.
@@ -108,6 +114,11 @@ impl Disk {
         }
     }
 
+    /// The names of the files in [`Self::foreign`].
+    pub(super) fn foreign_names(&self) -> Vec<String> {
+        self.foreign.iter().flat_map(|it| it.files.keys()).map(|number| format!("other.journal.{number}")).collect()
+    }
+
     /// Fails if the disk takes no change, or no new file if one `is_created`.
     fn require_writable(&self, is_created: bool) -> io::Result<()> {
         if self.is_read_only {
@@ -130,6 +141,9 @@ impl journal::Disk for Disk {
     }
 
     fn open(&mut self, number: u64) -> io::Result<Box<dyn Read>> {
+        if self.has_fixed_owner {
+            return Err(ErrorKind::PermissionDenied.into());
+        }
         let file = self.file(number);
         file.synced = Some(file.bytes.len());
         Ok(Box::new(Cursor::new(file.bytes.clone())))
@@ -170,7 +184,7 @@ impl journal::Disk for Disk {
         if self.now < self.stalled_until {
             return Some(Err(ErrorKind::TimedOut.into()));
         }
-        self.removed.clear();
+        self.removed.retain(|_, _| self.syncs_no_folder);
         self.promise[1] = self.promise[2].clone();
         for (number, bytes) in sizes {
             self.files.entry(number).and_modify(|file| file.synced = Some(bytes));

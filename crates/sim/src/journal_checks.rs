@@ -278,6 +278,9 @@ impl World {
         if lost_ms > lost_ms_max && !origin.is_agreed && !self.histories.is_blind {
             self.complain(format!("journal: {partition} has lost {lost_ms} ms, and no operator was asked"));
         }
+        if self.nodes.iter().any(|it| !it.journal.clock_behind.is_zero()) {
+            return;
+        }
         let (now, unix_ms) = (self.clock(slot), self.unix_ms());
         for stored in copy.table().scan(&[], None) {
             let wanted =

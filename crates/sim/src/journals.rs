@@ -34,14 +34,29 @@ pub(super) struct JournalHost {
     pub(super) scans_slowly: bool,
     /// How long a survivor takes to read its journal.
     pub(super) loads_for: Duration,
+    /// By how much the time of day of its machine is behind.
+    pub(super) clock_behind: Duration,
     /// The memory of a process that is doing that.
     pub(super) survivor: Option<Survivor>,
 }
 
 impl World {
+    fn time_of_day_ms(&self, slot: Slot) -> u64 {
+        self.unix_ms() - self.nodes[slot.index()].journal.clock_behind.as_millis() as u64
+    }
+
+    /// Sets the clock of `slot` right.
+    #[cfg(test)]
+    pub(super) fn set_clock(&mut self, slot: Slot) {
+        let (unix_ms, now, process) = (self.unix_ms(), self.clock(slot), &mut self.nodes[slot.index()]);
+        process.journal.clock_behind = Duration::ZERO;
+        process.node.iter_mut().for_each(|node| node.handle_time_of_day(now, unix_ms * 1000));
+        self.settle(slot);
+    }
+
     /// Gives the process of `slot` what its kept file and its journal hold, and begins its next journal.
     pub(super) fn load_with_journal(&mut self, slot: Slot) {
-        let (unix_ms, process) = (self.unix_ms(), &mut self.nodes[slot.index()]);
+        let (unix_ms, process) = (self.time_of_day_ms(slot), &mut self.nodes[slot.index()]);
         let now = process.clock.show(self.now);
         let Some(node) = &mut process.node else { return };
         let (mut options, host) = (options_of(node, now), &mut process.journal);
@@ -53,10 +68,11 @@ impl World {
         }
         host.disk.now = self.now;
         let (storage, disk) = (&mut Loading { host: &mut process.host, node, now }, &mut host.disk);
-        let loaded = match host.survivor.take() {
+        let mut loaded = match host.survivor.take() {
             Some(survivor) => journal::load_survivor(survivor, storage, disk, options, now, unix_ms),
             None => journal::load(storage, disk, options, now, unix_ms),
         };
+        loaded.files.folder.note_foreign(host.disk.foreign_names());
         let found = format!("{:?}, {:?}", loaded.files.folder.read, loaded.flaws);
         let is_damaged = loaded.flaws.iter().any(|(_, flaw)| flaw.hides_data());
         node.handle_files(now, loaded.files);
@@ -99,7 +115,7 @@ impl World {
     }
 
     pub(super) fn step_journal(&mut self, slot: Slot) {
-        let (unix_ms, process) = (self.unix_ms(), &mut self.nodes[slot.index()]);
+        let (unix_ms, process) = (self.time_of_day_ms(slot), &mut self.nodes[slot.index()]);
         let JournalHost { disk, journal: Some(journal), due_at, hangs_until, scans_slowly, .. } = &mut process.journal
         else {
             return;
@@ -124,7 +140,7 @@ impl World {
 
     /// Writes the last changes of the process in `slot`, which ends or loads its files again.
     pub(super) fn close_journal(&mut self, slot: Slot) {
-        let (unix_ms, process) = (self.unix_ms(), &mut self.nodes[slot.index()]);
+        let (unix_ms, process) = (self.time_of_day_ms(slot), &mut self.nodes[slot.index()]);
         let JournalHost { disk, journal, hangs_until, .. } = &mut process.journal;
         if let Some((journal, node)) = journal.take().zip(process.node.as_mut()).filter(|_| self.now >= *hangs_until) {
             disk.now = self.now;

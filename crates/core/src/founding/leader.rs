@@ -324,7 +324,7 @@ fn command_with_data(outcome: Outcome, founders: Vec<NodeId>, options: &Options)
     let is_agreed = outcome.needs_operator();
     let Choice { plan, outside, .. } = outcome.choice;
     // A node that was being removed may be the only one with the best copy of a partition. It stays then.
-    let only_outside = plan.in_sync.iter().filter(|holders| holders.is_subset(outside));
+    let only_outside = plan.in_sync.iter().filter(|holders| forbids(Rule::LastHoldersStay, holders.is_subset(outside)));
     let outside = only_outside.fold(outside, |outside, holders| outside.difference(*holders));
     let (slots, settings) = slots_and_settings(outside, options);
     let settings = Settings { partitions: plan.in_sync.len() as u16, ..settings };

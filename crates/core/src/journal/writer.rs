@@ -569,7 +569,11 @@ impl Journal {
                 && requires(Rule::MovedSnapshotsAwaitDisks, is_elsewhere)
         };
         // A slow sync may confirm a snapshot after it was released.
-        let needed = self.files.iter().flat_map(|file| file.needed.iter());
+        let needed = self
+            .files
+            .iter()
+            .filter(|_| is_enforced(Rule::LateSnapshotsAreReleased))
+            .flat_map(|file| file.needed.iter());
         let released: Vec<_> = self.ended_at.keys().copied().chain(loaded).chain(needed).filter(is_released).collect();
         for partition in released {
             self.give_up(partition, u64::MAX);

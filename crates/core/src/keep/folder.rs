@@ -10,7 +10,7 @@
 use std::io::Read;
 use std::time::Duration;
 
-use jumpgate_types::base::rule::{Rule, is_enforced};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, Level, PartitionId};
 
 use super::{KeptData, KeptError, Reader, Report};
@@ -146,7 +146,7 @@ impl Folder {
     /// Notes that the folder has these files of other nodes, and none with data of this node. The nodes were probably renamed
     /// or their folders swapped, so the node reports data that it can't use. Then no empty cluster is founded silently.
     pub fn note_foreign(&mut self, files: Vec<String>) {
-        if !files.is_empty() {
+        if forbids(Rule::ForeignFilesCount, !files.is_empty()) {
             (self.report.data, self.report.level, self.foreign) = (KeptData::Unusable, Level::SECOND, files);
         }
     }

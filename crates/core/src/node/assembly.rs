@@ -290,6 +290,12 @@ impl Node {
         self.drain(now);
     }
 
+    /// Notes the time of day, which may have been set since the process started.
+    pub fn handle_time_of_day(&mut self, now: Instant, unix_micros: u64) {
+        self.shards.iter_mut().for_each(|shard| shard.handle_time_of_day(now, unix_micros));
+        self.drain(now);
+    }
+
     /// Notes the load of this node. The caller passes [`Node::load`] a few times a second.
     pub fn handle_load(&mut self, now: Instant, load: Load) {
         self.control.handle_load(now, load);

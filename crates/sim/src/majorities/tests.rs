@@ -1,9 +1,13 @@
 //! The traps of a founding by a majority. Each story goes well, and goes wrong if its rule is broken.
 
+use jumpgate_core::journal::Journal;
+use jumpgate_types::api::{Response, Role};
 use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::base::{Generation, Level};
+use jumpgate_types::redis::Reply;
 
 use super::*;
+use crate::disk::Disk;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -62,7 +66,7 @@ impl Operator<'_> {
         }
     }
 
-    fn disk(&mut self, slot: usize) -> &mut crate::disk::Disk {
+    fn disk(&mut self, slot: usize) -> &mut Disk {
         &mut self.world.nodes[slot].journal.disk
     }
 
@@ -259,6 +263,142 @@ fn a_survivor_whose_disk_is_mended_after_the_majority_was_lost_founds_the_next_c
         operator.disk(0).full = None;
         operator.work(8);
         operator.expect_service(set(&[2]), true);
+    });
+}
+
+#[test]
+fn founders_keep_their_votes_when_announcements_get_lost() {
+    assert_needed(Rule::FoundersStayVoters, "has no vote", &options(5), |operator| {
+        operator.world.network.loss = 300_000;
+        for _ in 0..3 {
+            operator.cut_all_and_start_without(set(&[3, 4]));
+            let is_member = |world: &World, slot| world.node(slot).is_some_and(|it| it.control().state().is_some());
+            operator.world.run_until(SERVES_WITHIN, |world| set(&[0, 1, 2]).iter().all(|slot| is_member(world, slot)));
+            for slot in set(&[0, 1, 2]).iter() {
+                let status = operator.world.node(slot).expect("it runs").control().status(operator.world.clock(slot));
+                if status.nodes[slot.index()].role == Role::Learner {
+                    operator.world.complain(format!("the founder {slot} has no vote"));
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn a_node_that_was_being_removed_stays_if_only_it_has_a_partition() {
+    let options = WorldOptions { replicas: Some(2), partitions: 32, ..options(4) };
+    assert_needed(Rule::LastHoldersStay, "is lost", &options, |operator| {
+        // The removal reaches the other disks, but the copies that it moves to the second node don't reach that node's.
+        operator.world.nodes[1].journal.hangs_until = Instant::FAR;
+        let removal = AdminAction::RemoveNode { node: "n4".to_owned() };
+        operator.world.admin(leader(operator.world).expect("a node leads"), removal);
+        operator.work_until(SERVES_WITHIN, |world| leading(world).is_some_and(|it| it.view().roster.slots.len() == 3));
+        operator.work_for(400);
+        operator.world.nodes[1].journal.hangs_until = Instant::ZERO;
+        operator.cut_all_and_start_without(set(&[0]));
+        operator.work(8);
+        // The founders may wait for the first node, but must not go on and then lose what they have counted on.
+        if leading(operator.world).is_some_and(|node| node.view().table.iter().any(|record| record.is_lost())) {
+            operator.world.complain("a partition is lost".to_owned());
+        }
+    });
+}
+
+#[test]
+fn a_slow_disk_deletes_its_old_file_although_partitions_have_left_during_a_sync() {
+    assert_needed(Rule::LateSnapshotsAreReleased, "don't all get", &options(3), |operator| {
+        operator.disk(0).sync_takes = 4 * SECOND;
+        operator.work_for(4000);
+        operator.kill(&[2]);
+        operator.work(1);
+        operator.start(&[2]);
+        operator.work(10);
+        operator.disk(0).sync_takes = Duration::ZERO;
+        operator.work(5);
+        operator.world.nodes[0].journal.journal.iter_mut().for_each(Journal::handle_rewrite);
+        operator.work(2);
+        operator.await_promises();
+    });
+}
+
+#[test]
+fn nodes_with_swapped_folders_wait_until_the_swap_is_undone() {
+    assert_needed(Rule::ForeignFilesCount, "doesn't wait", &options(3), |operator| {
+        operator.kill(&[0, 1, 2]);
+        let own: Vec<Disk> = (0..3).map(|slot| std::mem::take(operator.disk(slot))).collect();
+        own.into_iter().enumerate().for_each(|(slot, it)| operator.disk((slot + 1) % 3).foreign = Some(Box::new(it)));
+        operator.start(&[0, 1, 2]);
+        operator.expect_waiting("other.journal");
+        operator.work(5);
+        operator.kill(&[0, 1, 2]);
+        let own: Vec<_> = (0..3).filter_map(|slot| operator.disk((slot + 1) % 3).foreign.take()).collect();
+        own.into_iter().enumerate().for_each(|(slot, it)| *operator.disk(slot) = *it);
+        operator.start(&[0, 1, 2]);
+        operator.expect_service(SlotSet::EMPTY, true);
+    });
+}
+
+#[test]
+fn nodes_that_may_not_open_their_files_wait_and_leave_them_alone() {
+    let complaints = tell(&options(3), 0, &|operator| {
+        (operator.world.histories.has_damaged_files, operator.world.histories.is_gentle) = (true, false);
+        (0..3).for_each(|slot| operator.disk(slot).has_fixed_owner = true);
+        operator.cut_all_and_start_without(SlotSet::EMPTY);
+        operator.work(10);
+        assert!(!serves_without(operator.world, SlotSet::EMPTY) && operator.world.why_waiting().is_some());
+        (0..3).for_each(|slot| operator.disk(slot).has_fixed_owner = false);
+        operator.cut_all_and_start_without(SlotSet::EMPTY);
+        operator.expect_service(SlotSet::EMPTY, true);
+    });
+    assert_eq!(complaints, "");
+}
+
+#[test]
+fn deleted_files_that_return_in_folders_that_can_t_be_synced_override_nothing() {
+    for seed in 0..4 {
+        let complaints = tell(&options(3), seed, &|operator| {
+            (0..3).for_each(|slot| operator.disk(slot).syncs_no_folder = true);
+            for absent in 0..3 {
+                operator
+                    .world
+                    .nodes
+                    .iter_mut()
+                    .flat_map(|it| &mut it.journal.journal)
+                    .for_each(Journal::handle_rewrite);
+                operator.work(4);
+                assert!(operator.disk(0).deletions() > 0);
+                operator.cut_all_and_start_without(set(&[absent]));
+                operator.expect_service(set(&[absent]), true);
+                operator.start(&[absent]);
+                operator.await_promises();
+            }
+        });
+        assert_eq!(complaints, "", "seed {seed}");
+    }
+}
+
+#[test]
+fn a_key_that_a_clock_of_yesterday_has_revived_expires_once_the_clock_is_set() {
+    assert_needed(Rule::LoadedDeadlinesFollowTheClock, "lives on", &options(3), |operator| {
+        let ask = |world: &mut World, line: &str| {
+            let request = world.run_of(&"{own}".parse().expect("a key"), line);
+            let Some(Ok(Response::Run(run))) = world.ask(Slot(0), request) else { panic!("{line} isn't answered") };
+            run.replies[0].clone()
+        };
+        ask(operator.world, "SET {own} v EX 60");
+        operator.work(3);
+        operator.kill(&[0, 1, 2]);
+        operator.world.run(100 * SECOND);
+        operator.world.nodes.iter_mut().for_each(|it| it.journal.clock_behind = 86_400 * SECOND);
+        operator.start(&[0, 1, 2]);
+        operator.expect_service(SlotSet::EMPTY, true);
+        operator.work(2);
+        assert_eq!(ask(operator.world, "EXISTS {own}"), Reply::number(1));
+        operator.slots().into_iter().for_each(|slot| operator.world.set_clock(slot));
+        operator.work(1);
+        if ask(operator.world, "EXISTS {own}") != Reply::number(0) {
+            operator.world.complain("the key lives on".to_owned());
+        }
     });
 }
 

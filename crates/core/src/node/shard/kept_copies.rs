@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use jumpgate_types::base::rule::{Rule, is_enforced};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, PartitionId, PartitionRecord, Position};
 
 use super::ShardCore;
@@ -84,7 +84,8 @@ impl ShardCore {
     pub(super) fn correct_loaded_deadlines(&mut self, now: Instant) {
         let at_zero = self.context.run_clock(Instant::ZERO).unix_micros / 1000;
         let mut left = CORRECTED_AT_ONCE;
-        while self.kept_copies.corrected_for != Some(at_zero) && left > 0 {
+        while self.kept_copies.corrected_for != Some(at_zero) && forbids(Rule::LoadedDeadlinesFollowTheClock, left > 0)
+        {
             let Some(late) = self.replicas.iter().find(|replica| replica.table().has_late_deadlines(at_zero)) else {
                 return self.kept_copies.corrected_for = Some(at_zero);
             };
