@@ -50,6 +50,7 @@ fn options() -> Options {
         memory_bytes_max: 1 << 30,
         earlier_memory_bytes_max: None,
         memory_budget_bytes: 0,
+        databases: Default::default(),
         when_full: WhenFull::Refuse,
         evict_in_databases: EvictInDatabases::Expiring,
         requests_max: 64,

@@ -26,12 +26,14 @@ Nodes that use it as [security] tokens_file accept the token within a second. Wi
 revoke a token, remove its line on every node.
 
 Roles: read; write, which may also read; admin, which may also operate the cluster. --prefix limits a token to some keys.
+--db limits it to some databases, which it may then flush. Releases before 0.5.0 refuse such a file, so upgrade all nodes first.
 
 --password-stdin takes a password of your own in place of a token, such as the one that clients of Redis have already. The
 file holds a slow hash of it (Argon2id). Releases 0.1.0 and 0.2.0 can't read such a file, so upgrade all nodes first.
 
 Examples:
   jumpgate token --name app --role write --file tokens > app.token
+  jumpgate token --name cache --role write --db 2 --file tokens > cache.token
   jumpgate token --name dashboard --role read --prefix metrics/ --prefix jobs/
   jumpgate token --name celery --role write --file tokens --password-stdin < redis.password
   jumpgate get greeting --token-file app.token")]
@@ -45,6 +47,9 @@ pub struct Token {
     /// Limit it to keys with this prefix; may be repeated
     #[arg(long = "prefix", value_name = "PREFIX")]
     pub prefixes: Vec<String>,
+    /// Limit it to this database; may be repeated
+    #[arg(long = "db", value_name = "NUMBER", value_delimiter = ',')]
+    pub databases: Vec<u8>,
     /// The tokens file that gets its line
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
@@ -90,9 +95,10 @@ impl Token {
 
     /// Adds the line to the file, or shows it.
     fn store(&self, line: &str, password: Option<&[u8]>) -> Result<(), Failure> {
+        let line = access::line_for_databases(line, &self.databases).map_err(Failure::Usage)?;
         match &self.file {
             Some(path) => {
-                add(path, line, password)
+                add(path, &line, password)
                     .map_err(|error| Failure::Failed(format!("cannot add to {}: {error}", path.display())))?;
                 note(&format!("{} has a line for {} ({})", path.display(), self.name, self.role));
             }

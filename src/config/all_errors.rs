@@ -88,6 +88,6 @@ fn take_out(file: &mut DeTable<'_>, field: &str, unique: usize) {
     };
     // The nodes stay, or the next error would be that there are none.
     if removed.is_none() && name != "node" {
-        file.remove(name);
+        file.remove(name.split('.').next().unwrap_or(name));
     }
 }

@@ -44,6 +44,7 @@ pub(super) fn config_of(
     config.cluster = ClusterConfig::for_nodes(config.nodes.len());
     let mut others = SECTIONS.iter().filter(|section| BEFORE_NODES.iter().all(|before| before.name != section.name));
     others.try_for_each(|section| apply(section, &settings, &mut config))?;
+    tables::database::apply(&settings, &mut config)?;
     warnings.extend(doubts(&config));
     Ok((config, warnings))
 }

@@ -16,6 +16,7 @@ fn page() -> String {
 
 /// Each setting under the heading of `table`, with its second cell.
 fn rows<'a>(page: &'a str, table: &str) -> Vec<(&'a str, &'a str)> {
+    let table = if table.starts_with("database.") { "database.N" } else { table };
     let title = if table == NODE { format!("`[[{table}]]`") } else { format!("`[{table}]`") };
     let is_heading = |line: &str| line.starts_with("##");
     let section = page.lines().skip_while(|line| !(is_heading(line) && line.contains(&title))).skip(1);

@@ -47,6 +47,7 @@ use std::path::PathBuf;
 pub use error::{ConfigError, Place, Warning};
 use jumpgate_types::base::{Slot, limits};
 pub use tables::cluster::{ClusterConfig, Replicas};
+pub use tables::database::DatabaseConfig;
 pub use tables::gateway::GatewayConfig;
 pub use tables::limits::{LimitsConfig, Memory};
 pub use tables::node::NodeConfig;

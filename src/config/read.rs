@@ -16,6 +16,9 @@ pub(super) type Keys = (&'static str, Vec<&'static str>);
 /// The table that may occur several times.
 pub(super) const NODE: &str = "node";
 
+/// The table whose entries are the tables of databases: `[database.0]` and so on.
+const DATABASE: &str = "database";
+
 /// Variables that aren't settings of the file.
 const OTHER_VARIABLES: [&str; 7] = [
     "JUMPGATE_NODE",
@@ -179,8 +182,13 @@ impl<'a> Settings<'a> {
         entries.sort_by_key(|(name, _)| name.span().start);
         for (name, value) in entries {
             let (at, name) = (name.span().start, name.get_ref().as_ref());
+            if name == DATABASE {
+                settings.read_databases(known, &source, at, value.get_ref())?;
+                continue;
+            }
             let Some((name, keys)) = known.iter().find(|(table, _)| *table == name) else {
-                let tables: Vec<&str> = known.iter().map(|(table, _)| *table).collect();
+                let tables = known.iter().map(|(table, _)| *table).filter(|table| !table.starts_with(DATABASE));
+                let tables: Vec<&str> = tables.chain(["database.N"]).collect();
                 return Err(source.unknown(at, format!("[{name}]"), "table", name, &tables));
             };
             match value.get_ref() {
@@ -205,6 +213,30 @@ impl<'a> Settings<'a> {
         let warnings =
             environment.iter().filter_map(|(name, value)| settings.override_with(known, name, value)).collect();
         Ok((settings, warnings))
+    }
+
+    /// Takes the tables below `database`, which begins at the byte `at`.
+    fn read_databases(
+        &mut self,
+        known: &[Keys],
+        source: &ConfigText<'a>,
+        at: usize,
+        value: &'a DeValue<'a>,
+    ) -> Result<(), ConfigError> {
+        let wrong = |at| {
+            source.error(
+                at,
+                format!("[{DATABASE}]"),
+                "write its number in the title, from [database.0] to [database.15]",
+            )
+        };
+        for (number, table) in value.as_table().ok_or_else(|| wrong(at))? {
+            let (at, name) = (number.span().start, format!("{DATABASE}.{}", number.get_ref()));
+            let found = known.iter().find(|(table, _)| *table == name).zip(table.get_ref().as_table());
+            let ((name, keys), entries) = found.ok_or_else(|| wrong(at))?;
+            self.tables.insert(name, source.filled(format!("[{name}]"), at, keys, entries)?);
+        }
+        Ok(())
     }
 
     pub(super) fn table(&self, name: &str) -> &Table<'a> {
@@ -246,7 +278,7 @@ pub(super) fn is_ours(variable: &str) -> bool {
 /// The name of each setting's variable, with its table and key.
 fn variables(known: &[Keys]) -> impl Iterator<Item = (String, &'static str, &'static str)> {
     known.iter().filter(|(table, _)| *table != NODE).flat_map(|(table, keys)| {
-        keys.iter().map(move |key| (format!("{PREFIX}{table}_{key}").to_uppercase(), *table, *key))
+        keys.iter().map(move |key| (format!("{PREFIX}{table}_{key}").replace('.', "_").to_uppercase(), *table, *key))
     })
 }
 

@@ -174,11 +174,11 @@ fn each_mistake_has_its_message() {
     let table = [
         (
             "[clutser]",
-            "1: [clutser]: there is no such table; did you mean cluster? allowed are cluster, timing, gateway, redis, stream, limits, security, node",
+            "1: [clutser]: there is no such table; did you mean cluster? allowed are cluster, timing, gateway, redis, stream, limits, security, node, database.N",
         ),
         (
             "x = 1",
-            "1: [x]: there is no such table; allowed are cluster, timing, gateway, redis, stream, limits, security, node",
+            "1: [x]: there is no such table; allowed are cluster, timing, gateway, redis, stream, limits, security, node, database.N",
         ),
         ("cluster = 1", "1: [cluster]: has to be a table"),
         (
@@ -251,6 +251,13 @@ fn each_mistake_has_its_message() {
             "[timing]\nheartbeat = '50ms'",
             "2: [timing] heartbeat: twice the heartbeat (100ms) has to be shorter than election (100ms)",
         ),
+        ("[database.16]", "1: [database]: write its number in the title, from [database.0] to [database.15]"),
+        ("[[database]]", "1: [database]: write its number in the title, from [database.0] to [database.15]"),
+        (
+            "[database]\nmemory = '1GiB'",
+            "2: [database]: write its number in the title, from [database.0] to [database.15]",
+        ),
+        ("[database.1]\nname = 'a'\n[database.2]\nname = 'a'", "4: [database.2] name: database 1 has that name, too"),
         ("[timing]\ndown = '80ms'", "2: [timing] down: the lease (80ms) has to be shorter than down (80ms)"),
         ("[limits]\nwhen_full = 'drop'", r#"2: [limits] when_full: "drop" is not allowed; write "refuse" or "evict""#),
         (
@@ -538,6 +545,17 @@ fn the_environment_comes_before_the_file() {
     assert_eq!(config.timing.timing().heartbeat.as_millis(), 10);
     assert_eq!(config.gateway.hosts, ["a.example.org", "b.example.org"]);
     assert!(config.security.secret_file.is_some());
+}
+
+#[test]
+fn databases_have_settings_in_the_file_and_in_the_environment() {
+    let text = format!("[database.2]\nname = 'cache'\nmemory = '1GiB'\nwhen_full = 'evict'\n{NODES}");
+    let environment = [("JUMPGATE_DATABASE_2_MEMORY", "2GiB"), ("JUMPGATE_DATABASE_15_WHEN_FULL", "refuse")];
+    let (config, warnings) = parse_with(&text, &environment).expect("good settings");
+    let [cache, last] = [2, 15].map(|number| &config.cluster.databases[number]);
+    assert_eq!((cache.name.as_deref(), cache.limit.memory_bytes), (Some("cache"), Some(2 << 30)));
+    assert_eq!([cache.limit.when_full, last.limit.when_full], [Some(WhenFull::Evict), Some(WhenFull::Refuse)]);
+    assert_eq!(parse(&config.to_toml()).expect("what was written"), (config, warnings));
 }
 
 #[test]

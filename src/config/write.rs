@@ -3,8 +3,8 @@
 use std::fmt::{self, Write};
 
 use super::setting::{DefaultSection, DefaultSetting, Row, Section};
-use super::tables::{SECTIONS, node};
-use super::{ClusterConfig, Config};
+use super::tables::{SECTIONS, database, node};
+use super::{ClusterConfig, Config, DatabaseConfig};
 
 /// The column of comments.
 const COMMENT_COLUMN: usize = 28;
@@ -20,6 +20,11 @@ fn write_to(out: &mut String, config: &Config) -> fmt::Result {
     let mut defaults = Config::of_nodes(config.nodes.clone());
     defaults.cluster.min_copies = ClusterConfig::min_copies_default(config.replicas());
     SECTIONS.iter().try_for_each(|section| write_section(out, section, config, &defaults))?;
+    let blank = DatabaseConfig::default();
+    for (table, settings) in database::TABLES.iter().zip(&config.cluster.databases).filter(|it| *it.1 != blank) {
+        writeln!(out, "\n[{table}]")?;
+        write_settings(out, database::SETTINGS, settings, &blank)?;
+    }
     writeln!(out, "\n# The nodes. Their order counts: add new ones at the end.")?;
     config.nodes.iter().try_for_each(|node| {
         writeln!(out, "\n[[node]]")?;

@@ -10,8 +10,8 @@ use jumpgate_core::replica::Fault;
 use jumpgate_types::api::{AdminAction, AdminReport, Error, FeedEvent, Request, Response};
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{
-    EvictInDatabases, FollowerMode, Incarnation, Instant, Level, NodeId, Options, PartitionId, Position, Priority,
-    RequestId, Rng, ShardId, Slot, Timing, WhenFull,
+    DatabaseLimits, EvictInDatabases, FollowerMode, Incarnation, Instant, Level, NodeId, Options, PartitionId,
+    Position, Priority, RequestId, Rng, ShardId, Slot, Timing, WhenFull,
 };
 use jumpgate_types::codec::{Keyring, NameHash, Payload, fragments, frame};
 
@@ -81,6 +81,8 @@ pub struct WorldOptions {
     pub evicts: bool,
     /// Which keys of databases they evict.
     pub evict_in_databases: EvictInDatabases,
+    /// The limits and rules that databases have for themselves.
+    pub databases: DatabaseLimits,
     /// The highest level that the program of each slot knows; empty for this release everywhere.
     pub releases: Vec<Level>,
     /// Whether a node's shards learn of a new view one after the other.
@@ -111,6 +113,7 @@ impl Default for WorldOptions {
             recording: false,
             memory_bytes: None,
             memory_budget_bytes: 0,
+            databases: DatabaseLimits::NONE,
             process_bytes: Vec::new(),
             evicts: false,
             evict_in_databases: EvictInDatabases::default(),
@@ -447,6 +450,11 @@ impl World {
             earlier_memory_bytes_max: None,
             memory_budget_bytes: self.options.memory_budget_bytes,
             evict_in_databases: self.options.evict_in_databases,
+            databases: if self.releases[slot.index()] >= Level::FIFTH {
+                self.options.databases
+            } else {
+                DatabaseLimits::NONE
+            },
             when_full: match self.options.evicts && self.releases[slot.index()] >= Level::SECOND {
                 true => WhenFull::Evict,
                 false => WhenFull::Refuse,

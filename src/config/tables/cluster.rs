@@ -3,8 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use jumpgate_types::api::Database;
 use jumpgate_types::base::{Options, limits};
 
+use super::database::DatabaseConfig;
 use super::gateway::SWITCH;
 use crate::config::read::Raw;
 use crate::config::setting::{DefaultSection, Section, Setting, set};
@@ -35,6 +37,8 @@ pub struct ClusterConfig {
     pub replace_after: Duration,
     /// After this time a silent voter loses its vote.
     pub demote_after: Duration,
+    /// `[database.N]`, by the database's number.
+    pub databases: [DatabaseConfig; Database::COUNT as usize],
 }
 
 /// `replicas`: the number of copies of each value, including the primary's.
@@ -73,6 +77,7 @@ impl ClusterConfig {
 impl Default for ClusterConfig {
     fn default() -> Self {
         Self {
+            databases: Default::default(),
             name: "store".to_owned(),
             replicas: Replicas::Auto,
             min_copies: 2,

@@ -94,7 +94,7 @@ impl Default for LimitsConfig {
 }
 
 /// The lowest limit. Less could not hold one large value beside the other data.
-const MEMORY_BYTES_MIN: u64 = 1 << 20;
+pub(super) const MEMORY_BYTES_MIN: u64 = 1 << 20;
 /// How [`Memory::Auto`] is stored in the released field `memory_bytes`. A program that reads the field sees one byte
 /// less than the old default, and a program that sets it to 2 GiB gets exactly that.
 const MEMORY_AUTO: u64 = Memory::AUTO_BYTES_MAX - 1;
@@ -103,7 +103,7 @@ const MEMORY_AUTO: u64 = Memory::AUTO_BYTES_MAX - 1;
 const CONNECTIONS_MAX: usize = 1_000_000;
 const THREADS_MAX: usize = 1024;
 
-const WHEN_FULL: [(&str, WhenFull); 2] = [("refuse", WhenFull::Refuse), ("evict", WhenFull::Evict)];
+pub(super) const WHEN_FULL: [(&str, WhenFull); 2] = [("refuse", WhenFull::Refuse), ("evict", WhenFull::Evict)];
 const EVICT_IN_DATABASES: [(&str, EvictInDatabases); 2] =
     [("expiring", EvictInDatabases::Expiring), ("all", EvictInDatabases::All)];
 

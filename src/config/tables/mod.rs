@@ -4,6 +4,7 @@
 //! printed file follow from the row. A test compares the rows with the manual.
 
 pub(super) mod cluster;
+pub(super) mod database;
 pub(super) mod gateway;
 pub(super) mod limits;
 pub(super) mod node;
@@ -14,7 +15,7 @@ pub(super) mod timing;
 use super::read::{Keys, NODE};
 use super::setting::{Row, Section};
 
-/// All tables except `[[node]]`, in the order in which messages and printed files list them.
+/// All tables except `[[node]]` and those of databases, in the order in which messages and printed files list them.
 pub(super) const SECTIONS: [&Section; 7] = [
     &cluster::SECTION,
     &timing::SECTION,
@@ -31,5 +32,6 @@ pub(super) fn keys() -> Vec<Keys> {
         (table, settings.iter().map(|setting| setting.key).collect())
     }
     let sections = SECTIONS.iter().map(|section| of(section.name, section.settings));
-    sections.chain([of(NODE, node::SETTINGS)]).collect()
+    let databases = database::TABLES.map(|table| of(table, database::SETTINGS));
+    sections.chain([of(NODE, node::SETTINGS)]).chain(databases).collect()
 }

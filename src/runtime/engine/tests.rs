@@ -60,6 +60,7 @@ fn engine_with(transport: Arc<NoTransport>) -> Arc<Engine> {
         memory_bytes_max: 1 << 20,
         earlier_memory_bytes_max: Some(4 << 20),
         memory_budget_bytes: 0,
+        databases: Default::default(),
         when_full: WhenFull::Refuse,
         evict_in_databases: EvictInDatabases::Expiring,
         requests_max: 10,

@@ -15,6 +15,7 @@ mod passwords;
 mod pubsub;
 mod runs;
 mod secured;
+mod shared_cluster;
 mod small_pool;
 mod standalone;
 mod tracking;

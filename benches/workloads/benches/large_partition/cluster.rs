@@ -337,6 +337,7 @@ fn options(slot: usize) -> Options {
         memory_bytes_max: 1 << 40,
         earlier_memory_bytes_max: None,
         memory_budget_bytes: 0,
+        databases: Default::default(),
         when_full: WhenFull::Refuse,
         evict_in_databases: EvictInDatabases::default(),
         filling_bytes_max: 1 << 20,

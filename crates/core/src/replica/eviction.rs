@@ -8,7 +8,7 @@
 //! queue, and the write that needs the memory may belong to a cache.
 
 use jumpgate_types::api::members::STAGING;
-use jumpgate_types::api::{Database, Key};
+use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::rule::{Rule, requires};
 use jumpgate_types::base::{EvictInDatabases, Instant, Level};
 
@@ -29,19 +29,57 @@ impl Replica {
 
     /// About `count` random records from all over each key space, without those that must stay.
     pub fn evictable(&self, random: u64, count: usize) -> impl Iterator<Item = &Stored> {
-        let in_databases =
-            self.table.databases().flat_map(move |database| self.table.sample_of(database, random, count));
-        self.table.sample(random, count).chain(in_databases).filter(|stored| self.may_evict(stored))
+        let main = self.evictable_keys(KeySpace::Main).into_iter().flat_map(move |_| self.table.sample(random, count));
+        let in_databases = self.table.databases().flat_map(move |database| self.evictable_in(database, random, count));
+        main.filter(|stored| self.may_evict(stored)).chain(in_databases)
+    }
+
+    /// Like [`Self::evictable`], for one database.
+    pub fn evictable_in(&self, database: Database, random: u64, count: usize) -> impl Iterator<Item = &Stored> {
+        let scope = self.evictable_keys(KeySpace::Database(database));
+        scope
+            .into_iter()
+            .flat_map(move |_| self.table.sample_of(database, random, count))
+            .filter(|stored| self.may_evict(stored))
     }
 
     /// The first record that may be evicted, for a table in which a sample finds none. Only uncommitted writes make the
     /// search longer.
     #[must_use]
     pub fn first_evictable(&self) -> Option<&Stored> {
-        let databases = self.table.databases().filter(|database| !self.ordered().is_being_flushed(*database));
-        let in_databases =
-            databases.flat_map(|database| self.table.values_of(database, self.options.evict_in_databases));
-        self.table.values().chain(in_databases).find(|stored| self.may_evict(stored))
+        let mut main = self.evictable_keys(KeySpace::Main).into_iter().flat_map(|_| self.table.values());
+        let in_databases = || self.table.databases().find_map(|database| self.all_evictable_in(database).next());
+        main.find(|stored| self.may_evict(stored)).or_else(in_databases)
+    }
+
+    /// All records of `database` that may be evicted.
+    pub fn all_evictable_in(&self, database: Database) -> impl Iterator<Item = &Stored> {
+        let scope =
+            self.evictable_keys(KeySpace::Database(database)).filter(|_| !self.ordered().is_being_flushed(database));
+        scope
+            .into_iter()
+            .flat_map(move |scope| self.table.values_of(database, scope))
+            .filter(|stored| self.may_evict(stored))
+    }
+
+    /// Which keys of `space` the settings allow to evict; `None` if they allow none.
+    fn evictable_keys(&self, space: KeySpace) -> Option<EvictInDatabases> {
+        self.options.databases.evictable(space, self.options.when_full, self.options.evict_in_databases)
+    }
+
+    /// Whether a value under `key` is of a kind that may be evicted. `expires` says whether the value has an expiry.
+    fn is_cached(&self, key: &[u8], expires: bool) -> bool {
+        let database = Database::of_stored(key);
+        let Some(scope) = self.evictable_keys(database.map_or(KeySpace::Main, KeySpace::Database)) else {
+            return false;
+        };
+        match database {
+            None => !Key::is_of_file(key),
+            Some(database) if database.is_hidden() => false,
+            // The staged parts of a restore have an expiry, but the collection that they become may have none.
+            Some(_) if matches!(key, [_, _, name @ ..] if name.starts_with(STAGING.as_bytes())) => false,
+            Some(_) => expires || scope == EvictInDatabases::All,
+        }
     }
 
     /// The record of `key`, if it can be evicted now.
@@ -62,13 +100,9 @@ impl Replica {
         self.primary.as_ref().is_some_and(|primary| primary.pins.is_turn())
             || self.has_packed_run()
             || self.log.uncommitted_entries().any(|(_, entry)| match &*entry.effect {
-                Effect::Put { key, ttl_ms, .. } => {
-                    is_cached(self.options.evict_in_databases, key.as_bytes(), ttl_ms.is_some())
-                }
+                Effect::Put { key, ttl_ms, .. } => self.is_cached(key.as_bytes(), ttl_ms.is_some()),
                 effect if effect.is_drop() => false,
-                Effect::Delete { key, .. } => {
-                    is_cached(self.options.evict_in_databases, key.as_bytes(), key.whole_database().is_some())
-                }
+                Effect::Delete { key, .. } => self.is_cached(key.as_bytes(), key.whole_database().is_some()),
                 other => matches!(other, Effect::Evict { .. }),
             })
     }
@@ -79,7 +113,7 @@ impl Replica {
             || Database::of_stored(key).is_some_and(|database| self.ordered().is_being_flushed(database));
         let is_pinned = self.primary.as_ref().is_some_and(|primary| primary.pins.has(key));
         !is_pinned
-            && is_cached(self.options.evict_in_databases, key, stored.expires_at().is_some())
+            && self.is_cached(key, stored.expires_at().is_some())
             && requires(Rule::PendingValuesStay, !is_pending)
     }
 
@@ -122,15 +156,5 @@ impl Replica {
             self.note_use(key, now);
         }
         reports
-    }
-}
-/// Whether a value under `key` is of a kind that may be evicted. `expires` says whether the value has an expiry.
-fn is_cached(scope: EvictInDatabases, key: &[u8], expires: bool) -> bool {
-    match Database::of_stored(key) {
-        None => !Key::is_of_file(key),
-        Some(database) if database.is_hidden() => false,
-        // The staged parts of a restore have an expiry, but the collection that they become may have none.
-        Some(_) if matches!(key, [_, _, name @ ..] if name.starts_with(STAGING.as_bytes())) => false,
-        Some(_) => expires || scope == EvictInDatabases::All,
     }
 }

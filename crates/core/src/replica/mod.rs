@@ -122,8 +122,8 @@ pub use history::History;
 use jumpgate_types::api::{Error, Idempotency, Operation, Response};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{
-    ChangeNumber, Epoch, EvictInDatabases, InSyncChange, Instant, Level, NodeId, PartitionId, PartitionRecord,
-    Position, RequestId, Seq, Version, limits,
+    ChangeNumber, DatabaseLimits, Epoch, EvictInDatabases, InSyncChange, Instant, Level, NodeId, PartitionId,
+    PartitionRecord, Position, RequestId, Seq, Version, WhenFull, limits,
 };
 pub(crate) use message::level_of;
 pub use message::{AttachId, Check, Finding, Fingerprint, Message, ScannedRecord};
@@ -835,6 +835,10 @@ pub struct ReplicaOptions {
     pub value_bytes_max: usize,
     /// Which keys of databases may be evicted.
     pub evict_in_databases: EvictInDatabases,
+    /// The node's rule. With [`WhenFull::Refuse`], only the keys of databases with a rule of their own may be evicted.
+    pub when_full: WhenFull,
+    /// The rules of such databases.
+    pub databases: DatabaseLimits,
 }
 
 impl ReplicaOptions {
@@ -857,6 +861,8 @@ impl ReplicaOptions {
             expire_max: 128,
             value_bytes_max: 16 << 20,
             evict_in_databases: EvictInDatabases::Expiring,
+            when_full: WhenFull::Evict,
+            databases: DatabaseLimits::NONE,
         }
     }
 

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use jumpgate_types::redis::Access;
 use thiserror::Error;
 
+use super::Reach;
+
 /// The role of a token. Each role includes the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
@@ -52,6 +54,7 @@ impl std::str::FromStr for Role {
 pub(super) struct Token {
     pub(super) name: String,
     pub(super) role: Role,
+    pub(super) reach: Reach,
     /// Empty if the token reaches every key.
     pub(super) prefixes: Vec<Vec<u8>>,
     /// The token's hash. For a password it is derived from the slow hash, so that no token can match it.
@@ -156,6 +159,21 @@ impl Grant {
         }
     }
 
+    /// The key spaces that the client reaches. The checks of keys look only at names, so callers check this, too.
+    #[inline]
+    pub(crate) fn reach(&self) -> Reach {
+        match &self.0 {
+            Permissions::Everything => Reach::EVERYTHING,
+            Permissions::Token(token) => token.reach,
+            Permissions::Nothing => Reach::NOTHING,
+        }
+    }
+
+    /// Checks that the client may empty a database that it reaches. A token with the role `write` may if it has databases of its own.
+    pub(crate) fn may_flush(&self) -> Result<(), Denied> {
+        self.may_below(if self.reach() == Reach::EVERYTHING { Role::Admin } else { Role::Write }, b"")
+    }
+
     /// These permissions in the form that travels with a run to the primary.
     #[must_use]
     pub fn to_access(&self) -> Access {
@@ -163,11 +181,7 @@ impl Grant {
             Permissions::Token(token) => token.prefixes.iter().map(|prefix| prefix.as_slice().into()).collect(),
             _ => Vec::new(),
         };
-        Access {
-            may_write: self.may(Role::Write).is_ok(),
-            may_flush: self.may_below(Role::Admin, b"").is_ok(),
-            prefixes,
-        }
+        Access { may_write: self.may(Role::Write).is_ok(), may_flush: self.may_flush().is_ok(), prefixes }
     }
 
     /// Whether both come from the same token.

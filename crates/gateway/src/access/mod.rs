@@ -2,7 +2,7 @@
 //!
 //! A client shows a *token*, a random secret. The tokens file has one line for each token, with only its hash, so that
 //! reading the file gives no access. A *password* is a token that a person has chosen, and so has a slow hash. A token
-//! has a [`Role`], and may be limited to some prefixes of keys:
+//! has a [`Role`], and may be limited to some databases and to some prefixes of keys:
 //!
 //! | role | reads | writes | operates the cluster |
 //! |---|---|---|---|
@@ -20,6 +20,7 @@
 //! |---|---|
 //! | `grant` | [`Role`], [`Grant`], [`Denied`]: permissions |
 //! | `tokens` | [`Access`]: the valid tokens; the format of the tokens file |
+//! | `reach` | the databases that a token is limited to |
 //! | `password` | the slow hash of passwords |
 //! | `throttle` | [`Throttle`]: the rate limit for unknown tokens |
 //!
@@ -39,10 +40,14 @@
 
 mod grant;
 mod password;
+mod reach;
 mod throttle;
 mod tokens;
 
 pub use grant::{Denied, Grant, Role};
+pub(crate) use reach::Reach;
 pub use throttle::{Peer, Refused, Throttle};
-pub use tokens::{Access, FILE_BYTES_MAX, Refusal, TOKEN_BYTES_MAX, TokensError, line, password_line, token_of};
+pub use tokens::{
+    Access, FILE_BYTES_MAX, Refusal, TOKEN_BYTES_MAX, TokensError, line, line_for_databases, password_line, token_of,
+};
 pub(crate) use tokens::{is_generated, may_be_password};

@@ -4,13 +4,14 @@
 //! # name  role   hash of the token      prefixes of keys, if it is limited to some
 //! app     write  blake3:5f2b…e1         app/  shared/app%20one/
 //! watcher read   blake3:09ac…77
+//! cache   write:db=2,3  blake3:41d0…9c
 //! chart   write  sha256:9f86…08
 //! legacy  write  $argon2id$v=19$m=19456,t=2,p=1$c2Fs…$9sTb…
 //! ```
 //!
 //! Words are separated by spaces or tabs. Blank lines and comments are skipped. `#` begins a comment, at the
 //! beginning of a line or after its content. In a prefix a space, `%`, a leading `#` and control characters are
-//! percent-encoded.
+//! percent-encoded. Databases are a part of the role, so that an earlier release refuses the line instead of ignoring the limit.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use jumpgate_types::base::text;
 use ring::digest::{SHA256, digest};
 use thiserror::Error;
 
+use super::Reach;
 use super::grant::{Grant, Permissions, Role, Token};
 use super::password::{self, PasswordHash};
 
@@ -30,6 +32,8 @@ const HASH: &str = "blake3:";
 const SHA256_HASH: &str = "sha256:";
 /// The prefix of tokens. People and secret scanners recognize it.
 const TOKEN: &str = "jgt_";
+/// What stands between a role and the numbers of its databases.
+const DATABASES: &str = ":db=";
 /// The longest name.
 const NAME_BYTES_MAX: usize = 64;
 /// The longest token or password that is hashed, so that long input costs nothing.
@@ -172,15 +176,14 @@ impl Access {
         find(self.tokens.as_ref()?, &held.hash).map(|now| Grant(Permissions::Token(Arc::clone(now))))
     }
 
-    /// Whether `grant` is still valid: its token exists with the same role and prefixes.
+    /// Whether `grant` is still valid: its token exists with the same role, databases and prefixes.
     #[must_use]
     pub fn confirms(&self, grant: &Grant) -> bool {
         match (&self.tokens, &grant.0) {
             (None, _) => true,
             (Some(_), Permissions::Nothing | Permissions::Everything) => false,
-            (Some(tokens), Permissions::Token(held)) => {
-                find(tokens, &held.hash).is_some_and(|now| now.role == held.role && now.prefixes == held.prefixes)
-            }
+            (Some(tokens), Permissions::Token(held)) => find(tokens, &held.hash)
+                .is_some_and(|now| (now.role, now.reach) == (held.role, held.reach) && now.prefixes == held.prefixes),
         }
     }
 
@@ -220,6 +223,10 @@ fn parse_line(line: &str) -> Result<(Token, Option<PasswordHash>), String> {
     if !is_name(name) {
         return Err("its name is invalid; write 1 to 64 letters, digits, dots, hyphens or underscores".to_owned());
     }
+    let (role, databases) = role.split_once(DATABASES).map_or((role, None), |(role, list)| (role, Some(list)));
+    let reach = databases.map_or(Some(Reach::EVERYTHING), Reach::parse);
+    let reach =
+        reach.ok_or("its databases are wrong; write numbers from 0 to 15 without spaces, as in write:db=1,2")?;
     // The error quotes no word of the line, because a word may be a token in the wrong place.
     let role: Role = role.parse().map_err(|_| "its second word is no role; write read, write or admin".to_owned())?;
     let password = hash.starts_with(password::PREFIX).then(|| PasswordHash::parse(hash)).transpose()?;
@@ -249,7 +256,12 @@ fn parse_line(line: &str) -> Result<(Token, Option<PasswordHash>), String> {
     if role == Role::Admin && !prefixes.is_empty() {
         return Err("an admin token has access to every key; remove its prefixes".to_owned());
     }
-    Ok((Token { name: name.to_owned(), role, prefixes, hash }, password))
+    if role == Role::Admin && reach != Reach::EVERYTHING {
+        return Err(
+            "an admin token has access to every database; give it the role write, or remove its databases".to_owned()
+        );
+    }
+    Ok((Token { name: name.to_owned(), role, reach, prefixes, hash }, password))
 }
 
 /// The prefixes among the words after a hash. A comment must never extend a token's permissions. A lone `#` begins a
@@ -321,6 +333,20 @@ pub fn password_line(
     line_with_hash(name, role, prefixes, &PasswordHash::text_of(password, salt)?)
 }
 
+/// A line from [`line()`] or [`password_line`], limited to `databases` if there are any.
+///
+/// # Errors
+/// If there is no such database, or the line is an admin's.
+pub fn line_for_databases(line: &str, databases: &[u8]) -> Result<String, String> {
+    let (mut words, numbers) =
+        (line.split(' ').map(str::to_owned).collect::<Vec<_>>(), databases.iter().map(u8::to_string));
+    if let Some(role) = words.get_mut(1).filter(|_| !databases.is_empty()) {
+        *role = format!("{role}{DATABASES}{}", numbers.collect::<Vec<_>>().join(","));
+    }
+    let line = words.join(" ");
+    parse_line(&line).map(|_| line)
+}
+
 fn line_with_hash(name: &str, role: Role, prefixes: &[String], hash: &str) -> Result<String, String> {
     let mut line = format!("{name} {role} {hash}");
     for prefix in prefixes {
@@ -372,6 +398,25 @@ fn decode(word: &str) -> Option<Vec<u8>> {
 mod tests {
     use super::super::Denied;
     use super::*;
+
+    #[test]
+    fn a_role_may_name_databases_and_a_wrong_list_refuses_the_file() {
+        let hash = format!("{HASH}{}", blake3::hash(b"t").to_hex());
+        let read = |role: &str| Access::parse(format!("a {role} {hash}").as_bytes()).ok();
+        let grant = |role| read(role).and_then(|access| access.authenticate(Some(b"t")).ok()).expect(role);
+        assert_eq!(
+            [grant("write:db=15,0").reach().databases(), grant("write").reach().databases()],
+            [Some(vec![0, 15]), None]
+        );
+        assert_eq!(
+            ["write:db=1", "read:db=1", "write"].map(|role| grant(role).may_flush().is_ok()),
+            [true, false, false]
+        );
+        assert!(!read("write:db=2").expect("it is valid").confirms(&grant("write:db=1,2")));
+        for wrong in ["write:db=", "write:db=16", "write:db=1,", "write:db=x", "write:1", "admin:db=1"] {
+            assert!(read(wrong).is_none(), "{wrong}");
+        }
+    }
 
     fn file() -> (Access, [String; 3]) {
         let tokens = [1, 2, 3].map(|seed| token_of([seed; 32]));

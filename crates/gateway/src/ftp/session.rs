@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use jumpgate_types::api::KeySpace;
 use rustls::ServerConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -367,7 +368,12 @@ impl Session {
 
     /// The reply doesn't reveal whether a forbidden path exists.
     fn require(&self, permission: Result<(), Denied>) -> Result<(), Reply> {
-        let required = self.server.options.gateway.guard.require(permission);
+        let (guard, grant) = (&self.server.options.gateway.guard, self.grant()?);
+        // Files lie in the main key space.
+        let required = guard
+            .require_space(grant, KeySpace::Main)
+            .map_err(|_| Denied::Prefix)
+            .and_then(|()| guard.require(permission));
         required.map_err(|_| Reply::new(550, "the token doesn't allow that"))
     }
 
@@ -375,7 +381,8 @@ impl Session {
     async fn stat(&self, argument: &str) -> Result<(TreePath, FolderEntry), Reply> {
         let (mut path, grant) = (self.path(argument)?, self.grant()?);
         // A client that may read anything in a folder may enter it, and needs no permission for a file of that name.
-        if !matches!(&path, TreePath::File(file) if grant.may_key(Role::Read, file.as_str().as_bytes()).is_ok()) {
+        if !matches!(&path, TreePath::File(file) if grant.reach().has(KeySpace::Main) && grant.may_key(Role::Read, file.as_str().as_bytes()).is_ok())
+        {
             let folder = path.folder();
             self.require(grant.may_some_below(Role::Read, folder.as_str().as_bytes()))?;
             path = TreePath::Folder(folder);

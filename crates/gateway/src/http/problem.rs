@@ -21,7 +21,7 @@ use warp::reply::Response;
 
 use super::entity_tags::{entity_tag, file_tag, has_weak_tag};
 use super::headers::{DEGRADED, STALE, TRUE};
-use crate::access::{Denied, Refusal, Refused};
+use crate::access::{Refusal, Refused};
 use crate::files::FileError;
 use crate::pool;
 
@@ -128,7 +128,7 @@ impl Problem {
     }
 
     /// The token doesn't allow the request.
-    pub(crate) fn forbidden(denied: Denied) -> Self {
+    pub(crate) fn forbidden(denied: impl std::fmt::Display) -> Self {
         Self::new(StatusCode::FORBIDDEN, "forbidden", "Forbidden", denied.to_string().into(), Extra::Nothing)
     }
 

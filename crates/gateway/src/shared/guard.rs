@@ -18,8 +18,9 @@ use tokio::time::Instant as Moment;
 
 use super::password_checks::{Fingerprint, PasswordChecks, Verification};
 use crate::access::{
-    Access, Denied, Grant, Peer, Refusal, Refused, TOKEN_BYTES_MAX, Throttle, is_generated, may_be_password,
+    Access, Denied, Grant, Peer, Reach, Refusal, Refused, TOKEN_BYTES_MAX, Throttle, is_generated, may_be_password,
 };
+use jumpgate_types::api::KeySpace;
 
 /// How long a client is told to wait if too many passwords are queued for hashing.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
@@ -224,6 +225,13 @@ impl Guard {
             self.refused[FORBIDDEN].fetch_add(1, Ordering::Relaxed);
         }
         permission
+    }
+
+    /// Like [`Self::require`], for the key space of a request. The error describes the token's reach.
+    #[inline]
+    pub(crate) fn require_space(&self, grant: &Grant, space: KeySpace) -> Result<(), Reach> {
+        let reach = grant.reach();
+        self.require(if reach.has(space) { Ok(()) } else { Err(Denied::Prefix) }).map_err(|_| reach)
     }
 
     /// Refuses if `grant` was revoked. For use after a long wait.

@@ -8,8 +8,8 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use jumpgate_requests::lane;
-use jumpgate_types::api::MemoryLimits;
-use jumpgate_types::base::{EvictInDatabases, WhenFull, limits};
+use jumpgate_types::api::{Database, MemoryLimits};
+use jumpgate_types::base::{DatabaseLimits, EvictInDatabases, WhenFull, limits};
 
 use super::guard::Guard;
 use super::subnets::Subnets;
@@ -42,6 +42,10 @@ pub struct GatewayOptions {
     pub when_full: WhenFull,
     /// Which keys of databases the node may evict when memory runs short.
     pub evict_in_databases: EvictInDatabases,
+    /// The limits and rules that databases have for themselves.
+    pub databases: DatabaseLimits,
+    /// What metrics call each database, by its number.
+    pub database_names: [Option<String>; Database::COUNT as usize],
     /// Prefixes of lists whose items aren't put back if a blocking command pops them and its client doesn't get them.
     pub at_most_once_lists: Vec<String>,
     /// Accepted host names besides IP literals and `localhost`. `name`, `name:port` and `http://name:port` all mean
@@ -224,6 +228,8 @@ impl Default for GatewayOptions {
             connections_max: 10_000,
             when_full: WhenFull::default(),
             evict_in_databases: EvictInDatabases::default(),
+            databases: DatabaseLimits::NONE,
+            database_names: Default::default(),
             at_most_once_lists: Vec::new(),
             hosts: Vec::new(),
             peers: Vec::new(),

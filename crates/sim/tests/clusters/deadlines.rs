@@ -58,6 +58,7 @@ fn options(slot: u8) -> Options {
         memory_bytes_max: 1 << 30,
         earlier_memory_bytes_max: None,
         memory_budget_bytes: 0,
+        databases: Default::default(),
         when_full: WhenFull::Refuse,
         evict_in_databases: EvictInDatabases::Expiring,
         filling_bytes_max: 1 << 20,

@@ -4,6 +4,7 @@
 
 mod anti_entropy;
 mod backups;
+mod database_limits;
 mod databases;
 mod deadlines;
 mod eviction;

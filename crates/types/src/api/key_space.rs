@@ -23,6 +23,7 @@ use bincode::error::DecodeError;
 use bincode::{Decode, Encode};
 
 use super::{CollectionId, Key, KeyError};
+use crate::base::{DATABASES, DatabaseLimit, DatabaseLimits, EvictInDatabases, WhenFull};
 use crate::base::{Level, limits};
 
 const BINARY: u8 = 0xFD;
@@ -50,7 +51,7 @@ pub enum KeySpace {
 
 impl Database {
     /// The number of databases that clients can select.
-    pub const COUNT: u8 = 16;
+    pub const COUNT: u8 = DATABASES as u8;
     /// Database 0, which clients use unless they select another one.
     pub const FIRST: Self = Self(0);
     /// The hidden database for the scripts of `SCRIPT LOAD`. No client can select it.
@@ -109,6 +110,31 @@ impl KeySpace {
     #[must_use]
     pub const fn database(self) -> Option<Database> {
         if let Self::Database(database) = self { Some(database) } else { None }
+    }
+}
+
+impl DatabaseLimits {
+    /// The settings of `space`. The main key space and hidden databases have none.
+    #[must_use]
+    #[inline]
+    pub fn of(&self, space: KeySpace) -> DatabaseLimit {
+        space.database().and_then(|database| self.0.get(usize::from(database.number()))).copied().unwrap_or_default()
+    }
+
+    /// Which keys of `space` may be evicted on a node with these settings; `None` if none may.
+    #[must_use]
+    #[inline]
+    pub fn evictable(
+        &self,
+        space: KeySpace,
+        node: WhenFull,
+        in_databases: EvictInDatabases,
+    ) -> Option<EvictInDatabases> {
+        match (self.of(space).when_full, node, space) {
+            (Some(WhenFull::Refuse), ..) | (None, WhenFull::Refuse, _) => None,
+            (Some(WhenFull::Evict), ..) | (None, _, KeySpace::Main) => Some(EvictInDatabases::All),
+            (None, WhenFull::Evict, KeySpace::Database(_)) => Some(in_databases),
+        }
     }
 }
 

@@ -22,11 +22,13 @@
 //! | `rng` | [`Rng`] |
 //! | `capacity` | [`shrink_if_sparse`], frees unused memory of queues |
 //! | `options` | [`Options`] of all cores |
+//! | `database_limits` | [`DatabaseLimits`]: the memory and the eviction rule of each database |
 //! | `rule` | rules that simulations break on purpose |
 //! | `limits` | limits of the formats, checked at compile time |
 
 mod blob;
 mod capacity;
+mod database_limits;
 mod duration;
 mod hash_slot;
 mod ids;
@@ -46,6 +48,8 @@ pub mod zero_copy;
 
 pub use blob::{Blob, borrow_decode_bytes, decode_bytes, encode_bytes, touch};
 pub use capacity::shrink_if_sparse;
+pub(crate) use database_limits::DATABASES;
+pub use database_limits::{DatabaseLimit, DatabaseLimits};
 pub use duration::parse_duration;
 pub use hash_slot::{HASH_SLOTS, KeyHash, hash_slot};
 pub use ids::{

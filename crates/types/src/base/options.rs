@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bincode::{Decode, Encode};
 
-use super::{Level, NodeId, Slot};
+use super::{DatabaseLimits, Level, NodeId, Slot};
 
 /// The times that decide how fast a failure is detected. They depend on each other: a lease must end before the promise
 /// not to vote does. Otherwise an old leader could answer a read after a new one was elected.
@@ -137,6 +137,8 @@ pub struct Options {
     pub when_full: WhenFull,
     /// Which keys of databases the primaries may evict.
     pub evict_in_databases: EvictInDatabases,
+    /// The limits and rules that databases have for themselves.
+    pub databases: DatabaseLimits,
     /// The most requests that may wait in one shard. Further requests are refused.
     pub requests_max: usize,
     /// The most uncommitted effects of one partition. Further writes are refused.

@@ -21,7 +21,7 @@ use super::replicas::Replicas;
 use crate::store::Stored;
 
 /// The size of the sample whose oldest value is a partition's candidate. With more, the hit rate hardly rises.
-const SAMPLE: usize = 16;
+pub(super) const SAMPLE: usize = 16;
 
 /// A value that may be evicted.
 #[derive(Clone, Debug)]
@@ -204,6 +204,6 @@ fn is_still_candidate(candidate: &Candidate, unix_micros: u64, replicas: &Replic
 }
 
 /// The Unix time of the last use of `stored`. The time of a write is exact, and that of a read is coarse.
-fn recorded_micros(stored: &Stored, unix_micros: u64) -> u64 {
+pub(super) fn recorded_micros(stored: &Stored, unix_micros: u64) -> u64 {
     stored.used().unix_micros_near(unix_micros).max(stored.version().0)
 }

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use jumpgate_types::api::Error;
+use jumpgate_types::api::{Error, KeySpace};
 use jumpgate_types::base::rule::{Rule, forbids, requires};
-use jumpgate_types::base::{Instant, NodeId, Options, PartitionId, ShardId, SlotSet};
+use jumpgate_types::base::{Instant, NodeId, Options, PartitionId, ShardId, SlotSet, WhenFull};
 
 use crate::node::View;
 use crate::replica::{Replica, RunClock};
@@ -21,6 +21,8 @@ pub(super) struct Context {
     pub(super) lease_until: Instant,
     /// The memory that the node's other shards use.
     pub(super) other_shards_bytes: u64,
+    /// Whether the node, or some database, evicts keys.
+    pub(super) evicts_any: bool,
     /// The time of day at which the node's clock was zero. Unlike the one in `options`, it follows the system's clock.
     unix_micros_at_zero: u64,
 }
@@ -32,6 +34,7 @@ impl Context {
             view: Arc::new(View { me: options.me, ..View::default() }),
             lease_until: Instant::ZERO,
             other_shards_bytes: 0,
+            evicts_any: options.when_full == WhenFull::Evict || options.databases.has_cache(),
             unix_micros_at_zero: options.unix_micros_at_zero,
             options,
         }
@@ -70,6 +73,13 @@ impl Context {
     /// The node's memory limit at the moment.
     pub(super) fn memory_bytes_max(&self) -> u64 {
         self.view.memory_bytes_max(&self.options)
+    }
+
+    /// Whether keys of `space` may be evicted.
+    #[inline]
+    pub(super) fn evicts_keys_of(&self, space: KeySpace) -> bool {
+        let Options { databases, when_full, evict_in_databases, .. } = &*self.options;
+        self.evicts_any && databases.evictable(space, *when_full, *evict_in_databases).is_some()
     }
 
     /// Whether this process was paused until a moment ago. A request that is read now may then have waited in a socket

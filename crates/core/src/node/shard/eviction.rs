@@ -21,9 +21,9 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use jumpgate_types::api::Operation;
+use jumpgate_types::api::{Key, Operation};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
-use jumpgate_types::base::{Instant, Level, NodeId, PartitionId, RequestId, Slot, SlotSet, WhenFull};
+use jumpgate_types::base::{Instant, Level, NodeId, PartitionId, RequestId, Slot, SlotSet};
 
 use super::candidates::{Candidate, Candidates, Oldest};
 use super::context::Context;
@@ -38,7 +38,7 @@ use crate::store::LastUse;
 pub(super) const STEPS_BY_WRITE_MAX: usize = 16;
 /// The most samples and evictions at one timeout, or for one order of another shard. So the shard's other work isn't
 /// delayed for long.
-const STEPS_AT_ONCE_MAX: usize = 512;
+pub(super) const STEPS_AT_ONCE_MAX: usize = 512;
 /// How long a shard waits for offers, which may travel behind large values.
 const ANSWER_AWAITED_FOR: Duration = Duration::from_millis(500);
 /// Offers stay valid for a quarter of the time that the shard's own oldest value has been unused, within these limits.
@@ -444,7 +444,7 @@ impl ShardCore {
                 &mut self.outbox,
             ) {
                 ControlFlow::Continue((candidate, idle)) => {
-                    let bytes = self.evict(now, candidate, idle);
+                    let bytes = self.evict(now, candidate.index, candidate.key, idle);
                     self.evictor.credit(bytes);
                 }
                 ControlFlow::Break(progress) => return progress,
@@ -459,7 +459,7 @@ impl ShardCore {
         let mut steps = STEPS_AT_ONCE_MAX;
         let mut evicted = 0;
         let idle = loop {
-            if self.context.options.when_full == WhenFull::Refuse {
+            if !self.context.evicts_any {
                 break None;
             }
             match self.evictor.candidates.find_oldest(
@@ -474,7 +474,7 @@ impl ShardCore {
                     if evicted < order.bytes && micros(idle) >= order.idle_min_micros && steps > STEPS_BY_WRITE_MAX =>
                 {
                     steps -= 1;
-                    evicted += self.evict(now, candidate, idle);
+                    evicted += self.evict(now, candidate.index, candidate.key, idle);
                 }
                 Oldest::Found(_, idle) => break Some(micros(idle)),
                 Oldest::None => break None,
@@ -493,13 +493,13 @@ impl ShardCore {
         self.outbox.answer(from, order.id, AnswerMessage::EvictionOffer(offer));
     }
 
-    /// Lets the replica evict `candidate`, which has been unused for `idle`. Returns the bytes that this frees.
-    fn evict(&mut self, now: Instant, candidate: Candidate, idle: Duration) -> u64 {
+    /// Lets the replica at `index` evict `key`, which has been unused for `idle`. Returns the bytes that this frees.
+    pub(super) fn evict(&mut self, now: Instant, index: usize, key: Key, idle: Duration) -> u64 {
         let unix_micros = self.unix_micros(now);
         let level = self.context.view.level;
         let mut bytes = None;
-        self.with_replica(now, self.replicas.partition_at(candidate.index), |replica, out| {
-            bytes = replica.evict(now, unix_micros, level, candidate.key, out);
+        self.with_replica(now, self.replicas.partition_at(index), |replica, out| {
+            bytes = replica.evict(now, unix_micros, level, key, out);
         });
         let Some(bytes) = bytes else { return 0 };
         self.evictor.note_evicted(now, bytes, idle);

@@ -140,7 +140,7 @@ impl Holds {
         })
     }
 
-    fn is_watched(&self, index: usize) -> bool {
+    pub(super) fn is_watched(&self, index: usize) -> bool {
         self.partitions.contains_key(&index)
     }
 
@@ -203,7 +203,7 @@ impl ShardCore {
     /// Counts the memory that a run which is about to be ordered lends with a new hold, or borrows from earlier ones.
     pub(super) fn note_loans(&mut self, index: usize, outcome: &Outcome) {
         if self.holds.is_watched(index) {
-            let free_bytes = self.room(index, true).bytes;
+            let free_bytes = self.room_of_nodes(index, true).bytes;
             self.holds.count_loans(index, outcome, free_bytes, &self.replicas);
         }
     }

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use jumpgate_backup::snapshot;
 use jumpgate_commands::internal::memory_use::ShardMemory;
 use jumpgate_commands::source::MemoryQuota;
-use jumpgate_types::api::{Change, Consistency, Key, Operation, Response, UPLOADS};
+use jumpgate_types::api::{Change, Consistency, Key, KeySpace, Operation, Response, UPLOADS};
 use jumpgate_types::base::rule::{Rule, forbids};
-use jumpgate_types::base::{Blob, Instant, PartitionId, SlotSet, WhenFull};
+use jumpgate_types::base::{Blob, Instant, PartitionId, SlotSet};
 use jumpgate_types::redis::{Reply, RunReplies};
 
 use super::ShardCore;
@@ -65,7 +65,7 @@ impl Memory<'_> {
             evicted_keys,
             memory_bytes: self.node_bytes,
             memory_limit_bytes: self.context.memory_bytes_max(),
-            evicts: self.context.options.when_full == WhenFull::Evict,
+            evicts: self.context.evicts_any,
         });
         Response::Run(RunReplies { replies: Arc::new(vec![Reply::Text(answer.into())]), ..RunReplies::default() })
     }
@@ -129,8 +129,10 @@ impl ShardCore {
         }
         let bytes = bytes as u64;
         let holders = self.replicas[index].holders();
-        let evicts = self.context.options.when_full == WhenFull::Evict;
+        let space = space_of(operation);
+        let evicts = self.context.evicts_any;
         let fits = !self.memory().is_strained(holders)
+            && bytes <= self.within_database(index, space, false, MemoryQuota::ANY).bytes
             && bytes <= self.context.view.rooms.write_bytes_max(holders)
             && (evicts || self.memory().too_full_for(&self.replicas[index], bytes, 100).is_empty());
         // The repeat of a write that was done before needs no more memory.
@@ -141,7 +143,13 @@ impl ShardCore {
             return Admission::Never;
         }
         self.at_pace(now, holders, bytes + RECORD_OVERHEAD_BYTES as u64, |shard| match evicts {
-            true => shard.evict_for(now, index, operation, bytes, false),
+            true => {
+                let added = bytes - replaced_bytes(&shard.replicas[index], operation) + RECORD_OVERHEAD_BYTES as u64;
+                match shard.evict_in_database(now, index, (space, operation), added, false) {
+                    Admission::Now => shard.evict_for(now, index, operation, bytes, false),
+                    later => later,
+                }
+            }
             false => Admission::Now,
         })
     }
@@ -165,11 +173,21 @@ impl ShardCore {
         admission
     }
 
-    /// How much a run may add to the partition at `index`. If `is_full`, nothing can be evicted for it.
-    pub(super) fn room(&self, index: usize, is_full: bool) -> MemoryQuota {
+    /// The limit that has refused `operation`: that of its database if the operation doesn't fit there, and else the node's.
+    pub(super) fn limit_in_the_way(&self, index: usize, operation: &Operation) -> u64 {
+        self.room(index, space_of(operation), true).memory_bytes_max
+    }
+
+    /// How much a run may add to `space` in the partition at `index`. If `is_full`, nothing can be evicted for it.
+    pub(super) fn room(&self, index: usize, space: KeySpace, is_full: bool) -> MemoryQuota {
+        self.within_database(index, space, is_full, self.room_of_nodes(index, is_full))
+    }
+
+    /// Like [`Self::room`], without the limit of a database.
+    pub(super) fn room_of_nodes(&self, index: usize, is_full: bool) -> MemoryQuota {
         let memory = self.memory();
         let memory_bytes_max = self.context.memory_bytes_max();
-        let evicts = self.context.options.when_full == WhenFull::Evict;
+        let evicts = self.context.evicts_any;
         let replica = &self.replicas[index];
         let holders = replica.holders();
         let is_strained = memory.is_strained(holders);
@@ -204,15 +222,20 @@ impl ShardCore {
             return Admission::Now;
         }
         let holders = self.replicas[index].holders();
-        if is_full || self.context.options.when_full == WhenFull::Refuse || self.memory().is_strained(holders) {
+        let (operation, space) = (&work.request.operation, space_of(&work.request.operation));
+        if is_full || !self.context.evicts_any || self.memory().is_strained(holders) {
             // Other partitions may have taken that room during the run's turn.
-            let fits = bytes <= self.room(index, true).overdraft_bytes;
+            let fits = bytes <= self.room(index, space, true).overdraft_bytes;
             return if fits { self.at_pace(now, holders, bytes, |_| Admission::Now) } else { Admission::Never };
         }
         self.at_pace(now, holders, bytes, |shard| {
-            let fits = shard.memory().too_full_for(&shard.replicas[index], bytes, FITS_PERCENT).is_empty();
+            let fits = shard.memory().too_full_for(&shard.replicas[index], bytes, FITS_PERCENT).is_empty()
+                && shard.fits_into_database(index, space, bytes);
             shard.replicas[index].pin(reads, fits);
-            let admission = shard.evict_for(now, index, &work.request.operation, bytes, reads.has_seen_all);
+            let admission = match shard.evict_in_database(now, index, (space, operation), bytes, reads.has_seen_all) {
+                Admission::Now => shard.evict_for(now, index, operation, bytes, reads.has_seen_all),
+                later => later,
+            };
             shard.replicas[index].unpin();
             admission
         })
@@ -280,7 +303,7 @@ impl ShardCore {
 
     /// Notes that a client has used `key` at this primary.
     pub(super) fn note_use(&mut self, now: Instant, index: usize, key: &Key) {
-        if self.context.options.when_full == WhenFull::Evict {
+        if self.context.evicts_any {
             let at = LastUse::at(self.unix_micros(now));
             self.replicas[index].note_use(key, at);
         }
@@ -290,12 +313,17 @@ impl ShardCore {
     /// does the primary learn that the value is in use, and shouldn't be evicted.
     pub(super) fn reports_use(&mut self, partition: PartitionId, operation: &Operation) -> bool {
         let Operation::Get { key, consistency: Consistency::Linearizable } = operation else { return false };
-        if self.context.options.when_full == WhenFull::Refuse || !self.context.view.is_leader() {
+        if !self.context.evicts_keys_of(key.space()) || !self.context.view.is_leader() {
             return false;
         }
         let index = self.replicas.index_of(partition);
         self.replicas[index].reports_use(key, self.evictor.evicted_idle())
     }
+}
+
+/// The key space that `operation` writes to. No operation writes to two.
+fn space_of(operation: &Operation) -> KeySpace {
+    keys_of(operation).next().map_or(KeySpace::Main, Key::space)
 }
 
 /// How many bytes of the new values in `operation` take the place of old ones in `replica`.

@@ -53,6 +53,7 @@
 //! | `publications` | [`Publications`] | sends and receives what Redis clients publish |
 //! | `rings` | [`Rings`] | limits the recent effects that all replicas keep together |
 //! | `memory` | | admits, delays or refuses a write by the memory limit |
+//! | `database_memory` | [`DatabaseEvictions`] | keeps a database within a limit of its own |
 //! | `sizes` | [`Sizes`] | the sizes of partitions that other nodes hold, for that limit |
 //! | `pace` | [`Pace`] | slows down writes and fills for processes with little room |
 //! | `eviction`, `candidates` | [`Evictor`] | which shard evicts for a write, and which value |
@@ -62,6 +63,7 @@ mod candidates;
 mod census;
 mod context;
 mod cursors;
+mod database_memory;
 mod degraded;
 mod detours;
 mod eviction;
@@ -100,6 +102,7 @@ use backup_snapshots::SnapshotReaders;
 use census::Censuses;
 use context::Context;
 use cursors::Cursors;
+use database_memory::DatabaseEvictions;
 use detours::Detours;
 use eviction::Evictor;
 use feed_events::Feed;
@@ -254,6 +257,7 @@ pub struct ShardCore {
     sizes: Sizes,
     pace: Pace,
     evictor: Evictor,
+    database_evictions: DatabaseEvictions,
     /// When to look next for partitions that other nodes should lead.
     give_back_at: Instant,
 
@@ -296,6 +300,7 @@ impl ShardCore {
             sizes: Sizes::new(memory_bytes),
             pace: Pace::new(),
             evictor: Evictor::new(seed ^ 0x0e71_c7ed),
+            database_evictions: DatabaseEvictions::new(),
             give_back_at: Instant::FAR,
             rejected: BTreeMap::new(),
             context: Context::new(id, options),
@@ -487,6 +492,9 @@ impl ShardCore {
         if now >= self.evictor.due_at() {
             self.catch_up_evicting(now);
         }
+        if now >= self.database_evictions.due_at() {
+            self.go_on_shrinking_databases(now);
+        }
         if self.pace.take_writes_due(now) {
             self.waiting.retry_all();
         }
@@ -545,6 +553,7 @@ impl ShardCore {
             .min(self.give_back_at)
             .min(self.verifier.due_at())
             .min(self.evictor.due_at())
+            .min(self.database_evictions.due_at())
             .min(self.feed.due_at())
             .min(self.publications.due_at())
             .min(self.waiters.due_at())

@@ -175,6 +175,8 @@ impl ShardCore {
             min_copies: settings.min_copies,
             value_bytes_max: self.context.options.value_bytes_max,
             evict_in_databases: self.context.options.evict_in_databases,
+            when_full: self.context.options.when_full,
+            databases: self.context.options.databases,
             ..ReplicaOptions::new(self.context.view.me)
         };
         #[cfg(any(test, feature = "sim"))]
@@ -277,6 +279,7 @@ impl ShardCore {
         self.verifier.stop();
         self.scans.forget();
         self.sizes.forget();
+        self.database_evictions.forget();
         self.context.lease_until = Instant::ZERO;
         self.feed.forget_followers();
         self.publications.forget_listeners();

@@ -140,7 +140,7 @@ impl ShardCore {
             Admission::Now => {}
             Admission::Soon => return self.wait(work),
             Admission::Never => {
-                let bytes_max = self.context.memory_bytes_max();
+                let bytes_max = self.limit_in_the_way(index, &work.request.operation);
                 return self.outbox.reply(work.origin, Err(Error::MemoryFull { bytes_max }));
             }
         }

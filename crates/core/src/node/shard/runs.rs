@@ -321,7 +321,9 @@ impl ShardCore {
             return self.read_backup_snapshot(now, partition, work, cursor);
         }
         if attempt == Attempt::Read && memory_use::is_asked_by(&run) {
-            return self.outbox.reply(work.origin, Ok(self.memory().report(self.evictor.evicted_keys())));
+            // An import asks whether it has displaced keys. A cache at its own limit evicts all the time.
+            let evicted_keys = self.evictor.evicted_keys() - self.database_evictions.evicted_keys();
+            return self.outbox.reply(work.origin, Ok(self.memory().report(evicted_keys)));
         }
         if attempt == Attempt::Read
             && let Some(holds) = hold_renewal::holds_in(&run)
@@ -335,7 +337,7 @@ impl ShardCore {
             work = admitted;
         }
         let clock = self.context.run_clock(now);
-        let environment = self.environment(index, clock, attempt, is_full);
+        let environment = self.environment(index, run.key.space(), clock, attempt, is_full);
         if attempt == Attempt::Read && only_reads_keys(&run) {
             let mut reads = Reads::new(clock, ReadView::Committed);
             if let Ok(outcome) = self.draft(partition, &run, environment, &mut reads)
@@ -404,7 +406,7 @@ impl ShardCore {
     pub(super) fn execute_degraded(&mut self, now: Instant, partition: PartitionId, run: &Run) -> Option<RunReplies> {
         let index = self.replicas.index_of(partition);
         let clock = self.context.run_clock(now);
-        let environment = self.environment(index, clock, Attempt::Read, false);
+        let environment = self.environment(index, run.key.space(), clock, Attempt::Read, false);
         let Outcome { replies, hits, misses, .. } =
             match self.draft(partition, run, environment, &mut Reads::new(clock, ReadView::Degraded)) {
                 Ok(outcome) if outcome.only_expires || !outcome.has_effects() => outcome,
@@ -524,6 +526,7 @@ impl ShardCore {
     pub(super) fn environment(
         &mut self,
         index: usize,
+        space: KeySpace,
         clock: RunClock,
         attempt: Attempt,
         is_full: bool,
@@ -543,7 +546,7 @@ impl ShardCore {
             reply_bytes_max: if is_read { limits::READ_REPLY_BYTES_MAX } else { limits::STORED_REPLY_BYTES_MAX },
             script_bytes_max: 0,
             collection_number: Some(self.replicas[index].next_collection_number()),
-            room: if is_read { MemoryQuota::ANY } else { self.room(index, is_full) },
+            room: if is_read { MemoryQuota::ANY } else { self.room(index, space, is_full) },
         }
     }
 

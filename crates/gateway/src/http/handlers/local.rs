@@ -9,7 +9,7 @@ use serde::Serialize;
 use warp::http::Method;
 use warp::http::header::{ALLOW, HeaderValue};
 
-use super::{dashboard, openapi};
+use super::{dashboard, database_metrics, openapi};
 use crate::access::Role;
 use crate::http::answers::compress;
 use crate::http::answers::{HandlerResult, ONLY_READ, json, options, other_method};
@@ -94,13 +94,13 @@ pub(crate) async fn handle(shared: &Shared, origins: &Origins, call: &Call) -> H
 }
 
 async fn metrics(shared: &Shared) -> HandlerResult {
-    let (text, backup) =
-        tokio::join!(tokio::time::timeout(STATUS_TIMEOUT, shared.options.metrics.text()), shared.last_backup());
+    let text = tokio::time::timeout(STATUS_TIMEOUT, shared.options.metrics.text());
+    let (text, backup, databases) = tokio::join!(text, shared.last_backup(), database_metrics::families(shared));
     let text = text.map_err(|_| Problem::not_ready("this node's metrics were not available in time"))?;
     let last_backup =
         Family::gauge("jumpgate_last_backup_timestamp_seconds", "When the cluster's last complete backup began.")
             .of(backup.map(|backup| backup.began_at_ms / 1000));
-    Ok(compress::answer(PROMETHEUS_TEXT, text + &exposition(&[last_backup])))
+    Ok(compress::answer(PROMETHEUS_TEXT, text + &exposition(&[last_backup]) + &exposition(&databases)))
 }
 
 /// The limits of the client's writes, so that an import can be checked beforehand, and this node's memory limits.
@@ -112,6 +112,7 @@ fn limits(shared: &Shared, call: &Call) -> HandlerResult {
         "value_bytes": shared.options.value_bytes_max,
         "string_bytes": shared.string_bytes_max(),
         "may_write": access.may_write,
+        "databases": call.grant().reach().databases(),
         "prefixes_base64": Vec::from_iter(access.prefixes.iter().map(|prefix| to_base64(prefix))),
         "memory": shared.options.memory.clone().map(|memory| memory.at_level(shared.core.level(), in_force)),
     }))

@@ -25,6 +25,7 @@ pub(super) mod admin;
 pub(super) mod backup;
 pub(super) mod batch;
 mod dashboard;
+mod database_metrics;
 pub(super) mod delete_prefix;
 pub(super) mod feed;
 pub(super) mod files;

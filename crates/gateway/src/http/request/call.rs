@@ -16,7 +16,7 @@ use warp::http::{HeaderMap, Method, Request, Uri};
 use super::body::Body;
 use super::target::{Plus, Query, percent_decode};
 use crate::GatewayOptions;
-use crate::access::{Grant, Role};
+use crate::access::{Grant, Reach, Role};
 use crate::http::paths::{FEED, is_posted_listing, route_of};
 use crate::http::problem::Problem;
 use crate::pool::Charge;
@@ -75,14 +75,24 @@ impl Call {
         Query(self.uri.query().unwrap_or_default())
     }
 
-    /// Refuses the request unless the client has the role `needed` for the key with this name, in any database.
+    /// Refuses the request unless the client has the role `needed` for the key with this name in the request's key space.
     pub(crate) fn may_key(&self, shared: &Shared, needed: Role, key: &[u8]) -> Result<(), Problem> {
+        self.may_use_space(shared)?;
         shared.options.guard.require(self.grant.may_key(needed, key)).map_err(Problem::forbidden)
     }
 
     /// Refuses the request unless the client has the role `needed` for every key with `prefix`.
     pub(crate) fn may_below(&self, shared: &Shared, needed: Role, prefix: &[u8]) -> Result<(), Problem> {
+        self.may_use_space(shared)?;
         shared.options.guard.require(self.grant.may_below(needed, prefix)).map_err(Problem::forbidden)
+    }
+
+    /// Routes without a database, such as those of files and backups, count as the main key space.
+    fn may_use_space(&self, shared: &Shared) -> Result<(), Problem> {
+        if self.grant.reach() == Reach::EVERYTHING {
+            return Ok(());
+        }
+        shared.options.guard.require_space(&self.grant, self.scope().space()).map_err(Problem::forbidden)
     }
 
     /// Refuses the request if the client's token was removed meanwhile.

@@ -67,6 +67,7 @@ fn flags(user: &Grant) -> &'static [&'static str] {
 fn commands(user: &Grant) -> &'static str {
     match Role::ALL.into_iter().rfind(|role| user.may(*role).is_ok()) {
         Some(Role::Admin) => "+@all",
+        Some(Role::Write) if user.may_flush().is_ok() => "+@all -@admin -flushall",
         Some(Role::Write) => "+@all -@admin -flushall -flushdb",
         Some(Role::Read) => "+@all -@admin -@write -publish -spublish",
         None => "-@all",

@@ -27,7 +27,7 @@ use jumpgate_types::base::{Blob, limits};
 use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol, Reply, TopicKind, Watch};
 
 use super::acl;
-use crate::access::{Denied, Grant, Role};
+use crate::access::{Denied, Grant, Reach, Role};
 use crate::redis::execution::{REDIS_VERSION, disabled};
 use crate::redis::inspection::{Activity, Description, Listed};
 use crate::redis::pubsub::names_key_events;
@@ -209,8 +209,8 @@ impl Session {
         let command = match checked {
             Ok(command) => command,
             Err(failure) => {
-                self.has_other_database |=
-                    spec.has(CommandFlags::SELECTS_DATABASE) && args.get(1) != b"0" && self.port == Port::Cluster;
+                self.has_other_database |= spec.has(CommandFlags::SELECTS_DATABASE)
+                    && (args.get(1) != b"0" && self.port == Port::Cluster || failure.code == ErrorCode::NoPerm);
                 return Admission::Reply(Some(spec), self.refuse(failure));
             }
         };
@@ -298,9 +298,10 @@ impl Session {
     fn check_database(&self, spec: &Spec) -> Result<(), Failure> {
         let selects = self.multi.as_ref().is_some_and(|transaction| transaction.selects);
         if self.has_other_database && spec.has(CommandFlags::FLUSHES_DATABASE) && !selects {
-            return Err(Failure::generic(
-                "this connection's SELECT was refused, so FLUSHDB would empty database 0; send SELECT 0 if you mean that",
-            ));
+            let number = self.space.database().map_or(0, Database::number);
+            return Err(Failure::generic(format!(
+                "this connection's SELECT was refused, so FLUSHDB would empty database {number}; send SELECT {number} if you mean that"
+            )));
         }
         Ok(())
     }
@@ -341,6 +342,9 @@ impl Session {
         let Some(grant) = grant else {
             return Err(no_token());
         };
+        if let Some(space) = space_used_by(command, self.space) {
+            guard.require_space(grant, space).map_err(|reach| Failure::new(ErrorCode::NoPerm, reach.to_string()))?;
+        }
         let permission = allowed(grant, command);
         match (guard.require(permission), permission) {
             (Err(_), Err(Denied::Role { needed: Role::Write, held })) => {
@@ -426,6 +430,11 @@ impl Session {
     /// The client's permissions.
     pub(super) fn grant(&self) -> Grant {
         self.grant.clone().unwrap_or_else(Grant::none)
+    }
+
+    /// The key spaces that the client's token reaches.
+    pub(super) fn reach(&self) -> Reach {
+        self.grant.as_ref().map_or(Reach::NOTHING, Grant::reach)
     }
 
     /// The client's permissions in the form that a run carries to its primary.
@@ -564,11 +573,29 @@ fn goes_with(command: &DataCommand, watched: &[Watch], has_hash_slots: bool) -> 
     check_slots(has_hash_slots, command.keys.iter().chain([&watched.key]))
 }
 
+/// The key space that `command` uses while `selected` is the client's. Channels belong to none, as in Redis.
+#[inline]
+fn space_used_by(command: &Command, selected: KeySpace) -> Option<KeySpace> {
+    match command {
+        Command::Data(command) if command.spec.publishes() => None,
+        Command::Data(_) | Command::Session(SessionCommand::Watch(_) | SessionCommand::Exec) => Some(selected),
+        Command::Session(SessionCommand::Select(space)) => Some(*space),
+        // All key spaces share the loaded scripts.
+        Command::Local(LocalCommand::Script(args))
+            if args.first().is_some_and(|it| it.eq_ignore_ascii_case(b"flush")) =>
+        {
+            Some(KeySpace::Main)
+        }
+        Command::Local(_) | Command::Session(_) => None,
+    }
+}
+
 /// Checks what a command names. The primary checks the keys that a script uses besides.
 fn allowed(grant: &Grant, command: &Command) -> Result<(), Denied> {
     match command {
         Command::Data(command) if command.spec.publishes() => grant.may_key(Role::Write, command.args().get(1)),
         Command::Data(command) => match command.on_keyspace() {
+            Some(Ok(KeyspaceCommand::Flush)) => grant.may_flush(),
             Some(_) if command.spec.is_write() => grant.may_below(Role::Admin, b""),
             Some(parsed) => parsed.map_or(Ok(()), |command| grant.may_below(Role::Read, &command.prefix())),
             None => {

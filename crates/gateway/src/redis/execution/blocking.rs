@@ -175,7 +175,7 @@ impl Executor {
             _ => return Err(Failure::wrong_arity("client|unblock")),
         };
         let client = number::integer(&args[0]).ok_or_else(number::no_integer)?;
-        if !self.access.may_write || !self.access.reaches(b"") {
+        if !self.may_write_all() {
             return Err(Failure::new(ErrorCode::NoPerm, needs_write_role(", and without prefixes")));
         }
         let blocked = lock(&self.server.blocked.waiting).remove(&client.cast_unsigned());

@@ -3,8 +3,8 @@
 
 use jumpgate_commands::glob::Pattern;
 use jumpgate_commands::number;
-use jumpgate_types::api::Database;
-use jumpgate_types::base::{EvictInDatabases, WhenFull};
+use jumpgate_types::api::{Database, KeySpace};
+use jumpgate_types::base::EvictInDatabases;
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 
 use super::cluster;
@@ -137,7 +137,7 @@ async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<R
         }
     }
     // It concerns the subscribers of all tokens.
-    let (hub, may_change) = (executor.hub(), executor.access.may_write && executor.access.reaches(b""));
+    let (hub, may_change) = (executor.hub(), executor.may_write_all());
     match flags {
         Some(flags) if may_change => hub.set_flags(shared, flags).await,
         Some(flags) if flags != hub.flags() => {
@@ -156,8 +156,8 @@ fn slow_log_value(executor: &Executor, setting: SlowLogSetting, text: &str) -> R
         let (least, most) = range.into_inner();
         return Err(Failure::generic(format!("CONFIG SET failed: '{name}' takes an integer from {least} to {most}")));
     };
-    // Only an admin may flush.
-    if !executor.access.may_flush && value != executor.slow_log().setting(setting) {
+    // Only an admin may flush every database.
+    if !(executor.access.may_flush && executor.may_write_all()) && value != executor.slow_log().setting(setting) {
         return Err(Failure::new(ErrorCode::NoPerm, format!("'{name}' needs a token with the role admin")));
     }
     Ok(value)
@@ -193,6 +193,7 @@ fn settings(shared: &Shared, executor: &Executor) -> Vec<Setting> {
             (Database::COUNT, Some(false), source, "[limits] when_full and evict_in_databases")
         }
     };
+    let own = options.databases.of(executor.space);
     let mut settings = vec![
         text("appendfsync", &"everysec", None),
         text(
@@ -204,8 +205,15 @@ fn settings(shared: &Shared, executor: &Executor) -> Vec<Setting> {
         text("databases", &databases, None),
         text("latency-monitor-threshold", &0, None),
         text("maxclients", &crate::shared::connection::connections_max(shared), Some("[limits] connections")),
-        bytes("maxmemory", shared.core.usage().memory_limit_bytes, "[limits] memory"),
-        text("maxmemory-policy", &eviction_policy(options, port), Some(policy_source)),
+        match own.memory_bytes {
+            Some(limit) => bytes("maxmemory", limit, "[database.N] memory"),
+            None => bytes("maxmemory", shared.core.usage().memory_limit_bytes, "[limits] memory"),
+        },
+        text(
+            "maxmemory-policy",
+            &eviction_policy(options, executor.space),
+            Some(if own.when_full.is_some() { "[database.N] when_full" } else { policy_source }),
+        ),
         text(EVENTS, &executor.hub().flags(), None),
         bytes("proto-max-bulk-len", shared.string_bytes_max() as u64, "[limits] value"),
         text("save", &"", None),
@@ -223,12 +231,12 @@ fn settings(shared: &Shared, executor: &Executor) -> Vec<Setting> {
     settings
 }
 
-/// Redis' name for what happens to the keys of `port` when memory runs short.
-pub(super) const fn eviction_policy(options: &GatewayOptions, port: Port) -> &'static str {
-    match (options.when_full, port, options.evict_in_databases) {
-        (WhenFull::Refuse, ..) => "noeviction",
-        (WhenFull::Evict, Port::Standalone, EvictInDatabases::Expiring) => "volatile-lru",
-        (WhenFull::Evict, ..) => "allkeys-lru",
+/// Redis' name for what happens to the keys of `space` when memory runs short.
+pub(super) fn eviction_policy(options: &GatewayOptions, space: KeySpace) -> &'static str {
+    match options.databases.evictable(space, options.when_full, options.evict_in_databases) {
+        None => "noeviction",
+        Some(EvictInDatabases::Expiring) => "volatile-lru",
+        Some(EvictInDatabases::All) => "allkeys-lru",
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use jumpgate_commands::command::DataCommand;
 use jumpgate_requests::lane::{Numbering, OpenRuns};
+use jumpgate_types::api::KeySpace;
 use jumpgate_types::api::{Error, Idempotency};
 use jumpgate_types::base::{self, PartitionId, Rng};
 use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol};
@@ -24,6 +25,7 @@ use super::scripts::Scripts;
 use super::settlements::SharedHolds;
 use super::statistics::Statistics;
 use super::time_slice::Rounds;
+use crate::access::Reach;
 use crate::pool::Pool;
 use crate::redis::inspection::{ClientList, Monitors, SlowLog};
 use crate::redis::pubsub::Hub;
@@ -150,6 +152,9 @@ pub(crate) struct Executor {
     /// The client's permissions and protocol, as of the current commands.
     pub(crate) access: Access,
     pub(crate) protocol: Protocol,
+    /// The key spaces that the client's token reaches, and the one that the client has selected.
+    pub(crate) reach: Reach,
+    pub(crate) space: KeySpace,
     pub(crate) patience: ClientPatience,
     /// The number of nodes that have the client's last write, for `WAIT`.
     pub(super) copies: Option<u8>,
@@ -181,6 +186,8 @@ impl Executor {
             has_waited: false,
             access: Access { may_write: false, may_flush: false, prefixes: Vec::new() },
             protocol: Protocol::default(),
+            reach: Reach::NOTHING,
+            space: KeySpace::Main,
             copies: None,
             long_work: LongWork::default(),
             alarm: Alarm::default(),
@@ -197,6 +204,11 @@ impl Executor {
     /// Forgets the client's last write and its tracking, for `RESET`.
     pub(crate) const fn reset(&mut self) {
         (self.copies, self.author) = (None, None);
+    }
+
+    /// Whether the client may write every key of every key space, and so may change what concerns all clients.
+    pub(super) fn may_write_all(&self) -> bool {
+        self.access.may_write && self.access.reaches(b"") && self.reach == Reach::EVERYTHING
     }
 
     /// The subscriptions of the node's clients.

@@ -190,7 +190,7 @@ impl Executor {
 
     /// Only a client that may write every key may change libraries, because a function runs with its caller's token.
     fn check_may_change(&self) -> Result<(), Failure> {
-        let may = self.access.may_write && self.access.reaches(b"");
+        let may = self.may_write_all();
         if may { Ok(()) } else { Err(Failure::new(ErrorCode::NoPerm, needs_write_role(", and without prefixes"))) }
     }
 

@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use jumpgate_commands::double;
 use jumpgate_commands::level::needs_upgrade;
-use jumpgate_types::api::{CensusScope, ClusterStatus, KeyCounts, Role};
+use jumpgate_types::api::{CensusScope, ClusterStatus, Database, KeyCounts, KeySpace, Role};
 use jumpgate_types::base::Level;
 use jumpgate_types::redis::{Failure, Reply};
 use tokio::time::timeout;
@@ -99,7 +99,7 @@ pub(super) async fn answer(shared: &Shared, executor: &mut Executor, sections: &
         info.add("total_blocking_keys_on_nokey", keys_of_groups);
     }
     if info.begin("Memory") {
-        memory(&mut info, shared, executor.port);
+        memory(&mut info, shared, executor.space).await;
     }
     if info.begin("Persistence") {
         info.add("loading", u8::from(has_hash_slots.is_none()));
@@ -133,7 +133,7 @@ pub(super) async fn answer(shared: &Shared, executor: &mut Executor, sections: &
         info.add("cluster_enabled", u8::from(is_cluster));
     }
     if info.begin("Keyspace") {
-        keyspace(&mut info, shared, executor.port, &status).await;
+        keyspace(&mut info, shared, executor, &status).await;
     }
     Reply::text(info.text)
 }
@@ -158,8 +158,14 @@ fn server(info: &mut Info, shared: &Shared, executor: &Executor, status: &Cluste
     info.add("uptime_in_days", uptime_s / 86_400);
 }
 
-fn memory(info: &mut Info, shared: &Shared, port: Port) {
-    let usage = shared.core.usage();
+/// A database with a limit of its own stands for the whole server, because clients compare `used_memory` with `maxmemory`.
+async fn memory(info: &mut Info<'_>, shared: &Shared, space: KeySpace) {
+    let mut usage = shared.core.usage();
+    if let Some((database, limit)) = space.database().zip(shared.options.databases.of(space).memory_bytes) {
+        let all = shared.census(CensusScope::DatabasesAtAnyCopy).await.unwrap_or_default().databases;
+        usage.memory_bytes = all.iter().find(|it| it.db == database.number()).map_or(0, |it| it.bytes);
+        (usage.memory_limit_bytes, usage.memory_peak_bytes) = (limit, usage.memory_peak_bytes.max(usage.memory_bytes));
+    }
     info.add_bytes("used_memory", usage.memory_bytes);
     if let Some(bytes) = process::resident_memory_bytes() {
         info.add_bytes("used_memory_rss", bytes);
@@ -168,7 +174,7 @@ fn memory(info: &mut Info, shared: &Shared, port: Port) {
     info.add("used_memory_peak_perc", format_args!("{:.2}%", percent(usage.memory_bytes, usage.memory_peak_bytes)));
     info.add("used_memory_dataset", usage.memory_bytes);
     info.add_bytes("maxmemory", usage.memory_limit_bytes);
-    info.add("maxmemory_policy", eviction_policy(&shared.options, port));
+    info.add("maxmemory_policy", eviction_policy(&shared.options, space));
 }
 
 /// `MEMORY STATS`. The keys are those of `INFO`.
@@ -213,8 +219,9 @@ fn command(CommandCounts { calls, took_ns, failed, rejected }: CommandCounts) ->
     format!("calls={calls},usec={usec},usec_per_call={each:.2},rejected_calls={rejected},failed_calls={failed}")
 }
 
-async fn keyspace(info: &mut Info<'_>, shared: &Shared, port: Port, status: &ClusterStatus) {
-    match (port, own_slots::servers(shared)) {
+async fn keyspace(info: &mut Info<'_>, shared: &Shared, executor: &Executor, status: &ClusterStatus) {
+    match (executor.port, own_slots::servers(shared)) {
+        (Port::Cluster, _) if !executor.reach.has(KeySpace::Main) => {}
         (Port::Cluster, Some(servers)) => info.add_keys(0, shared.census_of(servers).await.unwrap_or_default()),
         (Port::Cluster, None) => {
             let census = shared.census(CensusScope::Main).await.unwrap_or_default();
@@ -223,7 +230,9 @@ async fn keyspace(info: &mut Info<'_>, shared: &Shared, port: Port, status: &Clu
         }
         (Port::Standalone, _) => {
             for database in shared.census(CensusScope::Databases).await.unwrap_or_default().databases {
-                info.add_keys(database.db, database.counts());
+                if Database::new(database.db).is_some_and(|it| executor.reach.has(KeySpace::Database(it))) {
+                    info.add_keys(database.db, database.counts());
+                }
             }
         }
     }

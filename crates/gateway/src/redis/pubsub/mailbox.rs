@@ -6,7 +6,7 @@ use std::task::Waker;
 use std::time::Instant;
 
 use futures_util::task::AtomicWaker;
-use jumpgate_types::api::Key;
+use jumpgate_types::api::{Key, KeySpace};
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{Reply, TopicKind};
 
@@ -65,6 +65,11 @@ impl Letter {
     /// The name that the subscriber's token must reach.
     pub(crate) fn guarded_name(&self) -> &[u8] {
         self.message.key.as_ref().map_or(&self.message.channel, Key::name)
+    }
+
+    /// The key space of a key event, which the subscriber's token must reach, too.
+    pub(crate) fn space(&self) -> Option<KeySpace> {
+        self.message.key.as_ref().map(Key::space)
     }
 
     /// What the client gets.

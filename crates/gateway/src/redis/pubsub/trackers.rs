@@ -23,12 +23,13 @@ use jumpgate_commands::keyspace::KeyspaceCommand;
 use jumpgate_commands::tracking::{Options, TrackingTable};
 use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::{Blob, PartitionId, Seq};
-use jumpgate_types::redis::{Access, Coverage, ErrorCode, EventClass, Failure, KeyEvent};
+use jumpgate_types::redis::{Coverage, ErrorCode, EventClass, Failure, KeyEvent};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use super::hub::Hub;
 use super::subscriber::{STEP_NAMES, STEP_PAUSE, until_live};
+use crate::access::{Grant, Role};
 use crate::pool::{Charge, Purpose};
 use crate::redis::Port;
 use crate::redis::inspection::Listed;
@@ -126,7 +127,7 @@ struct Entry {
     owner: Arc<Listed>,
     target: Arc<Listed>,
     port: Port,
-    access: Access,
+    grant: Grant,
     author: Option<u64>,
     /// The number of the last publication that is too old for it.
     after: u64,
@@ -167,9 +168,11 @@ impl Trackers {
         for client in table.concerned(hash, event.key.name()) {
             let is_own = |entry: &Entry| author.is_some() && entry.author == author;
             let Some(entry) = entries.get_mut(&client).filter(|it| is_concerned(it) && !is_own(it)) else { continue };
-            if table.on_told(client, hash) {
+            if !entry.grant.reach().has(event.key.space()) {
+                continue;
+            } else if table.on_told(client, hash) {
                 entry.release_key();
-            } else if !table.has(client, hash) && !entry.access.reaches(event.key.name()) {
+            } else if !table.has(client, hash) && entry.grant.may_key(Role::Read, event.key.name()).is_err() {
                 continue;
             }
             entry.invalidate(Some(name.get_or_insert_with(|| event.key.name().into())));
@@ -253,7 +256,7 @@ pub(crate) struct Tracking {
     pub(crate) owner: Arc<Listed>,
     pub(crate) target: Arc<Listed>,
     pub(crate) port: Port,
-    pub(crate) access: Access,
+    pub(crate) grant: Grant,
     pub(crate) author: Option<u64>,
 }
 
@@ -274,7 +277,7 @@ impl Tracker {
 
     /// Sets its options. The keys that it has read stay.
     pub(crate) fn set(&mut self, options: Options, tracking: Tracking) -> Result<(), Failure> {
-        let (Tracking { owner, target, port, access, author }, pool) = (tracking, &self.shared.pool);
+        let (Tracking { owner, target, port, grant, author }, pool) = (tracking, &self.shared.pool);
         let (prefixes, mut _prefixes) =
             (options.prefixes.as_deref().unwrap_or_default(), pool.charge(Purpose::Connection));
         let no_room = |_| Failure::generic("this node has as many subscriptions as it can; use another");
@@ -292,15 +295,15 @@ impl Tracker {
         };
         table.follow(self.number, self.options.prefixes.as_deref().unwrap_or_default(), false);
         table.follow(self.number, prefixes, true);
-        entries.insert(self.number, Entry { owner, target, port, access, author, after, keys, _prefixes });
+        entries.insert(self.number, Entry { owner, target, port, grant, author, after, keys, _prefixes });
         self.options = options;
         Ok(())
     }
 
     /// Tells it of the keys that another token reaches, from now on.
-    pub(crate) fn set_access(&self, access: Access) {
+    pub(crate) fn set_grant(&self, grant: Grant) {
         if let Some(entry) = lock(&self.hub.trackers.state).entries.get_mut(&self.number) {
-            entry.access = access;
+            entry.grant = grant;
         }
     }
 

@@ -21,6 +21,7 @@ impl Client {
     /// Gives the executor the session's present permissions, protocol and patience.
     fn sync_session(&mut self) {
         (self.executor.access, self.executor.protocol) = (self.session.access(), self.session.protocol);
+        (self.executor.reach, self.executor.space) = (self.session.reach(), self.session.space);
         self.executor.patience.begin(self.session.patience(&self.shared.options.redis_patience));
     }
 
@@ -164,7 +165,7 @@ impl Client {
                 return failure.into();
             }
             if let Some(tracker) = &self.tracker {
-                tracker.set_access(self.session.access());
+                tracker.set_grant(self.session.grant());
             }
         }
         self.session.change(command).into()

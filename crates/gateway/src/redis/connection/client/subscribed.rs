@@ -57,7 +57,9 @@ impl Client {
             let Some(letter) = subscriber.take() else {
                 return subscriber.check().map(|()| false).map_err(io::Error::other);
             };
-            if self.session.may_receive(letter.guarded_name()).map_err(|it| io::Error::other(it.to_string()))? {
+            if self.session.may_receive(letter.guarded_name()).map_err(|it| io::Error::other(it.to_string()))?
+                && letter.space().is_none_or(|space| self.session.reach().has(space))
+            {
                 self.outgoing.output.write(self.session.protocol, &letter.to_reply());
             }
         }

@@ -150,10 +150,8 @@ impl Client {
             new.insert(Box::new(Tracker::begin(shared, hub, self.executor.patience.time()).await?))
         };
         let author = options.no_loop.then(|| self.executor.author.unwrap_or_else(rand::random));
-        tracker.set(
-            options,
-            Tracking { owner, target, port: self.executor.port, access: self.session.access(), author },
-        )?;
+        tracker
+            .set(options, Tracking { owner, target, port: self.executor.port, grant: self.session.grant(), author })?;
         (self.tracker, self.executor.author) = (new.or(self.tracker.take()), author);
         self.session.listed.description().is_tracking = true;
         Ok(())

@@ -1,0 +1,192 @@
+//! Keeps a database within a memory limit of its own.
+//!
+//! A database lies in one partition, so its primary knows its size and has all its keys. No other shard is asked. A database
+//! that evicts makes room before each write, by its own least recently used keys. What is too much for one write is evicted at
+//! the next timeouts, and the write waits for that only if it doesn't fit otherwise.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use jumpgate_commands::source::MemoryQuota;
+use jumpgate_types::api::{Database, KeySpace, Operation};
+use jumpgate_types::base::{Instant, Seq};
+
+use super::candidates::{SAMPLE, recorded_micros};
+use super::eviction::{Progress, STEPS_AT_ONCE_MAX, STEPS_BY_WRITE_MAX};
+use super::in_flight::keys_of;
+use super::memory::Admission;
+use super::{SWEEP_EVERY, ShardCore};
+use crate::node::load::FITS_PERCENT;
+
+/// The evictions under way in the databases of a shard.
+#[derive(Debug)]
+pub(super) struct DatabaseEvictions {
+    /// The bytes that evictions free once they are committed, and the last of these evictions.
+    freeing: BTreeMap<Database, (u64, Seq)>,
+    /// The databases that must shrink further, each with the index of its partition and the size to reach.
+    targets: BTreeMap<Database, (usize, u64)>,
+    due_at: Instant,
+    /// How many keys were evicted for the limits of databases.
+    keys: u64,
+}
+
+impl DatabaseEvictions {
+    pub(super) const fn new() -> Self {
+        Self { freeing: BTreeMap::new(), targets: BTreeMap::new(), due_at: Instant::FAR, keys: 0 }
+    }
+
+    /// Forgets the evictions under way, because the replicas are gone.
+    pub(super) fn forget(&mut self) {
+        *self = Self { keys: self.keys, ..Self::new() };
+    }
+
+    pub(super) const fn evicted_keys(&self) -> u64 {
+        self.keys
+    }
+
+    /// When [`ShardCore::go_on_shrinking_databases`] is due.
+    pub(super) const fn due_at(&self) -> Instant {
+        self.due_at
+    }
+}
+
+impl ShardCore {
+    /// The database `space` with its limit, if it has one.
+    #[inline]
+    fn limited(&self, space: KeySpace) -> Option<(Database, u64)> {
+        space.database().zip(self.context.options.databases.of(space).memory_bytes)
+    }
+
+    /// The size of `database`, which lies in the partition at `index`, once its evictions are committed.
+    fn database_bytes(&self, index: usize, database: Database) -> u64 {
+        let replica = &self.replicas[index];
+        let freeing = self.database_evictions.freeing.get(&database).filter(|(_, last)| !replica.has_applied(*last));
+        replica.table().census(KeySpace::Database(database)).bytes.saturating_sub(freeing.map_or(0, |it| it.0))
+    }
+
+    /// The part of the node's `quota` that the limit of `space` leaves. If `is_full`, nothing can be evicted.
+    #[inline]
+    pub(super) fn within_database(
+        &self,
+        index: usize,
+        space: KeySpace,
+        is_full: bool,
+        quota: MemoryQuota,
+    ) -> MemoryQuota {
+        let Some((database, limit)) = self.limited(space) else { return quota };
+        let used =
+            if self.context.evicts_keys_of(space) && !is_full { 0 } else { self.database_bytes(index, database) };
+        let bytes = quota.bytes.min(limit.saturating_sub(used));
+        let overdraft_bytes = quota.overdraft_bytes.min(with_overdraft(limit).saturating_sub(used));
+        // Producers take the room of a popped job at once, but its worker must still be able to record it.
+        let lent_bytes = quota.lent_bytes + if self.holds.is_watched(index) { quota.bytes - bytes } else { 0 };
+        MemoryQuota {
+            bytes,
+            lent_bytes: lent_bytes.min(overdraft_bytes - bytes),
+            overdraft_bytes,
+            memory_bytes_max: if bytes < quota.bytes { limit } else { quota.memory_bytes_max },
+        }
+    }
+
+    /// Whether `bytes` more fit into `space` without waiting for an eviction.
+    pub(super) fn fits_into_database(&self, index: usize, space: KeySpace, bytes: u64) -> bool {
+        self.limited(space)
+            .is_none_or(|(database, limit)| self.database_bytes(index, database) + bytes <= with_overdraft(limit))
+    }
+
+    /// Evicts keys of the database of `write`, which adds `bytes`, if that database evicts and would exceed its limit. A run that
+    /// `has_listed` keys is executed again after an eviction.
+    pub(super) fn evict_in_database(
+        &mut self,
+        now: Instant,
+        index: usize,
+        (space, write): (KeySpace, &Operation),
+        bytes: u64,
+        has_listed: bool,
+    ) -> Admission {
+        let Some((database, limit)) = self.limited(space).filter(|_| self.context.evicts_keys_of(space)) else {
+            return Admission::Now;
+        };
+        let Some(target) = limit.checked_sub(bytes) else { return Admission::Never };
+        let evicted = self.evictor.evicted_keys();
+        let progress = self.shrink(now, index, database, target, STEPS_BY_WRITE_MAX, Some(write));
+        let is_outdated = has_listed && self.evictor.evicted_keys() != evicted;
+        let admission = match progress {
+            _ if is_outdated => Admission::Soon,
+            Progress::Paid => return Admission::Now,
+            // A run that has listed keys and fits has pinned them all. Otherwise there is really nothing to evict.
+            Progress::Exhausted if !has_listed => return Admission::Never,
+            _ if self.fits_into_database(index, space, bytes) => Admission::Now,
+            Progress::Exhausted => return Admission::Never,
+            Progress::Unfinished | Progress::Waiting => Admission::Soon,
+        };
+        // An admitted write will soon count by itself.
+        let target = if admission == Admission::Now { limit } else { target };
+        let known = self.database_evictions.targets.entry(database).or_insert((index, target));
+        known.1 = known.1.min(target);
+        self.database_evictions.due_at = now;
+        admission
+    }
+
+    /// Evicts further keys of the databases that are too large, and retries the waiting writes once one has room.
+    pub(super) fn go_on_shrinking_databases(&mut self, now: Instant) {
+        self.database_evictions.due_at = Instant::FAR;
+        for (database, (index, target)) in std::mem::take(&mut self.database_evictions.targets) {
+            let progress = match self.replicas.led().contains(&index) {
+                true => self.shrink(now, index, database, target, STEPS_AT_ONCE_MAX, None),
+                false => Progress::Exhausted,
+            };
+            let due_at = match progress {
+                Progress::Paid | Progress::Exhausted => {
+                    self.waiting.retry_all();
+                    continue;
+                }
+                Progress::Unfinished => now,
+                Progress::Waiting => now + SWEEP_EVERY,
+            };
+            self.database_evictions.targets.insert(database, (index, target));
+            self.database_evictions.due_at = self.database_evictions.due_at.min(due_at);
+        }
+    }
+
+    /// Evicts up to `steps` keys of `database` until it has at most `target` bytes. The keys of `write` stay.
+    fn shrink(
+        &mut self,
+        now: Instant,
+        index: usize,
+        database: Database,
+        target: u64,
+        steps: usize,
+        write: Option<&Operation>,
+    ) -> Progress {
+        for _ in 0..steps {
+            if self.database_bytes(index, database) <= target {
+                return Progress::Paid;
+            }
+            let (unix_micros, random, replica) =
+                (self.unix_micros(now), self.cursors.random_bits(), &self.replicas[index]);
+            let is_written = |key: &[u8]| write.is_some_and(|it| keys_of(it).any(|own| own.as_bytes() == key));
+            let sample = replica.evictable_in(database, random, SAMPLE).filter(|it| !is_written(it.key_bytes()));
+            let oldest = sample.min_by_key(|stored| recorded_micros(stored, unix_micros));
+            let oldest = oldest.or_else(|| replica.all_evictable_in(database).find(|it| !is_written(it.key_bytes())));
+            let Some(stored) = oldest.filter(|_| replica.can_evict()) else {
+                return if oldest.is_some() || replica.has_pending_values() {
+                    Progress::Waiting
+                } else {
+                    Progress::Exhausted
+                };
+            };
+            let idle = Duration::from_micros(unix_micros.saturating_sub(recorded_micros(stored, unix_micros)));
+            let (key, earlier) = (stored.key(), self.database_evictions.freeing.get(&database));
+            let earlier = earlier.filter(|(_, last)| !replica.has_applied(*last)).map_or(0, |it| it.0);
+            let bytes = self.evict(now, index, key, idle);
+            self.database_evictions.keys += u64::from(bytes > 0);
+            self.database_evictions.freeing.insert(database, (earlier + bytes, self.replicas[index].status().last.seq));
+        }
+        Progress::Unfinished
+    }
+}
+
+const fn with_overdraft(limit: u64) -> u64 {
+    limit / 100 * FITS_PERCENT
+}

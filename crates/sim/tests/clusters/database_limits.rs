@@ -1,0 +1,136 @@
+//! Databases with limits of their own: a full one evicts only its own keys, or refuses only its own writes.
+
+use std::time::Duration;
+
+use jumpgate_sim::{World, WorldOptions, is_whole};
+use jumpgate_types::api::{Database, Error, Key, KeySpace, Operation, Precondition, PutMode, Request, Response};
+use jumpgate_types::base::{DatabaseLimit, DatabaseLimits, Slot, WhenFull};
+use jumpgate_types::redis::Reply;
+
+const PATIENCE: Duration = Duration::from_secs(20);
+const LIMIT: u64 = 100_000;
+const QUEUE: u8 = 0;
+const SESSIONS: u8 = 1;
+const CACHE: u8 = 2;
+
+/// All databases lie in one partition, where they could most easily disturb each other.
+fn formed(cache_bytes: Option<u64>, options: WorldOptions) -> World {
+    let mut databases = DatabaseLimits::NONE;
+    databases.0[usize::from(QUEUE)].memory_bytes = Some(LIMIT);
+    databases.0[usize::from(SESSIONS)].when_full = Some(WhenFull::Refuse);
+    databases.0[usize::from(CACHE)] = DatabaseLimit { memory_bytes: cache_bytes, when_full: Some(WhenFull::Evict) };
+    let mut world = World::new(WorldOptions { databases, partitions: 1, shards: 1, ..options }, 3);
+    assert!(world.run_until(PATIENCE, is_whole), "{:?}", world.complaints());
+    world
+}
+
+fn key(database: u8, name: &str) -> Key {
+    Key::in_space(KeySpace::Database(Database::new(database).expect("a database")), name.as_bytes()).expect("a key")
+}
+
+fn ask(world: &mut World, database: u8, line: &str) -> Reply {
+    let (request, at) = (world.run_of(&key(database, "any"), line), world.running()[0]);
+    match world.ask(at, request) {
+        Some(Ok(Response::Run(run))) => run.replies[0].clone(),
+        other => panic!("{line:.40}: {other:?}"),
+    }
+}
+
+fn set(world: &mut World, database: u8, name: impl std::fmt::Display, bytes: usize) -> Reply {
+    ask(world, database, &format!("SET {name} {} EX 1000", "v".repeat(bytes)))
+}
+
+fn put(world: &mut World, database: u8, name: &str, bytes: usize) -> Result<Response, Error> {
+    let (key, value, mode, precondition) =
+        (key(database, name), vec![7; bytes].into(), PutMode::Upsert, Precondition::NONE);
+    let put = Operation::Put { key, value, content_type: None, ttl_ms: None, mode, precondition };
+    world.ask(world.running()[0], Request::new(put, 1500)).expect("it runs")
+}
+
+fn primary(world: &World) -> Slot {
+    world.node(world.running()[0]).and_then(|node| node.view().table[0].primary).expect("it has one")
+}
+
+fn bytes_of(world: &World, database: u8) -> u64 {
+    let shard = &world.node(primary(world)).expect("it runs").shards()[0];
+    let replica = shard.replica(world.partition_of(&key(database, "any"))).expect("the only partition");
+    replica.table().census(key(database, "any").space()).bytes
+}
+
+fn is_refusal(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(failure) if failure.to_string().contains(&format!("limit of {LIMIT} bytes")))
+}
+
+#[test]
+fn a_cache_at_its_limit_evicts_only_its_own_unused_keys_also_after_a_failover() {
+    for evicts in [false, true] {
+        let mut world = formed(Some(LIMIT), WorldOptions { evicts, ..WorldOptions::default() });
+        (0..20).for_each(|nth| assert_eq!(set(&mut world, 3, nth, 100), Reply::OK));
+        assert_eq!(set(&mut world, CACHE, "hot", 1000), Reply::OK);
+        for nth in 0..600 {
+            if nth == 300 {
+                world.kill(primary(&world));
+                world.run(Duration::from_secs(3));
+            }
+            assert_eq!(ask(&mut world, CACHE, "STRLEN hot"), Reply::number(1000), "{nth}");
+            match nth % 2 {
+                0 => assert_eq!(set(&mut world, CACHE, nth, 1000), Reply::OK),
+                _ => assert!(put(&mut world, CACHE, &nth.to_string(), 1000).is_ok()),
+            }
+            world.run(Duration::from_millis(5));
+        }
+        assert!(
+            (LIMIT * 95 / 100..=LIMIT * 101 / 100).contains(&bytes_of(&world, CACHE)),
+            "{}",
+            bytes_of(&world, CACHE)
+        );
+        assert_eq!(ask(&mut world, 3, "DBSIZE"), Reply::number(20));
+        assert!(!world.is_broken(), "{:?}", world.complaints());
+    }
+}
+
+#[test]
+fn a_large_value_waits_for_many_evictions_and_one_beyond_the_limit_evicts_nothing() {
+    let mut world = formed(Some(LIMIT), WorldOptions::default());
+    (0..700).for_each(|nth| assert_eq!(set(&mut world, CACHE, nth, 10), Reply::OK));
+    let before = bytes_of(&world, CACHE);
+    assert!(is_refusal(&set(&mut world, CACHE, "huge", 101_000)));
+    assert!(matches!(put(&mut world, CACHE, "huge", 101_000), Err(Error::MemoryFull { .. })));
+    assert_eq!(bytes_of(&world, CACHE), before);
+    assert_eq!(set(&mut world, CACHE, "large", 80_000), Reply::OK);
+    world.run(Duration::from_secs(1));
+    assert!((85_000..=LIMIT * 101 / 100).contains(&bytes_of(&world, CACHE)), "{}", bytes_of(&world, CACHE));
+    assert_eq!(ask(&mut world, CACHE, "STRLEN large"), Reply::number(80_000));
+}
+
+#[test]
+fn a_queue_at_its_limit_refuses_only_its_own_writes_and_drains() {
+    for evicts in [false, true] {
+        let mut world = formed(None, WorldOptions { evicts, ..WorldOptions::default() });
+        let push = format!("RPUSH jobs {}", "j".repeat(1000));
+        let pushed = (0..1000).take_while(|_| !is_refusal(&ask(&mut world, QUEUE, &push))).count();
+        assert!((80..88).contains(&pushed), "{pushed}");
+        assert_eq!(put(&mut world, QUEUE, "more", 2000), Err(Error::MemoryFull { bytes_max: LIMIT }));
+        assert_eq!(set(&mut world, SESSIONS, "a", 2000), Reply::OK);
+        assert!(ask(&mut world, QUEUE, "LPOP jobs 2").bytes() > 2000);
+        assert_eq!(ask(&mut world, QUEUE, &push), Reply::number(pushed - 1));
+    }
+}
+
+#[test]
+fn a_full_node_evicts_only_where_the_rules_allow_it() {
+    for evicts in [false, true] {
+        let mut world = formed(None, WorldOptions { evicts, memory_bytes: Some(400_000), ..WorldOptions::default() });
+        for database in [SESSIONS, 3] {
+            (0..20).for_each(|nth| assert_eq!(set(&mut world, database, nth, 1000), Reply::OK));
+        }
+        for nth in 0..1000 {
+            assert_eq!(set(&mut world, CACHE, nth, 1000), Reply::OK, "{nth}");
+            world.run(Duration::from_millis(5));
+        }
+        (0..80).for_each(|nth| assert_eq!(set(&mut world, 4, nth, 1000), Reply::OK, "an idle cache makes room, too"));
+        assert_eq!(ask(&mut world, SESSIONS, "DBSIZE"), Reply::number(20));
+        assert_eq!(ask(&mut world, 3, "DBSIZE") == Reply::number(20), !evicts, "it follows the node's setting");
+        assert!(bytes_of(&world, CACHE) < 400_000 && !world.is_broken(), "{:?}", world.complaints());
+    }
+}

@@ -1,0 +1,75 @@
+//! The tables `[database.0]` to `[database.15]`: a database's name, memory and rule for eviction.
+
+use jumpgate_types::api::Database;
+use jumpgate_types::base::{DatabaseLimit, DatabaseLimits};
+
+use super::limits::{MEMORY_BYTES_MIN, WHEN_FULL};
+use crate::config::read::{Raw, Settings};
+use crate::config::setting::{Row, set};
+use crate::config::{Config, ConfigError, show, values};
+
+/// The names of the tables, by the database's number.
+#[rustfmt::skip]
+pub(in crate::config) const TABLES: [&str; Database::COUNT as usize] = [
+    "database.0", "database.1", "database.2", "database.3", "database.4", "database.5", "database.6", "database.7",
+    "database.8", "database.9", "database.10", "database.11", "database.12", "database.13", "database.14", "database.15",
+];
+const NAME_BYTES_MAX: usize = 64;
+
+/// `[database.N]`: the settings of one database.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DatabaseConfig {
+    /// What metrics call it.
+    pub name: Option<String>,
+    /// Its memory, and what happens when that is full.
+    pub limit: DatabaseLimit,
+}
+
+impl Config {
+    /// The limits of all databases.
+    pub(crate) fn database_limits(&self) -> DatabaseLimits {
+        DatabaseLimits(self.cluster.databases.each_ref().map(|database| database.limit))
+    }
+}
+
+pub(in crate::config) const SETTINGS: &[Row<DatabaseConfig>] = &[
+    Row::new(
+        "name",
+        "what metrics call it",
+        |database, raw| set(&mut database.name, name(raw)),
+        |database| show::text(database.name.as_ref()?),
+    ),
+    Row::new(
+        "memory",
+        "its keys and values, counted once",
+        |database, raw| set(&mut database.limit.memory_bytes, values::size(raw, MEMORY_BYTES_MIN..=1 << 50)),
+        |database| show::size(database.limit.memory_bytes?),
+    ),
+    Row::new(
+        "when_full",
+        "refuse writes | evict its least recently used keys",
+        |database, raw| set(&mut database.limit.when_full, values::choice(raw, &WHEN_FULL)),
+        |database| show::choice(database.limit.when_full?, &WHEN_FULL),
+    ),
+];
+
+/// Checks and stores the settings of all databases.
+pub(in crate::config) fn apply(settings: &Settings<'_>, config: &mut Config) -> Result<(), ConfigError> {
+    for (number, table) in TABLES.map(|name| settings.table(name)).into_iter().enumerate() {
+        let (earlier, rest) = config.cluster.databases.split_at_mut(number);
+        let database = &mut rest[0];
+        SETTINGS.iter().try_for_each(|setting| setting.apply(database, table))?;
+        if let Some(other) = earlier.iter().position(|other| other.name.is_some() && other.name == database.name) {
+            return Err(table.error("name", format!("database {other} has that name, too")));
+        }
+    }
+    Ok(())
+}
+
+fn name(raw: &Raw<'_>) -> Result<String, String> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
+    let name = raw.as_text().filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_plain));
+    name.map(str::to_owned)
+        .ok_or_else(|| format!("{raw} is no name; write 1 to 64 letters, digits, dots, hyphens or underscores"))
+}
