@@ -226,7 +226,13 @@ impl World {
         let place = history.find(copy.table().digest()).unwrap_or(history.states.len());
         let is_there = |(slot, life, _): &(Slot, u64, Digest)| {
             let process = &self.nodes[slot.index()];
-            process.node.is_some() && process.lives == *life && self.network.cuts.is_empty() && is_restored
+            // An operator may give up a survivor that returns at the same moment.
+            let is_given_up = origin.as_ref().is_some_and(|origin| origin.is_agreed && !origin.taken.contains(*slot));
+            !is_given_up
+                && process.node.is_some()
+                && process.lives == *life
+                && self.network.cuts.is_empty()
+                && is_restored
         };
         let ended_ms = |state: Option<&State>| state.and_then(|state| state.ended).map_or(u64::MAX, |(at, _)| at);
         // A delete may lead back to an earlier digest, so only a survivor's first state with its digest is certain.
