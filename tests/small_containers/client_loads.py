@@ -6,8 +6,11 @@ from answers import Kind
 from callers import Redis
 from crowd import http_request
 from load import MIB, Load, content
+from trial import PATIENCE
 
 LARGE_BYTES = 4_000_000
+# After so many seconds a node disconnects a client that doesn't read.
+WRITE_TIMEOUT = 30
 
 
 class Repeating(Load):
@@ -106,7 +109,8 @@ class BlockedClients(Load):
 
     def wait_for_peak(self):
         self.workers.read(self.JOB_BYTES)
-        self.readers.read(LARGE_BYTES)
+        # Slow readers may hold the memory for these replies until they are disconnected.
+        self.readers.read(LARGE_BYTES, patience=PATIENCE + WRITE_TIMEOUT)
         self.redis.close()
 
 

@@ -84,7 +84,7 @@ class Crowd:
 
         self.each_ready(selectors.EVENT_WRITE, step, 0.5)
 
-    def read(self, size=1, may_be_cut=False, then_close=True, is_answer_due=True):
+    def read(self, size=1, may_be_cut=False, then_close=True, is_answer_due=True, patience=PATIENCE):
         """Each member reads an error, or `size` bytes of its answer, and notes that."""
         buffer = bytearray(1 << 20)
 
@@ -110,9 +110,9 @@ class Crowd:
                 member.socket.close()
             return True
 
-        silent = self.each_ready(selectors.EVENT_READ, step, PATIENCE if is_answer_due else 0)
+        silent = self.each_ready(selectors.EVENT_READ, step, patience if is_answer_due else 0)
         if silent and is_answer_due:
-            self.trial.abort(f"{self.who}: {len(silent)} clients hang: no answer for {PATIENCE} s")
+            self.trial.abort(f"{self.who}: {len(silent)} clients hang: no answer for {patience} s")
         if then_close:
             self.close()
 

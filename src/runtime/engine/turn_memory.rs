@@ -39,6 +39,8 @@ const PLACE_KEPT_FOR: Duration = Duration::from_secs(3);
 /// If clients hold more than `1 / HELD_PART` of the pool, a turn's lack of memory is blamed on them, even if other
 /// turns are running.
 const HELD_PART: usize = 3;
+/// If less than `1 / EMPTY_PART` of the pool is in use, a turn that lacks memory would lack it later, too.
+const EMPTY_PART: usize = 16;
 /// A turn that runs alone may overdraw the pool up to this multiple of its commands' size. The factor is large because
 /// even a short key takes 500 bytes in a draft.
 const OVERDRAFT_FACTOR: usize = 32;
@@ -89,6 +91,8 @@ pub(super) enum Obstacle {
     Turns,
     /// Clients hold the memory.
     Clients,
+    /// The turn doesn't fit although the pool is nearly empty.
+    Size,
 }
 
 /// The charge of the turn that a thread executes. Its draft and its interpreter share it.
@@ -232,6 +236,11 @@ impl TurnMemory {
                 return Ok(());
             }
             if Instant::now() >= deadline || had_seats && seats.is_held() {
+                let is_empty = pool.used_bytes() < pool.bytes_max() / EMPTY_PART && !pool.is_short();
+                if had_seats && is_empty && Instant::now() >= deadline {
+                    seats.leave(false);
+                    return Err(Obstacle::Size);
+                }
                 seats.leave(had_seats);
                 is_waiting = false;
             }
@@ -338,6 +347,15 @@ mod tests {
         assert_eq!((pool.used_bytes(), second.grant(2 * MIB)), (3 * MIB, None));
         first.shrink_to(0);
         assert!(second.grant(2 * MIB).is_some());
+    }
+
+    #[test]
+    fn a_turn_that_does_not_fit_beside_a_few_connections_is_too_large_and_blames_nobody() {
+        let (pool, seats) = (Pool::new(40 * MIB), Seats::new(2, 1));
+        let (turn, _connections) =
+            (TurnMemory::new(&pool, Arc::clone(&seats), MIB), pool.reserve(Purpose::Connection, MIB));
+        assert_eq!(turn.wait_for(Lack::Bytes(32 * MIB), SHORT, Instant::now()), Err(Obstacle::Size));
+        assert!(!seats.is_held());
     }
 
     #[test]

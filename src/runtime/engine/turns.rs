@@ -201,6 +201,7 @@ impl Executor {
             self.memory.wait_for(lack, asker, deadline).map_err(|obstacle| match obstacle {
                 Obstacle::Turns => Halt::Refused(Cause::kept_busy("its primary busy")),
                 Obstacle::Clients => Halt::Refused(Cause::MemoryInUse.error()),
+                Obstacle::Size => Halt::TooLarge,
             })?;
             if is_over(engine, turn) {
                 return Err(Halt::TooLong);
