@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use indicatif::BinaryBytes;
 use jumpgate_types::api::MemoryLimits;
-use jumpgate_types::base::Slot;
+use jumpgate_types::base::{Slot, WhenFull};
 use tracing::{info, warn};
 
 use super::keep_space::lies_in_memory;
@@ -48,11 +48,15 @@ impl MemoryPlan {
     /// The plan for each of `nodes` in this process.
     pub(super) fn find(config: &Config, nodes: u16) -> Self {
         let plan = Self::new(&config.limits, MemoryLimit::find(), nodes.into());
+        // A cache is always full, and changes all the time. Its unused keys pin pages, for which only the floor leaves room.
+        let caches = config.database_limits().0.into_iter().filter(|it| it.when_full == Some(WhenFull::Evict));
+        let cached_bytes = caches.map(|it| it.memory_bytes.unwrap_or(u64::MAX)).fold(0, u64::saturating_add);
+        let is_cache = config.limits.when_full == WhenFull::Evict || cached_bytes > plan.data_bytes / 2;
         let mut kept_files = (0..config.nodes.len()).filter_map(|slot| config.kept_file(Slot(slot as u8)));
         // The folder may not exist yet.
         let is_in_memory = |file: PathBuf| file.ancestors().find(|it| it.is_dir()).is_some_and(lies_in_memory);
         // A kept file in memory takes as much again as the data, and only the floor leaves room for that.
-        if kept_files.any(is_in_memory) { Self { budget_bytes: None, ..plan } } else { plan }
+        if is_cache || kept_files.any(is_in_memory) { Self { budget_bytes: None, ..plan } } else { plan }
     }
 
     fn new(limits: &LimitsConfig, process: Option<MemoryLimit>, nodes: u64) -> Self {
@@ -216,6 +220,20 @@ mod tests {
         assert_eq!([256, 512, 16384].map(alone).map(mib), [Some(135), Some(301), Some(10618)]);
         assert_eq!(mib(plan(Memory::Auto, 16384, 1)), Some(3328), "a machine may be shared");
         assert_eq!([Memory::Percent(40), Memory::Bytes(MIB)].map(|setting| mib(plan(setting, 512, 1))), [None; 2]);
+    }
+
+    #[test]
+    fn a_cache_and_a_node_that_keeps_its_data_in_memory_have_no_budget() {
+        let has_budget = |change: fn(&mut Config)| {
+            let mut config = Config::loopback("store", &[crate::config::Ports { pulse: 1, stream: 2, gateway: 3 }]);
+            change(&mut config);
+            MemoryPlan::find(&config, 1).budget_bytes.is_some()
+        };
+        assert!(has_budget(|_| {}));
+        assert!(!has_budget(|config| config.limits.when_full = WhenFull::Evict));
+        assert!(!has_budget(|config| config.cluster.databases[2].limit.when_full = Some(WhenFull::Evict)));
+        let is_tmpfs = lies_in_memory("/dev/shm".as_ref());
+        assert_eq!(has_budget(|config| config.cluster.keep = Some("/dev/shm/none/yet".into())), !is_tmpfs);
     }
 
     #[test]

@@ -23,7 +23,11 @@ fn each_node_takes_its_share_and_a_setting_that_does_not_fit_is_a_warning_everyw
     cluster.wait_until_whole();
 
     let room = metric(&cluster, 0, "jumpgate_process_memory_limit_bytes") - (48 << 20);
-    let (auto, pool) = ((room * 2 / 5).min(2 << 30), (room / 5).min(4 << 30));
+    let limits = cluster.http(0).ask("GET /v1/limits", b"").expect("it answers").json()["memory"].clone();
+    let [floor, auto] = ["data_bytes_min", "budget_bytes"].map(|name| limits[name].as_u64().expect(name));
+    assert_eq!(floor, (room * 2 / 5).min(2 << 30));
+    assert!([room * 65 / 100, floor * 65 / 40].contains(&auto), "{limits}");
+    let pool = (room / 5).min(4 << 30);
     for (node, data) in [auto, room / 10, 1 << 50].into_iter().enumerate() {
         assert_eq!(metric(&cluster, node, "jumpgate_memory_limit_bytes"), data);
         assert_eq!(metric(&cluster, node, "jumpgate_pool_limit_bytes"), pool);

@@ -152,6 +152,8 @@ pub(super) struct LoadWatch {
     by_data: Fullness,
     by_process: Fullness,
     fullness: FullnessReport,
+    /// See [`Self::hide_tightness`].
+    hides_tightness: bool,
     /// When the rate was last measured, and the bytes sent by then.
     measured: Option<(Instant, u64)>,
     bytes_per_second: u64,
@@ -193,8 +195,17 @@ impl LoadWatch {
         self.update_report();
     }
 
+    /// Sets whether the node reports [`Fullness::Tight`] as [`Fullness::Crowded`], from its next load on. A primary of release 0.4.0
+    /// sends a tight node nothing, not even the node's own share after a restart, so a rolling upgrade would hang.
+    pub(super) const fn hide_tightness(&mut self, hides: bool) {
+        self.hides_tightness = hides;
+    }
+
     fn update_report(&mut self) {
-        let level = self.by_data.max(self.by_process);
+        let level = match self.by_data.max(self.by_process) {
+            Fullness::Tight if self.hides_tightness => Fullness::Crowded,
+            level => level,
+        };
         if level != self.fullness.level {
             self.fullness = FullnessReport { level, changes: self.fullness.changes.wrapping_add(1) };
         }
@@ -281,6 +292,17 @@ mod tests {
             told.extend(event.map(|event| (bytes, event.is_warning())));
         }
         assert_eq!(told, [(800, false), (1000, true), (900, false), (700, false)]);
+    }
+
+    #[test]
+    fn a_node_that_hides_its_tightness_still_says_when_it_is_full() {
+        let mut watch = LoadWatch::default();
+        let reported = [(true, 950), (true, 1000), (true, 920), (false, 920)].map(|(hides, bytes)| {
+            watch.hide_tightness(hides);
+            watch.handle(Instant::ZERO, holding(bytes), 1000, WhenFull::Refuse);
+            watch.fullness().level
+        });
+        assert_eq!(reported, [Fullness::Crowded, Fullness::Full, Fullness::Crowded, Fullness::Tight]);
     }
 
     #[test]

@@ -253,6 +253,7 @@ impl ControlCore {
     /// Notes the load of this node's tables, for the status of all nodes.
     pub fn handle_load(&mut self, now: Instant, load: Load) {
         self.has_news_of_memory = true;
+        self.load.hide_tightness(self.view.level < Level::FIFTH && !self.view.filled && self.view.has_all_nodes());
         self.view.elsewhere_bytes.store(load.elsewhere_bytes, Ordering::Relaxed);
         let event = self.load.handle(now, load, self.view.memory_bytes_max(&self.options), self.options.when_full);
         self.outputs.extend(event.map(ControlOutput::Event));
