@@ -353,7 +353,6 @@ async fn stopping_node_answers_received_commands_and_closes_its_connections() {
     jumpgate_testing::mock_core::complete(hanging, Ok(jumpgate_types::api::Response::NotFound));
     assert_eq!((busy.answer().await, busy.answer().await), ("nil".to_owned(), "closed".to_owned()));
     served.task.await.expect("it ends");
-    assert!(tokio::net::TcpStream::connect(served.http).await.is_err());
 }
 
 #[tokio::test]

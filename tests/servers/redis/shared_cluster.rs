@@ -89,7 +89,7 @@ async fn no_command_takes_a_token_out_of_its_database() {
         "FLUSHALL",
         "FUNCTION LOAD x",
         "CLIENT UNBLOCK 1",
-        "CONFIG SET notify-keyspace-events KEA",
+        "CONFIG SET notify-keyspace-events Ex",
         "CONFIG SET slowlog-max-len 1",
     ];
     for command in for_all.into_iter().chain(["MONITOR", "SLOWLOG GET", "SCRIPT FLUSH"]) {
