@@ -48,7 +48,7 @@ impl MemoryPlan {
     /// The plan for each of `nodes` in this process.
     pub(super) fn find(config: &Config, nodes: u16) -> Self {
         let plan = Self::new(&config.limits, MemoryLimit::find(), nodes.into());
-        // A cache is always full, and changes all the time. Its unused keys pin pages, for which only the floor leaves room.
+        // A cache is always full, and changes all the time. Its hot keys pin the pages of evicted ones. Only the floor leaves room for that.
         let caches = config.database_limits().0.into_iter().filter(|it| it.when_full == Some(WhenFull::Evict));
         let cached_bytes = caches.map(|it| it.memory_bytes.unwrap_or(u64::MAX)).fold(0, u64::saturating_add);
         let is_cache = config.limits.when_full == WhenFull::Evict || cached_bytes > plan.data_bytes / 2;

@@ -54,7 +54,7 @@
 //! | `rings` | [`Rings`] | limits the recent effects that all replicas keep together |
 //! | `memory` | | admits, delays or refuses a write by the memory limit |
 //! | `database_memory` | [`DatabaseEvictions`] | keeps a database within a limit of its own |
-//! | `sizes` | [`Sizes`] | the sizes of partitions that other nodes hold, for that limit |
+//! | `sizes` | [`Sizes`] | the sizes of partitions that other nodes hold, for the node's memory limit |
 //! | `pace` | [`Pace`] | slows down writes and fills for processes with little room |
 //! | `eviction`, `candidates` | [`Evictor`] | which shard evicts for a write, and which value |
 
