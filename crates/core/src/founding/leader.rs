@@ -38,6 +38,8 @@ pub(crate) struct Founders {
     pub(crate) voters: Vec<Founder>,
     /// The slots that a promise lets the founding go on without: their voters are placeholders, or have fallen silent.
     pub(crate) absent: SlotSet,
+    /// The absent slots whose processes are about to become voters.
+    pub(crate) arriving: SlotSet,
     /// The electorate that binds the voters, if one does.
     pub(crate) electorate: Electorate,
     /// The promise in the log; the default until the leader has proposed one.
@@ -241,10 +243,11 @@ impl FirstLeader {
     }
 
     /// The founders that the leader waits for: those that haven't reported. If any founder has a file, it also waits for
-    /// founders that are silent or stopping, because the new cluster would count on their copies.
+    /// founders that are silent or stopping, because the new cluster would count on their copies. It waits for arriving
+    /// nodes too, which may have the newest copies.
     pub(super) fn unheard(&self, founders: &Founders, options: &Options) -> SlotSet {
         let has_files = !self.with_files(founders).is_empty();
-        founders.slots_where(|founder| {
+        let unheard = founders.slots_where(|founder| {
             let Founder { node, answers, is_stopping, .. } = *founder;
             // Release 0.1.0 sends no report. But only if a founder answers heartbeats does the lack of an announced level
             // show that release: the announcements of a silent founder may have been lost.
@@ -256,7 +259,8 @@ impl FirstLeader {
             let may_end = !answers || forbids(Rule::StoppedFoundersKeepData, is_stopping);
             let rule = if answers { Rule::LiveFoundersAreHeard } else { Rule::SilentFoundersAreAwaited };
             (!has_reported || has_files && may_end) && (founders.led_for < REPORTS_AWAITED_FOR || is_enforced(rule))
-        })
+        });
+        if is_enforced(Rule::FoundingsAwaitArrivals) { unheard.union(founders.arriving) } else { unheard }
     }
 
     /// The best data in the founders' files, without the files of `given_up`; `None` if no other founder has a file.

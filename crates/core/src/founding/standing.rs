@@ -48,21 +48,33 @@ impl Standing {
 
 /// The last standing from each slot, this node's own included.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Standings(BTreeMap<Slot, (NodeId, Standing, Instant)>);
+pub(crate) struct Standings {
+    last: BTreeMap<Slot, (NodeId, Standing, Instant)>,
+    /// When each slot last said that it was [`Activity::Loading`].
+    loading_at: BTreeMap<Slot, Instant>,
+}
 
 impl Standings {
     pub(crate) fn note(&mut self, now: Instant, from: NodeId, standing: Standing) {
-        self.0.insert(from.slot, (from, standing, now));
+        self.last.insert(from.slot, (from, standing, now));
+        if standing.activity == Activity::Loading {
+            self.loading_at.insert(from.slot, now);
+        }
+    }
+
+    /// When a process in `slot` last said that it was reading its journal.
+    pub(crate) fn loading_at(&self, slot: Slot) -> Option<Instant> {
+        self.loading_at.get(&slot).copied()
     }
 
     /// The last standing of `node`, however old.
     pub(crate) fn of(&self, node: NodeId) -> Option<Standing> {
-        self.0.get(&node.slot).filter(|(known, ..)| *known == node).map(|(_, standing, _)| *standing)
+        self.last.get(&node.slot).filter(|(known, ..)| *known == node).map(|(_, standing, _)| *standing)
     }
 
     /// The processes that were heard lately.
     pub(crate) fn recent(&self, now: Instant) -> impl Iterator<Item = (NodeId, Standing)> + Clone {
-        let recent = self.0.values().filter(move |(.., at)| now.since(*at) < HEARD_FOR);
+        let recent = self.last.values().filter(move |(.., at)| now.since(*at) < HEARD_FOR);
         recent.map(|(node, standing, _)| (*node, *standing))
     }
 }

@@ -251,6 +251,32 @@ fn restarted_nodes_wait_for_a_survivor_that_reads_its_journal() {
 }
 
 #[test]
+fn a_founding_that_waits_for_two_survivors_does_not_go_on_while_the_second_reads_its_journal() {
+    for secrets in ["", "a secret that is long enough for a test"] {
+        let options = WorldOptions { replicas: Some(2), partitions: 32, secrets: secrets.to_owned(), ..options(5) };
+        assert_needed(Rule::FoundingsAwaitArrivals, "goes on without", &options, |operator| {
+            operator.work(4);
+            let owners = leading(operator.world).expect("a node leads").view().table[0].in_sync;
+            let others = Vec::from_iter(SlotSet::first(5).difference(owners).iter().map(|slot| slot.0));
+            let slow = owners.lowest().expect("two nodes have the partition");
+            operator.world.nodes[slow.index()].journal.loads_for = 5 * SECOND;
+            operator.split_off(&others);
+            operator.kill(&others);
+            operator.start(&others);
+            operator.expect_waiting("old partitions");
+            operator.world.network.cuts.clear();
+            operator
+                .work_until(2 * SERVES_WITHIN, |world| leading(world).is_some_and(|it| it.view().settings.is_some()));
+            let origin = leading(operator.world).and_then(|node| node.control().state()?.origin().cloned());
+            if !origin.is_some_and(|origin| origin.taken.contains(slow)) {
+                operator.world.complain("the founding goes on without a survivor that it has heard".to_owned());
+            }
+            operator.expect_service(SlotSet::EMPTY, true);
+        });
+    }
+}
+
+#[test]
 fn a_survivor_whose_disk_is_mended_after_the_majority_was_lost_founds_the_next_cluster() {
     assert_needed(Rule::JournalsCatchUpWithoutLeaders, "don't serve", &options(3), |operator| {
         operator.kill(&[2]);

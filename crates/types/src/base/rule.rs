@@ -498,6 +498,8 @@ rules! {
     ForcedRunsLeap,
     /// Restarted nodes found a cluster while a survivor still reads its journal, and the survivor's newest writes are lost.
     FoundersAwaitSurvivors,
+    /// A founding that has waited for two survivors goes on with the first, while the second still reads its journal.
+    FoundingsAwaitArrivals,
     /// A journal that was behind never gets its promise back while its node knows no leader.
     JournalsCatchUpWithoutLeaders,
     /// A founder becomes a learner if the first message of another founder overtakes that founder's announcement.

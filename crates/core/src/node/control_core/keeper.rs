@@ -237,6 +237,11 @@ impl Keeper {
         self.announced(now).map(|announced| (announced.node.slot, announced.announcement))
     }
 
+    /// The processes that have announced themselves lately.
+    pub(super) fn announcers(&self, now: Instant) -> impl Iterator<Item = NodeId> {
+        self.announced(now).map(|announced| announced.node)
+    }
+
     /// What the journal should do with the files that this process has loaded.
     pub(super) fn journal_fate(&self) -> Fate {
         self.journal.as_ref().and_then(|journal| journal.fate).unwrap_or_default()

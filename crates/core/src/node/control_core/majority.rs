@@ -8,6 +8,7 @@
 //! n2: has waited 3 s for n3, and hears no member ──────────────────────────────────────────┴─▶ they found a cluster
 //! ```
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ pub(super) struct MajorityWatch {
     /// When this process last was in no cluster.
     searched_at: Instant,
     /// Since when this process has been loading its files for the next founding, and the processes that it tells so.
-    pub(super) loading: Option<(Instant, Vec<NodeId>)>,
+    pub(super) loading: Option<(Instant, BTreeSet<NodeId>)>,
 }
 
 impl MajorityWatch {
@@ -95,7 +96,12 @@ impl ControlCore {
 
     /// Tells `node` this process's standing, if it can understand that.
     pub(super) fn tell_standing(&mut self, now: Instant, cluster: ClusterId, node: NodeId) {
-        if let Some(standing) = self.standing(now).filter(|_| self.releases.of(node).newest >= Level::FIFTH) {
+        // A process that loads hears nothing, so it may not know the release of `node`. But a promise shows that all are new.
+        let is_understood = |standing: &Standing| {
+            self.releases.of(node).newest >= Level::FIFTH
+                || standing.activity == Activity::Loading && standing.is_holder()
+        };
+        if let Some(standing) = self.standing(now).filter(is_understood) {
             self.pulses.push(cluster, node, PulseMessage::Standing(standing));
         }
     }
@@ -104,7 +110,7 @@ impl ControlCore {
     pub(super) fn begin_loading(&mut self, now: Instant) {
         if self.has_journal() && self.departure.is_none() {
             let others = self.majority.standings.recent(now).map(|(node, _)| node);
-            self.majority.loading = Some((now, others.collect()));
+            self.majority.loading = Some((now, others.chain(self.keeper.announcers(now)).collect()));
         }
     }
 

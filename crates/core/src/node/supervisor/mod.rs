@@ -68,7 +68,8 @@ const EXPULSION_KEPT_FOR: Duration = Duration::from_secs(2);
 const JOINER_HEARD_FOR: Duration = Duration::from_millis(500);
 /// A process that was replaced in its slot is let in again once it has been heard for this long.
 const REPLACED_HEARD_FOR: Duration = Duration::from_secs(3);
-/// With a promise in force, a founding goes on without a founder that has been silent for this long.
+/// With a promise in force, a founding goes on without a founder that has been silent for this long, and without an absent
+/// node that hasn't become a voter within this time of reading its journal.
 const FOUNDER_AWAITED_FOR: Duration = Duration::from_secs(2);
 /// How long the first node of a new generation tries to let the other survivors in.
 const SURVIVORS_CALLED_FOR: Duration = Duration::from_secs(10);
@@ -357,10 +358,16 @@ impl Supervisor {
             let may_be_left_out = electorate.is_in_force() && **node != options.me;
             is_placeholder(**node) || may_be_left_out && self.leadership.as_ref().is_some_and(is_silent)
         };
+        let is_arriving = |slot: &Slot| {
+            let heard_at = self.standings.loading_at(*slot).max(self.joiners.get(slot).map(|joiner| joiner.since));
+            heard_at.is_some_and(|at| now.since(at) < FOUNDER_AWAITED_FOR)
+        };
         let voters = || raft.membership().voters.iter();
+        let absent: SlotSet = voters().filter(is_absent).map(|node| node.slot).collect();
         Founders {
             voters: voters().filter(|node| !is_absent(node)).map(founder).collect(),
-            absent: voters().filter(is_absent).map(|node| node.slot).collect(),
+            absent,
+            arriving: absent.iter().filter(is_arriving).collect(),
             electorate,
             promise: state.promise(),
             led_for: self.leadership.as_ref().map_or(Duration::MAX, |leadership| now.since(leadership.began_at)),
