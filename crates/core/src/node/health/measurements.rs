@@ -244,7 +244,8 @@ impl Measurements {
     pub(crate) fn weigh(&mut self, now: Instant, base: &Timing, voters: &BTreeSet<NodeId>) -> Option<Timing> {
         let late = |node: &NodeId| Some((node.slot, self.late_percent(now, *node)?));
         let late: Vec<(Slot, u8)> = voters.iter().filter_map(late).collect();
-        self.starving = starving(self.starving, voters.len(), &late);
+        self.starving =
+            if base.down < PATIENT_DOWN { starving(self.starving, voters.len(), &late) } else { SlotSet::EMPTY };
         let stalled = self.stalled(now);
         if self.measures(now) {
             self.workers.note(now, stalled);
@@ -390,6 +391,8 @@ impl Pair {
 const STARVES_AT: u8 = 50;
 /// A node that is less late than this is healthy and no longer starves.
 const WELL_BELOW: u8 = 25;
+/// An operator who sets `[timing] down` to this or more wants slow nodes to stay, so no node starves.
+const PATIENT_DOWN: Duration = Duration::from_secs(10);
 /// The average has this many parts, and the newest measurement is one of them.
 const MEMORY: u32 = 8;
 
@@ -480,6 +483,22 @@ mod tests {
         }
         assert_eq!(here.weigh(at(13_000), &Timing::default(), &BTreeSet::new()), None);
         assert_eq!((here.lateness(at(13_000)), here.round_trip(Slot(1))), (Duration::ZERO, None));
+    }
+
+    #[test]
+    fn no_node_starves_if_the_operator_tolerates_long_silences() {
+        let mut late = Measurements::new(node(0), 3, at(0));
+        (1..=20).for_each(|nth| _ = late.handle_input(at(nth * 100)));
+        let voters = BTreeSet::from([0, 1, 2].map(node));
+        for peer in [1, 2] {
+            let report = Report { late_percent: 0, ..late.report(at(2000), node(peer)) };
+            late.handle_report(at(2000), node(peer), report);
+        }
+        let starves = [Timing::default().down, PATIENT_DOWN].map(|down| {
+            late.weigh(at(2000), &Timing { down, ..Timing::default() }, &voters);
+            late.starves(node(0))
+        });
+        assert_eq!(starves, [true, false]);
     }
 
     #[test]
