@@ -149,7 +149,7 @@ impl World {
 
     /// Checks everything that must hold after an input of `slot`.
     pub(super) fn check(&mut self, slot: Slot) {
-        if self.options.evicts {
+        if self.options.evicts || self.options.databases.has_cache() {
             self.note_evictions(slot);
         }
         self.look_at_commits(slot);

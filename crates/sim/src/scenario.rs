@@ -9,9 +9,11 @@ use jumpgate_core::control::ControlState;
 use jumpgate_core::node::{Node, Shortage, Submitted};
 use jumpgate_core::replica::Replica;
 use jumpgate_types::api::{
-    AdminAction, AdminRequest, Consistency, Key, Operation, Precondition, PutMode, Request, Response,
+    AdminAction, AdminRequest, Consistency, Key, KeySpace, Operation, Precondition, PutMode, Request, Response,
 };
-use jumpgate_types::base::{Blob, EvictInDatabases, Instant, Level, PartitionId, Rng, Slot};
+use jumpgate_types::base::{
+    Blob, DatabaseLimit, DatabaseLimits, EvictInDatabases, Instant, Level, PartitionId, Rng, Slot, WhenFull,
+};
 
 use super::bandwidth::Weight;
 use super::checks::replica;
@@ -21,6 +23,7 @@ use super::redis::RedisClients;
 use super::releases::Upgrades;
 use super::requests::node_name;
 use super::world::{World, WorldOptions};
+use super::{jobs, redis};
 
 /// What happens to a cluster.
 #[derive(Clone, Debug)]
@@ -119,6 +122,10 @@ impl Scenario {
             options.releases = upgrades.first_releases(options.nodes);
             // With kept files a start would read them, which is the subject of `PowerCuts`.
             options.journals |= upgrades.knows_journals() && !options.keeps;
+        }
+        // Earlier releases have no such settings, and would follow the node's rule.
+        if has_shortages(seed) && options.releases.is_empty() && options.databases == DatabaseLimits::NONE {
+            options.databases = draw_database_limits(Rng::new(seed ^ 0x11_3175));
         }
         outcome_of(World::new(options, seed), |world| self.play(world, seed, upgrades))
     }
@@ -303,6 +310,19 @@ pub(super) fn outcome_of(mut world: World, play: impl FnOnce(&mut World) -> u64)
 
 fn are_idle(world: &World) -> bool {
     world.clients.are_idle() && world.redis.as_ref().is_none_or(RedisClients::are_idle)
+}
+
+/// Limits and rules for the databases of the Redis clients, which they often reach, and a limit for that of the job queue.
+fn draw_database_limits(mut rng: Rng) -> DatabaseLimits {
+    let mut limits = DatabaseLimits::NONE;
+    for database in redis::spaces().into_iter().filter_map(KeySpace::database) {
+        limits.0[usize::from(database.number())] = DatabaseLimit {
+            memory_bytes: (rng.below(3) > 0).then(|| 1000 + rng.below(6000)),
+            when_full: [None, Some(WhenFull::Refuse), Some(WhenFull::Evict)][rng.below(3) as usize],
+        };
+    }
+    limits.0[usize::from(jobs::DATABASE)].memory_bytes = (rng.below(2) == 0).then(|| 50_000 + rng.below(200_000));
+    limits
 }
 
 /// Whether nodes run short of memory. Drawn separately, so that other random choices of the seed stay the same.

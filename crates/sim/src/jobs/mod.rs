@@ -58,6 +58,9 @@ pub(crate) struct JobQueue {
     rng: Rng,
 }
 
+/// The number of the queue's database, unless the queue is in the main key space.
+pub(super) const DATABASE: u8 = 3;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// One job at a time, for one worker whose gateway is slow.
@@ -78,7 +81,8 @@ impl World {
         // A cache may evict any key of the main key space.
         let may_be_main = !self.options.evicts && self.partition_of(&main[0]) == self.partition_of(&main[1]);
         let is_main = rng.below(3) == 0 && may_be_main;
-        let lists = if is_main { main } else { lists_in(KeySpace::Database(Database::new(3).expect("a database"))) };
+        let lists =
+            if is_main { main } else { lists_in(KeySpace::Database(Database::new(DATABASE).expect("a database"))) };
         self.jobs = Some(Box::new(JobQueue {
             notes: Key::in_space(lists[0].space(), b"{r}notes").expect("a key"),
             lists,

@@ -8,7 +8,9 @@ use jumpgate_core::node::{Node, Path, Submitted};
 use jumpgate_core::replica::Replica;
 use jumpgate_requests::lane::{self, Lane, Numbering, OpenRuns, Patience, Place, Queued};
 use jumpgate_types::api::{Error, Key, KeySpace, Operation, Outcome, Request, Response};
-use jumpgate_types::base::{Blob, ClusterId, Generation, Instant, Level, RequestId, Rng, ShardId, Slot};
+use jumpgate_types::base::{
+    Blob, ClusterId, EvictInDatabases, Generation, Instant, Level, RequestId, Rng, ShardId, Slot, WhenFull,
+};
 use jumpgate_types::redis::{Access, Attempt, ErrorCode, Failure, Protocol, Reply, Seen, Step, Watch, Words};
 
 use super::ledger::Ledger;
@@ -317,8 +319,14 @@ impl World {
     pub(crate) fn add_redis_clients(&mut self, mut rng: Rng, may_be_full: bool) {
         let Some(cluster) = self.node(Slot(0)).map(|node| node.view().cluster) else { return };
         let mut ledger = Ledger::default();
-        (ledger.may_be_full, ledger.evicts) =
-            (may_be_full, self.options.evicts.then_some(self.options.evict_in_databases));
+        let options = &self.options;
+        let evicts = |space: KeySpace| match options.databases.of(space).when_full {
+            Some(own) => (own == WhenFull::Evict).then_some((space, true)),
+            None => options
+                .evicts
+                .then_some((space, space == KeySpace::Main || options.evict_in_databases == EvictInDatabases::All)),
+        };
+        (ledger.may_be_full, ledger.evicts) = (may_be_full, spaces().into_iter().filter_map(evicts).collect());
         // A cluster that release 0.1.0 has founded knows no tags.
         let partition = |space| self.partition_of(&keys(space)[0]);
         let is_together = |space: &KeySpace| keys(*space).iter().all(|key| self.partition_of(key) == partition(*space));

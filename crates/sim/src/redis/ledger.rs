@@ -17,7 +17,7 @@ use std::sync::Arc;
 use jumpgate_core::replica::Replica;
 use jumpgate_core::store::{Effect, Stored};
 use jumpgate_types::api::{ContentType, Idempotency, Key, KeySpace, collection_length};
-use jumpgate_types::base::{Blob, EvictInDatabases, Instant, PartitionId};
+use jumpgate_types::base::{Blob, Instant, PartitionId};
 use jumpgate_types::redis::{Access, Publication, Reply, Step};
 
 use super::commits::{self, Commits, Versions};
@@ -39,8 +39,8 @@ pub(super) struct Ledger {
     puts: BTreeMap<Blob, usize>,
     pub(super) messages: Messages,
     pub(super) may_be_full: bool,
-    /// Which keys of databases are evicted; `None` if no key is.
-    pub(super) evicts: Option<EvictInDatabases>,
+    /// The key spaces whose keys may be evicted, and whether that includes keys without an expiry.
+    pub(super) evicts: BTreeMap<KeySpace, bool>,
 }
 
 #[derive(Debug)]
@@ -301,9 +301,7 @@ impl Ledger {
         let ttl = state.entries.remove(key).map(|entry| entry.ttl);
         let is_right = match (effect, ttl) {
             (Effect::Delete { expired: true, .. }, Some(Some(ttl))) => ttl.ends_from <= now,
-            (Effect::Evict { .. }, Some(ttl)) => self.evicts.is_some_and(|evicts| {
-                key.space() == KeySpace::Main || ttl.is_some() || evicts == EvictInDatabases::All
-            }),
+            (Effect::Evict { .. }, Some(ttl)) => self.evicts.get(&key.space()).is_some_and(|all| *all || ttl.is_some()),
             _ => false,
         };
         if !is_right {

@@ -36,4 +36,4 @@ mod workload;
 pub(super) use clients::RedisClients;
 pub use scripts::{command, script};
 pub(super) use turns::{Poison, Turns};
-pub(super) use workload::is_redis_key;
+pub(super) use workload::{is_redis_key, spaces};

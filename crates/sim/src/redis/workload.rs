@@ -24,7 +24,7 @@ const TTL_MS_MAX: u64 = 200;
 const MANY_KEYS: usize = 7000;
 
 /// The key spaces that clients use.
-pub(super) fn spaces() -> [KeySpace; 3] {
+pub(crate) fn spaces() -> [KeySpace; 3] {
     let database = |number| KeySpace::Database(Database::new(number).expect("a database"));
     [KeySpace::Main, database(0), database(5)]
 }
