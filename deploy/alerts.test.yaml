@@ -190,3 +190,68 @@ tests:
           - exp_labels: {severity: warning, job: jumpgate}
             exp_annotations:
               summary: "the leader changed 15 times in a quarter of an hour, besides restarts"
+  - name: a queue and a cache are near their limits, and only the queue's workers fall behind
+    interval: 1m
+    input_series:
+      - series: jumpgate_database_bytes{job="jumpgate", instance="n1", db="0", name="jobs"}
+        values: 90x30
+      - series: jumpgate_database_bytes{job="jumpgate", instance="n1", db="2", name="cache"}
+        values: 100x30
+      - series: jumpgate_database_limit_bytes{job="jumpgate", instance="n1", db="0", name="jobs"}
+        values: 100x30
+      - series: jumpgate_database_limit_bytes{job="jumpgate", instance="n1", db="2", name="cache"}
+        values: 100x30
+      - series: jumpgate_database_evicts{job="jumpgate", instance="n1", db="2", name="cache"}
+        values: 1x30
+      - series: jumpgate_queue_length{job="jumpgate", instance="n1", db="0", name="jobs", key="mail"}
+        values: 0+100x30
+      - series: jumpgate_queue_length{job="jumpgate", instance="n1", db="0", name="jobs", key="reports"}
+        values: 9000-100x30
+    alert_rule_test:
+      - alertname: JumpgateDatabaseMemoryHigh
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: jumpgate, db: "0", name: jobs}
+            exp_annotations:
+              summary: "database 0 uses 90% of its memory, and refuses writes when that is full"
+      - alertname: JumpgateQueueGrows
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: jumpgate, db: "0", name: jobs, key: mail}
+            exp_annotations:
+              summary: "the workers don't keep up with mail in database 0"
+  - name: a database that evicts without a limit of its own fills one node, and other data fills another
+    interval: 1m
+    input_series:
+      - series: jumpgate_memory_bytes{job="jumpgate", instance="n1"}
+        values: 90x5
+      - series: jumpgate_memory_bytes{job="jumpgate", instance="n2"}
+        values: 90x5
+      - series: jumpgate_memory_limit_bytes{job="jumpgate", instance="n1"}
+        values: 100x5
+      - series: jumpgate_memory_limit_bytes{job="jumpgate", instance="n2"}
+        values: 100x5
+      - series: jumpgate_database_evicts{job="jumpgate", instance="n1", db="2"}
+        values: 1x5
+    alert_rule_test:
+      - alertname: JumpgateMemoryHigh
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: jumpgate, instance: n2}
+            exp_annotations:
+              summary: "n2 uses more than 80 % of [limits] memory"
+  - name: a certificate has eight days left
+    interval: 1h
+    input_series:
+      - series: jumpgate_certificate_expiry_timestamp_seconds{job="jumpgate", instance="n1", setting="security.tls_cert"}
+        values: 691200x30
+    alert_rule_test:
+      - alertname: JumpgateCertificateExpires
+        eval_time: 23h
+        exp_alerts: []
+      - alertname: JumpgateCertificateExpires
+        eval_time: 25h
+        exp_alerts:
+          - exp_labels: {severity: warning, job: jumpgate, instance: n1, setting: security.tls_cert}
+            exp_annotations:
+              summary: "the certificate in security.tls_cert of n1 expires within a week, or has expired"

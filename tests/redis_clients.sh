@@ -38,4 +38,5 @@ python3 -m venv "$work/venv"
 "$work/venv/bin/python" tests/redis_clients/cluster_clients.py "$jumpgate"
 "$work/venv/bin/python" tests/redis_clients/applications/scenarios.py "$jumpgate"
 "$work/venv/bin/python" tests/redis_clients/applications/sentinel_failover.py "$jumpgate"
+"$work/venv/bin/python" tests/redis_clients/applications/shared_cluster.py "$jumpgate"
 "$work/venv/bin/python" tests/redis_clients/applications/large_calls.py "$jumpgate" --entries 12000

@@ -549,10 +549,12 @@ fn the_environment_comes_before_the_file() {
 
 #[test]
 fn databases_have_settings_in_the_file_and_in_the_environment() {
-    let text = format!("[database.2]\nname = 'cache'\nmemory = '1GiB'\nwhen_full = 'evict'\n{NODES}");
+    let text =
+        format!("[database.2]\nname = 'cache'\nmemory = '1GiB'\nwhen_full = 'evict'\nqueues = ['a', 'b:*']\n{NODES}");
     let environment = [("JUMPGATE_DATABASE_2_MEMORY", "2GiB"), ("JUMPGATE_DATABASE_15_WHEN_FULL", "refuse")];
     let (config, warnings) = parse_with(&text, &environment).expect("good settings");
     let [cache, last] = [2, 15].map(|number| &config.cluster.databases[number]);
+    assert_eq!(cache.queues, ["a", "b:*"]);
     assert_eq!((cache.name.as_deref(), cache.limit.memory_bytes), (Some("cache"), Some(2 << 30)));
     assert_eq!([cache.limit.when_full, last.limit.when_full], [Some(WhenFull::Evict), Some(WhenFull::Refuse)]);
     assert_eq!(parse(&config.to_toml()).expect("what was written"), (config, warnings));

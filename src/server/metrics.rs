@@ -12,16 +12,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use jumpgate_core::node::ControlEvent;
-use jumpgate_gateway::Guard;
 use jumpgate_gateway::service::Core as _;
 use jumpgate_gateway::telemetry::metrics::{Family, Labels, MetricsSource, exposition};
 use jumpgate_gateway::telemetry::process;
 use jumpgate_gateway::telemetry::traffic::{LATENCY_BOUNDS_US, Route, Traffic};
+use jumpgate_gateway::{Guard, Tls};
 use jumpgate_types::api::{ClusterStatus, NodeStatus, Role};
-use jumpgate_types::base::Options;
+use jumpgate_types::base::{Options, pem};
 use reasons::{PULSE_REASONS, STREAM_REASONS};
 
-use super::streams::PeerStreams;
+use super::streams::{PeerStreams, Trust};
 use crate::logging::lines_dropped;
 use crate::net::Counters;
 use crate::runtime::{ControlCounts, Engine, EventSink};
@@ -71,6 +71,8 @@ pub(super) struct Numbers {
     pub names: Vec<String>,
     /// The most memory that the process may use, if that is known.
     pub process_bytes_max: Option<u64>,
+    pub tls: Option<Arc<Tls>>,
+    pub trust: Trust,
 }
 
 impl Numbers {
@@ -99,6 +101,7 @@ impl Numbers {
         families.extend(journal::families(&self.engine.journal(), &self.names[self.engine.node().slot.index()]));
         // Omitted if the core didn't answer: zeros would look like a restart.
         families.extend(counts.map(|counts| self.refusals(counts)));
+        families.push(self.certificates());
         families.extend(process::families());
         families
     }
@@ -125,6 +128,26 @@ impl Numbers {
             )
             .of(Some(lines_dropped())),
         ]
+    }
+
+    /// A chain ends with its first certificate that expires. A file of authorities is good until its last one does.
+    fn certificates(&self) -> Family {
+        let ends =
+            |(chain, authorities): (&[u8], &[u8])| [pem::expiries(chain).min(), pem::expiries(authorities).max()];
+        let of_gateway = self.tls.as_ref().map(|tls| ends(tls.identity().public_pems()));
+        let of_streams = match &self.trust {
+            Trust::Certificates(identities) => Some(ends(identities.borrow().public_pems())),
+            Trust::Secrets(_) => None,
+        };
+        let family = Family::gauge(
+            "jumpgate_certificate_expiry_timestamp_seconds",
+            "When a certificate in use expires, by the setting that names its file.",
+        );
+        let settings = ["security.tls_cert", "security.tls_authority", "stream.certificate", "stream.authority"];
+        let known = [of_gateway, of_streams].into_iter().flat_map(Option::unwrap_or_default).zip(settings);
+        known
+            .filter_map(|(end, setting)| Some((end?, setting)))
+            .fold(family, |family, (end, setting)| family.with(vec![("setting", setting.into())], end))
     }
 
     fn gateway(&self) -> Vec<Family> {

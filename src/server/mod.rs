@@ -219,7 +219,7 @@ impl Server {
         let guard = Arc::new(Guard::new(tokens::load_at_start(config)?));
         let tls = gateway_tls::start(config, slot, &counters, &shutdown, &tasks)?;
         let plane = plane(config, slot, &sockets.stream, secrets, &counters, &shutdown, &tasks)?;
-        let links = Arc::new(plane.start_links(config, &pool));
+        let (links, trust) = (Arc::new(plane.start_links(config, &pool)), plane.trust.clone());
         let clock = Clock::start();
         let inbox = PulseThread::inbox();
         let tally = Arc::new(metrics::Tally::default());
@@ -258,7 +258,8 @@ impl Server {
         options.metrics = {
             let (engine, counters, guard) = (Arc::clone(&engine), Arc::clone(&counters), Arc::clone(&options.guard));
             let (traffic, process_bytes_max) = (Arc::clone(&options.traffic), memory.process_bytes_max());
-            Numbers { engine, counters, traffic, guard, tally, links, names, process_bytes_max }.source()
+            let tls = options.tls.clone();
+            Numbers { engine, counters, traffic, guard, tally, links, names, process_bytes_max, tls, trust }.source()
         };
         let leaving = Arc::clone(&options.leaving);
         let (gateway_shutdown, gateway) = start_gateway(config, &engine, options, listeners, sockets.ftp)?;
@@ -520,6 +521,7 @@ fn gateway_options(config: &Config, slot: Slot) -> GatewayOptions {
         evict_in_databases: config.limits.evict_in_databases,
         databases: config.database_limits(),
         database_names: config.cluster.databases.each_ref().map(|database| database.name.clone()),
+        database_queues: config.cluster.databases.each_ref().map(|database| database.queues.clone()),
         http: config.speaks_http(),
         slow_request: config.gateway.slow_request,
         idle_timeout: config.gateway.idle_timeout,

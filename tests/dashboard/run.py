@@ -5,6 +5,7 @@
 
 Five nodes run under light load. A headless Chromium opens the page of one of them:
 
+    tunnel    through a forwarded port, the page has all nodes' load, clients and slow commands, and opens on the database with keys
     load      the page shows a healthy cluster, sends requests to its nodes only, and logs no error
     reach     every control has a name, and the keyboard reaches all of them
     live      a change made elsewhere appears
@@ -15,11 +16,13 @@ Five nodes run under light load. A headless Chromium opens the page of one of th
     search    patterns find their keys, also a few among many; a search can be stopped and goes on
     json      values and members are shown indented with their own numbers and order; an edit changes nothing else
     waiting   workers and subscribers of all nodes are counted, also in a database without keys
+    queues    the longest lists, sorted sets and streams of all databases are shown
     narrow    on a phone, neither the page nor the table of databases scrolls sideways
     gossip    a follower that was last heard of through others is healthy, unlike a silent leader
     leader    the leader is killed: the page names the new one
     moved     the page's own node is killed: the page moves to another node and keeps its list of events
     advice    three of five nodes restart: the page says what `jumpgate status` says, and no partition counts as whole
+    outage    the remaining copies of databases die, too: no database looks healthy, or vanishes
 
 With --pictures it writes dashboard-light.png, -dark.png, -phone.png and -advice.png to that folder. Pillow makes them smaller, if
 it is installed.
@@ -27,12 +30,15 @@ it is installed.
 
 import argparse
 import base64
+import contextlib
 import http.client
 import json
 import os
 import random
+import select
 import shutil
 import socket
+import socketserver
 import subprocess
 import sys
 import tempfile
@@ -51,6 +57,7 @@ NODES = 5
 NUMBERS = {f"n{nth}": nth for nth in range(1, NODES + 1)}
 PICTURE_BYTES_MAX = 200 << 10
 PATIENCE_S = 90
+DATABASE = '[database.1]\nname = "sessions"\nmemory = "64MiB"\n'
 
 
 class Cluster(servers.Cluster):
@@ -61,7 +68,7 @@ class Cluster(servers.Cluster):
 
     def settings(self):
         # Long timeouts, so that other work on the machine causes no failover.
-        return super().settings() + '\n[timing]\nheartbeat = "50ms"\nelection = "800ms"\nlease = "600ms"\ndown = "700ms"\n'
+        return super().settings() + '\n[timing]\nheartbeat = "50ms"\nelection = "800ms"\nlease = "600ms"\ndown = "700ms"\n' + DATABASE
 
     def ask(self, name, method, path, body=None, headers=None):
         connection = http.client.HTTPConnection("127.0.0.1", self.http_port(NUMBERS[name]), timeout=15)
@@ -135,6 +142,22 @@ class Load:
             thread.join(timeout=20)
 
 
+class Tunnel(socketserver.ThreadingTCPServer):
+    """Forwards a port of its own to `port`, as `kubectl port-forward` does."""
+
+    daemon_threads = True
+
+    def __init__(self, port):
+        super().__init__(("127.0.0.1", 0), None)
+        self.port = port
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def finish_request(self, near, _):
+        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.port)) as far:
+            while data := (source := select.select([near, far], [], [])[0][0]).recv(1 << 16):
+                (far if source is near else near).sendall(data)
+
+
 def check(is_so, what):
     if not is_so:
         raise Failure(what)
@@ -149,6 +172,32 @@ def leader(browser):
 
 
 # -------------------------------------------------------------------------------------------------------------- the steps
+
+
+def table(body):
+    """An expression for the texts of a table: a line for each row, with bars between the cells."""
+    return f"[...document.querySelectorAll('#{body} tr')].map((row) => [...row.cells].map((cell) => cell.textContent).join('|')).join('\\n')"
+
+
+def tunnel(browser, cluster, home):
+    elsewhere, forwarded = next(name for name in NUMBERS if name != home), Tunnel(cluster.http_port(NUMBERS[home]))
+    host = f"127.0.0.1:{forwarded.server_address[1]}"
+    browser.open(f"http://{host}")
+    browser.until("the main key space is empty", "document.getElementById('keys-note').textContent === 'This key space has no keys.'")
+    slow = [("CONFIG", "SET", "slowlog-log-slower-than", "0"), ("SET", "<b>session</b>", "1"), ("CONFIG", "SET", "slowlog-log-slower-than", "9000000")]
+    with cluster.redis(elsewhere, 1, ("CLIENT", "SETNAME", "<i>worker"), *slow, ("BLPOP", "jobs", "0")):
+        browser.until("the page goes to the database", "document.getElementById('keys').textContent.includes('<b>session</b>')")
+        browser.until("its name and state are shown", f"/^database 1 sessions\\|1\\|.*\\|serves$/.test({table('databases')})")
+        browser.until("every node's requests are counted", f"load.now.size === {NODES} && load.unread.length === 0")
+        client = f"127.0.0.1 <i>worker|–|–|{elsewhere}:{cluster.standalone_port(NUMBERS[elsewhere])}|1 sessions|1|1|0"
+        browser.until("another node's client is shown", f"{table('clients')} === {json.dumps(client)}")
+        browser.until("and its slow command", f"{table('slow')}.includes('|{elsewhere}|<i>worker|SET <b>session</b> 1|')")
+    check(browser.hosts == {host} and not browser.run("document.querySelector('#nodes a[href]')"), "the page uses only the tunnel")
+    check(cluster.ask(home, "DELETE", "/v1/db/1/kv/%3Cb%3Esession%3C%2Fb%3E")[0] == 204, "the key is deleted")
+    browser.open("about:blank")
+    browser.until("the page is gone", "location.href === 'about:blank'")
+    browser.hosts.clear()
+    forwarded.shutdown()
 
 
 def load(browser, cluster, home):
@@ -277,7 +326,7 @@ def database(browser, cluster, home):
     texts = "JSON.stringify([...document.querySelectorAll('{}')].map((one) => one.textContent){}) === JSON.stringify({})"
     browser.until("the changes are shown", texts.format("#feed .text", ".reverse()", shown))
     browser.until("the database is listed", "databaseRows.get(3)?.cells[1].textContent === '3'")
-    browser.run("document.querySelector('#databases button').click()")
+    browser.run("databaseRows.get(3).querySelector('button').click()")
     browser.until("its keys are listed", texts.format("#keys button", "", shown))
     for nth, name in enumerate(names):
         browser.run(f"document.querySelectorAll('#keys button')[{nth}].click()")
@@ -421,6 +470,13 @@ def waiting(browser, cluster, home):
     browser.until("the row is gone", "!databaseRows.has(9)")
 
 
+def queues(browser, cluster, home):
+    commands = [("RPUSH", "<b>mail", *map(str, range(1500))), ("ZADD", "later", *map(str, range(600))), ("SADD", "tags", *map(str, range(2000)))]
+    with cluster.redis(home, 1, *commands):
+        rows = "<b>mail|1 sessions|list|1,500\nlater|1 sessions|sorted set|300\n"
+        browser.until("the longest come first", f"{table('queues')}.startsWith({json.dumps(rows)})")
+
+
 def narrow(browser):
     browser.look(400, 860, phone=True)
     fits = "[document.documentElement, document.querySelector('.databases .scroll')].every((one) => one.scrollWidth <= one.clientWidth)"
@@ -488,6 +544,17 @@ def advice(browser, cluster):
     cluster.until("`jumpgate status` has the page's lines", says_the_same)
 
 
+def outage(browser, cluster):
+    shown = browser.run("[...databaseRows.keys()].length")
+    for name in set(NUMBERS) - {browser.run("cluster.own")}:
+        cluster.kill(NUMBERS[name])
+    browser.until("the other nodes are dead", f"cluster.status.nodes.filter(isDead).length === {NODES - 1}")
+    states = "[...databaseRows].filter(([db]) => db !== MAIN).map(([, row]) => row.cells[8].className)"
+    browser.until("all databases are in trouble", f"databaseRows.has(3) && databaseRows.size >= {shown - 1} && {states}.every((it) => it === 'state bad')")
+    dead = "cluster.status.nodes.filter(isDead).map((node) => node.name)"
+    check(browser.run(f"[...databaseRows.values()].every((row) => !{dead}.includes(row.cells[6].textContent))"), "no dead node is a primary")
+
+
 # ------------------------------------------------------------------------------------------------------------------ the whole run
 
 
@@ -500,6 +567,7 @@ def pose(browser, cluster, home):
     """Replaces the odd keys of the steps with those of an application. Returns the connections of its workers."""
     users = [("SET", f"session:{nth}", json.dumps({"user": nth, "cart": [7, 12]}), "EX", "1800") for nth in range(2400)]
     clients = [cluster.redis(home, 0, ("FLUSHALL",), ("SELECT", "1"), *users, ("HSET", "user:1207", "name", "Ada"))]
+    clients += [cluster.redis(home, 0, ("RPUSH", "mail", *map(str, range(340))), ("ZADD", "scheduled", *map(str, range(56))))]
     for name in cluster.alive():
         clients += [cluster.redis(name, 0, ("BLPOP", "jobs", "0")) for _ in range(2)] + [cluster.redis(name, 0, ("SUBSCRIBE", "news"))]
     cluster.until("the keys are there", lambda: cluster.ask(home, "GET", "/v1/db/1/members/user:1207")[0] == 200)
@@ -530,17 +598,20 @@ def main():
     cluster = Cluster(arguments.jumpgate)
     traffic = browser = None
     try:
-        traffic = Load(cluster, 0.02 if arguments.pictures else 0.1)
         browser = Browser(path)
         browser.look(1280, 1000)
         home = next(node["name"] for node in cluster.status("n1")["nodes"] if node["role"] == "follower")
+        tunnel(browser, cluster, home)
+        print("  ok: tunnel", flush=True)
+        traffic = Load(cluster, 0.02 if arguments.pictures else 0.1)
+        cluster.until("the main key space has keys", lambda: json.loads(cluster.ask(home, "GET", "/v1/kv")[1]).get("items"))
         steps = [
             ("load", lambda: load(browser, cluster, home)), ("reach", lambda: reach(browser)),
             ("live", lambda: live(browser, cluster, home)), ("edit", lambda: edit(browser, cluster, home)),
             ("hostile", lambda: hostile(browser, cluster, home)), ("database", lambda: database(browser, cluster, home)),
             ("members", lambda: members(browser, cluster, home)), ("search", lambda: search(browser, cluster, home)),
             ("json", lambda: formatted(browser, cluster, home)), ("waiting", lambda: waiting(browser, cluster, home)),
-            ("narrow", lambda: narrow(browser)), ("gossip", lambda: gossip(browser)),
+            ("queues", lambda: queues(browser, cluster, home)), ("narrow", lambda: narrow(browser)), ("gossip", lambda: gossip(browser)),
         ]
         for name, step in steps:
             step()
@@ -563,6 +634,8 @@ def main():
         print("  ok: advice", flush=True)
         if arguments.pictures:
             take(browser, arguments.pictures, "dashboard-advice.png", width=1280, height=800)
+        outage(browser, cluster)
+        print("  ok: outage", flush=True)
         foreign = browser.hosts - {f"127.0.0.1:{cluster.http_port(nth)}" for nth in range(1, NODES + 1)}
         check(not foreign, f"the page sent requests to {foreign}")
         check(browser.complaints == [], f"the page logged errors: {browser.complaints}")

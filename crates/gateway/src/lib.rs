@@ -52,6 +52,7 @@ pub mod workers;
 pub use access::Refused;
 #[cfg(feature = "ftp")]
 pub use ftp::{Ftp, FtpOptions};
+pub use http::QUEUE_NAME_BYTES_MAX;
 pub use listen::{Gateway, Listeners};
 pub use shared::guard::Guard;
 pub use shared::options::{GatewayOptions, Neighbours, PeerGateway, RedisAddress, RedisPatience, ReplicaPort};

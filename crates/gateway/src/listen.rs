@@ -174,6 +174,7 @@ impl Acceptor {
         let shared = Arc::new(Shared::new(core, options));
         let http = Arc::new(http::Server::new(&shared));
         let redis = Arc::new(redis::ServerState::new(&shared.pool));
+        shared.redis_clients.get_or_init(|| Arc::clone(&redis) as _);
         Self {
             http,
             sentinel: Arc::new(redis::Sentinel::new(Arc::clone(&shared))),

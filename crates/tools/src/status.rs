@@ -113,10 +113,15 @@ impl Status {
                 if let Some(databases) = databases::table(&answer, for_people) {
                     output.line(format!("\n{databases}"))?;
                 }
-                [journals::lines(&answer), Vec::from_iter(answer.backup.map(last_backup)), super::kept::lines(&answer)]
-                    .concat()
-                    .iter()
-                    .try_for_each(|line| output.line(line))?;
+                [
+                    databases::port_lines(&answer),
+                    journals::lines(&answer),
+                    Vec::from_iter(answer.backup.map(last_backup)),
+                    super::kept::lines(&answer),
+                ]
+                .concat()
+                .iter()
+                .try_for_each(|line| output.line(line))?;
                 let processes: Vec<String> = answer.status.nodes.iter().map(|node| node.incarnation.clone()).collect();
                 if processes != asked_of {
                     output.flush()?;

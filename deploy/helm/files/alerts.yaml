@@ -138,11 +138,37 @@ groups:
     rules:
       - alert: JumpgateMemoryHigh
         # A cache that evicts is always nearly full.
-        expr: jumpgate_memory_bytes > 0.8 * jumpgate_memory_limit_bytes unless jumpgate_evicts == 1
+        expr: |
+          jumpgate_memory_bytes > 0.8 * jumpgate_memory_limit_bytes unless jumpgate_evicts == 1
+            unless on (job, instance) (jumpgate_database_evicts == 1 unless jumpgate_database_limit_bytes)
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} uses more than 80 % of [limits] memory"
+      - alert: JumpgateDatabaseMemoryHigh
+        expr: |
+          max by (job, db, name) (jumpgate_database_bytes / jumpgate_database_limit_bytes unless jumpgate_database_evicts == 1) > 0.8
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "database {{ $labels.db }} uses {{ $value | humanizePercentage }} of its memory, and refuses writes when that is full"
+      - alert: JumpgateQueueGrows
+        # The queue is long, and was never shorter in the last quarter of an hour than at its start.
+        expr: |
+          max by (job, db, name, key) (
+            jumpgate_queue_length > 1000
+              and jumpgate_queue_length > jumpgate_queue_length offset 15m
+              and min_over_time(jumpgate_queue_length[15m]) >= jumpgate_queue_length offset 15m
+          )
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "the workers don't keep up with {{ $labels.key }} in database {{ $labels.db }}"
+      - alert: JumpgateCertificateExpires
+        expr: jumpgate_certificate_expiry_timestamp_seconds - time() < 7 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "the certificate in {{ $labels.setting }} of {{ $labels.instance }} expires within a week, or has expired"
       - alert: JumpgateJournalBehind
         # Here the best report counts: a node that is cut off doesn't know of the others' disks.
         expr: jumpgate_journal_healthy == 0 or min by (job) (jumpgate_journal_behind_seconds) > 10

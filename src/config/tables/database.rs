@@ -1,5 +1,6 @@
-//! The tables `[database.0]` to `[database.15]`: a database's name, memory and rule for eviction.
+//! The tables `[database.0]` to `[database.15]`: a database's name, memory, rule for eviction, and queues.
 
+use jumpgate_gateway::{QUEUE_NAME_BYTES_MAX, access};
 use jumpgate_types::api::Database;
 use jumpgate_types::base::{DatabaseLimit, DatabaseLimits};
 
@@ -14,7 +15,8 @@ pub(in crate::config) const TABLES: [&str; Database::COUNT as usize] = [
     "database.0", "database.1", "database.2", "database.3", "database.4", "database.5", "database.6", "database.7",
     "database.8", "database.9", "database.10", "database.11", "database.12", "database.13", "database.14", "database.15",
 ];
-const NAME_BYTES_MAX: usize = 64;
+/// Each pattern costs a listing whenever the metrics are read.
+const QUEUE_PATTERNS_MAX: usize = 200;
 
 /// `[database.N]`: the settings of one database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,6 +26,8 @@ pub struct DatabaseConfig {
     pub name: Option<String>,
     /// Its memory, and what happens when that is full.
     pub limit: DatabaseLimit,
+    /// Patterns of the keys whose lengths are metrics.
+    pub queues: Vec<String>,
 }
 
 impl Config {
@@ -52,6 +56,12 @@ pub(in crate::config) const SETTINGS: &[Row<DatabaseConfig>] = &[
         |database, raw| set(&mut database.limit.when_full, values::choice(raw, &WHEN_FULL)),
         |database| show::choice(database.limit.when_full?, &WHEN_FULL),
     ),
+    Row::new(
+        "queues",
+        "patterns of keys whose lengths are metrics",
+        |database, raw| set(&mut database.queues, queues(raw)),
+        |database| show::list(&database.queues).filter(|_| !database.queues.is_empty()),
+    ),
 ];
 
 /// Checks and stores the settings of all databases.
@@ -68,8 +78,16 @@ pub(in crate::config) fn apply(settings: &Settings<'_>, config: &mut Config) -> 
 }
 
 fn name(raw: &Raw<'_>) -> Result<String, String> {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
-    let name = raw.as_text().filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_plain));
+    let name = raw.as_text().filter(|name| access::is_name(name));
     name.map(str::to_owned)
         .ok_or_else(|| format!("{raw} is no name; write 1 to 64 letters, digits, dots, hyphens or underscores"))
+}
+
+fn queues(raw: &Raw<'_>) -> Result<Vec<String>, String> {
+    let patterns =
+        raw.as_list().ok_or_else(|| format!("{raw} is not a list of patterns, such as [\"celery\", \"queue:*\"]"))?;
+    if patterns.len() > QUEUE_PATTERNS_MAX || patterns.iter().any(|pattern| pattern.len() > QUEUE_NAME_BYTES_MAX) {
+        return Err(format!("write at most {QUEUE_PATTERNS_MAX} patterns of up to {QUEUE_NAME_BYTES_MAX} bytes"));
+    }
+    Ok(patterns.into_iter().filter(|pattern| !pattern.is_empty()).map(str::to_owned).collect())
 }

@@ -150,6 +150,10 @@ impl Core for Engine {
         Usage { memory_bytes, memory_peak_bytes, memory_limit_bytes, expired_keys, evicted_keys }
     }
 
+    fn evicted_in_databases(&self) -> [u64; Database::COUNT as usize] {
+        self.load().evicted_in_databases
+    }
+
     fn partition_map(&self) -> PartitionMap {
         self.view.load().partition_map(&self.options.names)
     }

@@ -4,13 +4,15 @@ import sys
 import time
 
 from celery import Celery, chord
-from ledger import DEADLINES, LAG, PATIENCE, SENTINEL_DEADLINES, SENTINELS, STORE, check, enqueue, note
+from ledger import DEADLINES, LAG, LOGIN, PATIENCE, SENTINEL_DEADLINES, SENTINELS, STORE, VISIBILITY_TIMEOUT, check, enqueue, note
 
-address = ";".join(f"sentinel://{host}:{port}" for host, port in SENTINELS) or STORE
+address = ";".join(f"sentinel://{LOGIN}{host}:{port}" for host, port in SENTINELS) or STORE
 app = Celery("celery_jobs", broker=address, backend=address)
 if SENTINELS:
     sentinels = {"master_name": "mymaster", "sentinel_kwargs": SENTINEL_DEADLINES}
     app.conf.broker_transport_options = {**sentinels, **DEADLINES}
+    if VISIBILITY_TIMEOUT:
+        app.conf.broker_transport_options.update(visibility_timeout=VISIBILITY_TIMEOUT, unacked_mutex_expire=VISIBILITY_TIMEOUT)
     app.conf.result_backend_transport_options = sentinels
     app.conf.update(result_backend_thread_safe=True, result_backend_always_retry=True)
     app.backend.connparams.update(DEADLINES)

@@ -1,6 +1,8 @@
 """What the programs of this folder share: where their store is, and the files in which they note jobs.
 
 STORE is a redis:// address, or the host:port of Sentinels with commas between them. LEDGER is a folder, outside of any store.
+PASSWORD is for the server that the Sentinels name. VISIBILITY_TIMEOUT shortens the hour after which Celery takes back the jobs of a
+worker that has exited.
 With LAG, a worker finishes a numbered job no sooner than so many seconds after it was sent, so the later ones wait in the queue.
 """
 
@@ -11,7 +13,9 @@ import time
 
 STORE = os.environ["STORE"]
 SENTINELS = [] if STORE.startswith("redis://") else [address.split(":") for address in STORE.split(",")]
+LOGIN = f":{os.environ['PASSWORD']}@" if "PASSWORD" in os.environ else ""
 LAG = float(os.environ.get("LAG", 0))
+VISIBILITY_TIMEOUT = int(os.environ.get("VISIBILITY_TIMEOUT", 0))
 PATIENCE = 90.0
 # The deadlines of docs/guides/client-recipes.md. TCP notices a silent server long before `socket_timeout`.
 DEADLINES = {

@@ -231,6 +231,11 @@ fn certificates_are_renewed_under_load_without_a_failed_write() {
     let before = cluster.status(0);
     let dialed = [0, 1, 2].map(|node| metric(&cluster, node, "jumpgate_connections_dialed_total"));
     let (is_over, written) = (AtomicBool::new(false), AtomicU64::new(0));
+    let expiry = |setting| {
+        metric(&cluster, 0, &format!("jumpgate_certificate_expiry_timestamp_seconds{{setting=\"stream.{setting}\"}}"))
+    };
+    let first_expiry = expiry("certificate");
+    assert!(first_expiry <= expiry("authority"));
     std::thread::scope(|scope| {
         for node in 0..3 {
             let (mut client, is_over, written) = (cluster.http(node), &is_over, &written);
@@ -263,6 +268,7 @@ fn certificates_are_renewed_under_load_without_a_failed_write() {
         assert!(now >= before + 4, "n{} shows its old certificate: {now} after {before}", node + 1);
         assert_eq!(metric(&cluster, node, "jumpgate_messages_lost_total"), 0);
     }
+    assert!(expiry("certificate") > first_expiry);
     let after = cluster.status(0);
     assert_eq!((&after.leader, after.term), (&before.leader, before.term), "there was an election");
 

@@ -18,13 +18,14 @@ fn token(owner: u8) -> String {
     access::token_of([owner; 32])
 }
 
-/// Three nodes. Database 2 is a cache of 1 MiB with a token of its own.
+/// Three nodes. Database 1 names queues. Database 2 is a cache of 1 MiB with a token of its own.
 async fn shared(scratch: &Scratch) -> Served {
     let line = |name, role, owner| access::line(name, role, &[], &token(owner)).expect("it can be written");
     let cache = access::line_for_databases(&line("cache", Role::Write, CACHE), &[2]).expect("there is such a database");
     fs::write(scratch.file("tokens"), [line("admin", Role::Admin, ADMIN), cache].join("\n")).expect("a file");
     Served::cluster(3, Level::NEWEST, |config| {
         config.security.tokens_file = Some(scratch.file("tokens"));
+        config.cluster.databases[1].queues = vec!["mail".to_owned(), "q:*:wait".to_owned()];
         config.cluster.databases[2].name = Some("cache".to_owned());
         config.cluster.databases[2].limit =
             DatabaseLimit { memory_bytes: Some(1 << 20), when_full: Some(WhenFull::Evict) };
@@ -36,6 +37,70 @@ async fn client(served: &Served, owner: u8, database: u8) -> Resp {
     let mut client = served.connect_standalone(0).await;
     talk(&mut client, &[(&format!("AUTH {}", token(owner)), "OK"), (&format!("SELECT {database}"), "OK")]).await;
     client
+}
+
+/// The body that `node` answers to a GET with the token of `owner`.
+async fn get(served: &Served, node: usize, owner: u8, target: &str) -> String {
+    let (mut http, head) = (served.http(node), format!("GET {target}\r\nAuthorization: Bearer {}", token(owner)));
+    let answer =
+        tokio::task::spawn_blocking(move || http.ask(&head, b"")).await.expect("no panic").expect("it answers");
+    String::from_utf8(answer.body).expect("text")
+}
+
+fn sample(metrics: &str, series: &str) -> Option<u64> {
+    metrics.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
+}
+
+#[tokio::test]
+async fn named_queues_are_found_behind_many_keys_and_stay_while_they_are_empty() {
+    let scratch = Scratch::new();
+    let served = shared(&scratch).await;
+    let mut jobs = client(&served, ADMIN, 1).await;
+    for first in [0, 4000, 8000] {
+        let pairs = Vec::from_iter((first..first + 4000).map(|nth| format!("q:a:{nth} v")));
+        assert_eq!(jobs.ask(&format!("MSET {}", pairs.join(" "))).await, "OK");
+    }
+    let writes = [("RPUSH q:z:wait 1 2 3", ":3"), ("ZADD q:y:wait 1 a", ":1"), ("XADD q:x:wait 1-1 f v", "\"1-1\"")];
+    talk(&mut jobs, &writes).await;
+    talk(&mut jobs, &[("SADD q:w:wait a", ":1"), ("RPUSH mailbox 1", ":1"), ("RPUSH q:z:done 1", ":1")]).await;
+    let lengths = async |owner| {
+        let metrics = get(&served, 1, owner, "/metrics").await;
+        let samples =
+            metrics.lines().filter_map(|line| line.strip_prefix("jumpgate_queue_length{db=\"1\",name=\"\",key="));
+        samples.collect::<Vec<_>>().join(", ").replace(['"', '}'], "")
+    };
+    until(async || lengths(ADMIN).await == "mail 0, q:x:wait 1, q:y:wait 1, q:z:wait 3").await;
+    talk(&mut jobs, &[("DEL q:z:wait", ":1"), ("RPUSH mail a b", ":2")]).await;
+    for _ in 0..2 {
+        until(async || lengths(ADMIN).await == "mail 2, q:x:wait 1, q:y:wait 1, q:z:wait 0").await;
+    }
+    assert_eq!(lengths(CACHE).await, "");
+    talk(&mut client(&served, CACHE, 2).await, &[("RPUSH own 1", ":1")]).await;
+    let own = r#"{"queues":[{"db":2,"key":"own","length":1,"type":"list"}]}"#;
+    let parsed = |text: &str| serde_json::from_str::<serde_json::Value>(text).expect("JSON");
+    until(async || parsed(&get(&served, 1, CACHE, "/v1/cluster/queues").await) == parsed(own)).await;
+}
+
+#[tokio::test]
+async fn one_node_tells_of_the_clients_of_another_what_the_token_may_see() {
+    let scratch = Scratch::new();
+    let served = shared(&scratch).await;
+    let (mut admin, _cache) = (client(&served, ADMIN, 1).await, client(&served, CACHE, 2).await);
+    talk(&mut admin, &[("CONFIG SET slowlog-log-slower-than 0", "OK"), ("SET secret 1", "OK"), ("PING", "PONG")]).await;
+    let ask = async |owner, target: &str| -> serde_json::Value {
+        serde_json::from_str(&get(&served, 1, owner, target).await).expect("JSON")
+    };
+    let (here, other) = (ask(ADMIN, "/v1/cluster").await, &served.config.nodes[0].id);
+    assert_ne!(here["node"], *other);
+    assert_eq!(ask(ADMIN, &format!("/v1/cluster?node={other}")).await["node"], *other);
+    assert_eq!(ask(ADMIN, "/v1/cluster?node=nobody").await["status"], 400);
+    assert_eq!(ask(ADMIN, "/v1/cluster/clients").await["connections"], 0);
+    let all = ask(ADMIN, &format!("/v1/cluster/clients?node={other}")).await;
+    assert!(all["connections"] == 2 && all["slow_log"].to_string().contains("SET secret 1"), "{all}");
+    let own = ask(CACHE, &format!("/v1/cluster/clients?node={other}")).await;
+    assert!(own["connections"] == 1 && own["groups"][0]["db"] == 2 && own["slow_log"].is_null(), "{own}");
+    let status = ask(CACHE, "/v1/cluster").await;
+    assert!(status["databases"].is_null() && status["database_settings"][0]["name"] == "cache", "{status}");
 }
 
 #[tokio::test]
@@ -61,10 +126,20 @@ async fn a_cache_stays_within_its_limit_and_says_so_to_its_clients() {
     .await;
     let info = cache.ask("INFO").await;
     assert!(info.contains("maxmemory:1048576") && info.contains("db2:") && !info.contains("db1:"), "{info}");
-    let (mut http, head) = (served.http(0), format!("GET /metrics\r\nAuthorization: Bearer {}", token(ADMIN)));
-    let metrics =
-        tokio::task::spawn_blocking(move || http.ask(&head, b"")).await.expect("no panic").expect("it answers");
-    let metrics = String::from_utf8_lossy(&metrics.body);
+    talk(&mut cache, &[("STRLEN 299", ":10000"), ("GET 0", "nil")]).await;
+    let mut evicted = 0;
+    for node in 0..3 {
+        let metrics = get(&served, node, ADMIN, "/metrics").await;
+        evicted += sample(&metrics, "jumpgate_database_evicted_keys_total{db=\"2\",name=\"cache\"}").expect("a sample");
+    }
+    assert_eq!(format!(":{}", 300 - evicted), cache.ask("DBSIZE").await);
+    let metrics = get(&served, 0, ADMIN, "/metrics").await;
+    let lookups = [
+        "hits_total{db=\"2\",name=\"cache\"}",
+        "misses_total{db=\"2\",name=\"cache\"}",
+        "hits_total{db=\"1\",name=\"\"}",
+    ];
+    assert_eq!(lookups.map(|name| sample(&metrics, &format!("jumpgate_database_{name}"))), [2, 1, 1].map(Some));
     assert!(metrics.contains("jumpgate_database_limit_bytes{db=\"2\",name=\"cache\"} 1048576\n"), "{metrics}");
     assert!(metrics.contains("jumpgate_database_keys{db=\"1\",name=\"\"} 1\n"), "{metrics}");
 }

@@ -6,6 +6,7 @@
 use std::cmp::Ordering;
 use std::time::Duration;
 
+use jumpgate_types::api::Database;
 use jumpgate_types::base::{Instant, Slot, SlotSet, WhenFull};
 
 use super::ControlEvent;
@@ -57,6 +58,8 @@ pub struct Load {
     pub evicted_keys: u64,
     /// Their memory.
     pub evicted_bytes: u64,
+    /// How many of them were in each database, by its number.
+    pub evicted_in_databases: [u64; Database::COUNT as usize],
     /// Keys that its primaries deleted because they had expired.
     pub expired_keys: u64,
 }
@@ -117,6 +120,9 @@ impl Load {
             scrubbed_bytes: self.scrubbed_bytes + other.scrubbed_bytes,
             evicted_keys: self.evicted_keys + other.evicted_keys,
             evicted_bytes: self.evicted_bytes + other.evicted_bytes,
+            evicted_in_databases: std::array::from_fn(|db| {
+                self.evicted_in_databases[db] + other.evicted_in_databases[db]
+            }),
             expired_keys: self.expired_keys + other.expired_keys,
         }
     }

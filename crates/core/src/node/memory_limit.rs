@@ -13,13 +13,13 @@ use super::load::{FITS_PERCENT, OVERFULL_PERCENT, TIGHT_PERCENT};
 
 /// The limit of one node at one moment.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct MemoryLimit {
+pub(super) struct DataLimit {
     floor: u64,
     budget: u64,
     elsewhere_bytes: u64,
 }
 
-impl MemoryLimit {
+impl DataLimit {
     /// For a node in a cluster of `level`. `elsewhere_bytes` of the cluster's data are only on other nodes.
     pub(super) fn new(options: &Options, level: Level, elsewhere_bytes: u64) -> Self {
         // Below level 5, primaries don't tell their sizes.
@@ -48,6 +48,7 @@ impl MemoryLimit {
     }
 }
 
-const fn share(bytes: u64, percent: u64) -> u64 {
+/// So many `percent` of `bytes`.
+pub(super) const fn share(bytes: u64, percent: u64) -> u64 {
     (bytes / 100).saturating_mul(percent)
 }

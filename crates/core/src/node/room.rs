@@ -20,7 +20,7 @@ use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, NodeId, Slot, SlotSet};
 
 use super::load::Load;
-use super::memory_limit::MemoryLimit;
+use super::memory_limit::DataLimit;
 use super::{ControlEvent, View};
 use crate::control::Fullness;
 
@@ -292,7 +292,7 @@ impl RoomWatch {
     }
 
     /// Tells this node's shards its own room. Returns a report if the others should hear it now.
-    pub(super) fn update(&mut self, now: Instant, view: &View, load: &Load, limit: MemoryLimit) -> Option<RoomReport> {
+    pub(super) fn update(&mut self, now: Instant, view: &View, load: &Load, limit: DataLimit) -> Option<RoomReport> {
         let (resident, (told, told_at)) = (self.resident?, self.told);
         let copy_bytes = |resident_percent, data_bytes_max: u64| {
             // A learner's partial copy counts as free, because a new fill replaces it. Otherwise the remains of an

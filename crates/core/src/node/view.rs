@@ -18,7 +18,7 @@ use jumpgate_types::base::{
 use jumpgate_types::codec::Envelope;
 
 use super::faults::FaultWatch;
-use super::memory_limit::MemoryLimit;
+use super::memory_limit::DataLimit;
 use super::{Rooms, Shortage};
 use crate::control::{Roster, Settings, is_settled};
 use crate::placement::{KeyPlaces, PlacementMap};
@@ -114,8 +114,8 @@ impl View {
         self.memory_limit(options).bytes()
     }
 
-    pub(super) fn memory_limit(&self, options: &Options) -> MemoryLimit {
-        MemoryLimit::new(options, self.level, self.elsewhere_bytes.load(Ordering::Relaxed))
+    pub(super) fn memory_limit(&self, options: &Options) -> DataLimit {
+        DataLimit::new(options, self.level, self.elsewhere_bytes.load(Ordering::Relaxed))
     }
 
     /// How many nodes must have a partition before a file with it may be deleted.

@@ -48,6 +48,7 @@ pub use grant::{Denied, Grant, Role};
 pub(crate) use reach::Reach;
 pub use throttle::{Peer, Refused, Throttle};
 pub use tokens::{
-    Access, FILE_BYTES_MAX, Refusal, TOKEN_BYTES_MAX, TokensError, line, line_for_databases, password_line, token_of,
+    Access, FILE_BYTES_MAX, Refusal, TOKEN_BYTES_MAX, TokensError, is_name, line, line_for_databases, password_line,
+    token_of,
 };
 pub(crate) use tokens::{is_generated, may_be_password};

@@ -279,8 +279,9 @@ fn without_comment<'a, 'b>(words: &'a [&'b str]) -> &'a [&'b str] {
     &words[..comment.unwrap_or(words.len())]
 }
 
-/// Whether this is a valid name for a token. Names appear in logs.
-fn is_name(name: &str) -> bool {
+/// Whether this is a valid name for a token or a database. Names appear in logs and metrics.
+#[must_use]
+pub fn is_name(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
     (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_plain)
 }

@@ -49,6 +49,7 @@ mod request;
 mod routes;
 mod transport;
 
+pub use handlers::queues::QUEUE_NAME_BYTES_MAX;
 #[cfg(fuzzing)]
 pub use transport::framing::is_unambiguous;
 pub(crate) use transport::server::{HEAD_BYTES_MIN, REFUSAL, Server};

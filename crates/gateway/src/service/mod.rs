@@ -125,6 +125,11 @@ pub trait Core: Send + Sync + 'static {
         Usage::default()
     }
 
+    /// The keys that this node's primaries have evicted from each database, by its number. Cheap.
+    fn evicted_in_databases(&self) -> [u64; Database::COUNT as usize] {
+        [0; _]
+    }
+
     /// The copies of each partition, as this node knows them.
     fn partition_map(&self) -> PartitionMap {
         PartitionMap::default()

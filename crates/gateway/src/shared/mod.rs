@@ -15,16 +15,20 @@
 //! | `unread`, `pages` | charges to the pool: for answers that wait for their clients, and for pages of listings |
 //! | `file_store`, `collector` | run [`crate::files`] on the core; delete chunks that no file uses |
 //! | `waiting_clients` | the numbers of blocked and subscribed clients in each key space |
+//! | `client_report` | what the dashboard shows of a node's Redis clients |
+//! | `known_queues` | the queues that were found in each database |
 //! | `partition_keys` | a key in each partition |
 //! | `last_backup` | the record that says when the last backup was taken |
 //! | `clock` | the gateway's clocks |
 
 pub(crate) mod alarm;
+pub(crate) mod client_report;
 pub(crate) mod clock;
 pub(crate) mod collector;
 pub(crate) mod connection;
 pub(crate) mod file_store;
 pub(crate) mod guard;
+pub(crate) mod known_queues;
 mod last_backup;
 pub(crate) mod long_strings;
 pub(crate) mod options;
@@ -38,15 +42,17 @@ pub(crate) mod tls_handshake;
 pub(crate) mod unread;
 pub(crate) mod waiting_clients;
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use jumpgate_requests::lane::OpenRuns;
-use jumpgate_types::api::{CensusScope, ClusterCensus, KeyCounts};
+use jumpgate_types::api::{CensusScope, ClusterCensus, Database, KeyCounts};
 use jumpgate_types::base::SlotSet;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use self::client_report::RedisClients;
+use self::known_queues::KnownQueues;
 use self::options::GatewayOptions;
 use self::pages::Pages;
 use self::partition_keys::PartitionKeys;
@@ -79,6 +85,10 @@ pub(crate) struct Shared {
     pub(crate) blocked: ClientCounts,
     /// Redis clients with subscriptions, by the key space in which they first subscribed.
     pub(crate) subscribers: ClientCounts,
+    /// Set before the first connection is accepted.
+    pub(crate) redis_clients: OnceLock<Arc<dyn RedisClients>>,
+    /// By the database's number.
+    pub(crate) queues: [Mutex<KnownQueues>; Database::COUNT as usize],
     /// Numbers the runs that restore collections.
     pub(crate) restores: Mutex<OpenRuns>,
     /// One key in each partition, by which a run is routed to that partition.
@@ -103,6 +113,8 @@ impl Shared {
             pool,
             blocked: ClientCounts::default(),
             subscribers: ClientCounts::default(),
+            redis_clients: OnceLock::new(),
+            queues: Default::default(),
             restores: Mutex::new(OpenRuns::new(rand::random())),
             partition_routes: PartitionKeys::default(),
             last_backup: Arc::default(),

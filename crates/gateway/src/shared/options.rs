@@ -46,6 +46,8 @@ pub struct GatewayOptions {
     pub databases: DatabaseLimits,
     /// What metrics call each database, by its number.
     pub database_names: [Option<String>; Database::COUNT as usize],
+    /// For each database, the patterns of the keys whose lengths are metrics.
+    pub database_queues: [Vec<String>; Database::COUNT as usize],
     /// Prefixes of lists whose items aren't put back if a blocking command pops them and its client doesn't get them.
     pub at_most_once_lists: Vec<String>,
     /// Accepted host names besides IP literals and `localhost`. `name`, `name:port` and `http://name:port` all mean
@@ -230,6 +232,7 @@ impl Default for GatewayOptions {
             evict_in_databases: EvictInDatabases::default(),
             databases: DatabaseLimits::NONE,
             database_names: Default::default(),
+            database_queues: Default::default(),
             at_most_once_lists: Vec::new(),
             hosts: Vec::new(),
             peers: Vec::new(),

@@ -141,6 +141,12 @@ impl TlsIdentity {
         self.pems == *pems
     }
 
+    /// The certificate with its intermediates, and the authorities, in PEM.
+    #[must_use]
+    pub fn public_pems(&self) -> (&[u8], &[u8]) {
+        (&self.pems.certificate, self.pems.authority.as_deref().unwrap_or_default())
+    }
+
     /// Whether the certificate expires within `ahead`.
     #[must_use]
     pub fn expires_within(&self, now: SystemTime, ahead: Duration) -> bool {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use jumpgate_types::api::{Database, KeySpace};
 use jumpgate_types::redis::{ErrorCode, Failure};
 
 use super::counters::{Gauge, SHARDS, shard_of_thread};
@@ -18,6 +19,9 @@ pub const COMMANDS_MAX: usize = 512;
 /// The most codes of errors that are counted apart, and their length. Scripts can make up their own.
 const ERROR_CODES_MAX: usize = 128;
 const ERROR_CODE_BYTES_MAX: usize = 32;
+
+/// The index of the main key space's counters.
+const MAIN: usize = Database::COUNT as usize;
 
 /// How a command ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,8 +67,8 @@ struct CommandCounters {
 #[repr(align(128))]
 #[derive(Debug)]
 struct Shard {
-    hits: AtomicU64,
-    misses: AtomicU64,
+    /// Hits and misses of each database, and then those of the main key space.
+    lookups: [[AtomicU64; 2]; MAIN + 1],
     /// The bytes received and sent.
     bytes: [AtomicU64; 2],
     commands: Box<[CommandCounters]>,
@@ -73,7 +77,7 @@ struct Shard {
 impl Default for Shard {
     fn default() -> Self {
         let commands = (0..COMMANDS_MAX).map(|_| CommandCounters::default()).collect();
-        Self { hits: AtomicU64::new(0), misses: AtomicU64::new(0), bytes: Default::default(), commands }
+        Self { lookups: Default::default(), bytes: Default::default(), commands }
     }
 }
 
@@ -115,14 +119,17 @@ impl Default for RedisTraffic {
 }
 
 impl RedisTraffic {
-    /// Counts the keys that a reading command has found and not found.
+    /// [`Self::on_lookups_in`] the main key space.
     #[inline]
     pub fn on_lookups(&self, hits: u64, misses: u64) {
-        let shard = &self.shards[shard_of_thread()];
-        for (counter, count) in [(&shard.hits, hits), (&shard.misses, misses)] {
-            if count > 0 {
-                counter.fetch_add(count, Ordering::Relaxed);
-            }
+        self.on_lookups_in(KeySpace::Main, hits, misses);
+    }
+
+    /// Counts the keys of `space` that a reading command has found and not found.
+    #[inline]
+    pub fn on_lookups_in(&self, space: KeySpace, hits: u64, misses: u64) {
+        for (nth, count) in [hits, misses].into_iter().enumerate().filter(|(_, count)| *count > 0) {
+            self.shards[shard_of_thread()].lookups[index_of(space)][nth].fetch_add(count, Ordering::Relaxed);
         }
     }
 
@@ -186,7 +193,16 @@ impl RedisTraffic {
     /// The lookups so far.
     #[must_use]
     pub fn lookups(&self) -> Lookups {
-        Lookups { hits: self.sum(|shard| &shard.hits), misses: self.sum(|shard| &shard.misses) }
+        let [hits, misses] =
+            [0, 1].map(|nth| (0..=MAIN).map(|space| self.sum(|shard| &shard.lookups[space][nth])).sum());
+        Lookups { hits, misses }
+    }
+
+    /// The lookups in `space` so far.
+    #[must_use]
+    pub fn lookups_in(&self, space: KeySpace) -> Lookups {
+        let [hits, misses] = [0, 1].map(|nth| self.sum(|shard| &shard.lookups[index_of(space)][nth]));
+        Lookups { hits, misses }
     }
 
     /// The counts of each command that has occurred.
@@ -204,6 +220,11 @@ impl RedisTraffic {
     fn sum(&self, counter: impl Fn(&Shard) -> &AtomicU64) -> u64 {
         self.shards.iter().map(|shard| counter(shard).load(Ordering::Relaxed)).fold(0, u64::wrapping_add)
     }
+}
+
+#[inline]
+fn index_of(space: KeySpace) -> usize {
+    space.database().map_or(MAIN, |database| usize::from(database.number()).min(MAIN))
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! The part of `jumpgate status` about databases.
+//! The part of `jumpgate status` about databases, and the ports at which Redis clients find them.
 
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::BinaryBytes;
-use jumpgate_types::api::{DatabaseStatus, FullStatus};
+use jumpgate_types::api::{DatabaseStatus, FullStatus, RedisPorts, Role};
 
 use crate::output::printable;
 
@@ -17,23 +17,29 @@ pub(super) fn table(answer: &FullStatus, for_people: bool) -> Option<String> {
     let mut table = Table::new();
     table.load_style(if for_people { presets::UTF8_FULL_CONDENSED } else { presets::NOTHING });
     table.set_header(["DATABASE", "KEYS", "EXPIRING", "SIZE", "PRIMARY", "COPIES"]);
-    table.add_rows(answer.databases.iter().map(row));
+    table.add_rows(answer.databases.iter().map(|database| row(database, answer)));
     table.column_iter_mut().skip(1).take(3).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
     let rows = table.lines().map(|line| line.trim_end().to_owned());
     Some(rows.chain(advice(answer)).collect::<Vec<_>>().join("\n"))
 }
 
-fn row(database: &DatabaseStatus) -> [String; 6] {
+fn row(database: &DatabaseStatus, answer: &FullStatus) -> [String; 6] {
+    let settings = answer.database_settings.iter().find(|it| it.db == database.db).cloned().unwrap_or_default();
+    let name = settings.name.map(|name| format!(" ({})", printable(&name))).unwrap_or_default();
+    let limit = settings.limit_bytes.map(|bytes| format!(" of {}", BinaryBytes(bytes))).unwrap_or_default();
+    let is_dead = |name: &str| answer.status.nodes.iter().any(|node| node.name == name && node.role == Role::Dead);
+    let primary =
+        database.primary.as_deref().map(|name| format!("{name}{}", if is_dead(name) { " (dead)" } else { "" }));
     let mut copies = database.in_sync.join(", ");
     if !database.learners.is_empty() {
         copies += &format!("; filling {}", database.learners.join(", "));
     }
     [
-        database.db.to_string(),
+        format!("{}{name}", database.db),
         database.keys.to_string(),
         database.expiring.to_string(),
-        BinaryBytes(database.bytes).to_string(),
-        printable(database.primary.as_deref().unwrap_or("-")).into_owned(),
+        format!("{}{limit}", BinaryBytes(database.bytes)),
+        printable(primary.as_deref().unwrap_or("-")).into_owned(),
         printable(&copies).into_owned(),
     ]
 }
@@ -46,6 +52,31 @@ fn advice(FullStatus { status, databases, .. }: &FullStatus) -> Option<String> {
             largest.db
         )
     })
+}
+
+/// What each Redis port of the answering node is for. An application at the wrong port gets no error, only other keys.
+pub(super) fn port_lines(FullStatus { redis_ports, databases, .. }: &FullStatus) -> Vec<String> {
+    let Some(RedisPorts { standalone, sentinel, cluster, cluster_clients, .. }) = redis_ports else {
+        return Vec::new();
+    };
+    let mut lines = Vec::new();
+    if let Some(address) = standalone {
+        let sentinel = sentinel.as_ref().map(|address| format!(", or the Sentinel at {address}")).unwrap_or_default();
+        lines.push(format!("Redis clients: the databases are at redis://{address}{sentinel}"));
+    }
+    if let Some(address) = cluster {
+        let others = if standalone.is_some() {
+            "only for Redis Cluster clients, and with other keys"
+        } else {
+            "a Redis Cluster"
+        };
+        let mut line = format!("Redis clients: {address} is {others}");
+        if *cluster_clients > 0 && !databases.is_empty() {
+            line += &format!(". Its connections ({cluster_clients}) don't see the keys of the databases above");
+        }
+        lines.push(line);
+    }
+    lines.iter().map(|line| printable(line).into_owned()).collect()
 }
 
 #[cfg(test)]
@@ -70,6 +101,20 @@ mod tests {
         let rows: Vec<String> =
             shown.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         assert_eq!(rows, ["DATABASE KEYS EXPIRING SIZE PRIMARY COPIES", "7 30 4 2.00 KiB n2 n1, n2; filling n3"]);
+    }
+
+    #[test]
+    fn clients_at_the_cluster_port_are_told_where_the_databases_are() {
+        let (mut answer, mut ports) = (FullStatus::default(), RedisPorts::default());
+        assert_eq!(port_lines(&answer), [""; 0]);
+        (ports.standalone, ports.cluster, ports.cluster_clients) = (Some("a:6380".into()), Some("a:6379".into()), 3);
+        (answer.redis_ports, answer.databases) = (Some(ports), vec![DatabaseStatus::default()]);
+        let expected = [
+            "Redis clients: the databases are at redis://a:6380",
+            "Redis clients: a:6379 is only for Redis Cluster clients, and with other keys. Its connections (3) don't see the \
+             keys of the databases above",
+        ];
+        assert_eq!(port_lines(&answer), expected);
     }
 
     #[test]

@@ -87,7 +87,8 @@ pub use request::{BatchPart, Change, Consistency, Match, Operation, Precondition
 pub use response::{Item, Page, Response, Value};
 pub use scope::Scope;
 pub use status::{
-    ClusterStatus, FullStatus, HealingStatus, HeldBackStatus, Location, NodeStatus, PartitionCounts, PartitionMap,
-    PartitionState, PeerStatus, Role, TimingStatus, TrafficStatus, UpgradeStatus, VerificationStatus,
+    ClusterStatus, DatabaseSettings, FullStatus, HealingStatus, HeldBackStatus, Location, NodeStatus, PartitionCounts,
+    PartitionMap, PartitionState, PeerStatus, RedisPorts, Role, TimingStatus, TrafficStatus, UpgradeStatus,
+    VerificationStatus,
 };
 pub use stream_id::StreamId;

@@ -27,13 +27,58 @@ pub struct FullStatus {
     /// The data that no running node has in sync. Left out if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub damage: Option<Damage>,
+    /// The databases that have settings at the answering node. Left out if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub database_settings: Vec<DatabaseSettings>,
+    /// Where Redis clients reach the answering node. Left out if it has no port for them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redis_ports: Option<RedisPorts>,
+}
+
+/// The table `[database.N]` of one database.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DatabaseSettings {
+    /// Its number, as in `SELECT`.
+    pub db: u8,
+    /// Its name.
+    pub name: Option<String>,
+    /// The limit for the memory of one copy.
+    pub limit_bytes: Option<u64>,
+    /// Whether any of its keys may be evicted.
+    pub evicts: bool,
+}
+
+/// The advertised addresses of one node for Redis clients, each as `host:port`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RedisPorts {
+    /// Where it is one server with databases.
+    pub standalone: Option<String>,
+    /// Where it is a Sentinel.
+    pub sentinel: Option<String>,
+    /// Where it is a node of a Redis Cluster.
+    pub cluster: Option<String>,
+    /// The number of connections to that last port.
+    pub cluster_clients: u64,
 }
 
 impl FullStatus {
     /// The answer with these parts.
     #[must_use]
     pub const fn new(status: ClusterStatus, kept: KeptStatus, databases: Vec<DatabaseStatus>) -> Self {
-        Self { status, kept, databases, journal: JournalStatus::EMPTY, backup: None, damage: None }
+        Self {
+            status,
+            kept,
+            databases,
+            journal: JournalStatus::EMPTY,
+            backup: None,
+            damage: None,
+            database_settings: Vec::new(),
+            redis_ports: None,
+        }
     }
 
     /// Adds the state of the journals.

@@ -2,10 +2,15 @@
 //!
 //! The PEM library's errors contain parts of the text, which may be a key. So those errors are never passed on.
 
+use std::time::Duration;
+
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
+use rustls::{CertificateError, RootCertStore};
 
 use super::text;
 
@@ -64,6 +69,22 @@ pub fn certified(
     }
 }
 
+/// The Unix time at which each certificate in `bytes` expires. Those that can't be read are left out.
+pub fn expiries(bytes: &[u8]) -> impl Iterator<Item = u64> {
+    // The library tells that time only in the error for an expired certificate.
+    let expiry = |certificate: CertificateDer<'static>| {
+        let (parsed, never) =
+            (ParsedCertificate::try_from(&certificate).ok()?, UnixTime::since_unix_epoch(Duration::MAX));
+        match verify_server_cert_signed_by_trust_anchor(&parsed, &RootCertStore::empty(), &[], never, &[]) {
+            Err(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
+                Some(not_after.as_secs())
+            }
+            _ => None,
+        }
+    };
+    certificates(bytes).unwrap_or_default().into_iter().filter_map(expiry)
+}
+
 /// The text with each section on its own lines: without a byte-order mark and indentation, and with line breaks between
 /// joined sections.
 fn lines(bytes: &[u8]) -> Vec<u8> {
@@ -100,6 +121,19 @@ mod tests {
     use rcgen::{CertificateParams, KeyPair};
 
     use super::*;
+
+    #[test]
+    fn the_expiry_of_each_certificate_is_found_also_of_an_authority_and_in_the_past() {
+        let ending = |year, is_ca| {
+            let mut params = rcgen::CertificateParams::default();
+            (params.not_after, params.is_ca) = (rcgen::date_time_ymd(year, 1, 1), is_ca);
+            params.self_signed(&rcgen::KeyPair::generate().expect("a key")).expect("a certificate").pem()
+        };
+        let file =
+            ending(2000, rcgen::IsCa::NoCa) + &ending(2100, rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained));
+        assert_eq!(Vec::from_iter(expiries(file.as_bytes())), [946_684_800, 4_102_444_800]);
+        assert_eq!(expiries(b"rubbish").count(), 0);
+    }
 
     /// A certificate and its key.
     fn made() -> (String, String) {

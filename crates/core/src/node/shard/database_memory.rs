@@ -17,6 +17,8 @@ use super::in_flight::keys_of;
 use super::memory::Admission;
 use super::{SWEEP_EVERY, ShardCore};
 use crate::node::load::FITS_PERCENT;
+use crate::node::memory_limit::share;
+use crate::replica::Replica;
 
 /// The evictions under way in the databases of a shard.
 #[derive(Debug)]
@@ -28,20 +30,38 @@ pub(super) struct DatabaseEvictions {
     due_at: Instant,
     /// How many keys were evicted for the limits of databases.
     keys: u64,
+    /// How many keys each database has lost, to its own limit or the node's.
+    by_database: [u64; Database::COUNT as usize],
 }
 
 impl DatabaseEvictions {
     pub(super) const fn new() -> Self {
-        Self { freeing: BTreeMap::new(), targets: BTreeMap::new(), due_at: Instant::FAR, keys: 0 }
+        Self { freeing: BTreeMap::new(), targets: BTreeMap::new(), due_at: Instant::FAR, keys: 0, by_database: [0; _] }
     }
 
     /// Forgets the evictions under way, because the replicas are gone.
     pub(super) fn forget(&mut self) {
-        *self = Self { keys: self.keys, ..Self::new() };
+        *self = Self { keys: self.keys, by_database: self.by_database, ..Self::new() };
     }
 
     pub(super) const fn evicted_keys(&self) -> u64 {
         self.keys
+    }
+
+    pub(super) const fn by_database(&self) -> [u64; Database::COUNT as usize] {
+        self.by_database
+    }
+
+    /// Counts an evicted key of `space`.
+    pub(super) fn count(&mut self, space: KeySpace) {
+        if let Some(count) = space.database().and_then(|it| self.by_database.get_mut(usize::from(it.number()))) {
+            *count += 1;
+        }
+    }
+
+    /// The bytes of `database` that `replica` has evicted, but not yet committed.
+    fn freeing_bytes(&self, database: Database, replica: &Replica) -> u64 {
+        self.freeing.get(&database).filter(|(_, last)| !replica.has_applied(*last)).map_or(0, |(bytes, _)| *bytes)
     }
 
     /// When [`ShardCore::go_on_shrinking_databases`] is due.
@@ -60,8 +80,8 @@ impl ShardCore {
     /// The size of `database`, which lies in the partition at `index`, once its evictions are committed.
     fn database_bytes(&self, index: usize, database: Database) -> u64 {
         let replica = &self.replicas[index];
-        let freeing = self.database_evictions.freeing.get(&database).filter(|(_, last)| !replica.has_applied(*last));
-        replica.table().census(KeySpace::Database(database)).bytes.saturating_sub(freeing.map_or(0, |it| it.0))
+        let bytes = replica.table().census(KeySpace::Database(database)).bytes;
+        bytes.saturating_sub(self.database_evictions.freeing_bytes(database, replica))
     }
 
     /// The part of the node's `quota` that the limit of `space` leaves. If `is_full`, nothing can be evicted.
@@ -77,7 +97,7 @@ impl ShardCore {
         let used =
             if self.context.evicts_keys_of(space) && !is_full { 0 } else { self.database_bytes(index, database) };
         let bytes = quota.bytes.min(limit.saturating_sub(used));
-        let overdraft_bytes = quota.overdraft_bytes.min(with_overdraft(limit).saturating_sub(used));
+        let overdraft_bytes = quota.overdraft_bytes.min(share(limit, FITS_PERCENT).saturating_sub(used));
         // Producers take the room of a popped job at once, but its worker must still be able to record it.
         let lent_bytes = quota.lent_bytes + if self.holds.is_watched(index) { quota.bytes - bytes } else { 0 };
         MemoryQuota {
@@ -91,7 +111,7 @@ impl ShardCore {
     /// Whether `bytes` more fit into `space` without waiting for an eviction.
     pub(super) fn fits_into_database(&self, index: usize, space: KeySpace, bytes: u64) -> bool {
         self.limited(space)
-            .is_none_or(|(database, limit)| self.database_bytes(index, database) + bytes <= with_overdraft(limit))
+            .is_none_or(|(database, limit)| self.database_bytes(index, database) + bytes <= share(limit, FITS_PERCENT))
     }
 
     /// Evicts keys of the database of `write`, which adds `bytes`, if that database evicts and would exceed its limit. A run that
@@ -177,16 +197,11 @@ impl ShardCore {
                 };
             };
             let idle = Duration::from_micros(unix_micros.saturating_sub(recorded_micros(stored, unix_micros)));
-            let (key, earlier) = (stored.key(), self.database_evictions.freeing.get(&database));
-            let earlier = earlier.filter(|(_, last)| !replica.has_applied(*last)).map_or(0, |it| it.0);
+            let (key, earlier) = (stored.key(), self.database_evictions.freeing_bytes(database, replica));
             let bytes = self.evict(now, index, key, idle);
             self.database_evictions.keys += u64::from(bytes > 0);
             self.database_evictions.freeing.insert(database, (earlier + bytes, self.replicas[index].status().last.seq));
         }
         Progress::Unfinished
     }
-}
-
-const fn with_overdraft(limit: u64) -> u64 {
-    limit / 100 * FITS_PERCENT
 }

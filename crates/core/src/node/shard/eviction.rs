@@ -496,13 +496,14 @@ impl ShardCore {
     /// Lets the replica at `index` evict `key`, which has been unused for `idle`. Returns the bytes that this frees.
     pub(super) fn evict(&mut self, now: Instant, index: usize, key: Key, idle: Duration) -> u64 {
         let unix_micros = self.unix_micros(now);
-        let level = self.context.view.level;
+        let (level, space) = (self.context.view.level, key.space());
         let mut bytes = None;
         self.with_replica(now, self.replicas.partition_at(index), |replica, out| {
             bytes = replica.evict(now, unix_micros, level, key, out);
         });
         let Some(bytes) = bytes else { return 0 };
         self.evictor.note_evicted(now, bytes, idle);
+        self.database_evictions.count(space);
         bytes
     }
 }

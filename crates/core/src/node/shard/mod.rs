@@ -611,6 +611,7 @@ impl ShardCore {
             filling,
             evicted_keys: self.evictor.evicted_keys(),
             evicted_bytes: self.evictor.evicted_bytes(),
+            evicted_in_databases: self.database_evictions.by_database(),
             expired_keys: self.replicas.expired_keys(),
             ..self.verifier.load()
         }

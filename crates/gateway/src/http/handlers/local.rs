@@ -9,8 +9,8 @@ use serde::Serialize;
 use warp::http::Method;
 use warp::http::header::{ALLOW, HeaderValue};
 
-use super::{dashboard, database_metrics, openapi};
-use crate::access::Role;
+use super::{clients, dashboard, database_metrics, openapi, queues, relay};
+use crate::access::{Grant, Role};
 use crate::http::answers::compress;
 use crate::http::answers::{HandlerResult, ONLY_READ, json, options, other_method};
 use crate::http::cors::Origins;
@@ -66,7 +66,8 @@ struct RedisClientsJson {
 
 pub(crate) async fn handle(shared: &Shared, origins: &Origins, call: &Call) -> HandlerResult {
     let path = call.path();
-    let is_known = matches!(path, "/" | "/v1/cluster" | MAP | KEYS | LIMITS | "/metrics" | OPENAPI);
+    let is_known =
+        matches!(path, "/" | "/v1/cluster" | MAP | KEYS | clients::PATH | queues::PATH | LIMITS | "/metrics" | OPENAPI);
     if !is_known && !HEALTH.contains(&path) {
         return Err(Problem::no_such_path());
     }
@@ -81,21 +82,28 @@ pub(crate) async fn handle(shared: &Shared, origins: &Origins, call: &Call) -> H
         Method::OPTIONS => return Ok(options(ONLY_READ)),
         _ => return Err(Problem::method_not_allowed(ONLY_READ)),
     }
+    if matches!(path, "/v1/cluster" | clients::PATH)
+        && let Some(answer) = relay::to_named_node(shared, call).await?
+    {
+        return Ok(answer);
+    }
     match path {
         "/" => dashboard::page(origins),
-        "/v1/cluster" => cluster(shared).await,
+        "/v1/cluster" => cluster(shared, call.grant()).await,
+        clients::PATH => clients::handle(shared, call.grant()),
+        queues::PATH => queues::handle(shared, call.grant()).await,
         KEYS => main_keys(shared).await,
         LIMITS => limits(shared, call),
         MAP => json(&shared.core.partition_map()),
-        "/metrics" => metrics(shared).await,
+        "/metrics" => metrics(shared, call.grant()).await,
         OPENAPI => Ok(openapi::answer()),
         _ => health_check(shared, path),
     }
 }
 
-async fn metrics(shared: &Shared) -> HandlerResult {
+async fn metrics(shared: &Shared, grant: &Grant) -> HandlerResult {
     let text = tokio::time::timeout(STATUS_TIMEOUT, shared.options.metrics.text());
-    let (text, backup, databases) = tokio::join!(text, shared.last_backup(), database_metrics::families(shared));
+    let (text, backup, databases) = tokio::join!(text, shared.last_backup(), database_metrics::families(shared, grant));
     let text = text.map_err(|_| Problem::not_ready("this node's metrics were not available in time"))?;
     let last_backup =
         Family::gauge("jumpgate_last_backup_timestamp_seconds", "When the cluster's last complete backup began.")
@@ -118,17 +126,22 @@ fn limits(shared: &Shared, call: &Call) -> HandlerResult {
     }))
 }
 
-async fn cluster(shared: &Shared) -> HandlerResult {
+async fn cluster(shared: &Shared, grant: &Grant) -> HandlerResult {
     // The slow requests come first, so that the status is as fresh as possible.
     let (census, backup) = tokio::join!(shared.census(CensusScope::DatabasesAtAnyCopy), shared.last_backup());
-    let census = census.unwrap_or_default();
+    let reached = || Database::all().filter(|database| grant.reach().has(KeySpace::Database(*database)));
+    let mut census = census.unwrap_or_default();
+    census.databases.retain(|counted| reached().any(|database| database.number() == counted.db));
     let status = tokio::time::timeout(STATUS_TIMEOUT, shared.core.status()).await;
     let status = status.map_err(|_| Problem::not_ready("this node's state was not available in time"))?;
     let mut status = FullStatus::new(with_traffic(shared, status), shared.core.kept(), census.databases)
         .with_journal(shared.core.journal())
         .with_backup(backup);
     status.damage = damage(shared, &status.status);
-    json(&ClusterJson { advice: advice::lines(&status), status, redis_clients: redis_clients(shared) })
+    let configured = reached().filter(|database| database_metrics::has_settings(shared, *database));
+    status.database_settings = configured.map(|database| database_metrics::settings_of(shared, database)).collect();
+    status.redis_ports = clients::ports(shared);
+    json(&ClusterJson { advice: advice::lines(&status), status, redis_clients: redis_clients(shared, grant) })
 }
 
 fn damage(shared: &Shared, status: &ClusterStatus) -> Option<Damage> {
@@ -141,7 +154,7 @@ fn damage(shared: &Shared, status: &ClusterStatus) -> Option<Damage> {
     Damage::of(status, &shared.core.partition_map(), databases)
 }
 
-fn redis_clients(shared: &Shared) -> Vec<RedisClientsJson> {
+fn redis_clients(shared: &Shared, grant: &Grant) -> Vec<RedisClientsJson> {
     let of_space = |space: KeySpace| {
         let (blocked, subscribers) = (shared.blocked.of(space), shared.subscribers.of(space));
         (blocked + subscribers > 0).then(|| {
@@ -149,7 +162,12 @@ fn redis_clients(shared: &Shared) -> Vec<RedisClientsJson> {
             RedisClientsJson { db: space.database().map(Database::number), blocked, subscribers, location }
         })
     };
-    Database::all().map(KeySpace::Database).chain([KeySpace::Main]).filter_map(of_space).collect()
+    Database::all()
+        .map(KeySpace::Database)
+        .chain([KeySpace::Main])
+        .filter(|space| grant.reach().has(*space))
+        .filter_map(of_space)
+        .collect()
 }
 
 async fn main_keys(shared: &Shared) -> HandlerResult {

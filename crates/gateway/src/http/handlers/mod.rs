@@ -8,6 +8,7 @@
 //! | `/v1/members/{key}`, `/v1/restore`, `/v1/merge` | `members`, `restore` |
 //! | `/v1/strings/…` | `strings`, and `restore` for parts |
 //! | `/v1/cluster/memory` | `memory_use` |
+//! | `/v1/cluster/clients`, `/v1/cluster/queues` | `clients`, `queues`, through `local` |
 //! | `/v1/held` | `held` |
 //! | `/v1/functions` | `functions` |
 //! | `/v1/backup/part`, `/v1/backup/done` | `backup` |
@@ -15,7 +16,7 @@
 //! | `/v1/files/{path}` | `files` |
 //! | `/v1/feed`, `/v1/feed/sse` | `feed` |
 //! | `/v1/admin/…` | `admin`; `relay` passes a request to the leader's gateway |
-//! | the cluster's state, health checks, metrics | `local` |
+//! | the cluster's state, health checks, metrics | `local`, with `database_metrics` |
 //! | `/openapi.json` | `openapi`, through `local` |
 //! | `/` | `dashboard`, through `local` |
 //!
@@ -24,6 +25,7 @@
 pub(super) mod admin;
 pub(super) mod backup;
 pub(super) mod batch;
+mod clients;
 mod dashboard;
 mod database_metrics;
 pub(super) mod delete_prefix;
@@ -38,6 +40,7 @@ pub(super) mod members;
 pub(super) mod memory_use;
 mod openapi;
 mod patch;
+pub(super) mod queues;
 mod relay;
 pub(super) mod restore;
 pub(super) mod search;

@@ -1,7 +1,7 @@
-//! Passes an operator's request to the leader's gateway.
+//! Passes an operator's request to the leader's gateway, and the dashboard's question to the node that it names.
 //!
 //! Clients' requests travel between nodes over the stream plane. Operators' requests are few, so they go over HTTP,
-//! each on its own connection, to the configured address of the leader's gateway. A header marks them, and a marked
+//! each on its own connection, to the configured address of the other gateway. A header marks them, and a marked
 //! request isn't passed on again. Otherwise two nodes that take each other for the leader would pass it back and
 //! forth.
 
@@ -29,19 +29,19 @@ use crate::http::headers::REQUEST_ID;
 use crate::http::problem::Problem;
 use crate::http::request::call::Call;
 use crate::shared::tls::Socket;
-use crate::shared::{GRACE, Shared};
+use crate::shared::{GRACE, STATUS_TIMEOUT, Shared};
 
 /// Marks a request that another node passed on.
 const RELAYED: HeaderName = HeaderName::from_static("jumpgate-relayed");
 
-/// The time-out for the connection to the leader's gateway.
+/// The time-out for the connection to the other gateway.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The largest answer. The longest report is far smaller.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// The address of the leader's gateway, and how to connect.
-struct Leader {
+/// The address of another node's gateway, and how to connect.
+struct Peer {
     /// `Host`, and the name on the certificate.
     authority: String,
     address: String,
@@ -59,14 +59,16 @@ pub(crate) async fn relay(shared: &Shared, call: &Call, body: Bytes, wait: Durat
     if call.headers.contains_key(RELAYED) {
         return Err(no_leader("another node takes this one for the leader; they will soon agree".to_owned()));
     }
-    let leader = Leader::of(shared)?;
+    let url = shared.core.leadership().leader_url.ok_or_else(|| no_leader("this node knows no leader".to_owned()))?;
+    let leader =
+        Peer::at(shared, &url).ok_or_else(|| no_leader(format!("it is at {url}, which this node can't speak to")))?;
     let address = &leader.address;
     let stream = match timeout(CONNECT_TIMEOUT, leader.connect()).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return Err(no_leader(format!("its gateway at {address} can't be reached: {error}"))),
         Err(_) => return Err(no_leader(format!("its gateway at {address} can't be reached in time"))),
     };
-    let request = request(call, &leader.authority, body).map_err(|_| Problem::internal())?;
+    let request = request(Method::POST, call, &leader.authority, body).map_err(|_| Problem::internal())?;
     // The leader answers at the deadline itself, with more detail.
     let reason = match timeout(wait + 2 * GRACE, exchange(stream, request)).await {
         Ok(Ok(response)) => return Ok(response),
@@ -76,13 +78,36 @@ pub(crate) async fn relay(shared: &Shared, call: &Call, body: Bytes, wait: Durat
     Err(if dry_run { no_leader(reason) } else { Error::OutcomeUnknown(reason).into() })
 }
 
-impl Leader {
-    fn of(shared: &Shared) -> Result<Self, Problem> {
-        let Some(url) = shared.core.leadership().leader_url else {
-            return Err(no_leader("this node knows no leader".to_owned()));
-        };
-        let known = shared.options.peers.iter().find(|peer| peer.advertised == *url);
-        let (scheme, rest) = url.split_once("://").unwrap_or(("http", &url));
+/// The answer of the node that the parameter `node` names; `None` if this node is to answer. A browser that reaches one node
+/// through a tunnel can't ask the others itself.
+pub(crate) async fn to_named_node(shared: &Shared, call: &Call) -> Result<Option<Response>, Problem> {
+    let Some(name) = call.query().text("node")? else { return Ok(None) };
+    let status = timeout(STATUS_TIMEOUT, shared.core.status()).await;
+    let status = status.map_err(|_| Problem::not_ready("this node's state was not available in time"))?;
+    if status.node == name {
+        return Ok(None);
+    }
+    let node = status.nodes.iter().find(|node| node.name == name);
+    let node = node.ok_or_else(|| Problem::bad_request("the parameter node names no node of this cluster"))?;
+    let unreachable = |why: &str| Problem::not_ready_because(format!("this node can't ask {}: {why}", node.name));
+    if must_redirect(shared) {
+        return Err(unreachable("it needs [security] tls_authority to verify other nodes"));
+    }
+    let peer = Peer::at(shared, &node.url).filter(|_| !call.headers.contains_key(RELAYED));
+    let peer = peer.ok_or_else(|| unreachable("check the addresses in cluster.toml"))?;
+    let request = request(Method::GET, call, &peer.authority, Bytes::new()).map_err(|_| Problem::internal())?;
+    match timeout(CONNECT_TIMEOUT, async { exchange(peer.connect().await?, request).await }).await {
+        Ok(Ok(response)) => Ok(Some(response)),
+        Ok(Err(error)) => Err(unreachable(&error.to_string())),
+        Err(_) => Err(unreachable("its gateway did not answer in time")),
+    }
+}
+
+impl Peer {
+    /// The gateway that is advertised as `url`; `None` if that needs TLS which this node lacks.
+    fn at(shared: &Shared, url: &str) -> Option<Self> {
+        let known = shared.options.peers.iter().find(|peer| peer.advertised == url);
+        let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
         let authority = rest.split('/').next().unwrap_or_default();
         // All nodes of a configuration use TLS or none does, whatever a proxy adds in front.
         let tls = shared.options.tls.as_ref().filter(|_| known.is_some() || scheme == "https");
@@ -90,9 +115,9 @@ impl Leader {
         let address = match known {
             Some(peer) => peer.address.clone(),
             None if scheme == "http" || tls.is_some() => authority.to_owned(),
-            None => return Err(no_leader(format!("it is at {url}, which this node can't speak to"))),
+            None => return None,
         };
-        Ok(Self { authority: authority.to_owned(), address, tls })
+        Some(Self { authority: authority.to_owned(), address, tls })
     }
 
     async fn connect(&self) -> io::Result<Socket> {
@@ -109,14 +134,19 @@ fn no_leader(detail: String) -> Problem {
     Error::NoQuorum(detail).into()
 }
 
-/// The request for the leader, with the original target and a `Host` that every node accepts.
-fn request(call: &Call, authority: &str, body: Bytes) -> Result<Request<Full<Bytes>>, warp::http::Error> {
+/// The request for the other node, with the original target and a `Host` that every node accepts.
+fn request(
+    method: Method,
+    call: &Call,
+    authority: &str,
+    body: Bytes,
+) -> Result<Request<Full<Bytes>>, warp::http::Error> {
     let mut request = Request::builder()
-        .method(Method::POST)
+        .method(method)
         .uri(call.target())
         .header(HOST, authority)
         .header(RELAYED, HeaderValue::from_static("true"));
-    // The leader checks the same token.
+    // The other node checks the same token.
     if let Some(authorization) = call.headers.get(AUTHORIZATION) {
         request = request.header(AUTHORIZATION, authorization);
     }

@@ -310,10 +310,7 @@ impl Session {
     fn check_role(&self, command: &Command) -> Result<(), Failure> {
         let writes = || match command {
             Command::Data(command) => !command.is_read() && !command.is_script(),
-            Command::Local(LocalCommand::Script(args)) => {
-                args.first().is_some_and(|it| it.eq_ignore_ascii_case(b"flush"))
-            }
-            _ => false,
+            _ => flushes_scripts(command),
         };
         if self.role == redis::Role::Replica && writes() { Err(read_only()) } else { Ok(()) }
     }
@@ -573,6 +570,12 @@ fn goes_with(command: &DataCommand, watched: &[Watch], has_hash_slots: bool) -> 
     check_slots(has_hash_slots, command.keys.iter().chain([&watched.key]))
 }
 
+/// Whether `command` is `SCRIPT FLUSH`.
+#[inline]
+fn flushes_scripts(command: &Command) -> bool {
+    matches!(command, Command::Local(LocalCommand::Script(args)) if args.first().is_some_and(|it| it.eq_ignore_ascii_case(b"flush")))
+}
+
 /// The key space that `command` uses while `selected` is the client's. Channels belong to none, as in Redis.
 #[inline]
 fn space_used_by(command: &Command, selected: KeySpace) -> Option<KeySpace> {
@@ -581,11 +584,7 @@ fn space_used_by(command: &Command, selected: KeySpace) -> Option<KeySpace> {
         Command::Data(_) | Command::Session(SessionCommand::Watch(_) | SessionCommand::Exec) => Some(selected),
         Command::Session(SessionCommand::Select(space)) => Some(*space),
         // All key spaces share the loaded scripts.
-        Command::Local(LocalCommand::Script(args))
-            if args.first().is_some_and(|it| it.eq_ignore_ascii_case(b"flush")) =>
-        {
-            Some(KeySpace::Main)
-        }
+        _ if flushes_scripts(command) => Some(KeySpace::Main),
         Command::Local(_) | Command::Session(_) => None,
     }
 }
@@ -614,11 +613,7 @@ fn allowed(grant: &Grant, command: &Command) -> Result<(), Denied> {
                 _ => grant.may_key(Role::Read, name),
             })
         }
-        Command::Local(LocalCommand::Script(args))
-            if args.first().is_some_and(|word| word.eq_ignore_ascii_case(b"flush")) =>
-        {
-            grant.may(Role::Write)
-        }
+        _ if flushes_scripts(command) => grant.may(Role::Write),
         Command::Local(LocalCommand::Persistence(PersistenceCommand::BgSave | PersistenceCommand::BgRewriteAof)) => {
             grant.may(Role::Admin)
         }

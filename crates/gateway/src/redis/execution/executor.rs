@@ -25,13 +25,14 @@ use super::scripts::Scripts;
 use super::settlements::SharedHolds;
 use super::statistics::Statistics;
 use super::time_slice::Rounds;
-use crate::access::Reach;
+use crate::access::{Grant, Reach};
 use crate::pool::Pool;
 use crate::redis::inspection::{ClientList, Monitors, SlowLog};
 use crate::redis::pubsub::Hub;
 use crate::redis::{Port, Role};
 use crate::service::Core;
 use crate::shared::alarm::Alarm;
+use crate::shared::client_report::{ClientGroup, RedisClients, SlowCommand};
 use crate::shared::{Arrival, Shared};
 
 /// State that all Redis clients of a node share.
@@ -88,6 +89,20 @@ impl ServerState {
 
     pub(super) fn uptime(&self) -> Duration {
         self.begun.elapsed()
+    }
+}
+
+impl RedisClients for ServerState {
+    fn groups(&self, caller: &Grant) -> Vec<ClientGroup> {
+        self.clients.groups(caller)
+    }
+
+    fn slow_commands(&self, count: usize) -> Vec<SlowCommand> {
+        self.slow_log.newest(count)
+    }
+
+    fn count_at(&self, port: u16) -> u64 {
+        self.clients.count_at(port)
     }
 }
 

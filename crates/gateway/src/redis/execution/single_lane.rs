@@ -113,7 +113,7 @@ impl Executor {
     pub(super) fn note_results(&mut self, shared: &Shared, tally: Tally) {
         self.copies = tally.copies.or(self.copies);
         self.has_written |= tally.copies.is_some();
-        shared.options.traffic.redis.on_lookups(tally.hits.into(), tally.misses.into());
+        shared.options.traffic.redis.on_lookups_in(self.space, tally.hits.into(), tally.misses.into());
     }
 }
 

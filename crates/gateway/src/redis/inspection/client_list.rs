@@ -3,6 +3,7 @@
 //! A connection updates its own entry after each read from its socket. It locks the whole list only when it opens or closes, when
 //! its client lists or kills connections, or to find the writes for which a job's confirmation waits.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,12 +12,16 @@ use std::task::Waker;
 use std::time::Instant;
 
 use jumpgate_commands::number;
-use jumpgate_types::api::KeySpace;
+use jumpgate_types::api::{Database, KeySpace};
 use jumpgate_types::base::{self, Blob};
 use jumpgate_types::redis::{Failure, Protocol, Reply};
 
 use crate::access::{Grant, Role};
 use crate::redis::pubsub::Invalidations;
+use crate::shared::client_report::{ClientGroup, ClientKind, shortened};
+
+/// How much of a client's name and of its library's name the dashboard shows.
+pub(super) const NAME_CHARS_MAX: usize = 64;
 
 /// The connections by their numbers.
 #[derive(Default)]
@@ -131,6 +136,36 @@ impl ClientList {
         };
         let is_visible = |client: &&Arc<Listed>| client.is_visible_to(caller);
         Ok(Reply::text(self.find(filter.as_slice()).iter().filter(is_visible).map(|it| it.line()).collect::<String>()))
+    }
+
+    /// See [`crate::shared::client_report::RedisClients::groups`].
+    pub(crate) fn groups(&self, caller: &Grant) -> Vec<ClientGroup> {
+        let mut groups = BTreeMap::new();
+        for client in self.find(&[]).iter().filter(|client| client.is_visible_to(caller)) {
+            let description = client.description();
+            let kind = ClientKind {
+                host: client.peer.ip().to_canonical(),
+                token: description.grant.as_ref().and_then(Grant::name).map(str::to_owned),
+                name: shortened(&description.name, NAME_CHARS_MAX),
+                library: shortened(&description.library[0], NAME_CHARS_MAX),
+                port: client.local.port(),
+                db: description.activity.space.database().map(Database::number),
+            };
+            let empty =
+                |kind: &ClientKind| ClientGroup { kind: kind.clone(), connections: 0, blocked: 0, subscribers: 0 };
+            let group = groups.entry(kind).or_insert_with_key(empty);
+            group.connections += 1;
+            group.blocked += u64::from(description.is_blocked);
+            group.subscribers += u64::from(description.subscribes());
+        }
+        let mut groups: Vec<ClientGroup> = groups.into_values().collect();
+        groups.sort_by_key(|group| Reverse(group.connections));
+        groups
+    }
+
+    /// The number of connections to the local `port`.
+    pub(crate) fn count_at(&self, port: u16) -> u64 {
+        lock(&self.0).values().filter(|client| client.local.port() == port).count() as u64
     }
 
     /// `CLIENT KILL`, with the arguments after these words: an address, or pairs of conditions.

@@ -14,14 +14,17 @@ use jumpgate_commands::args::Args;
 use jumpgate_commands::number;
 use jumpgate_types::redis::{Failure, Reply};
 
-use super::client_list::Listed;
+use super::client_list::{Listed, NAME_CHARS_MAX};
 use super::excerpt::excerpt;
 use crate::redis::protocol::Parser;
+use crate::shared::client_report::{SlowCommand, shortened};
 use crate::shared::clock::micros_now;
 
 /// An entry has as many words as in Redis, and as much of each.
 const WORDS_MAX: usize = 32;
 const WORD_BYTES_MAX: usize = 128;
+/// How much of a command the dashboard shows.
+const COMMAND_CHARS_MAX: usize = 200;
 /// A command up to this length is quicker to copy than to shorten.
 const COPIED_BYTES_MAX: usize = 2 << 10;
 /// A batch keeps this many commands, enough for a whole group. Later commands of a longer transaction aren't logged.
@@ -141,6 +144,19 @@ impl SlowLog {
             ("get" | "len" | "reset" | "help", _) => Err(Failure::wrong_arity(&format!("slowlog|{subcommand}"))),
             _ => Err(Failure::generic(format!("unknown subcommand '{subcommand:.64}'. Try SLOWLOG HELP."))),
         }
+    }
+
+    /// The newest `count` entries, for the dashboard.
+    pub(crate) fn newest(&self, count: usize) -> Vec<SlowCommand> {
+        let entries: Vec<Arc<Entry>> = self.lock().newest_first.iter().take(count).cloned().collect();
+        let shown = |entry: &Arc<Entry>| {
+            let words: Vec<String> = entry.words.iter().map(|word| word.escape_ascii().to_string()).collect();
+            let client =
+                if entry.name.is_empty() { entry.peer.to_string() } else { shortened(&entry.name, NAME_CHARS_MAX) };
+            let command = shortened(&words.join(" "), COMMAND_CHARS_MAX);
+            SlowCommand { unix_seconds: entry.unix_seconds, micros: entry.micros, command, client }
+        };
+        entries.iter().map(shown).collect()
     }
 
     fn add(&self, words: Vec<Vec<u8>>, micros: u64, client: &Listed) {

@@ -21,6 +21,14 @@ function say(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
+// Shows rows of texts in a table's body, with the classes of its head. An unchanged table keeps what the user has selected in it.
+function showRows(body, rows) {
+  if (body.dataset.shown === JSON.stringify(rows)) return;
+  body.dataset.shown = JSON.stringify(rows);
+  const heads = body.closest('table').tHead.rows[0].cells;
+  body.replaceChildren(...rows.map((texts) => el('tr', {}, ...texts.map((words, nth) => el('td', { class: heads[nth].className }, words)))));
+}
+
 const LOCALE = 'en';
 const whole = new Intl.NumberFormat(LOCALE);
 

@@ -28,17 +28,9 @@ async function pollLoad() {
 const onLoad = []; // functions that are called for each sample
 
 async function trafficOf(node) {
-  const isOwn = node.name === cluster.own;
-  if (isOwn && cluster.failedSince !== null) return null;
-  try {
-    const answer = await ask('/v1/cluster', { origin: isOwn ? '' : new URL(node.url).origin, timeout: OTHER_TIMEOUT_MS });
-    if (answer.status !== 200) return null;
-    const told = json(answer);
-    const itself = told.nodes.find((other) => other.name === told.node && other.name === node.name);
-    return itself ? { ...itself, redisClients: told.redis_clients } : null;
-  } catch {
-    return null;
-  }
+  const told = await askNode(node, '/v1/cluster', !isTunnelled());
+  const itself = told?.nodes.find((other) => other.name === told.node && other.name === node.name);
+  return itself ? { ...itself, redisClients: told.redis_clients } : null;
 }
 
 function addSample(status, found) {
@@ -120,11 +112,8 @@ function drawCharts() {
   drawChart('latency', slow, both.every((time) => time === null) ? '–' : both.map(micros).join(' · '), micros, 1000);
   drawChart('memory', perNode('memory'), bytes(sum(last.memory)), bytes, 1 << 20);
   const isForeign = load.unread.length > 0 && cluster.failedSince === null;
-  const own = cluster.urls.get(cluster.own);
-  const isElsewhere = own && new URL(own).origin !== location.origin;
   const span = samples.length <= SAMPLES_SHOWN_MIN ? 'minute' : age(samples.length * SAMPLE_MS);
-  const advice = isElsewhere ? `; open ${own} to see all` : '';
-  say($('load-note'), isForeign ? `without ${list(load.unread)}, not reachable from here${advice}` : `the last ${span}; p99 of reads · writes`);
+  say($('load-note'), isForeign ? `without ${list(load.unread)}, not reachable from here` : `the last ${span}; p99 of reads · writes`);
 }
 
 function drawChart(name, lines, now, unit, least) {

@@ -81,6 +81,21 @@ async function othersStatus() {
   return first.status;
 }
 
+// Whether this page came through a tunnel or a proxy. The other nodes then refuse its requests, if it reaches them at all.
+function isTunnelled() {
+  const own = cluster.urls.get(cluster.own);
+  return own !== undefined && new URL(own).origin !== location.origin;
+}
+
+// What `node` answers at `path`, through this page's node unless `isDirect`. Null without an answer.
+async function askNode(node, path, isDirect = false) {
+  const isOwn = node.name === cluster.own;
+  if (cluster.failedSince !== null && (isOwn || !isDirect)) return null;
+  const [origin, query] = isOwn ? ['', ''] : isDirect ? [new URL(node.url).origin, ''] : ['', `?node=${encodeURIComponent(node.name)}`];
+  const answer = await ask(path + query, { origin, timeout: OTHER_TIMEOUT_MS }).catch(() => null);
+  return answer?.status === 200 ? json(answer) : null;
+}
+
 // ----------------------------------------------------------------------------------------------------------------- events
 
 // Adds a line. `kind` is good, warn, bad or empty.

@@ -6,6 +6,7 @@ const LEVEL_OF_DATABASES = 3;
 const MAIN = DATABASES; // stands for the main key space among the numbers of databases
 
 const databaseRows = new Map(); // by number
+const countedDatabases = new Set(); // the numbers of those that have had keys since the page was opened
 let mainKeys = null; // the numbers of the main key space, if the node knows them
 
 async function pollMainKeys() {
@@ -17,18 +18,46 @@ async function pollMainKeys() {
   setTimeout(pollMainKeys, cluster.status ? MAIN_KEYS_MS : POLL_HASTY_MS);
 }
 
-// The key spaces that have keys or waiting clients, by number. The main one alone needs no table.
+// The key spaces that have keys, settings or waiting clients, by number. The main one alone needs no table.
 function usedSpaces(status) {
   const spaces = new Map((status.databases ?? []).map((database) => [database.db, { ...database, blocked: 0, subscribers: 0 }]));
+  for (const db of spaces.keys()) countedDatabases.add(db);
+  // A database is missing from the status if it is empty, but also if none of its copies answers.
+  const isOutage = !status.quorum || status.partitions.unavailable + status.partitions.lost > 0;
+  const missing = [...(status.database_settings ?? []).map(({ db }) => db), ...(isOutage ? countedDatabases : [])];
+  const counts = isOutage ? { isUnknown: true } : { keys: 0, expiring: 0, bytes: 0 };
+  for (const db of missing.filter((one) => !spaces.has(one))) spaces.set(db, { ...counts, blocked: 0, subscribers: 0 });
   const addMain = () => spaces.set(MAIN, { ...mainKeys, blocked: 0, subscribers: 0 });
   for (const { db, location, blocked, subscribers } of load.redisClients) {
     if (db === null && !spaces.has(MAIN)) addMain();
-    if (db !== null && !spaces.has(db)) spaces.set(db, { ...location, keys: 0, expiring: 0, bytes: 0, blocked: 0, subscribers: 0 });
+    if (db !== null) spaces.set(db, { ...location, ...(spaces.get(db) ?? { ...counts, blocked: 0, subscribers: 0 }) });
     spaces.get(db ?? MAIN).blocked += blocked;
     spaces.get(db ?? MAIN).subscribers += subscribers;
   }
   if (spaces.size > 0 && !spaces.has(MAIN) && mainKeys?.keys > 0) addMain();
   return new Map([...spaces].sort(([one], [other]) => one - other));
+}
+
+// The colour and the words for how a key space serves its clients.
+function stateOfSpace(db, space, status) {
+  const isGone = (name) => status.nodes.some((node) => node.name === name && (isDead(node) || hasRestarted(node)));
+  if (db === MAIN ? status.damage : status.damage?.databases.includes(db)) return ['bad', 'no copy'];
+  if (space.isUnknown) return ['bad', 'unknown'];
+  if (db === MAIN ? status.partitions.unavailable > 0 : space.in_sync && (!space.primary || isGone(space.primary))) return ['bad', 'no primary'];
+  if (!status.quorum) return ['bad', 'no quorum'];
+  const lacksCopies = db === MAIN ? status.partitions.reduced > 0 : space.in_sync?.filter((name) => !isGone(name)).length < status.replicas;
+  if (lacksCopies) return ['warn', 'few copies'];
+  const settings = settingsOf(db);
+  return settings?.limit_bytes && !settings.evicts && space.bytes >= 0.99 * settings.limit_bytes ? ['bad', 'full'] : ['good', 'serves'];
+}
+
+function settingsOf(db) {
+  return cluster.status.database_settings?.find((settings) => settings.db === db);
+}
+
+// A database's number, with its name if it has one.
+function titleOf(db) {
+  return settingsOf(db)?.name ? `${db} ${settingsOf(db).name}` : String(db);
 }
 
 function showDatabases() {
@@ -38,17 +67,25 @@ function showDatabases() {
     if (!spaces.has(db)) { row.remove(); databaseRows.delete(db); }
   }
   const clients = (number) => (load.samples.length === 0 ? '–' : `${load.unread.length > 0 ? '≥ ' : ''}${count(number)}`);
-  const empty = cluster.status.nodes.filter(hasRestarted).map((node) => node.name);
-  const holders = (names) => list(names.filter((name) => name && !empty.includes(name)));
+  const gone = cluster.status.nodes.filter((node) => isDead(node) || hasRestarted(node)).map((node) => node.name);
+  const holders = (names) => list(names.filter((name) => name && !gone.includes(name)));
   [...spaces].forEach(([db, space], nth) => {
     if (!databaseRows.has(db)) {
       databaseRows.set(db, makeDatabaseRow(db));
       $('databases').insertBefore(databaseRows.get(db), $('databases').children[nth] ?? null);
     }
     const filling = space.learners?.length > 0 ? `; filling ${list(space.learners)}` : '';
-    const nodes = db === MAIN ? ['many', `${cluster.status.replicas} of each key`] : [holders([space.primary]), holders(space.in_sync ?? []) + filling];
+    const ofDatabase = space.in_sync ? [holders([space.primary]), holders(space.in_sync) + filling] : ['–', '–'];
+    const nodes = db === MAIN ? ['many', `${cluster.status.replicas} of each key`] : ofDatabase;
     const texts = [count(space.keys), count(space.expiring), bytes(space.bytes), clients(space.blocked), clients(space.subscribers), ...nodes];
-    texts.forEach((words, column) => say(databaseRows.get(db).cells[column + 1], words));
+    const { cells } = databaseRows.get(db);
+    texts.forEach((words, column) => say(cells[column + 1], words));
+    const { name, limit_bytes: limit } = settingsOf(db) ?? {};
+    say(cells[0].lastChild, name ? ` ${name}` : '');
+    cells[3].dataset.limit = limit ? ` of ${bytes(limit)}` : '';
+    const [kind, state] = stateOfSpace(db, space, cluster.status);
+    cells[8].className = `state ${kind}`;
+    say(cells[8].lastChild, state);
   });
   say($('databases-note'), load.unread.length > 0 ? `without the clients of ${list(load.unread)}` : '');
   showKeyCount();
@@ -68,11 +105,13 @@ function makeDatabaseRow(db) {
   button.addEventListener('click', () => {
     $('keys-space').value = db === MAIN ? '/v1' : rootOf(db);
     $('keys-prefix').value = '';
+    keys.isChosen = true;
     firstPage();
     $('keys-space').focus();
   });
   const cells = ['number', 'number wide', 'number', 'number', 'number', '', 'wide'].map((classes) => el('td', { class: classes }));
-  return el('tr', {}, el('td', {}, button), ...cells);
+  const state = el('td', {}, el('span', { class: 'dot' }), el('span', { class: 'wide' }));
+  return el('tr', {}, el('td', {}, button, el('span', { class: 'wide' })), ...cells, state);
 }
 
 function startDatabases() {

@@ -8,7 +8,7 @@ const PATH_MAX = 60000;
 // Behind a proxy, or after a redirect, another node than this page's may answer.
 const TOO_OLD = 'The node that has answered runs an earlier release, which lacks this.';
 
-const keys = { root: '/v1', search: '', cursors: [''], next: null, isAsked: false, isStopped: false, asked: 0 };
+const keys = { root: '/v1', search: '', cursors: [''], next: null, isAsked: false, isStopped: false, asked: 0, isChosen: false, isEmpty: false };
 // `opened` counts what was opened, so that a late answer for an earlier key changes nothing.
 const editor = { root: '/v1', key: null, etag: null, bytes: null, kept: [], isText: true, ttl: null, was: '', deletesAt: 0, opened: 0 };
 
@@ -50,6 +50,8 @@ async function showKeys(news = '') {
     for (let round = 0; ; round += 1) {
       const answer = await askForKeys({ root, search }, found.cursor, PAGE_KEYS - found.items.length);
       if (asked !== keys.asked) return;
+      // A token for one database isn't shown the main key space.
+      keys.isEmpty = answer.status === 403;
       if (answer.status !== 200) return note('keys-note', 'bad', answer.status === 404 ? TOO_OLD : reason(answer));
       const page = json(answer);
       if (round === 0) $('keys').replaceChildren();
@@ -62,6 +64,7 @@ async function showKeys(news = '') {
       $('keys-stop').hidden = false;
       note('keys-note', '', `Searching: ${count(found.items.length)} of ${count(found.examined)} keys match so far.`);
     }
+    keys.isEmpty = found.items.length === 0;
     note('keys-note', news ? 'good' : '', news || summaryOfPage(found));
   } catch {
     if (asked === keys.asked) note('keys-note', 'bad', 'The node does not answer.');
@@ -80,15 +83,19 @@ function summaryOfPage({ items, cursor, examined, isDegraded }) {
   if (items.length > 0 || cursor) return `page ${keys.cursors.length}.${doubt}`;
   if (keys.cursors.length > 1) return `No further keys.${doubt}`;
   if (isPattern(keys.search)) return `No key matches that pattern.${doubt}`;
-  return (keys.search ? 'No key begins with that.' : 'No keys yet.') + doubt;
+  return (keys.search ? 'No key begins with that.' : 'This key space has no keys.') + doubt;
 }
 
-// The first page of a visit. An application for Redis has its keys in a database, and none in the main key space.
-async function showFirstKeys({ databases }) {
-  await showKeys();
-  if (keys.asked > 1 || !databases || $('keys').childElementCount > 0) return;
-  $('keys-space').value = $('feed-space').value = rootOf(databases[0].db);
-  chooseFeed();
+// An application for Redis has its keys in a database, and none in the main key space. So an empty list goes to the database with
+// the most keys, until the user chooses for themselves.
+function leaveEmptySpace({ databases }) {
+  if (keys.isChosen || !keys.isEmpty || !databases || keys.root !== '/v1') return;
+  const fullest = databases.reduce((one, other) => (other.keys > one.keys ? other : one));
+  $('keys-space').value = rootOf(fullest.db);
+  if ($('feed-space').value === '/v1') {
+    $('feed-space').value = rootOf(fullest.db);
+    chooseFeed();
+  }
   firstPage();
 }
 
@@ -337,6 +344,9 @@ function startKeys() {
   on('editor-download', 'click', download);
   on('editor-close', 'click', () => { $('editor').hidden = true; settle(); $('key-new').focus(); });
   addEventListener('beforeunload', (event) => { if (isEdited()) event.preventDefault(); });
-  // Loads the first page once the cluster answers.
-  onStatus.push((status) => { if (!keys.isAsked && status.leader) showFirstKeys(status); });
+  for (const event of ['input', 'change', 'submit', 'click']) {
+    document.querySelector('.panel.keys').addEventListener(event, () => { keys.isChosen = true; });
+  }
+  // Loads the first page once a node answers.
+  onStatus.push((status) => (keys.isAsked ? leaveEmptySpace(status) : status.cluster_id && showKeys().then(() => leaveEmptySpace(status))));
 }

@@ -41,6 +41,8 @@ const SCRIPT: &str = concat!(
     include_str!("keys.js"),
     include_str!("members.js"),
     include_str!("databases.js"),
+    include_str!("queues.js"),
+    include_str!("clients.js"),
     include_str!("start.js"),
 );
 /// Placeholders in the markup.
@@ -99,6 +101,14 @@ mod tests {
         {
             assert!(!html.contains(forbidden), "the page has {forbidden:?}");
         }
+    }
+
+    #[test]
+    fn no_part_of_the_script_replaces_a_function_of_another() {
+        let heads = SCRIPT.lines().filter_map(|line| line.trim_start_matches("async ").strip_prefix("function "));
+        let mut names: Vec<&str> = heads.filter_map(|head| head.split('(').next()).collect();
+        names.sort_unstable();
+        assert_eq!(names.windows(2).find(|pair| pair[0] == pair[1]), None);
     }
 
     #[test]

@@ -43,7 +43,9 @@ function fillRow(row, node, slot, status) {
   const { cells } = row;
   const isMe = node.name === status.node;
   row.swatch.style.background = colourOf(slot);
-  row.link.href = node.url;
+  // Through a tunnel, the nodes' own addresses lead nowhere.
+  if (isTunnelled()) row.link.removeAttribute('href');
+  else row.link.href = node.url;
   row.link.title = `The dashboard of ${node.name} at ${node.url}`;
   say(row.me, node.name === cluster.own ? 'here' : '');
   row.line.className = isDead(node) ? 'dead' : '';

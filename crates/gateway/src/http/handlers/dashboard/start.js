@@ -9,6 +9,8 @@ startFeed();
 startKeys();
 startMembers();
 startDatabases();
+pollQueues();
+pollClients();
 $('banner-stay').addEventListener('click', () => { cluster.stays = true; showBanner(); });
 darkness.addEventListener('change', () => {
   if (!cluster.status) return;

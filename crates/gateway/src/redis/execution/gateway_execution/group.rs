@@ -105,7 +105,7 @@ impl Group {
     /// Tells `executor` the results that later commands depend on, and empties the group.
     pub(crate) fn finish(&mut self, shared: &Shared, executor: &mut Executor) {
         let (hits, misses) = std::mem::take(&mut self.lookups);
-        shared.options.traffic.redis.on_lookups(hits, misses);
+        shared.options.traffic.redis.on_lookups_in(executor.space, hits, misses);
         executor.copies = self.copies.or(executor.copies);
         executor.gave_up |= self.gave_up;
         self.clear();

@@ -1,0 +1,57 @@
+//! What HTTP's routes tell of a node's Redis clients. The module `redis` provides it, so that `http` needn't use that module.
+
+use std::net::IpAddr;
+
+use serde::Serialize;
+
+use crate::access::Grant;
+
+/// The Redis clients of one node.
+pub(crate) trait RedisClients: Send + Sync {
+    /// The clients that `caller` may see, as for `CLIENT LIST`. The largest groups come first.
+    fn groups(&self, caller: &Grant) -> Vec<ClientGroup>;
+
+    /// The newest `count` entries of the slow log.
+    fn slow_commands(&self, count: usize) -> Vec<SlowCommand>;
+
+    /// The number of connections to the local `port`.
+    fn count_at(&self, port: u16) -> u64;
+}
+
+/// What the connections of one application's process, or of one host, have in common.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(crate) struct ClientKind {
+    pub(crate) host: IpAddr,
+    pub(crate) token: Option<String>,
+    pub(crate) name: String,
+    pub(crate) library: String,
+    /// The node's port that they have connected to.
+    pub(crate) port: u16,
+    /// `None` for the main key space.
+    pub(crate) db: Option<u8>,
+}
+
+/// All connections of one kind.
+#[derive(Debug, Serialize)]
+pub(crate) struct ClientGroup {
+    #[serde(flatten)]
+    pub(crate) kind: ClientKind,
+    pub(crate) connections: u64,
+    pub(crate) blocked: u64,
+    pub(crate) subscribers: u64,
+}
+
+/// An entry of the slow log.
+#[derive(Debug, Serialize)]
+pub(crate) struct SlowCommand {
+    pub(crate) unix_seconds: u64,
+    pub(crate) micros: u64,
+    /// The first words, with escapes for bytes that are no printable ASCII.
+    pub(crate) command: String,
+    pub(crate) client: String,
+}
+
+/// The first `chars_max` characters of a text that a client has chosen.
+pub(crate) fn shortened(text: &str, chars_max: usize) -> String {
+    text.char_indices().nth(chars_max).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
+}
