@@ -45,6 +45,9 @@ when_full = "refuse"
 name = "cache"
 memory = "4MiB"
 when_full = "evict"
+
+[database.3]
+memory = "1MiB"
 """
 
 
@@ -160,6 +163,20 @@ def check_tools(owner, other):
     check(f"the metrics of database {other}", [name for name in metrics(owner, 1) if f'db="{other}"' in name], [])
 
 
+def check_overfull_queue():
+    """A backup may have more jobs than their database's limit. They are restored, and a worker can record each one that it pops."""
+    with contextlib.closing(Connection(cluster.standalone_port(1))) as client:
+        job, count = "j" * 10_000, 140
+        client.pipeline([["AUTH", tokens["admin"]], ["SELECT", 4], ["RPUSH", "q", *[job] * count], ["SELECT", 3]])
+        restore = ["import", jumpgate("admin", "backup", ledger / "overfull").stdout.strip(), "--from-db", 4, "--db", 3]
+        check("whether the dry run warns", "more than its limit" in jumpgate("admin", *restore, "--dry-run").stderr, True)
+        check("the restored jobs", (jumpgate("admin", *restore).returncode, client.ask("LLEN", "q").value), (0, b"%d" % count))
+        check("the error of a push", client.ask("RPUSH", "q", job).error[:3], "OOM")
+        for nth in range(count):
+            replies = [client.ask(*words) for words in (["BLPOP", "q", 1], ["HSET", "unacked", "tag", job], ["DEL", "unacked"])]
+            check(f"the errors of the worker's job {nth}", [reply.error for reply in replies], [""] * 3)
+
+
 def check_ftp(owner):
     with ftplib.FTP(timeout=10) as ftp:
         ftp.connect("127.0.0.1", cluster.ftp_port(1))
@@ -223,6 +240,7 @@ with tempfile.TemporaryDirectory() as work, contextlib.ExitStack() as stack:
         check_commands(owner, DATABASES[other])
         check_tools(owner, DATABASES[other])
     check_ftp("cache")
+    check_overfull_queue()
     until("cache.clear()", lambda: cache.clear() or not cache.keys("*"))
     site.check_sessions("after the restore and cache.clear()")
     stack.callback(programs.Worker("Celery", store, ledger).end)

@@ -167,10 +167,11 @@ async fn no_command_takes_a_token_out_of_its_database() {
         "CONFIG SET notify-keyspace-events Ex",
         "CONFIG SET slowlog-max-len 1",
     ];
-    for command in for_all.into_iter().chain(["MONITOR", "SLOWLOG GET", "SCRIPT FLUSH"]) {
+    for command in for_all.into_iter().chain(["MONITOR", "SLOWLOG GET", "SCRIPT FLUSH", "CONFIG RESETSTAT"]) {
         assert!(cache.ask(command).await.starts_with("!NOPERM "), "{command}");
     }
     assert!(cache.ask("FLUSHDB").await.contains("SELECT was refused"));
+    assert!(cache.ask("MEMORY STATS").await.contains("\"keys.count\", :0"));
     assert!(!cache.ask("CLIENT LIST").await.contains("user=admin"));
     talk(&mut other, &[("GET k", "\"1\"")]).await;
 }
@@ -220,7 +221,9 @@ async fn no_route_takes_a_token_out_of_its_database() {
                 assert_eq!(status(&route), 403, "{route}");
             }
         }
-        for route in ["GET /v1/files/", "PUT /v1/files/a", "POST /v1/backup/part", "POST /v1/functions"] {
+        for route in
+            ["GET /v1/files/", "PUT /v1/files/a", "POST /v1/backup/part", "POST /v1/functions", "GET /v1/cluster/keys"]
+        {
             assert_eq!(status(route), 403, "{route}");
         }
     });

@@ -23,6 +23,10 @@ impl Reach {
         self.0.is_none_or(|bits| space.database().is_some_and(|it| u32::from(bits) >> it.number() & 1 == 1))
     }
 
+    pub(crate) fn has_database(self, number: u8) -> bool {
+        Database::new(number).is_some_and(|database| self.has(KeySpace::Database(database)))
+    }
+
     /// The numbers of the databases; `None` if all key spaces are reached.
     pub(crate) fn databases(self) -> Option<Vec<u8>> {
         let reached = Database::all().filter(|database| self.has(KeySpace::Database(*database)));

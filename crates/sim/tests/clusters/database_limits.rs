@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use jumpgate_sim::{World, WorldOptions, is_whole};
 use jumpgate_types::api::{Database, Error, Key, KeySpace, Operation, Precondition, PutMode, Request, Response};
+use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::base::{DatabaseLimit, DatabaseLimits, Slot, WhenFull};
 use jumpgate_types::redis::Reply;
 
@@ -134,4 +135,20 @@ fn a_full_node_evicts_only_where_the_rules_allow_it() {
         assert_eq!(ask(&mut world, 3, "DBSIZE") == Reply::number(20), !evicts, "it follows the node's setting");
         assert!(bytes_of(&world, CACHE) < 400_000 && !world.is_broken(), "{:?}", world.complaints());
     }
+}
+
+#[test]
+fn a_node_that_ignores_the_rules_of_databases_evicts_sessions() {
+    let sessions_left = || {
+        let mut world =
+            formed(None, WorldOptions { evicts: true, memory_bytes: Some(400_000), ..WorldOptions::default() });
+        (0..20).for_each(|nth| assert_eq!(set(&mut world, SESSIONS, nth, 1000), Reply::OK));
+        for nth in 0..1000 {
+            set(&mut world, CACHE, nth, 1000);
+            world.run(Duration::from_millis(5));
+        }
+        ask(&mut world, SESSIONS, "DBSIZE")
+    };
+    assert_eq!(sessions_left(), Reply::number(20));
+    assert_ne!(with_broken(Rule::DatabasesHaveOwnRules, sessions_left), Reply::number(20));
 }

@@ -9,7 +9,9 @@ use indicatif::BinaryBytes;
 use jumpgate_client::client::{Client, ClientError};
 use jumpgate_types::api::members::{Member, Part};
 use jumpgate_types::api::stream_members::StreamMember;
-use jumpgate_types::api::{ClusterStatus, CollectionKind, Key, KeyError, KeySpace, MemoryLimits};
+use jumpgate_types::api::{
+    ClusterStatus, CollectionKind, Database, DatabaseSettings, Key, KeyError, KeySpace, MemoryLimits,
+};
 use jumpgate_types::base::{Level, limits};
 
 use super::collections::part;
@@ -53,6 +55,7 @@ struct Rules {
 
 pub(super) struct DryRun {
     status: Option<ClusterStatus>,
+    databases: Vec<DatabaseSettings>,
     memory: Option<MemoryLimits>,
     rules: Rules,
     is_merge: bool,
@@ -65,7 +68,7 @@ pub(super) struct DryRun {
 impl DryRun {
     /// Asks the cluster for its rules. A source can be checked without a cluster, too.
     pub(super) async fn new(client: &Client, report: &Report, is_merge: bool) -> Result<Self, Failure> {
-        let (status, is_reached) = match client.status().await {
+        let (status, is_reached) = match client.full_status().await {
             Ok(status) => (Some(status), true),
             Err(error) if matches!(&error, ClientError::Refused { problem, .. } if problem.status == 401) => {
                 return Err(error.into());
@@ -77,6 +80,8 @@ impl DryRun {
                 (None, !error.is_unreachable())
             }
         };
+        let (status, databases) = status.map(|full| (full.status, full.database_settings)).unzip();
+        let databases = databases.unwrap_or_default();
         let told = if is_reached { client.write_limits().await.ok() } else { None };
         let rules = Rules {
             level: status.as_ref().map_or(Level::NEWEST, |status| Level(status.level)),
@@ -86,7 +91,16 @@ impl DryRun {
             prefixes: told.map(|told| told.prefixes()).unwrap_or_default(),
         };
         let memory = if is_reached { client.memory_limits().await.ok().flatten() } else { None };
-        Ok(Self { status, memory, rules, is_merge, needs: BTreeMap::new(), open_bytes: 0, open_names: BTreeSet::new() })
+        Ok(Self {
+            status,
+            databases,
+            memory,
+            rules,
+            is_merge,
+            needs: BTreeMap::new(),
+            open_bytes: 0,
+            open_names: BTreeSet::new(),
+        })
     }
 
     pub(super) const fn knows_cluster(&self) -> bool {
@@ -167,6 +181,7 @@ impl DryRun {
             }
         }
         output.flush()?;
+        objections.extend(self.databases.iter().filter_map(|settings| self.beyond_own_limit(settings)));
         if !self.rules.may_write {
             objections.push("an import needs a token with the role write".to_owned());
         }
@@ -180,6 +195,15 @@ impl DryRun {
             objections.push(format!("not all of it can be stored (named above: {named})"));
         }
         if objections.is_empty() { Ok(()) } else { Err(Failure::Failed(objections.join(", and "))) }
+    }
+
+    /// The objection if the keys for a database are more than its own limit.
+    fn beyond_own_limit(&self, &DatabaseSettings { db, limit_bytes, evicts, .. }: &DatabaseSettings) -> Option<String> {
+        let (need, limit) = (self.needs.get(&KeySpace::Database(Database::new(db)?))?, limit_bytes?);
+        let effect = if evicts { "it would evict some" } else { "it would be full, or refuse some" };
+        (need.bytes > limit + limit / OVERDRAFT_PART).then(|| {
+            format!("the keys for database {db} are more than its limit of {}, so {effect}", BinaryBytes(limit))
+        })
     }
 
     /// A database lies whole on its nodes, and one node may have all of them. Only the main key space is spread.

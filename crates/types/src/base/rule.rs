@@ -500,6 +500,8 @@ rules! {
     FoundersAwaitSurvivors,
     /// A founding that has waited for two survivors goes on with the first, while the second still reads its journal.
     FoundingsAwaitArrivals,
+    /// Which keys are evicted depends only on the node's setting, and not on that of their database.
+    DatabasesHaveOwnRules,
     /// A journal that was behind never gets its promise back while its node knows no leader.
     JournalsCatchUpWithoutLeaders,
     /// A founder becomes a learner if the first message of another founder overtakes that founder's announcement.

@@ -7,7 +7,8 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use jumpgate_types::api::{Error, Key};
-use jumpgate_types::base::{Instant, PartitionId, PartitionRecord, Seq, Slot, SlotSet};
+use jumpgate_types::base::rule::{Rule, is_enforced};
+use jumpgate_types::base::{DatabaseLimits, Instant, PartitionId, PartitionRecord, Seq, Slot, SlotSet};
 
 use super::{EXPIRED_AT_ONCE, HOLD_WORK_MAX, ShardCore, ShardOutput};
 use crate::node::View;
@@ -176,7 +177,11 @@ impl ShardCore {
             value_bytes_max: self.context.options.value_bytes_max,
             evict_in_databases: self.context.options.evict_in_databases,
             when_full: self.context.options.when_full,
-            databases: self.context.options.databases,
+            databases: if is_enforced(Rule::DatabasesHaveOwnRules) {
+                self.context.options.databases
+            } else {
+                DatabaseLimits::NONE
+            },
             ..ReplicaOptions::new(self.context.view.me)
         };
         #[cfg(any(test, feature = "sim"))]

@@ -663,7 +663,7 @@ impl ShardCore {
             };
         }
         self.pace.spend_for_reply(now, &work, &self.replicas[index], &self.context.view);
-        self.note_loans(index, &outcome);
+        self.note_loans(index, run.key.space(), &outcome);
         self.waiters.note_run(now, partition, run, &outcome, &self.context, &mut self.outbox);
         self.hold_work.add(outcome.changes.len() + outcome.pieces.len());
         let request = self.begin_writing(now, &work);

@@ -360,7 +360,8 @@ impl Supervisor {
         };
         let is_arriving = |slot: &Slot| {
             let heard_at = self.standings.loading_at(*slot).max(self.joiners.get(slot).map(|joiner| joiner.since));
-            heard_at.is_some_and(|at| now.since(at) < FOUNDER_AWAITED_FOR)
+            // A process is let in only once its slot has been silent for twice `down`.
+            heard_at.is_some_and(|at| now.since(at) < FOUNDER_AWAITED_FOR + 2 * raft.timing().down)
         };
         let voters = || raft.membership().voters.iter();
         let absent: SlotSet = voters().filter(is_absent).map(|node| node.slot).collect();

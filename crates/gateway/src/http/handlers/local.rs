@@ -92,7 +92,10 @@ pub(crate) async fn handle(shared: &Shared, origins: &Origins, call: &Call) -> H
         "/v1/cluster" => cluster(shared, call.grant()).await,
         clients::PATH => clients::handle(shared, call.grant()),
         queues::PATH => queues::handle(shared, call.grant()).await,
-        KEYS => main_keys(shared).await,
+        KEYS => {
+            call.may_use_space(shared)?;
+            main_keys(shared).await
+        }
         LIMITS => limits(shared, call),
         MAP => json(&shared.core.partition_map()),
         "/metrics" => metrics(shared, call.grant()).await,
@@ -129,16 +132,17 @@ fn limits(shared: &Shared, call: &Call) -> HandlerResult {
 async fn cluster(shared: &Shared, grant: &Grant) -> HandlerResult {
     // The slow requests come first, so that the status is as fresh as possible.
     let (census, backup) = tokio::join!(shared.census(CensusScope::DatabasesAtAnyCopy), shared.last_backup());
-    let reached = || Database::all().filter(|database| grant.reach().has(KeySpace::Database(*database)));
     let mut census = census.unwrap_or_default();
-    census.databases.retain(|counted| reached().any(|database| database.number() == counted.db));
+    census.databases.retain(|counted| grant.reach().has_database(counted.db));
     let status = tokio::time::timeout(STATUS_TIMEOUT, shared.core.status()).await;
     let status = status.map_err(|_| Problem::not_ready("this node's state was not available in time"))?;
     let mut status = FullStatus::new(with_traffic(shared, status), shared.core.kept(), census.databases)
         .with_journal(shared.core.journal())
         .with_backup(backup);
     status.damage = damage(shared, &status.status);
-    let configured = reached().filter(|database| database_metrics::has_settings(shared, *database));
+    let configured = Database::all().filter(|database| {
+        grant.reach().has_database(database.number()) && database_metrics::has_settings(shared, *database)
+    });
     status.database_settings = configured.map(|database| database_metrics::settings_of(shared, database)).collect();
     status.redis_ports = clients::ports(shared);
     json(&ClusterJson { advice: advice::lines(&status), status, redis_clients: redis_clients(shared, grant) })

@@ -43,6 +43,9 @@ pub(super) struct Queue {
 
 /// The queues of all databases, the longest first.
 pub(super) async fn handle(shared: &Shared, grant: &Grant) -> HandlerResult {
+    if shared.core.is_degraded() {
+        return Err(no_quorum());
+    }
     let counted = shared.census(CensusScope::DatabasesAtAnyCopy).await.unwrap_or_default().databases;
     let is_used = |database: &Database| {
         counted.iter().any(|it| it.db == database.number()) || !patterns_of(shared, *database).is_empty()
@@ -127,7 +130,7 @@ async fn list(
     let request = PageRequest { scope: Scope::Database(database), prefix, after, limit, values: false };
     let page = fetch_page(shared, request, AWAITED_FOR).await?;
     // Without a quorum a page may lack the whole database, and its queues would look empty.
-    if page.degraded { Err(Problem::not_ready("this node has no quorum")) } else { Ok(page) }
+    if page.degraded { Err(no_quorum()) } else { Ok(page) }
 }
 
 fn queue_in(item: &Item) -> Option<(CollectionKind, u64)> {
@@ -137,4 +140,8 @@ fn queue_in(item: &Item) -> Option<(CollectionKind, u64)> {
 
 fn name_of(key: &Key) -> Option<&str> {
     std::str::from_utf8(key.name()).ok().filter(|name| name.len() <= QUEUE_NAME_BYTES_MAX)
+}
+
+fn no_quorum() -> Problem {
+    Problem::not_ready("this node has no quorum")
 }

@@ -88,7 +88,7 @@ impl Call {
     }
 
     /// Routes without a database, such as those of files and backups, count as the main key space.
-    fn may_use_space(&self, shared: &Shared) -> Result<(), Problem> {
+    pub(crate) fn may_use_space(&self, shared: &Shared) -> Result<(), Problem> {
         if self.grant.reach() == Reach::EVERYTHING {
             return Ok(());
         }

@@ -11,6 +11,7 @@ use super::cluster;
 use super::describe::check_count;
 use super::executor::Executor;
 use crate::GatewayOptions;
+use crate::access::Reach;
 use crate::redis::inspection::SlowLogSetting;
 use crate::redis::pubsub::EventFlags;
 use crate::redis::{Port, Role};
@@ -100,6 +101,9 @@ pub(super) async fn answer(
         "resetstat" if !arguments.is_empty() => Err(Failure::wrong_arity("config|resetstat")),
         "resetstat" if !may_write => {
             Err(Failure::new(ErrorCode::NoPerm, "CONFIG RESETSTAT needs a token that may write"))
+        }
+        "resetstat" if executor.reach != Reach::EVERYTHING => {
+            Err(Failure::new(ErrorCode::NoPerm, executor.reach.to_string()))
         }
         "resetstat" => {
             executor.server.statistics.reset(shared);

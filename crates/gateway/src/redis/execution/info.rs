@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use jumpgate_commands::double;
 use jumpgate_commands::level::needs_upgrade;
-use jumpgate_types::api::{CensusScope, ClusterStatus, Database, KeyCounts, KeySpace, Role};
+use jumpgate_types::api::{CensusScope, ClusterStatus, KeyCounts, KeySpace, Role};
 use jumpgate_types::base::Level;
 use jumpgate_types::redis::{Failure, Reply};
 use tokio::time::timeout;
@@ -164,7 +164,8 @@ async fn memory(info: &mut Info<'_>, shared: &Shared, space: KeySpace) {
     if let Some((database, limit)) = space.database().zip(shared.options.databases.of(space).memory_bytes) {
         let all = shared.census(CensusScope::DatabasesAtAnyCopy).await.unwrap_or_default().databases;
         usage.memory_bytes = all.iter().find(|it| it.db == database.number()).map_or(0, |it| it.bytes);
-        (usage.memory_limit_bytes, usage.memory_peak_bytes) = (limit, usage.memory_peak_bytes.max(usage.memory_bytes));
+        (usage.memory_limit_bytes, usage.memory_peak_bytes) =
+            (limit, usage.memory_peak_bytes.min(limit).max(usage.memory_bytes));
     }
     info.add_bytes("used_memory", usage.memory_bytes);
     if let Some(bytes) = process::resident_memory_bytes() {
@@ -194,10 +195,12 @@ pub(super) async fn memory_stats(shared: &Shared, executor: &Executor) -> Result
         named("peak.percentage", double::reply(percent(data, usage.memory_peak_bytes))),
     ];
     let keys = match (executor.port, own_slots::servers(shared)) {
+        (Port::Cluster, _) if !executor.reach.has(KeySpace::Main) => None,
         (Port::Cluster, Some(servers)) => Some(shared.census_of(servers).await.unwrap_or_default().keys),
         (Port::Cluster, None) => shared.census(CensusScope::Main).await.and_then(|census| Some(census.main?.keys)),
         (Port::Standalone, _) => {
-            shared.census(CensusScope::Databases).await.map(|it| it.databases.iter().map(|it| it.counts().keys).sum())
+            let census = shared.census(CensusScope::Databases).await;
+            census.map(|it| it.databases.iter().filter(|it| executor.reach.has_database(it.db)).map(|it| it.keys).sum())
         }
     };
     facts.extend(keys.map(|keys| named("keys.count", Reply::number(keys))));
@@ -230,7 +233,7 @@ async fn keyspace(info: &mut Info<'_>, shared: &Shared, executor: &Executor, sta
         }
         (Port::Standalone, _) => {
             for database in shared.census(CensusScope::Databases).await.unwrap_or_default().databases {
-                if Database::new(database.db).is_some_and(|it| executor.reach.has(KeySpace::Database(it))) {
+                if executor.reach.has_database(database.db) {
                     info.add_keys(database.db, database.counts());
                 }
             }

@@ -14,6 +14,8 @@ async function pollMainKeys() {
     const answer = await ask('/v1/cluster/keys').catch(() => null);
     mainKeys = answer?.status === 200 ? json(answer) : null;
     showDatabases();
+    // Each refusal counts in the node's metrics.
+    if (answer?.status === 403) return;
   }
   setTimeout(pollMainKeys, cluster.status ? MAIN_KEYS_MS : POLL_HASTY_MS);
 }
