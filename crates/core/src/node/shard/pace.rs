@@ -30,6 +30,8 @@ const SMALL_AHEAD: Duration = AHEAD.saturating_mul(2).saturating_add(COST_MAX);
 const SMALL_BYTES_MAX: u64 = 4 << 10;
 /// A write whose replies are longer than this keeps to the pace.
 const SHORT_REPLY_BYTES_MAX: usize = 16 << 10;
+/// How often an outcome may contain the bytes of its reply: as the reply, as a hold, in another list, and in a message.
+const REPLY_COPIES_MAX: usize = 4;
 /// A write with a long reply that moves no more than this waits only for the pace, never for room. So ordinary queues
 /// always drain.
 const MODEST_BYTES_MAX: u64 = 512 << 10;
@@ -227,11 +229,33 @@ fn take_if_due(at: &mut Instant, now: Instant) -> bool {
     is_due
 }
 
-/// The size of `outcome` if it is a write with a long reply, and otherwise 0.
+/// What `outcome` moves because of its reply, if it is a write with a long one, and otherwise 0. A transaction of many large `SET`s has
+/// a long reply, too, but its values are paced as data.
 #[inline]
 pub(super) fn moved_bytes(outcome: &Outcome) -> u32 {
-    let has_long_reply = outcome.bytes > SHORT_REPLY_BYTES_MAX
-        && !(outcome.changes.is_empty() && outcome.pieces.is_empty())
-        && outcome.replies.iter().map(Reply::bytes).sum::<usize>() > SHORT_REPLY_BYTES_MAX;
-    if has_long_reply { outcome.bytes.try_into().unwrap_or(u32::MAX) } else { 0 }
+    if outcome.bytes <= SHORT_REPLY_BYTES_MAX || outcome.changes.is_empty() && outcome.pieces.is_empty() {
+        return 0;
+    }
+    match outcome.replies.iter().map(Reply::bytes).sum() {
+        0..=SHORT_REPLY_BYTES_MAX => 0,
+        reply_bytes => outcome.bytes.min(REPLY_COPIES_MAX * reply_bytes).try_into().unwrap_or(u32::MAX),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_commands::edit::State;
+
+    use super::*;
+
+    #[test]
+    fn a_pop_moves_all_of_its_outcome_and_a_transaction_not_its_values() {
+        let moved = |reply, bytes| {
+            let changes = vec![("key".parse().expect("a key"), State::default())];
+            moved_bytes(&Outcome { replies: vec![reply], changes, bytes, ..Outcome::default() })
+        };
+        assert_eq!(moved(Reply::OK, 50 << 20), 0);
+        assert_eq!(moved(Reply::text("j".repeat(8 << 20)), 16 << 20), 16 << 20);
+        assert!(moved(Reply::List(vec![Reply::OK; 5000]), 50 << 20) < 2 << 20);
+    }
 }
