@@ -23,6 +23,9 @@ use crate::shared::client_report::{ClientGroup, ClientKind, shortened};
 /// How much of a client's name and of its library's name the dashboard shows.
 pub(super) const NAME_CHARS_MAX: usize = 64;
 
+/// So many of the connections that were active last are never closed for their memory.
+const BUSIEST_SPARED: usize = 64;
+
 /// The connections by their numbers.
 #[derive(Default)]
 pub(crate) struct ClientList(Mutex<BTreeMap<u64, Arc<Listed>>>);
@@ -100,12 +103,14 @@ impl ClientList {
     }
 
     /// Closes the `count` connections that have been idle for the longest time. Blocked clients and subscribers come last.
-    /// Returns how many there were.
+    /// The [`BUSIEST_SPARED`] stay, because closing them would free little and stop applications. Returns how many there were.
     pub(crate) fn kill_idlest(&self, count: usize) -> usize {
         let mut clients: Vec<_> = if count > 0 { lock(&self.0).values().cloned().collect() } else { Vec::new() };
+        clients.sort_by_cached_key(|client| client.description().activity.last.map_or(client.begun, |(_, at)| at));
+        clients.truncate(clients.len().saturating_sub(BUSIEST_SPARED));
         clients.sort_by_cached_key(|client| {
-            let Description { is_blocked, activity, .. } = &*client.description();
-            (*is_blocked || activity.subscriptions != [0; 3], activity.last.map_or(client.begun, |(_, at)| at))
+            let description = client.description();
+            description.is_blocked || description.subscribes()
         });
         clients.truncate(count);
         clients.iter().for_each(|client| client.kill());
@@ -333,4 +338,27 @@ fn kill_filters(args: &[Blob]) -> Result<(Vec<Filter<'_>>, bool), Failure> {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn idle_connections_are_closed_first_then_blocked_ones_and_the_busiest_never() {
+        let (list, address, start) = (ClientList::default(), ([127, 0, 0, 1], 9).into(), Instant::now());
+        let add = |number: u64| {
+            let client = Arc::new(Listed::new(number, address, address, Waker::noop().clone()));
+            client.description().activity.last = Some(("get", start + Duration::from_secs(number)));
+            client.description().is_blocked = number == 0;
+            list.add(&client);
+            client
+        };
+        let clients = Vec::from_iter((0..BUSIEST_SPARED as u64 + 3).map(add));
+        let killed = || Vec::from_iter(clients.iter().filter(|client| client.is_killed()).map(|client| client.number));
+        assert_eq!((list.kill_idlest(1), killed()), (1, vec![1]));
+        assert_eq!((list.kill_idlest(1000), killed()), (3, vec![0, 1, 2]));
+    }
 }
