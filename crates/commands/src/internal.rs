@@ -116,6 +116,12 @@ pub fn overdrawing(part: &Step) -> Step {
     Step::Call(std::iter::once(OVERDRAW.name.as_bytes()).chain(words).collect::<Words>().into())
 }
 
+/// Whether `steps` is one step that [`overdrawing`] has made.
+#[must_use]
+pub fn is_overdrawing(steps: &[Step]) -> bool {
+    matches!(steps, [Step::Call(call)] if call.words.iter().next() == Some(OVERDRAW.name.as_bytes()))
+}
+
 /// The deadlines of fields travel in an additional last word, which needs level 4.
 fn step_with_deadlines(words: &[&[u8]], part: &ExpiringPart) -> Result<Step, Failure> {
     if part.fields_expire_at_ms.is_empty() {

@@ -164,7 +164,7 @@ def check_tools(owner, other):
 
 
 def check_overfull_queue():
-    """A backup may have more jobs than their database's limit. They are restored, and a worker can record each one that it pops."""
+    """A backup may have more jobs than their database's limit. They are restored, but no client gets that much room."""
     with contextlib.closing(Connection(cluster.standalone_port(1))) as client:
         job, count = "j" * 10_000, 140
         client.pipeline([["AUTH", tokens["admin"]], ["SELECT", 4], ["RPUSH", "q", *[job] * count], ["SELECT", 3]])
@@ -172,9 +172,10 @@ def check_overfull_queue():
         check("whether the dry run warns", "more than its limit" in jumpgate("admin", *restore, "--dry-run").stderr, True)
         check("the restored jobs", (jumpgate("admin", *restore).returncode, client.ask("LLEN", "q").value), (0, b"%d" % count))
         check("the error of a push", client.ask("RPUSH", "q", job).error[:3], "OOM")
-        for nth in range(count):
-            replies = [client.ask(*words) for words in (["BLPOP", "q", 1], ["HSET", "unacked", "tag", job], ["DEL", "unacked"])]
-            check(f"the errors of the worker's job {nth}", [reply.error for reply in replies], [""] * 3)
+        client.ask("DEL", "q")
+        script = "redis.call('DEL', 'other') return redis.call('RPUSH', 'q', ARGV[1])"
+        pushed = sum(not client.ask("EVAL", script, 0, job).error for _ in range(count))
+        check(f"whether a script has stopped a tenth beyond the limit, after {pushed} jobs", 90 < pushed < 120, True)
 
 
 def check_ftp(owner):

@@ -7,9 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use jumpgate_commands::internal;
 use jumpgate_commands::source::MemoryQuota;
 use jumpgate_types::api::{Database, KeySpace, Operation};
 use jumpgate_types::base::{Instant, Seq};
+use jumpgate_types::redis::Run;
 
 use super::candidates::{SAMPLE, recorded_micros};
 use super::eviction::{Progress, STEPS_AT_ONCE_MAX, STEPS_BY_WRITE_MAX};
@@ -22,7 +24,7 @@ use crate::replica::Replica;
 
 /// A restore may fill a database to this multiple of its limit. Its backup has the jobs that workers held, too, and a collection
 /// that it replaces stays until the new one is complete.
-const OVERDRAFT_FACTOR: u64 = 2;
+const RESTORE_FACTOR: u64 = 2;
 
 /// The evictions under way in the databases of a shard.
 #[derive(Debug)]
@@ -101,10 +103,9 @@ impl ShardCore {
         let used =
             if self.context.evicts_keys_of(space) && !is_full { 0 } else { self.database_bytes(index, database) };
         let bytes = quota.bytes.min(limit.saturating_sub(used));
-        let overdraft_bytes = quota.overdraft_bytes.min(limit.saturating_mul(OVERDRAFT_FACTOR).saturating_sub(used));
-        let for_workers = self.room_for_workers(index, space).unwrap_or(0).saturating_sub(bytes);
-        let lent_bytes = for_workers.max(self.holds.lent_bytes(index, &self.replicas)).min(quota.bytes - bytes);
-        let lent_bytes = lent_bytes.max(quota.lent_bytes);
+        let overdraft_bytes = quota.overdraft_bytes.min(share(limit, FITS_PERCENT).saturating_sub(used));
+        // Producers take the room of a popped job at once, but its worker must still be able to record it.
+        let lent_bytes = quota.lent_bytes + if self.holds.is_watched(index) { quota.bytes - bytes } else { 0 };
         MemoryQuota {
             bytes,
             lent_bytes: lent_bytes.min(overdraft_bytes - bytes),
@@ -113,12 +114,18 @@ impl ShardCore {
         }
     }
 
-    /// What the limit of `space` leaves for all but pushes while workers hold jobs. Producers take the room of a popped job at once,
-    /// so workers get a tenth more for their notes and results. Beyond that they borrow from their jobs, as on a full node.
-    /// `None` without a limit, or without held jobs.
-    pub(super) fn room_for_workers(&self, index: usize, space: KeySpace) -> Option<u64> {
-        let (database, limit) = self.limited(space).filter(|_| self.holds.is_watched(index))?;
-        Some(share(limit, FITS_PERCENT).saturating_sub(self.database_bytes(index, database)))
+    /// The [room](Self::room) for `run`. A part of a restore has a larger overdraft in a database that doesn't evict.
+    #[inline]
+    pub(super) fn room_for(&self, index: usize, run: &Run, is_full: bool) -> MemoryQuota {
+        let space = run.key.space();
+        let room = self.room(index, space, is_full);
+        match self.limited(space) {
+            Some((database, limit)) if internal::is_overdrawing(&run.steps) && !self.context.evicts_keys_of(space) => {
+                let own = limit.saturating_mul(RESTORE_FACTOR).saturating_sub(self.database_bytes(index, database));
+                MemoryQuota { overdraft_bytes: own.min(self.room_of_nodes(index, is_full).overdraft_bytes), ..room }
+            }
+            _ => room,
+        }
     }
 
     /// Whether `bytes` more fit into `space` without waiting for an eviction.

@@ -201,10 +201,9 @@ impl PartitionHolds {
 
 impl ShardCore {
     /// Counts the memory that a run which is about to be ordered lends with a new hold, or borrows from earlier ones.
-    pub(super) fn note_loans(&mut self, index: usize, space: KeySpace, outcome: &Outcome) {
+    pub(super) fn note_loans(&mut self, index: usize, outcome: &Outcome) {
         if self.holds.is_watched(index) {
-            let free_bytes =
-                self.room_of_nodes(index, true).bytes.min(self.room_for_workers(index, space).unwrap_or(u64::MAX));
+            let free_bytes = self.room_of_nodes(index, true).bytes;
             self.holds.count_loans(index, outcome, free_bytes, &self.replicas);
         }
     }

@@ -225,7 +225,11 @@ impl ShardCore {
         let (operation, space) = (&work.request.operation, space_of(&work.request.operation));
         if is_full || !self.context.evicts_any || self.memory().is_strained(holders) {
             // Other partitions may have taken that room during the run's turn.
-            let fits = bytes <= self.room(index, space, true).overdraft_bytes;
+            let room = match operation {
+                Operation::Run(_, run) => self.room_for(index, run, true),
+                _ => self.room(index, space, true),
+            };
+            let fits = bytes <= room.overdraft_bytes;
             return if fits { self.at_pace(now, holders, bytes, |_| Admission::Now) } else { Admission::Never };
         }
         self.at_pace(now, holders, bytes, |shard| {

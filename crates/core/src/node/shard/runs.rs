@@ -337,7 +337,7 @@ impl ShardCore {
             work = admitted;
         }
         let clock = self.context.run_clock(now);
-        let environment = self.environment(index, run.key.space(), clock, attempt, is_full);
+        let environment = self.environment(index, &run, clock, attempt, is_full);
         if attempt == Attempt::Read && only_reads_keys(&run) {
             let mut reads = Reads::new(clock, ReadView::Committed);
             if let Ok(outcome) = self.draft(partition, &run, environment, &mut reads)
@@ -406,7 +406,7 @@ impl ShardCore {
     pub(super) fn execute_degraded(&mut self, now: Instant, partition: PartitionId, run: &Run) -> Option<RunReplies> {
         let index = self.replicas.index_of(partition);
         let clock = self.context.run_clock(now);
-        let environment = self.environment(index, run.key.space(), clock, Attempt::Read, false);
+        let environment = self.environment(index, run, clock, Attempt::Read, false);
         let Outcome { replies, hits, misses, .. } =
             match self.draft(partition, run, environment, &mut Reads::new(clock, ReadView::Degraded)) {
                 Ok(outcome) if outcome.only_expires || !outcome.has_effects() => outcome,
@@ -526,7 +526,7 @@ impl ShardCore {
     pub(super) fn environment(
         &mut self,
         index: usize,
-        space: KeySpace,
+        run: &Run,
         clock: RunClock,
         attempt: Attempt,
         is_full: bool,
@@ -546,7 +546,7 @@ impl ShardCore {
             reply_bytes_max: if is_read { limits::READ_REPLY_BYTES_MAX } else { limits::STORED_REPLY_BYTES_MAX },
             script_bytes_max: 0,
             collection_number: Some(self.replicas[index].next_collection_number()),
-            room: if is_read { MemoryQuota::ANY } else { self.room(index, space, is_full) },
+            room: if is_read { MemoryQuota::ANY } else { self.room_for(index, run, is_full) },
         }
     }
 
@@ -663,7 +663,7 @@ impl ShardCore {
             };
         }
         self.pace.spend_for_reply(now, &work, &self.replicas[index], &self.context.view);
-        self.note_loans(index, run.key.space(), &outcome);
+        self.note_loans(index, &outcome);
         self.waiters.note_run(now, partition, run, &outcome, &self.context, &mut self.outbox);
         self.hold_work.add(outcome.changes.len() + outcome.pieces.len());
         let request = self.begin_writing(now, &work);

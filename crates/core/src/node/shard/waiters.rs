@@ -585,8 +585,7 @@ impl ShardCore {
     fn would_be_served(&mut self, now: Instant, id: TicketId) -> bool {
         let Some((run, partition)) = self.waiters.run_of(id) else { return false };
         let clock = self.context.run_clock(now);
-        let environment =
-            self.environment(self.replicas.index_of(partition), run.key.space(), clock, Attempt::Read, false);
+        let environment = self.environment(self.replicas.index_of(partition), &run, clock, Attempt::Read, false);
         let outcome = self.draft(partition, &run, environment, &mut Reads::new(clock, ReadView::Ordered));
         outcome.ok().and_then(|outcome| Tried::waits_since(outcome.replies.first()?)).is_none()
     }
