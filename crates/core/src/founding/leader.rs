@@ -260,7 +260,7 @@ impl FirstLeader {
             let rule = if answers { Rule::LiveFoundersAreHeard } else { Rule::SilentFoundersAreAwaited };
             (!has_reported || has_files && may_end) && (founders.led_for < REPORTS_AWAITED_FOR || is_enforced(rule))
         });
-        if is_enforced(Rule::FoundingsAwaitArrivals) { unheard.union(founders.arriving) } else { unheard }
+        if is_enforced(Rule::FoundersAwaitSurvivors) { unheard.union(founders.arriving) } else { unheard }
     }
 
     /// The best data in the founders' files, without the files of `given_up`; `None` if no other founder has a file.

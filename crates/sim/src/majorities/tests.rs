@@ -254,7 +254,7 @@ fn restarted_nodes_wait_for_a_survivor_that_reads_its_journal() {
 fn a_founding_that_waits_for_two_survivors_does_not_go_on_while_the_second_reads_its_journal() {
     for secrets in ["", "a secret that is long enough for a test"] {
         let options = WorldOptions { replicas: Some(2), partitions: 32, secrets: secrets.to_owned(), ..options(5) };
-        assert_needed(Rule::FoundingsAwaitArrivals, "goes on without", &options, |operator| {
+        assert_needed(Rule::FoundersAwaitSurvivors, "goes on without", &options, |operator| {
             operator.work(4);
             let owners = leading(operator.world).expect("a node leads").view().table[0].in_sync;
             let others = Vec::from_iter(SlotSet::first(5).difference(owners).iter().map(|slot| slot.0));

@@ -498,8 +498,6 @@ rules! {
     ForcedRunsLeap,
     /// Restarted nodes found a cluster while a survivor still reads its journal, and the survivor's newest writes are lost.
     FoundersAwaitSurvivors,
-    /// A founding that has waited for two survivors goes on with the first, while the second still reads its journal.
-    FoundingsAwaitArrivals,
     /// Which keys are evicted depends only on the node's setting, and not on that of their database.
     DatabasesHaveOwnRules,
     /// A journal that was behind never gets its promise back while its node knows no leader.
