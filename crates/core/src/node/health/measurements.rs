@@ -391,7 +391,8 @@ impl Pair {
 const STARVES_AT: u8 = 50;
 /// A node that is less late than this is healthy and no longer starves.
 const WELL_BELOW: u8 = 25;
-/// An operator who sets `[timing] down` to this or more wants slow nodes to stay, so no node starves.
+/// If `[timing] down` is at least this long, the leader doesn't declare a node down for waking up late. The operator has
+/// chosen to wait for slow nodes.
 const PATIENT_DOWN: Duration = Duration::from_secs(10);
 /// The average has this many parts, and the newest measurement is one of them.
 const MEMORY: u32 = 8;

@@ -68,8 +68,8 @@ const EXPULSION_KEPT_FOR: Duration = Duration::from_secs(2);
 const JOINER_HEARD_FOR: Duration = Duration::from_millis(500);
 /// A process that was replaced in its slot is let in again once it has been heard for this long.
 const REPLACED_HEARD_FOR: Duration = Duration::from_secs(3);
-/// With a promise in force, a founding goes on without a founder that has been silent for this long, and without an absent
-/// node that hasn't become a voter within this time of reading its journal.
+/// With a promise in force, a founding goes on without a founder that has been silent for this long. The leader waits as
+/// long, plus twice `down`, for an absent node to become a voter after that node has read its journal.
 const FOUNDER_AWAITED_FOR: Duration = Duration::from_secs(2);
 /// How long the first node of a new generation tries to let the other survivors in.
 const SURVIVORS_CALLED_FOR: Duration = Duration::from_secs(10);

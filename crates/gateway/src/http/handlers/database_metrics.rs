@@ -46,7 +46,7 @@ pub(super) async fn families(shared: &Shared, grant: &Grant) -> Vec<Family> {
     families
 }
 
-/// Whether the configuration has a table for `database`.
+/// Whether the configuration sets anything for `database`.
 pub(super) fn has_settings(shared: &Shared, database: Database) -> bool {
     let (options, index) = (&shared.options, usize::from(database.number()));
     options.databases.of(KeySpace::Database(database)) != DatabaseLimit::default()
