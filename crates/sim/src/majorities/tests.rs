@@ -128,6 +128,22 @@ fn a_start_waits_after_the_disks_took_not_even_an_empty_file() {
 }
 
 #[test]
+fn nodes_that_were_paused_together_are_still_witnesses() {
+    assert_needed(Rule::PausesAreNoDiskTrouble, "may have run on", &options(5), |operator| {
+        let (paused, others) = (set(&[0, 3]), set(&[1, 2, 4]));
+        paused.iter().for_each(|slot| operator.world.suspend(slot, 12 * SECOND));
+        operator.work(4);
+        others.iter().for_each(|slot| operator.world.signal(slot));
+        others.iter().for_each(|slot| operator.await_end(slot));
+        operator.work(1);
+        operator.start(&[1, 2, 4]);
+        operator.work_until(SERVES_WITHIN, |world| leading(world).is_some_and(|node| node.view().settings.is_some()));
+        operator.cut_all_and_start_without(set(&[2, 4]));
+        operator.expect_service(set(&[2, 4]), false);
+    });
+}
+
+#[test]
 fn a_read_only_disk_is_no_witness_if_another_journal_has_seen_it_fail() {
     let options = WorldOptions { replicas: Some(3), ..options(3) };
     assert_needed(Rule::JournalsNameLateOnes, "no operator was asked", &options, |operator| {

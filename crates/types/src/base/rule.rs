@@ -166,6 +166,10 @@ rules! {
     PatientRepliesStay,
     /// A read hides the expired fields of a hash by the primary's clock, before their deletes are committed.
     ExpiredFieldsAreCommitted,
+    /// Keys expire by the primary's clock although their database follows a Redis.
+    FollowedKeysStay,
+    /// A follower's batch is applied whatever mark its database has.
+    BatchesCheckTheirMarks,
     /// Writes are judged while a packed run isn't applied yet, without its changes.
     WritesAwaitPackedRuns,
     /// A packed run leaves the rows of the collections that it has replaced.
@@ -486,6 +490,8 @@ rules! {
     FailedJournalsDeleteTheirPromise,
     /// A journal on a read-only disk passes for one that reaches to the end, although another journal knows better.
     JournalsNameLateOnes,
+    /// A node that was paused tells the others that its disk has confirmed nothing meanwhile.
+    PausesAreNoDiskTrouble,
     /// A survivor begins a generation alone while the others found a cluster.
     PromisesRuleOutGenerations,
     /// A founding waits for an operator although the absent node is back with its copies.
@@ -775,6 +781,9 @@ mod switch {
 
         /// `crates/sim/tests/clusters/expiring_fields.rs` notices this. It needs clocks that differ.
         pub const OF_FIELDS: [Self; 1] = [Self::ExpiredFieldsAreCommitted];
+
+        /// `crates/sim/tests/clusters/following.rs` notices these. They need a follower of a Redis.
+        pub const OF_FOLLOWING: [Self; 2] = [Self::FollowedKeysStay, Self::BatchesCheckTheirMarks];
 
         /// `crates/sim/tests/clusters/backups.rs` notices these.
         pub const OF_BACKUPS: [Self; 4] = [

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_types::api::{JournalStatus, LossAtStart, NodeJournal};
-use jumpgate_types::base::rule::{Rule, is_enforced};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{ClusterId, Instant, Level, LogIndex, NodeId, PartitionId, Slot, Version};
 
 use super::{ControlCore, ControlOutput};
@@ -37,6 +37,8 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 const ASKED_FOR: Duration = Duration::from_secs(5);
 /// A disk that confirms no sync for this long is in trouble.
 const SLOW_AFTER: Duration = Duration::from_secs(5);
+/// A core that gets no input for this long was paused, together with the thread of its journal.
+const PAUSED_AFTER: Duration = Duration::from_secs(2);
 /// With slower syncs, a power cut loses more than the two seconds that operators expect.
 const SYNC_TIME_MAX: Duration = Duration::from_secs(1);
 /// How often a lasting trouble is logged.
@@ -45,7 +47,7 @@ const LOG_EVERY: Duration = Duration::from_secs(60);
 /// What a node knows about the journals of its cluster.
 #[derive(Debug, Default)]
 pub(super) struct JournalWatch {
-    /// The cluster that is watched. In another cluster, all fields but `disk` and `logged_at` begin anew.
+    /// The cluster that is watched. In another cluster, all fields but `disk`, `logged_at` and `awake` begin anew.
     cluster: ClusterId,
     /// An instant, and the cluster's clock at that instant.
     clock: (Instant, u64),
@@ -64,6 +66,8 @@ pub(super) struct JournalWatch {
     founded_on_disk: Option<(Instant, PartitionSet)>,
     /// When this node last logged its journal's trouble; `None` once the journal has caught up.
     logged_at: Option<Instant>,
+    /// The first and the last input since this process was last paused.
+    awake: (Instant, Instant),
 }
 
 #[derive(Debug)]
@@ -75,6 +79,12 @@ struct Peer {
 }
 
 impl JournalWatch {
+    /// Since when this process has run without a pause.
+    fn awake_since(&self, now: Instant) -> Instant {
+        let (since, until) = self.awake;
+        if forbids(Rule::PausesAreNoDiskTrouble, now.since(until) >= PAUSED_AFTER) { now } else { since }
+    }
+
     fn clock_ms(&self, now: Instant) -> u64 {
         let (at, clock_ms) = self.clock;
         (clock_ms + now.since(at).as_millis() as u64).saturating_sub(at.since(now).as_millis() as u64)
@@ -147,6 +157,7 @@ impl ControlCore {
     /// Notes up to when this node knows all decisions, and asks the other nodes if that is due. Call it after the view
     /// is updated.
     pub(super) fn advance_journals(&mut self, now: Instant) {
+        self.journals.awake = (self.journals.awake_since(now), now);
         self.log_trouble(now);
         let view = Arc::clone(&self.view);
         let Some(state) = self.state().filter(|_| view.settings.is_some() && view.level >= Level::FOURTH) else {
@@ -155,13 +166,14 @@ impl ControlCore {
         if self.journals.cluster != view.cluster {
             let clock_ms =
                 state.origin().map_or(0, |origin| origin.clock_ms).max(self.keeper.clock_ms_in(view.cluster));
-            let JournalWatch { disk, logged_at, .. } = std::mem::take(&mut self.journals);
+            let JournalWatch { disk, logged_at, awake, .. } = std::mem::take(&mut self.journals);
             self.journals = JournalWatch {
                 cluster: view.cluster,
                 clock: (now, clock_ms),
                 founded_on_disk: self.keeper.founded_with_journaled(&view).map(|partitions| (now, partitions)),
                 disk,
                 logged_at,
+                awake,
                 ..JournalWatch::default()
             };
         }
@@ -186,7 +198,8 @@ impl ControlCore {
     /// Why this node's journal falls behind.
     fn trouble(&self, now: Instant) -> Option<String> {
         let (disk, view) = (&self.journals.disk, &self.view);
-        let waited = now.since(disk.synced_at);
+        // Two nodes that wake up together would otherwise record each other as late, and be no witnesses after a power cut.
+        let waited = now.since(disk.synced_at.max(self.journals.awake_since(now)));
         if view.settings.is_some() && view.level < Level::FOURTH {
             Some("it begins when the upgrade is finished: jumpgate upgrade --finish".to_owned())
         } else if disk.trouble.is_none() && waited >= SLOW_AFTER && disk.journal == self.keeper.journal() {
