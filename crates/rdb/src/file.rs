@@ -3,16 +3,18 @@
 use std::io::BufRead;
 
 use crate::scanner::{Flaw, Scanner};
+use crate::templates::Templates;
 use crate::{Expiry, Found, packed};
 
 /// The name and the version together.
 const HEADER_BYTES: usize = 9;
-/// The newest formats: those of Redis 8.8 and Valkey 9.
-pub(crate) const REDIS_VERSION_MAX: u32 = 14;
+/// The newest formats: those of Redis 8.10 and Valkey 9.
+pub(crate) const REDIS_VERSION_MAX: u32 = 15;
 pub(crate) const VALKEY_VERSION_MAX: u32 = 80;
 /// Files of this format and later ones end with a checksum.
 const CHECKSUM_SINCE: u32 = 5;
 
+const HASH_TEMPLATE: u8 = 242;
 /// Redis' metadata of a key, which modules attach; in Valkey, slots that the node is just taking over.
 const KEY_METADATA: u8 = 243;
 const SLOT_INFO: u8 = 244;
@@ -40,20 +42,35 @@ fn format_of(header: &[u8; HEADER_BYTES]) -> Option<(bool, u32)> {
     Some((header[0] == b'V', std::str::from_utf8(digits).ok()?.parse().ok()?))
 }
 
+/// What a file says beside its keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// Whether the file is of a node of a cluster.
+    pub is_cluster: bool,
+    /// In a snapshot for a replica, the database to which the first commands after it belong.
+    pub selected: u64,
+}
+
 /// Tells all that is in a file. Returns whether it says that it is of a node of a cluster.
 ///
 /// # Errors
 /// What is wrong with the file, and where.
-pub fn read(source: &mut dyn BufRead, mut tell: &mut dyn FnMut(Found)) -> Result<bool, String> {
-    let mut file = RdbFile {
-        scanner: Scanner::new(source, &mut tell),
-        version: 0,
-        is_valkey: false,
-        is_cluster: false,
-        saved_at_ms: None,
-    };
-    let flaw = match file.read_all() {
-        Ok(()) => return Ok(file.is_cluster),
+pub fn read(source: &mut dyn BufRead, tell: &mut dyn FnMut(Found)) -> Result<bool, String> {
+    read_file(source, tell, true).map(|summary| summary.is_cluster)
+}
+
+/// Like [`read`], for the start of an append-only file or a snapshot for a replica. `source` keeps what follows the checksum.
+///
+/// # Errors
+/// What is wrong with the file, and where.
+pub fn read_start(source: &mut dyn BufRead, tell: &mut dyn FnMut(Found)) -> Result<Summary, String> {
+    read_file(source, tell, false)
+}
+
+fn read_file(source: &mut dyn BufRead, mut tell: &mut dyn FnMut(Found), is_all: bool) -> Result<Summary, String> {
+    let mut file = RdbFile::new(Scanner::new(source, &mut tell), 0, false);
+    let flaw = match file.read_all(is_all) {
+        Ok(()) => return Ok(file.summary),
         Err(flaw) => flaw,
     };
     let offset = file.scanner.offset();
@@ -77,22 +94,31 @@ pub(crate) struct RdbFile<'a> {
     pub(crate) version: u32,
     /// Since they parted, Redis and Valkey give the same numbers to different things.
     pub(crate) is_valkey: bool,
-    pub(crate) is_cluster: bool,
+    summary: Summary,
     pub(crate) saved_at_ms: Option<u64>,
+    pub(crate) templates: Templates,
 }
 
-impl RdbFile<'_> {
+impl<'a> RdbFile<'a> {
+    pub(crate) fn new(scanner: Scanner<'a>, version: u32, is_valkey: bool) -> Self {
+        let (summary, templates) = Default::default();
+        Self { scanner, version, is_valkey, summary, saved_at_ms: None, templates }
+    }
+
     pub(crate) fn tell(&mut self, found: Found) -> Result<(), Flaw> {
         self.scanner.receiver.take(found)
     }
 
-    fn read_all(&mut self) -> Result<(), Flaw> {
+    /// With `is_all`, the file must have all data of its server: no commands may follow it.
+    fn read_all(&mut self, is_all: bool) -> Result<(), Flaw> {
         let (is_valkey, version) = format_of(&self.scanner.array()?).ok_or(Flaw::Damaged("no header"))?;
         if version > if is_valkey { VALKEY_VERSION_MAX } else { REDIS_VERSION_MAX } {
-            return Err(Flaw::Unknown(format!("its format, {version}, is newer than those of Redis 8.8 and Valkey 9")));
+            return Err(Flaw::Unknown(format!(
+                "its format, {version}, is newer than those of Redis 8.10 and Valkey 9"
+            )));
         }
         (self.is_valkey, self.version) = (is_valkey, version);
-        self.read_keys()?;
+        self.read_keys(is_all)?;
         if version >= CHECKSUM_SINCE {
             let (computed, stored) = (self.scanner.checksum(), u64::from_le_bytes(self.scanner.array()?));
             if stored == 0 {
@@ -101,7 +127,7 @@ impl RdbFile<'_> {
                 return Err(Flaw::Damaged("the checksum doesn't fit what is"));
             }
         }
-        if !self.scanner.is_at_end()? && !self.ends_with_mark()? {
+        if is_all && !self.scanner.is_at_end()? && !self.ends_with_mark()? {
             let text = "more follows its end, as in an append-only file whose later writes would be missing";
             return Err(Flaw::Unknown(text.to_owned()));
         }
@@ -117,7 +143,25 @@ impl RdbFile<'_> {
         }
     }
 
-    fn read_keys(&mut self) -> Result<(), Flaw> {
+    /// Reads a field about the server.
+    fn read_field(&mut self, is_all: bool) -> Result<(), Flaw> {
+        match (&self.scanner.string()?[..], self.scanner.string()?) {
+            (b"ctime", seconds) => {
+                self.saved_at_ms = packed::number::<u32>(&seconds).ok().map(|it| u64::from(it) * 1000)
+            }
+            (b"aof-base" | b"aof-preamble", flag) if flag == b"1" && is_all => {
+                let text = "it is the beginning of an append-only file, whose later writes would be missing. Import the folder \
+                    that has its manifest";
+                return Err(Flaw::Unknown(text.to_owned()));
+            }
+            (b"repl-stream-db", number) => self.summary.selected = packed::number(&number).unwrap_or(0),
+            (b"slot-info", _) => self.summary.is_cluster = true,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn read_keys(&mut self, is_all: bool) -> Result<(), Flaw> {
         let (mut db, mut expires_at_ms, mut has_metadata) = (0, None, false);
         loop {
             match self.scanner.byte()? {
@@ -128,19 +172,10 @@ impl RdbFile<'_> {
                 TABLE_SIZES => self.scanner.skip_lengths(2)?,
                 FREQUENCY => _ = self.scanner.byte()?,
                 IDLE_TIME => self.scanner.skip_lengths(1)?,
-                FIELD => match (&self.scanner.string()?[..], self.scanner.string()?) {
-                    (b"ctime", seconds) => {
-                        self.saved_at_ms = packed::number::<u32>(&seconds).ok().map(|it| u64::from(it) * 1000)
-                    }
-                    (b"aof-base" | b"aof-preamble", flag) if flag == b"1" => {
-                        let text = "it is the beginning of an append-only file, whose later writes would be missing";
-                        return Err(Flaw::Unknown(text.to_owned()));
-                    }
-                    (b"slot-info", _) => self.is_cluster = true,
-                    _ => {}
-                },
+                FIELD => self.read_field(is_all)?,
+                HASH_TEMPLATE if !self.is_valkey => self.read_template()?,
                 SLOT_INFO => {
-                    self.is_cluster = true;
+                    self.summary.is_cluster = true;
                     self.scanner.skip_lengths(3)?;
                 }
                 MODULE_DATA => {

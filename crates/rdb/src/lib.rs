@@ -1,4 +1,5 @@
-//! Redis' format for data: the RDB files of Redis 6 to 8 and of Valkey, and the payloads of `DUMP` and `RESTORE`.
+//! Redis' format for data: the RDB files of Redis 6 to 8 and of Valkey, the payloads of `DUMP` and `RESTORE`, and the commands
+//! in an append-only file or on their way to a replica.
 //!
 //! ```text
 //! a file      REDIS0012 │ fields about the server │ database │ [expiry] type key value │ … │ FF │ CRC-64
@@ -9,26 +10,31 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `file` | [`read`]: a whole file |
+//! | `file` | [`read`]: a whole file; [`read_start`]: one that commands may follow |
+//! | [`commands`], [`manifest`] | those commands; the list of the parts of an append-only file |
 //! | [`payload`] | one value with its checksum, in both directions |
 //! | `scanner` | reads numbers and strings, and keeps the checksum |
 //! | `packed` | listpacks, ziplists and sets of integers |
 //! | `values` | the types of values |
+//! | `templates` | hashes that share the names of their fields |
 //! | `streams` | entries, groups and pending entries |
 //! | `writer` | [`FileWriter`], and values in the forms that all servers since Redis 7 read |
 
+pub mod commands;
 mod file;
+pub mod manifest;
 mod packed;
 pub mod payload;
 mod scanner;
 mod streams;
+mod templates;
 mod values;
 mod writer;
 
 #[cfg(test)]
 mod tests;
 
-pub use file::{begins, read};
+pub use file::{Summary, begins, read, read_start};
 use jumpgate_types::api::CollectionKind;
 use jumpgate_types::api::members::Member;
 pub use scanner::{Flaw, Receiver};

@@ -7,6 +7,9 @@ use crate::file::{FUNCTION, REDIS_VERSION_MAX, RdbFile, VALKEY_VERSION_MAX};
 use crate::scanner::{CRC, Flaw, Receiver, Scanner};
 use crate::writer::{self, Value};
 
+/// From this format on, Redis sends its replicas payloads with 0 in place of the checksum.
+const UNCHECKED_SINCE: u32 = 15;
+
 /// The payload of `value`.
 pub fn write(value: Value<'_>) -> Vec<u8> {
     let mut payload = vec![value.encoding()];
@@ -34,9 +37,9 @@ fn unsealed(payload: &[u8]) -> Result<(&[u8], u32), Failure> {
     let (checked, checksum) = payload.split_last_chunk().ok_or_else(wrong)?;
     let (body, version) = checked.split_last_chunk().ok_or_else(wrong)?;
     let version = u32::from(u16::from_le_bytes(*version));
-    if version > REDIS_VERSION_MAX && version != VALKEY_VERSION_MAX
-        || CRC.checksum(checked) != u64::from_le_bytes(*checksum)
-    {
+    let checksum = u64::from_le_bytes(*checksum);
+    let is_sound = version >= UNCHECKED_SINCE && checksum == 0 || CRC.checksum(checked) == checksum;
+    if version > REDIS_VERSION_MAX && version != VALKEY_VERSION_MAX || !is_sound {
         return Err(wrong());
     }
     Ok((body, version))
@@ -49,7 +52,7 @@ fn unsealed(payload: &[u8]) -> Result<(&[u8], u32), Failure> {
 pub fn read(payload: &[u8], receiver: &mut dyn Receiver) -> Result<(), Failure> {
     let (mut body, version) = unsealed(payload)?;
     let (scanner, is_valkey) = (Scanner::new(&mut body, receiver), version == VALKEY_VERSION_MAX);
-    let mut file = RdbFile { scanner, version, is_valkey, is_cluster: false, saved_at_ms: None };
+    let mut file = RdbFile::new(scanner, version, is_valkey);
     match file.scanner.byte().and_then(|encoding| file.read_value(encoding)) {
         Ok(None) if matches!(file.scanner.is_at_end(), Ok(true)) => Ok(()),
         Ok(Some(lack)) => Err(Failure::generic(format!("Bad data format: {lack}"))),

@@ -88,8 +88,34 @@ fn redis_and_valkey_each_have_their_form_of_fields_that_expire() {
 }
 
 #[test]
+fn a_hash_gets_its_names_from_a_template_or_from_before_its_values() {
+    let (names, values) =
+        (b"\x0d\x0d\0\0\0\x02\0\x81a\x02\x81b\x02\xff", b"\x0d\x0d\0\0\0\x03\0\x05\x01\x01\x01\x02\x01\xff");
+    let template = b"\xf2\x05\x02\x01a\x01b";
+    let hashes: [&[&[u8]]; 4] = [
+        &[b"\x1d\x01h\x00", names, values],
+        &[template, b"\x1e\x01h", values],
+        &[b"\x1f\x01h\x01\x02\x01a\x01b\xc0\x01\xc0\x02"],
+        &[template, b"\x20\x01h\x05\xc0\x01\xc0\x02"],
+    ];
+    for hash in hashes {
+        let [first, second] = [field("a", "1"), field("b", "2")].map(|field| Found::Member(Hash, field));
+        assert_eq!(found(&file("REDIS0015", &hash.concat())), Ok(vec![key(0, "h"), first, second, Found::End(None)]));
+    }
+    assert!(found(&file("REDIS0015", &hashes[1][1..].concat())).is_err_and(|reason| reason.contains("template")));
+}
+
+#[test]
+fn the_start_of_a_stream_names_its_database_and_leaves_the_commands() {
+    let stream =
+        [file("REDIS0011", b"\xfa\x08aof-base\xc0\x01\xfa\x0erepl-stream-db\xc0\x03"), b"*1".to_vec()].concat();
+    let mut rest = &stream[..];
+    assert_eq!((read_start(&mut rest, &mut |_| {}).map(|summary| summary.selected), rest), (Ok(3), &b"*1"[..]));
+}
+
+#[test]
 fn what_would_be_read_only_in_part_is_refused() {
-    assert!(found(&file("REDIS0015", b"")).is_err_and(|reason| reason.contains("newer")));
+    assert!(found(&file("REDIS0016", b"")).is_err_and(|reason| reason.contains("newer")));
     let with_commands = [sample(), b"*1\r\n$8\r\nFLUSHALL\r\n".to_vec()].concat();
     assert!(found(&with_commands).is_err_and(|reason| reason.contains("append-only")));
 }

@@ -35,6 +35,11 @@ const EXPIRING_HASH_LISTPACK: u8 = 25;
 const STREAM_4: u8 = 26;
 const STREAM_5: u8 = 27;
 const ARRAY: u8 = 28;
+/// A hash with the names of its fields first, or with the number of a template that has them.
+const NAMED_HASH_LISTPACK: u8 = 29;
+const TEMPLATE_HASH_LISTPACK: u8 = 30;
+const NAMED_HASH: u8 = 31;
+const TEMPLATE_HASH: u8 = 32;
 
 /// Files of this format and later ones have none of the encodings that are too old.
 const CURRENT_SINCE: u32 = 8;
@@ -80,6 +85,10 @@ impl RdbFile<'_> {
             HASH_LISTPACK => self.read_items(Hash, packed::listpack),
             EXPIRING_HASH => self.read_expiring_hash(),
             EXPIRING_HASH_LISTPACK => self.read_expiring_listpack(),
+            NAMED_HASH_LISTPACK => self.read_names().and_then(|names| self.read_packed_values(Some(names))),
+            TEMPLATE_HASH_LISTPACK => self.read_packed_values(None),
+            NAMED_HASH => self.read_names().and_then(|names| self.read_values(Some(names))),
+            TEMPLATE_HASH => self.read_values(None),
             STREAM_1 => self.read_stream(1),
             STREAM_2 => self.read_stream(2),
             STREAM_3 => self.read_stream(3),

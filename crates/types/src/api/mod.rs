@@ -13,6 +13,7 @@
 //! | `members` | pages of a collection's members, and parts that restore one |
 //! | `string_parts` | parts that restore a string |
 //! | `stream_members`, `stream_id` | the members of a Redis stream, and the IDs of its entries |
+//! | `follow` | how far a database has followed a Redis |
 //! | `held` | jobs that were popped and not yet acknowledged |
 //! | `content` | the headers that are stored with a content type |
 //! | `request` | [`Request`], [`Operation`], [`Precondition`] |
@@ -48,6 +49,7 @@ mod cursor;
 mod decimal;
 mod error;
 mod feed;
+pub mod follow;
 mod hash_slot_map;
 pub mod held;
 mod idempotency;

@@ -3,6 +3,7 @@
 //! | file | what it holds |
 //! |---|---|
 //! | `words` | [`Words`]: a command as the client has sent it |
+//! | `quotes` | [`unquote`]: words in quotes, as people type them |
 //! | `run` | [`Run`]: commands that the primary executes |
 //! | `reply` | [`Reply`] and [`Failure`] |
 //! | `blocking` | [`Blocking`]: the steps of a command that waits; [`Hold`] |
@@ -10,12 +11,14 @@
 
 mod blocking;
 mod pubsub;
+mod quotes;
 mod reply;
 mod run;
 mod words;
 
 pub use blocking::{BlockedClient, Blocking, Hold, Settlement, Ticket, TicketId, Tried};
 pub use pubsub::{Coverage, Delivery, EventClass, KeyEvent, Message, Publication, TopicCount, TopicKind};
+pub use quotes::{unquote, unquoted_words};
 pub use reply::{ErrorCode, Failure, Protocol, REPLY_DEPTH_MAX, Reply};
 pub use run::{Access, Attempt, Call, Digest, Run, RunReplies, Script, Seen, Step, Watch};
 pub use words::Words;
