@@ -48,13 +48,14 @@ fn restored(payload: &[u8], then: &[&str]) -> Option<Outcome> {
         script_bytes_max: 0,
         collection_number: Some(1),
         room: MemoryQuota::ANY,
+        is_followed: false,
     };
     let run = Run { key, steps, access: Access::ALL, protocol: Protocol::Resp2, settled: 0 };
     run::execute(&run, environment, &mut Empty(16 << 20), None).ok()
 }
 
 fuzz_target!(|body: &[u8]| {
-    for version in [14_u16, 80] {
+    for version in [14_u16, 15, 80] {
         let checked = [body, &version.to_le_bytes()].concat();
         let payload = [&checked[..], &Crc::<u64>::new(&CRC_64_REDIS).checksum(&checked).to_le_bytes()].concat();
         let Some(outcome) = restored(&payload, &["dump k"]) else { continue };

@@ -42,6 +42,7 @@ class Commands:
         self.spread = self.pick([0.001, 0.3, 20, 200])
         # Far apart, because the servers get a command at different moments.
         self.hours = self.random.sample(range(2, 20_000), COMMANDS_PER_SEED)
+        self.added = 0
 
     def maybe(self, *words, share=0.3):
         return list(words) if self.random.random() < share else []
@@ -103,9 +104,27 @@ class Commands:
             pick([["FUNCTION", "DELETE", pick("ab")], ["FUNCTION", "STATS"], ["FUNCTION", "KILL"], ["SCRIPT", "FLUSH"]]),
         ])
 
+    def on_deletions(self):
+        pick, key, group = self.pick, self.pick(["x"] * 9 + ["none", "n"]), self.pick(["g", "g", "h", "none"])
+        self.added += 1
+        ids = [f"{self.added - self.random.randrange(min(self.added, 20))}-1" for _ in range(pick([1, 3, 8]))]
+        ending = [*pick([[], ["KEEPREF"], ["DELREF"], ["ACKED"], ["ACKED"]]), "IDS", len(ids) + (self.random.random() < 0.05), *ids]
+        return pick([
+            *[["XADD", "x", f"{self.added}-1", "f", "v"]] * 3,
+            ["XGROUP", "CREATE", "x", pick("gh"), 0, "MKSTREAM"],
+            ["XREADGROUP", "GROUP", pick("gh"), "c", "COUNT", pick([1, 9]), "STREAMS", "x", ">"],
+            ["XDELEX", key, *ending],
+            ["XACKDEL", key, group, *ending],
+            pick([["XPENDING", "x", pick("gh")], ["XRANGE", "x", "-", "+"]]),
+        ])
+
     def on_others(self):
         described = self.pick(["SET a b", "GET a", "MSET a b c d", "RENAME a b", "LPUSH a b", "ZUNIONSTORE a 2 b c", "EVAL x 1 a", "DEL a"])
+        keys, expiry = self.random.sample("abcd", 2), self.pick([[], ["KEEPTTL"], ["EX", 0], ["EXAT", 1], ["EXAT", 2**32], ["PX", "x"]])
         return self.pick([
+            ["MSETEX", self.pick([2] * 6 + [0, 1, 3]), keys[0], 1, keys[1], 2, *self.maybe("NX"), *expiry, *self.maybe("XX")],
+            self.pick([["MGET", *"abcd"], ["EXISTS", *keys], ["PERSIST", keys[0]], ["COMMAND", "GETKEYS", "MSETEX", 2, *"abcd", "NX"]]),
+            ["EVAL", "return redis.call('INFO', 'server'):find('redis_version:') > 0", 0],
             ["XADD", "x", "0-*", "f", "v"],
             ["XTRIM", "x", "MAXLEN", self.pick([0, 2])],
             ["XREAD", "STREAMS", "x", "none", "+", "+"],
@@ -144,7 +163,7 @@ def compare_commands(ports, seed):
     connections, commands = [Connection(port) for port in ports], Commands(seed)
     for connection in connections:
         connection.pipeline([["HELLO", 2 + seed % 2], ["FLUSHALL"], ["FUNCTION", "FLUSH"], ["SET", "n", 1], ["HSET", "small", "a", 1, "b", 2]])
-    draw = [commands.on_places, commands.on_fields, commands.on_places, commands.on_fields, commands.on_functions, commands.on_others][seed % 6]
+    draw = [commands.on_places, commands.on_fields, commands.on_places, commands.on_fields, commands.on_functions, commands.on_others, commands.on_deletions][seed % 7]
     for _ in range(COMMANDS_PER_SEED):
         words = draw()
         ask_both(connections, *(commands.spoiled(words) if words[0][0] in "GH" else words))

@@ -124,6 +124,12 @@ impl<'a> Args<'a> {
         number.filter(|number| *number >= least).ok_or_else(|| Failure::generic(error))
     }
 
+    /// The position after the keys and values that the first argument counts.
+    pub(crate) fn end_of_pairs(self) -> Result<usize, Failure> {
+        let end = self.at_least(1, 1, "invalid numkeys value")?.saturating_mul(2).saturating_add(2);
+        if end > self.count() { Err(Failure::generic("wrong number of key-value pairs")) } else { Ok(end) }
+    }
+
     /// An integer whose sign has a meaning of its own, so that it must have a negation.
     pub(crate) fn directed(self, nth: usize) -> Result<i64, Failure> {
         let error =

@@ -9,6 +9,9 @@ use crate::keys::select;
 pub use crate::spec::{ConnectionCommand, LocalCommand, PersistenceCommand, SessionCommand};
 use crate::spec::{EVERY, Handler, L1, L4, NO_KEYS, Spec, local, row};
 
+/// The release of Redis that has these commands. Libraries use it to select features.
+pub const REDIS_VERSION: &str = "7.4.0";
+
 const ANYTIME: &str = "noscript loading stale fast";
 const ADMIN: &str = "admin noscript loading stale";
 /// Every node executes any command, so there is nothing to switch.
@@ -52,6 +55,8 @@ pub(crate) static COMMANDS: &[Spec] = &[
         Handler::Connection(|_| local(LocalCommand::Persistence(PersistenceCommand::LastSave)))),
     row("latency", L1, -2, ADMIN, NO_KEYS, "admin slow dangerous", "server", "2.8.13", "Answers as a server whose latency monitor is off",
         Handler::Connection(|args| local(LocalCommand::Latency(texts(args))))),
+    row("module", L1, -2, "admin noscript", NO_KEYS, "admin slow dangerous", "server", "4.0.0", "Lists the modules: there are none",
+        Handler::Connection(parse_module)),
     row("monitor", L1, 1, ADMIN, NO_KEYS, "admin slow dangerous", "server", "1.0.0", "Shows the commands that this node's clients send",
         Handler::Connection(|_| session(SessionCommand::Monitor))),
     row("multi", L1, 1, ANYTIME, NO_KEYS, "fast transaction", "transactions", "1.2.0", "Begins a transaction",
@@ -86,6 +91,14 @@ pub(crate) static COMMANDS: &[Spec] = &[
         Handler::Connection(parse_watch)).flagged(CommandFlags::NEVER_QUEUED),
 ];
 
+/// Whether `INFO` with the arguments `asked` has this section.
+#[must_use]
+pub fn has_section(asked: &[String], section: &str) -> bool {
+    let is_named = |name: &str| asked.iter().any(|asked| asked.eq_ignore_ascii_case(name));
+    let is_default = section != "Commandstats" && (asked.is_empty() || is_named("default"));
+    is_default || ["all", "everything", section].into_iter().any(is_named)
+}
+
 const fn session(command: SessionCommand) -> Result<ConnectionCommand, Failure> {
     Ok(ConnectionCommand::Session(command))
 }
@@ -105,6 +118,14 @@ fn parse_bgsave(args: Args<'_>) -> Result<ConnectionCommand, Failure> {
         return Err(Failure::syntax());
     }
     local(LocalCommand::Persistence(PersistenceCommand::BgSave))
+}
+
+fn parse_module(args: Args<'_>) -> Result<ConnectionCommand, Failure> {
+    match (args.is(1, "list"), args.count()) {
+        (true, 2) => local(LocalCommand::Modules),
+        (true, _) => Err(Failure::wrong_arity("module|list")),
+        (false, _) => Err(Failure::generic("there are no modules, so MODULE has only the subcommand LIST")),
+    }
 }
 
 fn parse_waitaof(args: Args<'_>) -> Result<ConnectionCommand, Failure> {

@@ -350,9 +350,9 @@ impl<'a> Draft<'a> {
         self.halt.is_some()
     }
 
-    fn context(&self) -> Context {
+    pub(crate) fn context(&self) -> Context {
         let value_bytes_max = if self.is_hidden() { limits::VALUE_BYTES_MAX } else { self.environment.value_bytes_max };
-        Context { now_ms: self.environment.unix_micros / 1000, value_bytes_max }
+        Context { now_ms: self.now_ms(), value_bytes_max, keeps_expired: self.environment.is_followed }
     }
 
     /// Asks the source, unless the draft has emptied the database.
@@ -528,7 +528,7 @@ impl<'a> Draft<'a> {
 // ---- whole databases ------------------------------------------------------------------------------------------------
 
 impl Draft<'_> {
-    fn database(&self) -> Result<Database, Failure> {
+    pub(crate) fn database(&self) -> Result<Database, Failure> {
         self.space().database().ok_or_else(|| Failure::generic("the main key space has more than one partition"))
     }
 

@@ -56,7 +56,7 @@ fn restore(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     payload::read(args.get(3), &mut restoring)?;
     let Restoring { draft, string, collection } = restoring;
     let has_expired =
-        expiry.ttl(None, draft.now_ms()).is_err() || collection.as_ref().is_some_and(Collection::is_empty);
+        expiry.ttl(None, draft.context()).is_err() || collection.as_ref().is_some_and(Collection::is_empty);
     match (string, collection) {
         (None, None) => return Err(payload::bad_format()),
         _ if has_expired => {
@@ -130,7 +130,7 @@ impl Restoring<'_, '_> {
     }
 
     fn add_expiring(&mut self, member: &Member, deadline: u64) -> Result<(), Failure> {
-        let is_alive = deadline > self.draft.now_ms();
+        let is_alive = !self.draft.has_passed(deadline);
         if is_alive {
             self.add(CollectionKind::Hash, member)?;
         }
@@ -234,7 +234,7 @@ mod tests {
             damaged
         });
         let cut = (0..payload.len()).map(|length| payload[..length].to_vec());
-        for damaged in flipped.chain(cut).chain([sealed(b"\0\x01a", 15)]) {
+        for damaged in flipped.chain(cut).chain([sealed(b"\0\x01a", 16)]) {
             assert_eq!(
                 restored(&mut store, "k 0 _ replace", &damaged),
                 "ERR DUMP payload version or checksum are wrong"

@@ -56,6 +56,8 @@ pub struct Context {
     pub now_ms: u64,
     /// The largest value that an edit may build.
     pub value_bytes_max: usize,
+    /// Whether an expiry in the past keeps its key, because the key's database follows a Redis that sends the delete.
+    pub keeps_expired: bool,
 }
 
 /// The expiry that a command asks for.
@@ -238,12 +240,12 @@ impl Expiry {
     ///
     /// # Errors
     /// If it is already over.
-    pub fn ttl(self, before: Option<Ttl>, now_ms: u64) -> Result<Option<Ttl>, Expired> {
+    pub fn ttl(self, before: Option<Ttl>, context: Context) -> Result<Option<Ttl>, Expired> {
         let ms = match self {
             Self::Forever => return Ok(None),
             Self::Keep => return Ok(before),
             Self::For(ms) => ms,
-            Self::Until(at) => at.saturating_sub(now_ms),
+            Self::Until(at) => at.saturating_sub(context.now_ms).max(context.keeps_expired.into()),
         };
         if ms == 0 { Err(Expired) } else { Ok(Some(Ttl::New(ms.min(TTL_MS_MAX)))) }
     }
@@ -343,7 +345,7 @@ impl Edit {
             }
             Self::Expire { expiry, condition } => {
                 let Some(record) = record else { return Reply::Number(0) };
-                let ttl = expiry.ttl(record.ttl, context.now_ms);
+                let ttl = expiry.ttl(record.ttl, context);
                 let new = ttl.as_ref().map_or(Some(0), ms);
                 let old = ms(&record.ttl);
                 // A time beyond the longest is later than any that a key has.
@@ -415,7 +417,7 @@ impl TtlQuery {
 mod tests {
     use super::*;
 
-    const CONTEXT: Context = Context { now_ms: 1_000_000, value_bytes_max: 100 };
+    const CONTEXT: Context = Context { now_ms: 1_000_000, value_bytes_max: 100, keeps_expired: false };
 
     fn state(ttl: Option<u64>) -> State {
         let record = Record { value: Blob::from_static(b"v"), content_type: None, ttl: ttl.map(Ttl::Read) };

@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use jumpgate_types::api::KeySpace;
+use jumpgate_types::base::Level;
 use jumpgate_types::redis::{Failure, Reply, Script, Words};
 
 use crate::args::Args;
+use crate::connection::{REDIS_VERSION, has_section};
 use crate::draft::Draft;
 use crate::flags::CommandFlags;
 use crate::keys::crosses_databases;
@@ -111,6 +113,9 @@ impl Caller<'_, '_> {
                     Ok(Reply::Text(text))
                 }
                 ConnectionCommand::Local(LocalCommand::Time) => Ok(time(self.draft.environment().unix_micros)),
+                ConnectionCommand::Local(LocalCommand::Info(asked)) => {
+                    self.draft.check_command(spec.name, Level::FIFTH).map(|()| info(&asked, self.draft))
+                }
                 ConnectionCommand::Session(SessionCommand::Select(space)) if space == args.space => Ok(Reply::OK),
                 ConnectionCommand::Session(SessionCommand::Select(_)) => {
                     Err(crosses_databases("SELECT inside a script"))
@@ -129,4 +134,21 @@ impl Caller<'_, '_> {
             }
         }
     }
+}
+
+/// `INFO` in a script. It has only facts that are the same at every node, because the script runs at its keys' primary.
+fn info(asked: &[String], draft: &Draft<'_>) -> Reply {
+    let is_cluster = draft.space() == KeySpace::Main;
+    let (mode, micros) = (if is_cluster { "cluster" } else { "standalone" }, draft.environment().unix_micros);
+    let server = format!(
+        "redis_version:{REDIS_VERSION}\r\nredis_mode:{mode}\r\nserver_name:jumpgate\r\nserver_time_usec:{micros}"
+    );
+    let sections = [
+        ("Server", server),
+        ("Persistence", "loading:0".to_owned()),
+        ("Replication", "role:master".to_owned()),
+        ("Cluster", format!("cluster_enabled:{}", u8::from(is_cluster))),
+    ];
+    let wanted = sections.iter().filter(|(name, _)| has_section(asked, name));
+    Reply::text(wanted.map(|(name, fields)| format!("# {name}\r\n{fields}\r\n")).collect::<Vec<_>>().join("\r\n"))
 }

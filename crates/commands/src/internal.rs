@@ -52,6 +52,12 @@ pub(crate) fn find(name: &[u8]) -> Option<&'static Spec> {
         .find(|spec| spec.name.as_bytes() == name)
 }
 
+/// Whether `call` stores a part.
+pub(crate) fn is_restoring(call: &Call) -> bool {
+    let name = call.words.iter().next();
+    RESTORING.into_iter().chain([&OVERDRAW]).any(|spec| Some(spec.name.as_bytes()) == name)
+}
+
 // ---- at the gateway -------------------------------------------------------------------------------------------------
 
 /// The step that reads a page of `key`. [`page_answer`] reads its reply.

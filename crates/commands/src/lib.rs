@@ -12,7 +12,7 @@
 //! | layer | module | contents |
 //! |---|---|---|
 //! | entry points | [`command`] | a command as a gateway sees it |
-//! | | [`run`], `eval` | execute the steps of a run, and a script |
+//! | | [`run`], `eval`, [`follow`] | execute the steps of a run, a script, and the commands of a Redis that a database follows |
 //! | the list | [`table`] | all rows by name, and alternatives to missing commands |
 //! | families: rows and handlers | [`strings`], [`bitmaps`], [`hyperloglog`], [`lcs`] | commands on strings |
 //! | | [`hashes`], [`lists`], [`sets`], [`sorted_sets`], [`streams`], [`sort`], `geo` | commands on collections |
@@ -46,6 +46,7 @@ pub mod edit;
 mod eval;
 pub mod events;
 pub mod flags;
+pub mod follow;
 pub mod functions;
 mod geo;
 pub mod glob;

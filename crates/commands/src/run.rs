@@ -22,7 +22,7 @@ use crate::packed::Piece;
 use crate::script::Interpreter;
 use crate::source::{DraftSource, Environment, Halt};
 use crate::spec::{Handler, Spec};
-use crate::{blocking, dispatch, internal, loaded_scripts, table, tracking};
+use crate::{blocking, dispatch, follow, internal, loaded_scripts, table, tracking};
 
 /// The time for all scripts of a run that a gateway executes. Each script also has a shorter limit of its own.
 pub const TIME_MAX: Duration = Duration::from_millis(600);
@@ -133,7 +133,12 @@ fn execute_steps(
         }
         let lookups = (draft.hits, draft.misses);
         draft.begin_step(matches!(step, Step::Call(Call { script: None, .. })));
-        let reply = execute_step(step, &mut draft, interpreter.as_deref_mut());
+        let mut reply = execute_step(step, &mut draft, interpreter.as_deref_mut());
+        if draft.environment().is_followed
+            && let Err(refusal) = follow::check_writer(step, &draft)
+        {
+            reply = Err(refusal);
+        }
         let judged = match draft.halt.take() {
             Some(halt) if is_first => return Err(halt),
             Some(_) => None,
@@ -246,6 +251,7 @@ fn execute_step(
         Step::Watch(keys) => {
             keys.iter().map(|key| Ok(draft.watch(key)?.to_reply())).collect::<Result<_, _>>().map(Reply::List)
         }
+        Step::Exec { calls, .. } if follow::is_batch(calls) => follow::execute(calls, draft),
         Step::Exec { watches, calls } => {
             for watch in watches {
                 if !draft.is_unchanged(watch)? {

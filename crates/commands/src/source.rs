@@ -182,6 +182,8 @@ pub struct Environment {
     pub collection_number: Option<u64>,
     /// How much the run may add to the store.
     pub room: MemoryQuota,
+    /// Whether the run's database [follows a Redis](jumpgate_types::api::follow).
+    pub is_followed: bool,
 }
 
 /// How many bytes a run may add to the store.

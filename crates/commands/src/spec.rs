@@ -67,6 +67,8 @@ pub enum MoreKeys {
     None,
     /// The argument at this position is the number of keys, and the keys follow it.
     Counted(u8),
+    /// The first argument is the number of keys, and each key is followed by its value.
+    CountedPairs,
     /// This function finds the positions of the keys.
     Found(fn(Args<'_>) -> Range<usize>),
 }
@@ -130,6 +132,7 @@ impl Spec {
         match (self.handler, self.more_keys) {
             (Handler::Script, _) => Some(2),
             (_, MoreKeys::Counted(position)) => Some(position as usize),
+            (_, MoreKeys::CountedPairs) => Some(1),
             _ => None,
         }
     }
@@ -191,6 +194,7 @@ impl Spec {
                 let count = args.integer(first - 1).ok().and_then(|count| usize::try_from(count).ok());
                 first..first + count.filter(|count| *count <= args.count().saturating_sub(first)).unwrap_or(0)
             }
+            MoreKeys::CountedPairs => return Ok((2..args.end_of_pairs().unwrap_or(0)).step_by(2).chain(0..0)),
             MoreKeys::Found(find) => find(args),
         };
         // `XINFO HELP` ends before its key.

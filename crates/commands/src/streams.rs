@@ -3,12 +3,14 @@
 //! | file | commands |
 //! |---|---|
 //! | `entries`, `trim` | `XADD`, `XDEL`, `XLEN`, `XRANGE`, `XREVRANGE`, `XSETID`, `XTRIM` |
+//! | `deletion` | `XACKDEL`, `XDELEX` |
 //! | `read` | `XREAD`, `XREADGROUP` |
 //! | `groups` | `XGROUP` |
 //! | `pending` | `XACK`, `XAUTOCLAIM`, `XCLAIM`, `XPENDING` |
 //! | `info` | `XINFO` |
 //! | `ids`, `lag` | none: the syntax of IDs, and how far a group has read |
 
+mod deletion;
 mod entries;
 mod groups;
 mod ids;
@@ -29,7 +31,7 @@ use crate::args::Args;
 use crate::draft::Draft;
 use crate::events::EventClass;
 use crate::flags::CommandFlags;
-use crate::spec::{GROW, Handler, L3, MoreKeys, NO_KEYS, ONE, READ, Spec, WRITE, row};
+use crate::spec::{GROW, Handler, L3, L5, MoreKeys, NO_KEYS, ONE, READ, Spec, WRITE, row};
 
 const FAST_WRITE: &str = "write stream fast";
 const SLOW_WRITE: &str = "write stream slow";
@@ -42,6 +44,8 @@ const SECOND: [i8; 3] = [2, 2, 1];
 pub(crate) static COMMANDS: &[Spec] = &[
     row("xack", L3, -4, WRITE, ONE, FAST_WRITE, "stream", "5.0.0", "Acknowledges pending entries",
         Handler::Draft(pending::acknowledge)),
+    row("xackdel", L5, -6, WRITE, ONE, FAST_WRITE, "stream", "8.2.0", "Acknowledges pending entries, and deletes them",
+        Handler::Draft(deletion::acknowledge_and_delete)),
     row("xadd", L3, -5, GROW, ONE, FAST_WRITE, "stream", "5.0.0", "Appends an entry to a stream",
         Handler::Draft(entries::add)),
     row("xautoclaim", L3, -6, WRITE, ONE, FAST_WRITE, "stream", "6.2.0", "Gives idle pending entries to another consumer",
@@ -50,6 +54,8 @@ pub(crate) static COMMANDS: &[Spec] = &[
         Handler::Draft(pending::claim)),
     row("xdel", L3, -3, WRITE, ONE, FAST_WRITE, "stream", "5.0.0", "Deletes entries",
         Handler::Draft(entries::delete)),
+    row("xdelex", L5, -5, WRITE, ONE, FAST_WRITE, "stream", "8.2.0", "Deletes entries, with a rule for those that groups still need",
+        Handler::Draft(deletion::delete)),
     row("xgroup", L3, -2, "write", SECOND, SLOW_WRITE, "stream", "5.0.0", "Manages consumer groups and their consumers",
         Handler::Draft(groups::manage)),
     row("xinfo", L3, -2, "readonly", SECOND, SLOW_READ, "stream", "5.0.0", "Describes a stream, its groups or their consumers",

@@ -1,5 +1,7 @@
 //! Commands on strings: their rows and their syntax. Most of them are a [`StringEdit`].
 
+use std::ops::Range;
+
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{Failure, Reply};
 
@@ -10,7 +12,7 @@ use crate::edit::{Condition, Edit, Expiry};
 use crate::flags::CommandFlags;
 use crate::keys::{invalid_time, milliseconds};
 use crate::number;
-use crate::spec::{EVERY, FILL, Fold, GROW, Handler, L1, ONE, PAIRS, READ, Spec, WRITE, row};
+use crate::spec::{EVERY, FILL, Fold, GROW, Handler, L1, L5, MoreKeys, NO_KEYS, ONE, PAIRS, READ, Spec, WRITE, row};
 
 const TEXT_READ: &str = "read string fast";
 const TEXT_WRITE: &str = "write string fast";
@@ -48,6 +50,8 @@ pub(crate) static COMMANDS: &[Spec] = &[
         Handler::Each(Fold::List, |_, _| Edit::String(StringEdit::Get))),
     row("mset", L1, -3, FILL, PAIRS, "write string slow", "string", "1.0.1", "Stores several values",
         Handler::Each(Fold::Ok, set_pair)),
+    row("msetex", L5, -4, "write denyoom movablekeys", NO_KEYS, "write string slow", "string", "8.4.0",
+        "Stores several values with one expiry", Handler::Draft(msetex)).with(MoreKeys::CountedPairs),
     row("msetnx", L1, -3, FILL, PAIRS, "write string slow", "string", "1.0.1", "Stores several values if none of the keys exists",
         Handler::Draft(msetnx)).flagged(CommandFlags::SETNX_FOR_ONE_KEY),
     row("psetex", L1, 4, FILL, ONE, "write string slow", "string", "2.6.0", "Stores a value with a time to live in milliseconds",
@@ -201,15 +205,40 @@ fn parse_getex(args: Args<'_>) -> Result<Expiry, Failure> {
 // ---- effects --------------------------------------------------------------------------------------------------------
 
 fn msetnx(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
-    let positions = || (1..args.count()).step_by(2);
-    for nth in positions() {
+    set_all(args, draft, 1..args.count(), Some(false), Expiry::Forever)
+}
+
+fn msetex(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
+    let end = args.end_of_pairs()?;
+    let (mut must_exist, mut expiry, mut nth) = (None, ExpiryOption::default(), end);
+    while nth < args.count() {
+        nth += match (expiry.take(args, nth, "KEEPTTL")?, args.upper(nth).as_slice()) {
+            (Some(length), _) => length,
+            (None, word @ (b"NX" | b"XX")) if *must_exist.get_or_insert(word == b"XX") == (word == b"XX") => 1,
+            _ => return Err(Failure::syntax()),
+        };
+    }
+    set_all(args, draft, 2..end, must_exist, expiry.parse(args, "msetex")?.unwrap_or(Expiry::Forever))
+}
+
+/// Stores the keys and values at `pairs`, if all of the keys exist or are missing as `must_exist` asks. Replies whether it did.
+fn set_all(
+    args: Args<'_>,
+    draft: &mut Draft<'_>,
+    pairs: Range<usize>,
+    must_exist: Option<bool>,
+    expiry: Expiry,
+) -> Result<Reply, Failure> {
+    for nth in pairs.clone().step_by(2) {
         draft.check_string(args.get(nth + 1).len())?;
-        if draft.has(&args.key(nth)?)? {
+        if let Some(must_exist) = must_exist
+            && draft.has(&args.key(nth)?)? != must_exist
+        {
             return Ok(Reply::Number(0));
         }
     }
-    for nth in positions() {
-        draft.edit_and_notify(&args.key(nth)?, &set_pair(args, nth))?;
+    for nth in pairs.step_by(2) {
+        draft.edit_and_notify(&args.key(nth)?, &set(args.value(nth + 1), Condition::Always, expiry, SetReply::Ok))?;
     }
     Ok(Reply::Number(1))
 }

@@ -105,7 +105,7 @@ const ALTERNATIVES: &[(&str, &str)] = &[
     ("failover replicaof slaveof",
      "nodes replicate by themselves; `jumpgate status` shows how"),
     ("move swapdb", "nothing crosses databases, because they lie on different nodes; read the key, and write it in the other one"),
-    ("debug module shutdown lolwut",
+    ("debug shutdown lolwut",
      "`jumpgate status`, /metrics and the tokens file are for operators"),
 ];
 

@@ -85,6 +85,7 @@ impl Store {
             script_bytes_max: 0,
             collection_number: Some(1),
             room: MemoryQuota::ANY,
+            is_followed: false,
         };
         let (records, rows, protocol, spent) = Default::default();
         Self { records, rows, protocol, environment, budget: (1 << 22, 128 << 20), spent }

@@ -9,8 +9,10 @@
 //! | [`retry`] | which errors are transient; whether and when a failed write outside of a lane is sent again |
 //! | [`blocking`] | the requests for a command that waits, and for confirming the job that it has popped |
 //! | [`uploads`] | the idempotency key of an upload's last part |
+//! | [`follower`] | the batches by which `jumpgate import` applies the commands of a Redis |
 
 pub mod blocking;
+pub mod follower;
 pub mod lane;
 pub mod retry;
 pub mod uploads;

@@ -18,11 +18,17 @@ impl Draft<'_> {
         self.environment.unix_micros / 1000
     }
 
+    /// Whether a field with this deadline has to go. In a followed database none has, because the source sends the deletes.
+    #[inline]
+    pub(crate) const fn has_passed(&self, deadline: u64) -> bool {
+        deadline <= self.now_ms() && !self.environment.is_followed
+    }
+
     /// Whether `record` is a hash with expired fields. A staging key keeps them, because each part of a restore checks the
     /// count of members.
     #[inline]
     pub(super) fn has_expired_fields(&self, key: &Key, record: &Record) -> bool {
-        Head(&record.value).earliest_deadline().is_some_and(|deadline| deadline <= self.now_ms())
+        Head(&record.value).earliest_deadline().is_some_and(|deadline| self.has_passed(deadline))
             && record.kind() == Some(CollectionKind::Hash)
             && !key.name().starts_with(STAGING.as_bytes())
     }

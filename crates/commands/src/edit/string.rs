@@ -140,7 +140,7 @@ impl StringEdit {
             Self::GetEx(expiry) => {
                 let reply = whole(record);
                 if let Some(before) = record.map(|record| record.ttl) {
-                    match expiry.ttl(before, context.now_ms) {
+                    match expiry.ttl(before, context) {
                         Ok(ttl) if ttl == before => {}
                         Ok(ttl) => state.set_ttl(ttl),
                         Err(Expired) => state.put(None),
@@ -152,7 +152,7 @@ impl StringEdit {
                 let is_done = set.condition.holds(record);
                 let reply = set.answer(is_done, record);
                 if is_done {
-                    let ttl = set.expiry.ttl(record.and_then(|record| record.ttl), context.now_ms);
+                    let ttl = set.expiry.ttl(record.and_then(|record| record.ttl), context);
                     state.put(ttl.ok().map(|ttl| Record { value: set.value.clone(), content_type: None, ttl }));
                 }
                 Ok(reply)
@@ -251,7 +251,7 @@ mod tests {
     use super::*;
     use crate::edit::Ttl;
 
-    const CONTEXT: Context = Context { now_ms: 1_000_000, value_bytes_max: 30 };
+    const CONTEXT: Context = Context { now_ms: 1_000_000, value_bytes_max: 30, keeps_expired: false };
 
     fn ttl(state: &State) -> Option<Ttl> {
         state.record.as_ref().and_then(|record| record.ttl)

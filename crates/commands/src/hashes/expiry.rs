@@ -164,7 +164,8 @@ impl Changing {
     fn set_deadline(&mut self, draft: &mut Draft<'_>, field: &[u8], deadline: Option<u64>) -> Result<i64, Failure> {
         spend_on_change(draft, 2 * field.len())?;
         let (event, reply) = match deadline {
-            Some(deadline) if deadline <= draft.now_ms() => {
+            // `HGETDEL` passes 0.
+            Some(deadline) if deadline == 0 || draft.has_passed(deadline) => {
                 self.hash.remove(field);
                 ("hdel", DELETED)
             }

@@ -63,6 +63,7 @@ impl Map {
             script_bytes_max: 0,
             collection_number: Some(1),
             room,
+            is_followed: false,
         };
         let outcome = execute(&run, environment, self, None)?;
         for (key, state) in outcome.changes {

@@ -48,6 +48,8 @@ pub enum LocalCommand {
     Script(Vec<Blob>),
     /// `FUNCTION`
     Function(Vec<Blob>),
+    /// `MODULE LIST`
+    Modules,
     /// `MEMORY STATS`
     MemoryStats,
     /// `PUBSUB`

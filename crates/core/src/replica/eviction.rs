@@ -62,9 +62,10 @@ impl Replica {
             .filter(|stored| self.may_evict(stored))
     }
 
-    /// Which keys of `space` the settings allow to evict; `None` if they allow none.
+    /// Which keys of `space` the settings allow to evict; `None` if they allow none, or `space` follows a Redis.
     fn evictable_keys(&self, space: KeySpace) -> Option<EvictInDatabases> {
-        self.options.databases.evictable(space, self.options.when_full, self.options.evict_in_databases)
+        let scope = self.options.databases.evictable(space, self.options.when_full, self.options.evict_in_databases);
+        scope.filter(|_| !self.table.is_followed(space))
     }
 
     /// Whether a value under `key` is of a kind that may be evicted. `expires` says whether the value has an expiry.

@@ -29,9 +29,10 @@ impl Replica {
     }
 
     /// Like [`Self::tells_by_clock`], for a read of `key`. It is false for a pinned key, because a script that has seen
-    /// the key alive may still extend its time to live.
+    /// the key alive may still extend its time to live. It is true in a followed database, where only the source deletes.
     pub(super) fn tells_of(&self, key: &Key) -> bool {
         self.tells_by_clock() && self.primary.as_ref().is_none_or(|primary| !primary.pins.has(key.as_bytes()))
+            || self.table.is_followed(key.space())
     }
 
     /// Whether this replica is a primary that accepts writes now.

@@ -201,7 +201,7 @@ impl Replica {
             None => self.table.read(key).map(|it| (it.expires_at(), it.content_type().is_some(), of_stored(it)))?,
         };
         reads.may_have_met_head |= has_type;
-        if expires_at.is_some_and(|at| at <= reads.clock.now) {
+        if expires_at.is_some_and(|at| at <= reads.clock.now) && !self.table.is_followed(key.space()) {
             self.note_expired(key, reads);
             return None;
         }
@@ -214,7 +214,7 @@ impl Replica {
 
     fn note_expired(&self, key: &Key, reads: &mut Reads) {
         let tells = if reads.view != ReadView::Ordered { self.tells_of(key) } else { self.tells_by_clock() };
-        if !tells && reads.expired.len() <= EXPIRED_MAX {
+        if !tells && reads.expired.len() <= EXPIRED_MAX && !self.table.is_followed(key.space()) {
             reads.expired.push(key.clone());
         }
     }

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use jumpgate_collections::Head;
+use jumpgate_types::api::follow::is_mark;
 use jumpgate_types::api::members::STAGING;
 use jumpgate_types::api::{Key, KeySpace, RESERVED};
-use jumpgate_types::base::rule::{Rule, is_enforced};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, Version};
 
 use super::Stored;
@@ -57,6 +58,8 @@ pub(super) struct Records {
     pub space: KeySpace,
     /// An upper bound for the versions of the records. It is kept only for databases.
     pub version_max: Version,
+    /// Whether these are the records of a database that [follows a Redis](jumpgate_types::api::follow).
+    pub is_followed: bool,
     /// The census of the keys that begin with [`RESERVED`]; `None` if there never was such a key.
     reserved: Option<Box<Census>>,
 }
@@ -76,6 +79,12 @@ impl Records {
             bytes: (self.all_bytes() as u64).saturating_sub(reserved.bytes),
             deadlines: self.expiry.sum().saturating_sub(reserved.deadlines),
         }
+    }
+
+    /// When the next record expires. In a followed database none does.
+    #[inline]
+    pub(super) fn next_deadline(&self) -> Instant {
+        if self.is_followed { Instant::FAR } else { self.expiry.next_deadline() }
     }
 
     /// The accounted size of records and rows.
@@ -194,6 +203,7 @@ impl Records {
     /// Adds a record that was just stored to the sums.
     fn account(&mut self, key: &Key, share: Share) {
         self.bytes += share.bytes;
+        self.is_followed |= forbids(Rule::FollowedKeysStay, is_mark(key));
         self.sums.add(key.as_bytes(), share.hash);
         if self.sums.lacks_buckets(self.index.len()) {
             self.sums = Sums::of(self.index.len(), self.index.iter());
@@ -216,6 +226,7 @@ impl Records {
     /// Subtracts a removed record from the sums.
     fn forget(&mut self, key: &Key, share: Share) {
         self.bytes -= share.bytes;
+        self.is_followed = self.is_followed && !is_mark(key);
         self.sums.remove(key.as_bytes(), share.hash);
         if let Some(deadline) = share.deadline {
             self.expiry.remove(deadline, key);

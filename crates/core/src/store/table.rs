@@ -409,24 +409,34 @@ impl Table {
         Some(before)
     }
 
+    /// Whether `space` is a database that [follows a Redis](jumpgate_types::api::follow).
+    #[must_use]
+    #[inline]
+    pub fn is_followed(&self, space: KeySpace) -> bool {
+        self.databases.iter().any(|records| records.is_followed && records.space == space)
+    }
+
     /// The next expiry time that was not polled; [`Instant::FAR`] if there is none.
     #[must_use]
     pub fn next_deadline(&self) -> Instant {
-        let deadlines = self.databases.iter().map(|records| records.expiry.next_deadline());
+        let deadlines = self.databases.iter().map(Records::next_deadline);
         deadlines.fold(self.main.expiry.next_deadline(), Instant::min)
     }
 
     /// For each key space, the hashes with fields that expire, by their earliest deadlines.
     #[inline]
     pub fn expiring_hashes(&self) -> impl Iterator<Item = &BTreeSet<(u64, Key)>> {
-        self.spaces().filter_map(|records| records.expiring_hashes.as_deref()).filter(|hashes| !hashes.is_empty())
+        let hashes =
+            self.spaces().filter_map(|records| records.expiring_hashes.as_deref().filter(|_| !records.is_followed));
+        hashes.filter(|hashes| !hashes.is_empty())
     }
 
     /// At most `count_max` expired records, each once. Only a primary may order their deletes.
     pub fn poll_expired(&mut self, now: Instant, count_max: usize) -> Vec<(Key, Version)> {
         let mut expired = Vec::new();
         while expired.len() < count_max
-            && let Some(soonest) = self.spaces_mut().min_by_key(|records| records.expiry.next_deadline())
+            && let Some(soonest) = self.spaces_mut().min_by_key(|records| records.next_deadline())
+            && !soonest.is_followed
             && let Some(key) = soonest.expiry.poll(now)
         {
             let stored = self.read(&key).expect("the index of deadlines names records that exist");

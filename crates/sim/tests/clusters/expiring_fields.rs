@@ -34,7 +34,7 @@ fn items(reply: Reply) -> Vec<Reply> {
 }
 
 /// Kills the primary, and starts it again when another has taken over.
-fn fail_over(world: &mut World, while_it_is_down: impl FnOnce(&mut World)) {
+pub(crate) fn fail_over(world: &mut World, while_it_is_down: impl FnOnce(&mut World)) {
     let first = primary(world);
     world.kill(first);
     assert!(world.run_until(PATIENCE, |world| world.copies_of(&key()).is_some_and(|it| it.0 != first)));

@@ -11,6 +11,7 @@ mod eviction;
 mod expiring_fields;
 mod expiry;
 mod feed;
+mod following;
 mod half_down;
 mod idempotency;
 mod jobs;

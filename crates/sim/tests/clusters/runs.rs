@@ -51,8 +51,13 @@ pub(crate) fn attempt(
 
 /// Sends a pipeline as a gateway does, and returns its replies.
 pub(crate) fn pipeline(world: &mut World, calls: impl IntoIterator<Item = Call>) -> Vec<Reply> {
+    steps(world, calls.into_iter().map(Step::Call))
+}
+
+/// A [`pipeline`] that may have transactions.
+pub(crate) fn steps(world: &mut World, steps: impl IntoIterator<Item = Step>) -> Vec<Reply> {
     let (mut lane, mut numbering) = (Lane::new(key()), OpenRuns::new(world.now.0));
-    calls.into_iter().for_each(|call| lane.push(Queued { step: Step::Call(call), is_read: false, is_unproven: false }));
+    steps.into_iter().for_each(|step| lane.push(Queued { step, is_read: false, is_unproven: false }));
     let (gateway, client) = (
         world.running()[0],
         Client { access: &Access::ALL, protocol: Protocol::Resp2, patience: None, is_there: true },

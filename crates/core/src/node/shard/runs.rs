@@ -547,6 +547,7 @@ impl ShardCore {
             script_bytes_max: 0,
             collection_number: Some(self.replicas[index].next_collection_number()),
             room: if is_read { MemoryQuota::ANY } else { self.room_for(index, run, is_full) },
+            is_followed: self.replicas[index].table().is_followed(run.key.space()),
         }
     }
 

@@ -70,6 +70,7 @@ impl Net {
             script_bytes_max: 0,
             collection_number: Some(number),
             room: MemoryQuota::ANY,
+            is_followed: false,
         };
         let mut drafted =
             Drafted(replica, Reads::new(RunClock { now: self.now, unix_micros: CLOCK }, ReadView::Ordered));

@@ -85,6 +85,7 @@ impl Primary {
             script_bytes_max: 0,
             collection_number: Some(300),
             room: MemoryQuota::ANY,
+            is_followed: false,
         };
         Self { records: BTreeMap::new(), rows: BTreeMap::new(), environment, transcript: Vec::new() }
     }
