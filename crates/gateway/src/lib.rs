@@ -53,7 +53,7 @@ pub use access::Refused;
 #[cfg(feature = "ftp")]
 pub use ftp::{Ftp, FtpOptions};
 pub use http::QUEUE_NAME_BYTES_MAX;
-pub use listen::{Gateway, Listeners};
+pub use listen::{AllListeners, Gateway, Listeners};
 pub use shared::guard::Guard;
 pub use shared::options::{GatewayOptions, Neighbours, PeerGateway, RedisAddress, RedisPatience, ReplicaPort};
 pub use shared::subnets::Subnets;

@@ -13,6 +13,7 @@
 
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -20,7 +21,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use jumpgate_types::base::limits;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -29,6 +30,7 @@ use tokio_util::task::TaskTracker;
 use crate::service::{BoxFuture, Core};
 use crate::shared::connection::{Connection, Permit, connection_bytes, refuse, set_socket_options};
 use crate::shared::{Shared, collector};
+use crate::tcp_state::UNIX_PEER;
 use crate::workers::client_tasks::ClientTask;
 use crate::{GatewayOptions, http, redis, workers};
 
@@ -65,6 +67,24 @@ pub struct Listeners {
     pub redis_standalone: Option<TcpListener>,
     /// For Redis clients that ask a Sentinel for their server.
     pub redis_sentinel: Option<TcpListener>,
+}
+
+/// Like [`Listeners`], with all kinds of them, and each optional.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct AllListeners {
+    /// For HTTP and WebSockets.
+    pub http: Option<TcpListener>,
+    /// The cluster port.
+    pub redis: Option<TcpListener>,
+    /// The standalone port.
+    pub redis_standalone: Option<TcpListener>,
+    /// The Sentinel port.
+    pub redis_sentinel: Option<TcpListener>,
+    /// The standalone port for clients that want a replica.
+    pub redis_replica: Option<TcpListener>,
+    /// The standalone port as a Unix socket.
+    pub redis_socket: Option<UnixListener>,
 }
 
 /// The protocol of a listener.
@@ -121,8 +141,27 @@ impl Gateway {
     /// Like [`Self::serve_all`], with a listener for Redis clients to which every node is a replica.
     #[must_use]
     pub fn serve_with_replica(
-        listeners: Listeners,
+        Listeners { http, redis, redis_standalone, redis_sentinel }: Listeners,
         redis_replica: Option<TcpListener>,
+        core: Arc<dyn Core>,
+        options: GatewayOptions,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        let all = AllListeners {
+            http: Some(http),
+            redis,
+            redis_standalone,
+            redis_sentinel,
+            redis_replica,
+            redis_socket: None,
+        };
+        Self::serve_on(all, core, options, shutdown)
+    }
+
+    /// Like [`Self::serve_all`], on any choice of listeners.
+    #[must_use]
+    pub fn serve_on(
+        listeners: AllListeners,
         core: Arc<dyn Core>,
         options: GatewayOptions,
         shutdown: CancellationToken,
@@ -134,18 +173,41 @@ impl Gateway {
             if listeners.redis_sentinel.is_some() {
                 acceptor.tracker.spawn(Arc::clone(&acceptor.sentinel).watch_master());
             }
+            let standalone = Protocol::Redis(redis::Port::Standalone, redis::Role::Master);
             let all = [
-                (Some(listeners.http), Protocol::Http),
+                (listeners.http, Protocol::Http),
                 (listeners.redis, Protocol::Redis(redis::Port::Cluster, redis::Role::Master)),
-                (listeners.redis_standalone, Protocol::Redis(redis::Port::Standalone, redis::Role::Master)),
-                (redis_replica, Protocol::Redis(redis::Port::Standalone, redis::Role::Replica)),
+                (listeners.redis_standalone, standalone),
+                (listeners.redis_replica, Protocol::Redis(redis::Port::Standalone, redis::Role::Replica)),
                 (listeners.redis_sentinel, Protocol::Sentinel),
             ];
-            let accepting =
-                all.into_iter().filter_map(|(listener, protocol)| Some(acceptor.accept(listener?, protocol)));
+            let all = all.into_iter().filter_map(|(listener, protocol)| Some((Listener::Tcp(listener?), protocol)));
+            let all = all.chain(listeners.redis_socket.map(|listener| (Listener::Unix(listener), standalone)));
+            let accepting = all.map(|(listener, protocol)| acceptor.accept(listener, protocol));
             tokio::join!(join_all(accepting), acceptor.closing.run_until_cancelled(acceptor.give_back_memory()));
             acceptor.drain().await;
         })
+    }
+}
+
+enum Listener {
+    Tcp(TcpListener),
+    Unix(UnixListener),
+}
+
+impl Listener {
+    /// The next connection, and its client's address.
+    ///
+    /// A Unix socket's connection is wrapped as a `TcpStream`, too. Reads, writes and polls are the same system calls, and
+    /// [`crate::tcp_state`] knows the difference. A second type would add a branch to every read and write.
+    async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        match self {
+            Self::Tcp(listener) => listener.accept().await,
+            Self::Unix(listener) => {
+                let descriptor = OwnedFd::from(listener.accept().await?.0.into_std()?);
+                Ok((TcpStream::from_std(descriptor.into())?, UNIX_PEER))
+            }
+        }
     }
 }
 
@@ -191,7 +253,7 @@ impl Acceptor {
         }
     }
 
-    async fn accept(&self, listener: TcpListener, protocol: Protocol) {
+    async fn accept(&self, listener: Listener, protocol: Protocol) {
         let mut back_off = BACK_OFF_MIN;
         loop {
             let accepted = tokio::select! {

@@ -1,7 +1,10 @@
 //! What the kernel knows of a TCP connection, from Linux's `TCP_INFO` and `SIOCOUTQ`.
+//!
+//! On a Unix socket, bytes count as acknowledged once the client has read them.
 
 #![allow(unsafe_code, reason = "no safe wrapper takes a TCP_INFO that is shorter than expected")]
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::{AsRawFd as _, RawFd};
 use std::sync::Once;
 
@@ -9,6 +12,9 @@ use tokio::net::TcpStream;
 use tokio_util::either::Either;
 
 use crate::shared::tls::Socket;
+
+/// The address that stands for the clients of a Unix socket. No TCP connection has the port 0.
+pub(crate) const UNIX_PEER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// The places of fields in `struct tcp_info`, in bytes. Every kernel since 4.1 has them all.
 const STATE: usize = 0;
@@ -43,7 +49,7 @@ impl TcpState {
 
     pub(crate) fn of_socket(socket: &Socket) -> Self {
         let state = Self::of(stream_of(socket));
-        if state.acknowledged.is_none() {
+        if state.acknowledged.is_none() && !is_unix_socket(socket) {
             warn_of_ignorance();
         }
         state
@@ -57,6 +63,11 @@ impl TcpState {
         let result = unsafe {
             libc::getsockopt(descriptor, libc::IPPROTO_TCP, libc::TCP_INFO, info.as_mut_ptr().cast(), &mut length)
         };
+        if result != 0 && is_unix(descriptor) {
+            let events = events_of(descriptor);
+            let (is_open, is_broken) = (events == 0, events & (libc::POLLHUP | libc::POLLERR) != 0);
+            return Self { is_open, is_broken, is_silent: false, is_backing_off: false, acknowledged: None };
+        }
         let told = if result == 0 { &info[..INFO_BYTES.min(length as usize)] } else { &[] };
         Self::parse(told, has_no_peer)
     }
@@ -86,6 +97,31 @@ pub(crate) fn unacknowledged(socket: &Socket) -> u64 {
     }
     warn_of_ignorance();
     stream.peer_addr().is_err().into()
+}
+
+/// Whether `socket` is a Unix socket whose client has closed it with unread bytes. The kernel then drops these, so that they
+/// look acknowledged. The next read reports the reset, and after that this is false again.
+pub(crate) fn has_dropped_bytes(socket: &Socket) -> bool {
+    events_of(stream_of(socket).as_raw_fd()) & libc::POLLERR != 0
+}
+
+pub(crate) fn is_unix_socket(socket: &Socket) -> bool {
+    is_unix(stream_of(socket).as_raw_fd())
+}
+
+fn is_unix(descriptor: RawFd) -> bool {
+    let (mut domain, mut length): (libc::c_int, _) = (0, size_of::<libc::c_int>() as libc::socklen_t);
+    // SAFETY: the kernel writes at most `length` bytes to `domain`.
+    unsafe { libc::getsockopt(descriptor, libc::SOL_SOCKET, libc::SO_DOMAIN, (&raw mut domain).cast(), &mut length) };
+    domain == libc::AF_UNIX
+}
+
+/// The events that say that the other side has closed, or that an error waits.
+fn events_of(descriptor: RawFd) -> libc::c_short {
+    let mut asked = libc::pollfd { fd: descriptor, events: libc::POLLRDHUP, revents: 0 };
+    // SAFETY: the kernel reads and writes one `pollfd`.
+    unsafe { libc::poll(&mut asked, 1, 0) };
+    asked.revents
 }
 
 pub(crate) fn stream_of(socket: &Socket) -> &TcpStream {

@@ -2,12 +2,15 @@
 
 use bytes::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
+use jumpgate_types::api::follow::BatchAnswer;
 use jumpgate_types::api::members::{ENCODED_PART, ExpiringPart, PAGE_BYTES_MAX, PartResult};
 use jumpgate_types::api::string_parts::StringPart;
-use jumpgate_types::api::{MemoryUse, Scope};
+use jumpgate_types::api::{Database, MemoryUse, Scope};
 use jumpgate_types::codec;
 
+use super::exchange::Safety;
 use super::members::parts_target;
+use super::strings::{BYTES_PER_TIMEOUT, post};
 use super::{Call, Client, ClientError, ListEnd};
 
 #[doc(hidden)]
@@ -53,6 +56,18 @@ impl Client {
         overdraws: bool,
     ) -> Result<Vec<PartResult>, ClientError> {
         self.send_parts(&format!("{}/strings/parts?overdraft={overdraws}", scope.root()), parts).await
+    }
+
+    /// Sends a batch of the commands of a Redis to `database`. It may be sent again, whatever the error is.
+    pub async fn follow(&self, database: Database, batch: Bytes) -> Result<BatchAnswer, ClientError> {
+        let (target, periods) =
+            (format!("{}/follow", Scope::Database(database).root()), 1 + batch.len() / BYTES_PER_TIMEOUT);
+        let call = Call { body: batch, ..post(target, Vec::new(), Safety::IdempotentWrite) };
+        let reply = self.call(&call, self.timeout * periods as u32).await?;
+        if !reply.status.is_success() {
+            return Err(reply.refusal());
+        }
+        codec::decode(&reply.body).map_err(|_| reply.unexpected("its answer to a batch can't be read"))
     }
 
     /// How full the cluster is, and what it has evicted.

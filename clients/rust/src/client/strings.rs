@@ -10,7 +10,7 @@ use super::exchange::Safety;
 use super::{Call, Client, ClientError, PutOptions, value_of};
 
 /// A request's time limit grows by the client's time-out for each this many bytes.
-const BYTES_PER_TIMEOUT: usize = 8 << 20;
+pub(super) const BYTES_PER_TIMEOUT: usize = 8 << 20;
 
 impl Client {
     /// Reads a string of any length, in any key space. `bytes` is about its length.

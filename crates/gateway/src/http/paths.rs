@@ -26,6 +26,8 @@ pub(crate) const READ_STRING: &str = "/strings/read";
 pub(crate) const RESTORE_STRING: &str = "/strings/restore";
 /// Stores strings in parts.
 pub(crate) const STRING_PARTS: &str = "/strings/parts";
+/// Applies the commands of a Redis. This route exists only for databases.
+pub(crate) const FOLLOW: &str = "/follow";
 /// The libraries of functions. This route exists only directly below `/v1`.
 pub(crate) const FUNCTIONS: &str = "/functions";
 /// A part of a partition's snapshot. This route exists only directly below `/v1`.

@@ -23,12 +23,12 @@ use super::answers::compress;
 use super::connection::HttpConnection;
 use super::handlers::feed::{sse, websocket};
 use super::handlers::{
-    admin, backup, batch, delete_prefix, files, functions, held, kv, list, local, members, memory_use, restore, search,
-    strings,
+    admin, backup, batch, delete_prefix, files, follow, functions, held, kv, list, local, members, memory_use, restore,
+    search, strings,
 };
 use super::headers::finalize;
 use super::paths::{
-    BACKUP_DONE, BACKUP_PART, BATCH, EVENTS, FEED, FUNCTIONS, HELD, LIST, MEMBERS, MERGE, READ_STRING, RESTORE,
+    BACKUP_DONE, BACKUP_PART, BATCH, EVENTS, FEED, FOLLOW, FUNCTIONS, HELD, LIST, MEMBERS, MERGE, READ_STRING, RESTORE,
     RESTORE_STRING, SEARCH, STRING_PARTS,
 };
 use super::problem::Problem;
@@ -121,6 +121,10 @@ where
         _ if is_text && matches!(route, BACKUP_PART | BACKUP_DONE) => {
             require_level(shared, Level::FOURTH)?;
             backup::handle(shared, call, body, route).await
+        }
+        FOLLOW if scope.space().database().is_some() => {
+            require_level(shared, Level::FIFTH)?;
+            follow::handle(shared, call, body).await
         }
         FUNCTIONS if is_text => {
             require_level(shared, Level::FOURTH)?;

@@ -89,7 +89,7 @@ pub(crate) mod fuzzing {
                     if let (Ok(_), Handler::Edit(parse)) = (command, spec.handler)
                         && let Ok(edit) = parse(args)
                     {
-                        let context = Context { now_ms: 1 << 40, value_bytes_max: 1 << 16 };
+                        let context = Context { now_ms: 1 << 40, value_bytes_max: 1 << 16, keeps_expired: false };
                         let mut state = State::default();
                         lines.extend((0..2).map(|_| format!("{:?}", edit.apply(&mut state, context))));
                     }

@@ -10,6 +10,7 @@
 //! | `/v1/cluster/memory` | `memory_use` |
 //! | `/v1/cluster/clients`, `/v1/cluster/queues` | `clients`, `queues`, through `local` |
 //! | `/v1/held` | `held` |
+//! | `/v1/db/{n}/follow` | `follow` |
 //! | `/v1/functions` | `functions` |
 //! | `/v1/backup/part`, `/v1/backup/done` | `backup` |
 //! | `/v1/batch` | `batch` |
@@ -31,6 +32,7 @@ mod database_metrics;
 pub(super) mod delete_prefix;
 pub(super) mod feed;
 pub(super) mod files;
+pub(super) mod follow;
 pub(super) mod functions;
 pub(super) mod held;
 pub(super) mod kv;

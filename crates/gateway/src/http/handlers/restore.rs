@@ -284,7 +284,7 @@ pub(super) async fn execute(
     numbering: &Mutex<impl Numbering>,
 ) -> Option<Reply> {
     let runs = || numbering.lock().unwrap_or_else(PoisonError::into_inner);
-    let access = Access { may_flush: false, ..Access::ALL };
+    let access = Access { may_flush: call.grant().may(Role::Admin).is_ok(), ..Access::ALL };
     let mut lane = Lane::new(key);
     lane.push(Queued { step, is_read: false, is_unproven: false });
     loop {

@@ -188,6 +188,9 @@ impl Client {
         // An `async fn` would keep the space of its argument, in every idle connection.
         let serving = Box::pin(async move {
             let served = self.serve_commands().await;
+            if served.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionReset) {
+                self.receipts.iter_mut().for_each(|receipts| receipts.on_reset());
+            }
             self.settle_receipts().await;
             served
         });

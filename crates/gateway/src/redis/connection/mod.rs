@@ -28,6 +28,7 @@ use super::{Port, Role};
 use crate::shared::Shared;
 use crate::shared::connection::Connection;
 use crate::shared::tls::{self, AcceptOptions, Socket};
+use crate::tcp_state::UNIX_PEER;
 
 /// The answer to a connection beyond the limit. Libraries compare this text.
 pub(crate) const REFUSAL: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -48,7 +49,8 @@ pub(crate) async fn serve(
     let served = async {
         // This task has one waker for its whole life, so a command needn't register it again.
         let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-        let addresses = [peer, stream.local_addr()?].map(|it| SocketAddr::new(it.ip().to_canonical(), it.port()));
+        let local = if peer == UNIX_PEER { peer } else { stream.local_addr()? };
+        let addresses = [peer, local].map(|it| SocketAddr::new(it.ip().to_canonical(), it.port()));
         let Some(socket) = accept(stream, peer, &shared).await else { return Ok(()) };
         let serving = Client::new(&connection, server, socket, addresses, port, waker).serve();
         serving.await
@@ -66,6 +68,10 @@ pub(crate) async fn serve(
 
 /// Sets up a new connection, with TLS if the client begins that. `None` if the connection is over.
 pub(super) async fn accept(stream: TcpStream, peer: SocketAddr, shared: &Shared) -> Option<Socket> {
+    if peer == UNIX_PEER {
+        // Its bytes never leave the machine, so it needs no TLS.
+        return Some(Socket::Left(stream.into()));
+    }
     let keep_alive = socket2::TcpKeepalive::new().with_time(KEEP_ALIVE);
     if let Err(error) = socket2::SockRef::from(&stream).set_tcp_keepalive(&keep_alive) {
         tracing::debug!(%peer, %error, "a connection's socket can't be tuned");

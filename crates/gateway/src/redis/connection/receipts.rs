@@ -17,7 +17,7 @@ use tokio::time::{Sleep, sleep};
 use crate::redis::execution::Settlements;
 use crate::shared::clock::now;
 use crate::shared::tls::Socket;
-use crate::tcp_state::{TcpState, stream_of, unacknowledged};
+use crate::tcp_state::{TcpState, has_dropped_bytes, is_unix_socket, stream_of, unacknowledged};
 
 /// No event tells of an acknowledgement, so the socket is asked: first after this time, and then less and less often. A quick
 /// job needs no timer, because the connection's next blocking command asks.
@@ -53,6 +53,7 @@ pub(super) struct Receipts {
     /// When the socket is asked next, and the pause before that.
     ask_at: Instant,
     pause: Duration,
+    is_unix: bool,
 }
 
 struct Receipt {
@@ -82,6 +83,7 @@ impl Receipts {
             timer_at: Instant::FAR,
             ask_at: Instant::FAR,
             pause: ASKED_AFTER_MIN,
+            is_unix: is_unix_socket(socket),
         }
     }
 
@@ -160,6 +162,13 @@ impl Receipts {
         Err(io::Error::new(io::ErrorKind::TimedOut, "the client doesn't acknowledge the reply with its job"))
     }
 
+    /// The client has reset the connection. A Unix socket no longer tells which replies were read, so all open jobs go back.
+    pub(super) fn on_reset(&mut self) {
+        if self.is_unix {
+            (self.written, self.sent) = (0, 0);
+        }
+    }
+
     /// Waits a moment for the last acknowledgement. Acknowledged jobs are then confirmed or put back in the background.
     pub(super) async fn finish(mut self, socket: &Socket) {
         let ends = now() + LAST_AWAITED_FOR;
@@ -176,6 +185,9 @@ impl Receipts {
     fn check(&mut self, now: Instant, socket: &Socket) -> bool {
         // In this order, an acknowledgement between both questions makes a mark too high, which loses no job.
         let under_way = unacknowledged(socket);
+        if self.is_unix && has_dropped_bytes(socket) {
+            self.on_reset();
+        }
         let state = (under_way > 0 || self.sent < self.open.len()).then(|| TcpState::of_socket(socket));
         let acknowledged = state.and_then(|state| state.acknowledged);
         if self.progress.0 != (acknowledged, under_way) {

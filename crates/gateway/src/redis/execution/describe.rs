@@ -3,7 +3,7 @@
 use jumpgate_commands::args::Args;
 use jumpgate_commands::glob::Pattern;
 use jumpgate_commands::number;
-use jumpgate_commands::table::{self, Handler, Spec};
+use jumpgate_commands::table::{self, Handler, MoreKeys, Spec};
 use jumpgate_types::api::KeySpace;
 use jumpgate_types::redis::Words;
 use jumpgate_types::redis::{Failure, Reply};
@@ -18,10 +18,11 @@ const KEY_FLAGS: &[(&str, &str)] = &[
     ("RO", "exists hexists hlen hstrlen llen scard sismember strlen touch type watch xlen zcard"),
     ("RW update", "expire expireat geoadd hexpire hexpireat hmset hpersist hpexpire hpexpireat hset hsetex lset persist pexpire pexpireat \
         setrange xack xadd xclaim xsetid zadd"),
+    ("RW update delete", "xackdel"),
     ("RW insert", "append hsetnx linsert lpush lpushx pfadd rpush rpushx sadd"),
-    ("RW delete", "hdel lrem ltrim srem xautoclaim xdel xtrim zrem zremrangebylex zremrangebyrank zremrangebyscore"),
+    ("RW delete", "hdel lrem ltrim srem xautoclaim xdel xdelex xtrim zrem zremrangebylex zremrangebyrank zremrangebyscore"),
     ("RW access delete", "blmpop blpop brpop bzmpop bzpopmax bzpopmin getdel hgetdel lmpop lpop rpop spop zmpop zpopmax zpopmin"),
-    ("OW update", "mset psetex restore restore-asking set setex"),
+    ("OW update", "mset msetex psetex restore restore-asking set setex"),
     ("OW insert", "msetnx setnx"),
     ("RM delete", "del unlink"),
     ("OW update|RO access", "bitop geosearchstore sdiffstore sinterstore sunionstore zdiffstore zinterstore zrangestore zunionstore"),
@@ -40,7 +41,7 @@ const TIPS: &[(&str, &str)] = &[
     ("nondeterministic_output_order", "command hgetall hkeys hvals keys sdiff sinter smembers sunion"),
     ("request_policy:multi_shard", "mget"),
     ("request_policy:multi_shard response_policy:agg_sum", "del exists touch unlink"),
-    ("request_policy:multi_shard response_policy:all_succeeded", "mset"),
+    ("request_policy:multi_shard response_policy:all_succeeded", "mset msetex"),
 ];
 
 /// The tips that differ where a node answers only for its own hash slots. Some clients choose nodes by them.
@@ -164,8 +165,8 @@ fn key_specifications(spec: &Spec) -> Vec<Reply> {
     // Here the last position is relative to the first.
     let last = if last < 0 { last } else { last - first };
     let fixed = (first > 0).then_some((first, "range", [("lastkey", last), ("keystep", step), ("limit", 0)]));
-    let counted = spec.key_count_position();
-    let counted = counted.map(|at| (at as i64, "keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)]));
+    let (counted, width) = (spec.key_count_position(), if let MoreKeys::CountedPairs = spec.more_keys { 2 } else { 1 });
+    let counted = counted.map(|at| (at as i64, "keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", width)]));
     fixed.into_iter().chain(counted).map(|(index, kind, range)| key_specification(spec, index, kind, range)).collect()
 }
 

@@ -146,6 +146,7 @@ impl Executor {
             LocalCommand::Script(args) => self.script(shared, &args).await,
             LocalCommand::Function(args) => Box::pin(self.function(shared, &args)).await,
             LocalCommand::MemoryStats => Box::pin(info::memory_stats(shared, self)).await,
+            LocalCommand::Modules => Ok(Reply::List(Vec::new())),
             LocalCommand::Invalid(failure) => Err(failure),
             LocalCommand::Role if self.role == Role::Replica => {
                 let Master { host, port, is_known } = Master::for_client(shared, self.peer);

@@ -4,6 +4,7 @@
 use std::fmt::{Display, Write as _};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use jumpgate_commands::connection::{REDIS_VERSION, has_section};
 use jumpgate_commands::double;
 use jumpgate_commands::level::needs_upgrade;
 use jumpgate_types::api::{CensusScope, ClusterStatus, KeyCounts, KeySpace, Role};
@@ -21,9 +22,6 @@ use crate::shared::{STATUS_TIMEOUT, Shared};
 use crate::telemetry::process;
 use crate::telemetry::redis::CommandCounts;
 
-/// The release of Redis that has these commands. Libraries use it to select features.
-pub(crate) const REDIS_VERSION: &str = "7.4.0";
-
 /// The text of the sections that a client has asked for.
 struct Info<'a> {
     asked: &'a [String],
@@ -33,9 +31,7 @@ struct Info<'a> {
 impl Info<'_> {
     /// Begins a section if it is asked for, and returns whether it is.
     fn begin(&mut self, section: &str) -> bool {
-        let is_named = |name: &str| self.asked.iter().any(|asked| asked.eq_ignore_ascii_case(name));
-        let is_default = section != "Commandstats" && (self.asked.is_empty() || is_named("default"));
-        let is_asked_for = is_default || ["all", "everything", section].into_iter().any(is_named);
+        let is_asked_for = has_section(self.asked, section);
         if is_asked_for {
             let before = if self.text.is_empty() { "" } else { "\r\n" };
             write!(self.text, "{before}# {section}\r\n").expect("a string takes everything");

@@ -80,6 +80,7 @@ pub(super) async fn execute(
         reply_bytes_max: usize::MAX,
         script_bytes_max: 0,
         room: MemoryQuota::ANY,
+        is_followed: false,
     };
     let has_runs = environment.level >= Level::THIRD;
     let replaces_primary = !has_runs || !records.is_empty();

@@ -63,7 +63,7 @@ pub(super) use dispatch::can_name_author;
 pub(super) use executor::Executor;
 pub(crate) use executor::ServerState;
 pub(super) use group::{Answered, GROUP_PARTS_MAX, Group};
-pub(super) use info::REDIS_VERSION;
+pub(super) use jumpgate_commands::connection::REDIS_VERSION;
 use jumpgate_types::redis::{ErrorCode, Failure};
 pub(super) use long_work::count_items;
 pub(super) use pipeline::ask_committed;

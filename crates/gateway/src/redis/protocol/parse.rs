@@ -12,6 +12,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use jumpgate_commands::args::Args;
+use jumpgate_types::redis::unquote;
 use thiserror::Error;
 
 /// The most arguments of a command: a million keys with their values.
@@ -239,63 +240,10 @@ impl Parser {
         let mut rest = line.trim_ascii_start();
         while !rest.is_empty() {
             let start = self.inline.len();
-            rest = unquote(rest, &mut self.inline)?.trim_ascii_start();
+            rest = unquote(rest, &mut self.inline).ok_or(ProtocolError::Quotes)?.trim_ascii_start();
             self.arguments.push(start as u32..self.inline.len() as u32);
         }
         Ok(true)
-    }
-}
-
-/// Appends the first word of `line` to `word`, without quotes. Returns the rest.
-fn unquote<'a>(line: &'a [u8], word: &mut Vec<u8>) -> Result<&'a [u8], ProtocolError> {
-    // Most words have no quotes, and are copied in one piece.
-    let plain = line.iter().position(|byte| matches!(byte, 0..=b' ' | b'"' | b'\''));
-    let (plain, mut rest) = line.split_at(plain.unwrap_or(line.len()));
-    word.extend_from_slice(plain);
-    let mut quote = None;
-    loop {
-        rest = match (quote, rest) {
-            (None, []) => return Ok(rest),
-            (None, [byte, ..]) if byte.is_ascii_whitespace() => return Ok(rest),
-            (None, [open @ (b'"' | b'\''), after @ ..]) => {
-                quote = Some(*open);
-                after
-            }
-            (Some(_), []) => return Err(ProtocolError::Quotes),
-            (Some(open), [close, after @ ..]) if open == *close => {
-                return if after.first().is_none_or(u8::is_ascii_whitespace) {
-                    Ok(after)
-                } else {
-                    Err(ProtocolError::Quotes)
-                };
-            }
-            (Some(b'"'), [b'\\', b'x', high, low, after @ ..])
-                if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() =>
-            {
-                let digit = |byte: u8| (byte as char).to_digit(16).unwrap_or(0) as u8;
-                word.push(digit(*high) << 4 | digit(*low));
-                after
-            }
-            (Some(b'"'), [b'\\', byte, after @ ..]) => {
-                word.push(match byte {
-                    b'n' => b'\n',
-                    b'r' => b'\r',
-                    b't' => b'\t',
-                    b'b' => 8,
-                    b'a' => 7,
-                    other => *other,
-                });
-                after
-            }
-            (Some(b'\''), [b'\\', b'\'', after @ ..]) => {
-                word.push(b'\'');
-                after
-            }
-            (_, [byte, after @ ..]) => {
-                word.push(*byte);
-                after
-            }
-        };
     }
 }
 

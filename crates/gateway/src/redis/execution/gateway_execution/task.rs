@@ -133,7 +133,7 @@ pub(super) struct Environment<'a> {
 
 impl<'a> Environment<'a> {
     pub(super) fn of(executor: &'a mut Executor, core: &dyn Core) -> Self {
-        let context = Context { now_ms: millis_now(), value_bytes_max: executor.value_bytes_max };
+        let context = Context { now_ms: millis_now(), value_bytes_max: executor.value_bytes_max, keeps_expired: false };
         let (idempotency_keys, pool) = (&executor.server.idempotency_keys, &executor.server.pool);
         Self { now: now(), context, random: &mut executor.random, idempotency_keys, pool, level: core.level() }
     }
@@ -409,7 +409,7 @@ impl Task {
         let change = match edit {
             Edit::String(StringEdit::IncrBy(number)) => Some(Change::AddWhole(*number)),
             Edit::Expire { expiry, condition } if *condition == ExpireCondition::default() => {
-                expiry.ttl(None, context.now_ms).ok().flatten().map(|ttl| Change::Ttl(Some(ttl.ms())))
+                expiry.ttl(None, context).ok().flatten().map(|ttl| Change::Ttl(Some(ttl.ms())))
             }
             _ => None,
         };
@@ -431,7 +431,7 @@ impl Task {
         };
         let ttl_ms = match set.expiry {
             Expiry::Keep => return None,
-            expiry => expiry.ttl(None, context.now_ms).ok()?.map(Ttl::ms),
+            expiry => expiry.ttl(None, context).ok()?.map(Ttl::ms),
         };
         Some(Operation::Put { key, value: set.value.clone(), content_type: None, ttl_ms, mode, precondition })
     }

@@ -10,7 +10,7 @@ use jumpgate_types::base::Blob;
 use super::*;
 
 const NOW: Instant = Instant(1_000_000_000);
-const CONTEXT: Context = Context { now_ms: 1_000_000, value_bytes_max: 100 };
+const CONTEXT: Context = Context { now_ms: 1_000_000, value_bytes_max: 100, keeps_expired: false };
 
 /// One partition, whose primary checks and executes writes.
 #[derive(Default)]

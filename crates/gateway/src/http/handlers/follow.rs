@@ -1,0 +1,48 @@
+//! `/v1/db/{n}/follow`: applies a [batch](jumpgate_commands::follow) of the commands of a Redis, for `jumpgate import`.
+
+use bytes::Buf;
+use futures_util::Stream;
+use jumpgate_commands::follow::step_in;
+use jumpgate_types::api::follow::mark_key;
+use jumpgate_types::base::limits;
+use jumpgate_types::redis::Reply;
+use tokio::task::spawn_blocking;
+use warp::Reply as _;
+
+use super::admin::refuse_forms_of_pages;
+use super::restore::execute;
+use crate::access::Role;
+use crate::http::answers::{HandlerResult, ONLY_POST, other_method};
+use crate::http::problem::Problem;
+use crate::http::request::body::{Body, BodyLimit};
+use crate::http::request::call::Call;
+use crate::shared::Shared;
+
+/// The longest command, and the others of its batch.
+const BODY_BYTES_MAX: usize = limits::COMMAND_BYTES_MAX + (2 << 20);
+
+pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> HandlerResult
+where
+    S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
+    B: Buf,
+{
+    if let Some(answer) = other_method(&call.method, ONLY_POST) {
+        return answer;
+    }
+    refuse_forms_of_pages(call)?;
+    let database = call.scope().space().database().ok_or_else(Problem::no_such_path)?;
+    // A batch may have `FLUSHDB`, which needs this role.
+    call.may_below(shared, Role::Admin, b"")?;
+    call.redirect(shared)?;
+    let (bytes, charge) = body.read_within(BodyLimit::Value(BODY_BYTES_MAX), &shared.options, &shared.pool).await?;
+    let step = spawn_blocking(move || step_in(&bytes)).await.map_err(|_| Problem::internal())?;
+    let step = step.map_err(|why| Problem::bad_request(format!("the body is no batch: {why}")))?;
+    call.confirm(shared)?;
+    let reply = execute(shared, call, mark_key(database), step, &shared.restores).await;
+    drop(charge);
+    match reply {
+        Some(Reply::Text(answer)) => Ok(answer.to_vec().into_response()),
+        Some(Reply::Error(failure)) => Err(failure.into()),
+        _ => Err(Problem::internal()),
+    }
+}
