@@ -10,10 +10,12 @@
 //! | file | has |
 //! |---|---|
 //! | `api` | the requests to Kubernetes |
+//! | `trust` | which certificates of the API server are accepted |
 //! | `steps` | decides the next step from the state of the pods |
 
 mod api;
 mod steps;
+mod trust;
 
 use std::time::{Duration, Instant};
 
@@ -72,6 +74,9 @@ struct Wanted {
     /// The number of nodes afterwards
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(3..=64))]
     nodes: u8,
+    /// Whether the pods have volumes afterwards. If that changes, shrink deletes the StatefulSet without its pods
+    #[arg(long, value_name = "true|false", env = "CHART_HAS_VOLUMES")]
+    volumes: Option<bool>,
     #[command(flatten)]
     target: Target,
 }
@@ -96,9 +101,17 @@ impl Wanted {
         let (nodes, seen) = (usize::from(self.nodes), api.stateful_set(&self.name).await?);
         if seen.replicas <= nodes && seen.pods.iter().all(|pod| pod.ordinal < nodes) {
             note("no pod goes");
-            return Ok(());
+        } else {
+            self.follow(api, steps::shrink, self.target.timeout).await?;
         }
-        self.follow(api, steps::shrink, self.target.timeout).await
+        // This is the last step, so a hook that fails leaves the StatefulSet.
+        if seen.has_claims.zip(self.volumes).is_some_and(|(before, after)| before != after) {
+            note("a StatefulSet can't change its volumes, so it is deleted and made again; its pods go on");
+            while api.orphan_pods(&self.name).await? {
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        }
+        Ok(())
     }
 
     /// Takes the steps that `next` names. Fails once none could be taken for `patience`.

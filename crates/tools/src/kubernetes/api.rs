@@ -12,12 +12,12 @@ use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use jumpgate_types::base::pem;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::steps::Pod;
+use super::trust;
 use crate::Failure;
 
 /// Where Kubernetes mounts a pod's credentials.
@@ -38,6 +38,8 @@ pub(super) struct Api {
 /// What Kubernetes knows of a StatefulSet. One that doesn't exist has no replicas, but may have left pods.
 pub(super) struct StatefulSet {
     pub(super) replicas: usize,
+    /// Whether it has volume claims; `None` if it doesn't exist.
+    pub(super) has_claims: Option<bool>,
     /// In the order of their ordinals.
     pub(super) pods: Vec<Pod>,
 }
@@ -47,12 +49,7 @@ impl Api {
         let find = || -> Result<Self, Box<dyn Error>> {
             let variable = |name| std::env::var(name).map_err(|_| format!("{name} isn't set"));
             let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?.parse()?);
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(pem::certificates(account_file("ca.crt")?.as_bytes())?);
-            let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-                .with_safe_default_protocol_versions()?
-                .with_root_certificates(roots)
-                .with_no_client_auth();
+            let config = trust::client_config(pem::certificates(account_file("ca.crt")?.as_bytes())?)?;
             Ok(Self { host, port, namespace: account_file("namespace")?, tls: Arc::new(config).into() })
         };
         find().map_err(|error| {
@@ -79,6 +76,12 @@ impl Api {
     pub(super) async fn delete_job(&self, name: &str) -> Result<bool, Failure> {
         let options = json!({"propagationPolicy": "Foreground"});
         Ok(self.ask(Method::DELETE, "apis/batch/v1", &format!("jobs/{name}"), Some(options)).await?.is_some())
+    }
+
+    /// Begins to delete the StatefulSet without its pods. Returns whether it was still there.
+    pub(super) async fn orphan_pods(&self, name: &str) -> Result<bool, Failure> {
+        let options = json!({"propagationPolicy": "Orphan"});
+        Ok(self.ask(Method::DELETE, "apis/apps/v1", &format!("statefulsets/{name}"), Some(options)).await?.is_some())
     }
 
     /// The answer about `resource` of this namespace; `None` if there is no such thing.
@@ -126,6 +129,8 @@ impl Api {
 
 impl StatefulSet {
     fn read(name: &str, set: &Value, pods: &Value) -> Self {
+        let is_observed = set["status"]["observedGeneration"] == set["metadata"]["generation"];
+        let newest = set["status"]["updateRevision"].as_str().filter(|_| is_observed);
         let pod = |pod: &Value| {
             let (metadata, status) = (&pod["metadata"], &pod["status"]);
             let own_name = metadata["name"].as_str()?;
@@ -139,13 +144,17 @@ impl StatefulSet {
                 is_running,
                 is_ready: is_running
                     && items(&status["conditions"]).any(|it| it["type"] == "Ready" && it["status"] == "True"),
+                is_stuck: status["phase"] == "Pending"
+                    && metadata["deletionTimestamp"].is_null()
+                    && newest.is_some_and(|newest| metadata["labels"]["controller-revision-hash"] != newest),
                 has_volumes: items(&set["spec"]["volumeClaimTemplates"]).all(has_volume),
                 status: Err("it doesn't run; `kubectl describe pod` says why".to_owned()),
             })
         };
         let mut pods: Vec<Pod> = items(&pods["items"]).filter_map(pod).collect();
         pods.sort_by_key(|pod| pod.ordinal);
-        Self { replicas: set["spec"]["replicas"].as_u64().unwrap_or_default() as usize, pods }
+        let has_claims = set.get("spec").map(|spec| items(&spec["volumeClaimTemplates"]).next().is_some());
+        Self { replicas: set["spec"]["replicas"].as_u64().unwrap_or_default() as usize, has_claims, pods }
     }
 }
 
@@ -173,7 +182,7 @@ mod tests {
         };
         let pods = [pod("a-10", Some("now"), "journal"), pod("a-2", None, "config"), pod("a-b-0", None, "journal")];
         let set = json!({"spec": {"replicas": 3, "volumeClaimTemplates": [{"metadata": {"name": "journal"}}]}});
-        let StatefulSet { replicas, pods } = StatefulSet::read("a", &set, &json!({"items": pods}));
+        let StatefulSet { replicas, pods, .. } = StatefulSet::read("a", &set, &json!({"items": pods}));
         let seen = Vec::from_iter(pods.iter().map(|pod| (pod.ordinal, pod.is_ready, pod.has_volumes)));
         assert_eq!((replicas, seen), (3, vec![(2, true, false), (10, false, true)]));
     }

@@ -2,7 +2,9 @@
 //!
 //! Nodes read cluster.toml only when they start, so old pods must restart before new nodes can join. Kubernetes doesn't
 //! do that: its rollout waits until the new pods are ready. The rollout also stands still while a pod lacks a volume
-//! that the StatefulSet has got. So [`grow`] restarts pods in just these two cases, and never beside a rollout.
+//! that the StatefulSet has got. So [`grow`] restarts running pods in just these two cases, and never beside a rollout.
+//!
+//! A rollout also waits for a pod that can't start with an earlier template. That pod has no data, so [`grow`] replaces it at once.
 
 use std::fmt;
 
@@ -18,6 +20,8 @@ pub(super) struct Pod {
     pub(super) is_running: bool,
     /// Whether it runs, and has had all its copies.
     pub(super) is_ready: bool,
+    /// Whether it has never started, and was made from an earlier template.
+    pub(super) is_stuck: bool,
     /// Whether it has a volume for each claim of the StatefulSet.
     pub(super) has_volumes: bool,
     /// The status of the pod's node, or why there is none.
@@ -78,6 +82,9 @@ pub(super) fn shrink(nodes: usize, pods: &[Pod]) -> Step {
 
 /// The next step towards a cluster with the first `nodes` nodes.
 pub(super) fn grow(nodes: usize, pods: &[Pod]) -> Step {
+    if let Some(pod) = pods.iter().find(|pod| pod.is_stuck) {
+        return Step::Restart { name: pod.name.clone(), uid: pod.uid.clone() };
+    }
     // Kubernetes makes no further pods while an earlier one lacks a volume.
     let awaited = if pods.iter().all(|pod| pod.has_volumes) { nodes } else { nodes.min(pods.len()) };
     // Ordinals differ and are in order.
@@ -151,6 +158,7 @@ mod tests {
             uid: String::new(),
             is_running: true,
             is_ready: ordinal < members,
+            is_stuck: false,
             has_volumes: true,
             status: Ok(ClusterStatus {
                 node: format!("p{ordinal}"),
@@ -201,6 +209,14 @@ mod tests {
             fault(&mut pods);
             assert!(matches!(grow(5, &pods), Step::Wait(_)), "fault {nth}");
         }
+    }
+
+    #[test]
+    fn a_pod_that_cannot_start_with_an_earlier_template_is_replaced_in_an_outage() {
+        let mut pods = pods(3, &[3; 3]);
+        leader(&mut pods).quorum = false;
+        (pods[1].is_stuck, pods[1].status) = (true, Err("pending".to_owned()));
+        assert_eq!(grow(3, &pods).to_string(), "restarting p1");
     }
 
     #[test]
