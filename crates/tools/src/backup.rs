@@ -3,7 +3,7 @@
 //! ```text
 //! for each partition:  parts ─▶ FILE.new-… ─▶ read back, compared with the partition's digest
 //! then:                supplements for files that have changed meanwhile
-//!                      ─▶ synced ─▶ read from the disk ─▶ renamed ─▶ noted in the cluster ─▶ old files deleted
+//!                      ─▶ synced ─▶ read from the disk ─▶ renamed ─▶ --then ─▶ noted in the cluster ─▶ old files deleted
 //! ```
 //!
 //! | file | has |
@@ -13,10 +13,12 @@
 //! | `survey` | the keys in a backup, and which files are whole in it |
 //! | `supplement` | completes the files that have changed while the snapshots were made |
 //! | `folder` | the names of backups, and which ones stay |
+//! | `hand_over` | the operator's command for each finished file |
 
 pub(crate) mod fetch;
 pub(crate) mod file;
 pub(crate) mod folder;
+mod hand_over;
 mod supplement;
 pub(crate) mod survey;
 
@@ -36,6 +38,7 @@ use rustix::fs::{Advice, fadvise};
 use self::fetch::{Fetcher, unreadable};
 use self::file::{BackupFile, Head, Totals};
 use self::folder::{Folder, Listed, Reason, reasons_to_stay};
+use self::hand_over::HandOver;
 use self::supplement::Supplements;
 use self::survey::{Selection, Survey};
 use super::atomic_file::AtomicFile;
@@ -63,8 +66,13 @@ The cluster needs level 4 and a quorum, and a token needs the role read for all 
 --retain never deletes the last backup from before the data shrank by half, nor the small one that shows this. Delete them when
 you no longer need them. Give each cluster a folder or a name of its own.
 
+--then runs a command without a shell; {} in it stands for the file, which is otherwise its last argument. If the command fails,
+the file stays, but the cluster doesn't note the backup, so its alert fires. The exit code is 1 then; with --every the command is
+tried again each minute.
+
 Examples:
   jumpgate backup /var/backups/jumpgate
+  jumpgate backup /var/backups/jumpgate --then 'rclone copy {} s3:backups'
   jumpgate backup /var/backups/jumpgate --retain 14
   jumpgate backup /backups --retain 48 --every 1h       runs until it is stopped, as in a container
   gzip \"$(jumpgate backup .)\"                           import reads that too, and --retain leaves it alone")]
@@ -77,6 +85,9 @@ pub struct Backup {
     /// Go on, and take a backup whenever the newest one in the folder is this old
     #[arg(long, value_name = "TIME", value_parser = duration)]
     every: Option<Duration>,
+    /// Hand each finished file to this command, for example to copy it to another site
+    #[arg(long, value_name = "COMMAND", env = "JUMPGATE_BACKUP_THEN", hide_env_values = true)]
+    then: Option<String>,
     #[command(flatten)]
     target: Target,
 }
@@ -93,6 +104,7 @@ pub fn run_backup(backup: Backup, files: NewFileBackup) -> LocalBoxFuture<'stati
 impl Backup {
     async fn run(self, files: NewFileBackup) -> Result<(), Failure> {
         let (mut client, mut signals) = (self.target.client()?, Signals::new()?);
+        HandOver::parse(self.then.as_deref())?;
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.folder);
         made.map_err(|error| cannot_write(&self.folder, &error))?;
         let backups = async {
@@ -153,7 +165,10 @@ impl Backup {
                 elusive.len()
             )));
         }
-        if let Err(error) = client.note_backup(began.elapsed(), totals.keys, bytes).await {
+        let handed_over = self.hand_over(&path, began).await;
+        if handed_over.is_ok()
+            && let Err(error) = client.note_backup(began.elapsed(), totals.keys, bytes).await
+        {
             note(&one_line(&format!(
                 "the cluster hasn't noted this backup, so its status and alert don't know it: {}",
                 explain(&error)
@@ -161,7 +176,20 @@ impl Backup {
         }
         // The new backup counts as the newest, even if the clock was set back.
         earlier.push(Listed { path, began_at: SystemTime::UNIX_EPOCH, totals: Ok(totals) });
-        self.delete_old(earlier).and(told).map(|()| every.saturating_sub(began.elapsed()))
+        self.delete_old(earlier).and(handed_over).and(told).map(|()| every.saturating_sub(began.elapsed()))
+    }
+
+    /// Runs the command of `--then`. With `--every`, a failed one is repeated until the next backup is due.
+    async fn hand_over(&self, path: &Path, began: Instant) -> Result<(), Failure> {
+        let Some(command) = HandOver::parse(self.then.as_deref())? else { return Ok(()) };
+        let left = || self.every.map_or(Duration::MAX, |every| every.max(AGAIN_AFTER).saturating_sub(began.elapsed()));
+        loop {
+            match command.run(path, left().max(AGAIN_AFTER)).await {
+                Err(failure) if self.every.is_some() && left() > AGAIN_AFTER => _ = failure.report(),
+                result => return result,
+            }
+            tokio::time::sleep(AGAIN_AFTER).await;
+        }
     }
 
     /// Writes the file. Returns its totals, its size, and the uploaded files that changed too fast to be saved.

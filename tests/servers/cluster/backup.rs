@@ -67,6 +67,18 @@ fn a_backup_restores_all_keys_or_some_into_another_cluster() {
 }
 
 #[test]
+fn a_backup_counts_only_once_the_operators_command_has_taken_it() {
+    let (cluster, scratch) = (Cluster::new(), Scratch::new());
+    let (folder, copy) = (scratch.folder().join("a b"), scratch.folder().join("the copy"));
+    let is_noted = || cluster.succeed(&["status"], "").contains("last backup");
+    let failed = cluster.run(&["backup", folder.to_str().expect("it is text"), "--then", "false s3cret"], "").1;
+    assert!(failed.contains("not handed over: false has ended") && !failed.contains("s3cret"), "{failed}");
+    assert!(files_in(&folder).len() == 1 && !is_noted());
+    let file = cluster.back_up(&folder, &["--then", &format!("cp -v {{}} '{}'", copy.display())]);
+    assert!(fs::read(file).expect("it is there") == fs::read(copy).expect("it is there") && is_noted());
+}
+
+#[test]
 fn held_jobs_come_back_and_newer_data_stays_if_that_is_asked_for() {
     let (cluster, scratch) = (Cluster::new(), Scratch::new());
     cluster.redis(DATABASE, "SET count 1");
