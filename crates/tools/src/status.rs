@@ -270,6 +270,9 @@ fn summary(status: &ClusterStatus) -> String {
     if total == 0 {
         // There is no cluster yet, or this node doesn't know of it.
         partitions = "no partitions yet".to_owned();
+    } else if full == total && !status.quorum {
+        // Operators and their scripts wait for the words of the next case.
+        partitions = format!("the state of the {total} partitions is unknown");
     } else if full == total {
         partitions.push_str(", all full");
     } else {
@@ -459,7 +462,7 @@ mod tests {
             "{line}"
         );
         status.partitions = PartitionCounts { total: 8, full: 8, ..PartitionCounts::default() };
-        assert!(summary(&status).contains("8 partitions as last known, all full"));
+        assert!(summary(&status).contains("no quorum; the state of the 8 partitions is unknown;"));
         status.partitions = PartitionCounts::default();
         assert!(summary(&status).contains("no partitions yet"), "an unfounded cluster looks whole");
     }

@@ -31,7 +31,9 @@ fn row(database: &DatabaseStatus, answer: &FullStatus) -> [String; 6] {
     let primary =
         database.primary.as_deref().map(|name| format!("{name}{}", if is_dead(name) { " (dead)" } else { "" }));
     let mut copies = database.in_sync.join(", ");
-    if !database.learners.is_empty() {
+    if !answer.status.quorum {
+        copies += " before the outage";
+    } else if !database.learners.is_empty() {
         copies += &format!("; filling {}", database.learners.join(", "));
     }
     [
