@@ -83,14 +83,18 @@ def passwords_are_taken_and_never_shown(stage):
     stage.run(1, "import", stage.redis("--rename-command", "AUTH", "").url, password=PASSWORD, says=["refuses"])
 
 
-def tls_is_checked_both_ways(stage):
-    folder, port = stage.folder(), free_port() + 1
+def certificates(folder):
+    """The files of a new authority, a certificate for 127.0.0.1, and its key."""
     new = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
     leaf = ["-CA", "ca.pem", "-CAkey", "ca.key", "-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE"]
     for name, more in (("ca", []), ("leaf", leaf)):
         files = ["-subj", f"/CN={name}", "-keyout", f"{name}.key", "-out", f"{name}.pem"]
         subprocess.run(new + files + more, cwd=folder, check=True, capture_output=True)
-    authority, certificate, key = (f"{folder}/{name}" for name in ("ca.pem", "leaf.pem", "leaf.key"))
+    return [f"{folder}/{name}" for name in ("ca.pem", "leaf.pem", "leaf.key")]
+
+
+def tls_is_checked_both_ways(stage):
+    port, (authority, certificate, key) = free_port() + 1, certificates(stage.folder())
     server = stage.redis("--tls-port", str(port), "--tls-cert-file", certificate, "--tls-key-file", key, "--tls-ca-cert-file", authority)
     server.client.ask("SET", "a", 1)
     command = ["import", f"rediss://127.0.0.1:{port}", "--redis-cert", certificate, "--redis-key", key]

@@ -14,6 +14,7 @@ use clap::{Args, ValueEnum};
 use futures_util::future::{LocalBoxFuture, join_all};
 use indicatif::{BinaryBytes, ProgressBar};
 use jumpgate_client::client::Client;
+use jumpgate_types::api::follow::MARK;
 use jumpgate_types::api::json::{ItemJson, Listed, from_base64, to_base64};
 use jumpgate_types::api::members::STAGING;
 use jumpgate_types::api::{ContentType, Database, FILES, HeadersJson, Key, KeySpace, LAST_BACKUP, RESERVED, Scope};
@@ -201,6 +202,7 @@ impl Export {
                         items.retain(|item| is_wanted(&mut *files, &item.json));
                     }
                     items.retain(|item| item.kind.is_none() || !item.name().starts_with(STAGING.as_bytes()));
+                    items.retain(|item| item.name() != MARK.as_bytes());
                     exporter.write_page(scope, &items).await?;
                     exporter.on_progress(pages.is_degraded())?;
                     page = pages.next_keyed().await?;

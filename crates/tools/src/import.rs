@@ -10,7 +10,8 @@
 //! and `outcome` holds each record's result.
 //!
 //! `redis_server` reads a running Redis and `rdb` reads its file; `redis_keys` turns the keys of both into records.
-//! `backup` makes records of a backup.
+//! `backup` makes records of a backup. `follow` applies the commands of a live Redis or an append-only file after their snapshot.
+//! `verify` compares records with the cluster instead of storing them.
 //!
 //! A small collection is gathered like any record, and goes to `/v1/restore`. `collections` sends a larger one part by part.
 //! With `--merge` they go to `/v1/merge` instead. A dry run takes the same way, and `dry_run` answers in the cluster's place.
@@ -31,6 +32,7 @@ mod cache_room;
 mod collections;
 mod dry_run;
 mod encoding;
+mod follow;
 mod json;
 mod lines;
 mod memory;
@@ -43,6 +45,7 @@ mod redis_server;
 mod report;
 mod strings;
 mod table;
+mod verify;
 
 use std::collections::HashSet;
 use std::path::PathBuf;
@@ -67,6 +70,7 @@ use memory::LedgerBudget;
 use outcome::{Cause, NotStored, Stored};
 use record::{Record, Written};
 use redis_keys::{Choice, space_name};
+pub(super) use redis_server::PASSWORD;
 use redis_server::{Server, TlsOptions};
 use report::Report;
 use strings::Shortcuts;
@@ -117,7 +121,12 @@ nothing twice. Jobs that were done since the backup run again. With --merge and 
 The source may also be a running Redis or Valkey, a cluster of them, or an RDB file. Database N goes to database N, and the keys
 of a cluster go to the main key space. A URL that ends with /N means only that database. The password may be in REDISCLI_AUTH,
 where other users of this machine can't see it. Stop the writers first, because a running server is no snapshot. A file is
-checked before anything is stored. What can't be kept, such as a module's value, is named, and the exit code is 1.
+checked before anything is stored. What can't be kept, such as a module's value, is named, and the exit code is 1. An append-only
+file is named by its folder, such as appendonlydir, or by a name that ends with .aof. Its databases must be empty here.
+
+--follow makes the import a replica of a running Redis, so the writers go on during the copy. When it says that it has caught up,
+stop the writers, press Ctrl-C, and start them at the new address. Until then the databases are read-only here. They must be
+empty at first, and a token needs the role admin. If the import is killed, the same command goes on where it was.
 
 Examples:
   jumpgate import store-20261229T020000Z.backup --dry-run     when it was taken, and what it has
@@ -125,8 +134,11 @@ Examples:
   jumpgate import store-20261229T020000Z.backup --db 3 --merge     after FLUSHDB, while clients go on
   jumpgate import redis://old:6379 --dry-run            the memory that it needs, and what wouldn't fit
   jumpgate import redis://old:6379
+  jumpgate import redis://old:6379 --follow             until Ctrl-C, while the application goes on
+  jumpgate import redis://old:6379 --verify             name the keys that differ
   REDISCLI_AUTH=… jumpgate import rediss://app@old:6380/2 --db 0
   jumpgate import dump.rdb
+  jumpgate import /data/appendonlydir
   jumpgate import store.ndjson
   jumpgate import store.ndjson.gz
   jumpgate import store.ndjson --merge                  missing keys and members: newer ones stay
@@ -173,6 +185,15 @@ pub struct Import {
     /// Store its keys in the main key space, which the cluster port and HTTP serve; of a backup, restore only that
     #[arg(long, conflicts_with = "db")]
     main: bool,
+    /// After the keys of a running Redis, apply all its changes until Ctrl-C
+    #[arg(long, requires = "file", conflicts_with_all = follow::CONFLICTS)]
+    follow: bool,
+    /// Make the databases writable that a killed --follow has left; they keep their keys
+    #[arg(long, conflicts_with_all = follow::CONFLICTS, conflicts_with_all = ["file", "from_db", "follow", "verify"])]
+    unfollow: bool,
+    /// Store nothing; compare the source with the cluster, and name the keys that differ
+    #[arg(long, conflicts_with_all = ["follow", "create", "merge", "dry_run", "relative_ttl", "prefix"])]
+    verify: bool,
     #[command(flatten)]
     table: TableOptions,
     #[command(flatten)]
@@ -204,55 +225,43 @@ pub fn run_import(
 impl Import {
     async fn run(mut self, merge_upload: MergeUpload, files: NewFileBackup) -> Result<(), Failure> {
         let client = self.target.client()?;
+        if self.unfollow {
+            return follow::unfollow(&client, self.db).await;
+        }
+        if self.follow || self.file.as_deref().is_some_and(follow::is_append_only) {
+            return follow::run(&self, client, merge_upload).await;
+        }
         let end = if self.merge_at == Some(MergeAt::Left) { ListEnd::Left } else { ListEnd::Right };
         let (merge, keeps_values) = (self.merge.then_some(end), self.create || self.merge);
         let (report, mut chunks) = self.open(files)?;
+        if self.verify {
+            return verify::run(&client, report, chunks, self.choice().into).await;
+        }
         let dry_run = if self.dry_run { Some(DryRun::new(&client, &report, self.merge).await?) } else { None };
         if self.merge && dry_run.as_ref().is_none_or(DryRun::knows_cluster) {
             collections::check_merges(&client).await?;
         }
         let mut importer = Importer {
-            client,
-            report,
-            concurrency: usize::from(self.concurrency),
             mode: if keeps_values { PutMode::Create } else { PutMode::Upsert },
             merge,
-            merge_upload,
             dry_run,
-            destination: None,
-            memory_before: None,
-            ledger: None,
-            cache_room: None,
-            failing_since: None,
             continue_on_error: self.continue_on_error || self.dry_run,
             relative_ttl: self.relative_ttl,
-            started: Instant::now(),
-            gathered: Gathered::default(),
-            upload: None,
-            in_flight: JoinSet::new(),
-            keys_in_flight: HashSet::new(),
-            bytes_in_flight: 0,
-            stored: 0,
-            kept: 0,
-            joined: 0,
-            merged_before: 0,
-            expired: 0,
-            is_clock_behind: false,
-            failed: 0,
-            values: 0,
-            doubtful: 0,
-            files: Vec::new(),
-            stopped: false,
+            ..Importer::new(client, report, self.concurrency, merge_upload)
         };
         importer.store_all(&mut chunks).await;
         let evicted = importer.count_evictions().await;
         importer.finish(evicted)
     }
 
+    fn choice(&self) -> Choice {
+        let into = self.db.map(KeySpace::Database).or(self.main.then_some(KeySpace::Main));
+        Choice { from: self.from_db, into, revives_fields: self.relative_ttl }
+    }
+
     /// Begins to read the source.
     fn open(&mut self, files: NewFileBackup) -> Result<(Report, mpsc::Receiver<Vec<Line>>), Failure> {
-        let into = self.db.map(KeySpace::Database).or(self.main.then_some(KeySpace::Main));
-        let choice = Choice { from: self.from_db, into, revives_fields: self.relative_ttl };
+        let choice = self.choice();
         if let Some(url) = self.file.as_ref().filter(|file| redis_server::is_url(file)) {
             if self.prefix.is_some() {
                 return Err(Failure::Usage(lines::PREFIX_OF_BACKUPS.to_owned()));
@@ -394,6 +403,8 @@ struct Importer {
     failing_since: Option<Instant>,
     continue_on_error: bool,
     relative_ttl: bool,
+    /// Whether keys that have expired are stored, too, because a later command of the source may still save them.
+    keeps_expired: bool,
     started: Instant,
     gathered: Gathered,
     /// The collection whose next line is expected.
@@ -421,6 +432,44 @@ struct Importer {
 }
 
 impl Importer {
+    /// An import that replaces values, and stops at its first error.
+    fn new(client: Client, report: Report, concurrency: u16, merge_upload: MergeUpload) -> Self {
+        Self {
+            client,
+            report,
+            concurrency: usize::from(concurrency),
+            mode: PutMode::Upsert,
+            merge: None,
+            merge_upload,
+            dry_run: None,
+            destination: None,
+            memory_before: None,
+            ledger: None,
+            cache_room: None,
+            failing_since: None,
+            continue_on_error: false,
+            relative_ttl: false,
+            keeps_expired: false,
+            started: Instant::now(),
+            gathered: Gathered::default(),
+            upload: None,
+            in_flight: JoinSet::new(),
+            keys_in_flight: HashSet::new(),
+            bytes_in_flight: 0,
+            stored: 0,
+            kept: 0,
+            joined: 0,
+            merged_before: 0,
+            expired: 0,
+            is_clock_behind: false,
+            failed: 0,
+            values: 0,
+            doubtful: 0,
+            files: Vec::new(),
+            stopped: false,
+        }
+    }
+
     async fn store_all(&mut self, chunks: &mut mpsc::Receiver<Vec<Line>>) {
         while !self.stopped
             && let Some(chunk) = self.next_chunk(chunks).await
@@ -656,10 +705,19 @@ impl Importer {
         self.report.bar.set_message(format!("{} keys", self.stored));
     }
 
+    /// Gives `record` the time to live that it has left. Returns whether it is to be stored.
+    fn count_down(&self, record: &mut Record, now_ms: u64) -> bool {
+        let is_alive = record.count_down(now_ms);
+        if !is_alive && self.keeps_expired {
+            record.options.ttl = Some(Duration::from_millis(1));
+        }
+        is_alive || self.keeps_expired
+    }
+
     fn leave_out_expired(&mut self, records: &mut Vec<(u64, Record)>, now_ms: u64) {
         records.retain_mut(|(number, record)| {
             self.is_clock_behind |= record.exported_at_ms().is_some_and(|at_ms| at_ms > now_ms + CLOCK_SLACK_MS);
-            let is_alive = record.count_down(now_ms);
+            let is_alive = self.count_down(record, now_ms);
             if !is_alive {
                 self.note_expired(*number, &record.key);
             }

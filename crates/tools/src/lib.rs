@@ -18,6 +18,7 @@
 //! | `kubernetes` | `kubernetes`: scales a StatefulSet, for the Helm chart |
 //! | `backup` | `backup`: all keys in a dated file, each partition at one moment |
 //! | `export`, `import` | all values as lines of JSON, or in Redis' formats; `import` also restores a backup |
+//! | `redis_cli` | the program under the name `redis-cli`: sends one command |
 //! | `bench` | `bench`: measures throughput and latency of a running cluster |
 //! | `drill` | `drill`: kills as many nodes as the cluster survives, under load, and compares every key |
 //!
@@ -32,6 +33,7 @@
 //! | `memory_limits` | what `status` and `upgrade` say about each node's limit of memory |
 //! | `memory_estimate` | how much memory a node accounts for a record |
 //! | `failure`, `output`, `signals` | exit codes; stdout and stderr; Ctrl-C |
+//! | `subprocess` | runs another program |
 //! | `sink`, `atomic_file` | stdout or a file; files that appear complete |
 //! | `clock` | the time of day |
 //! | `harness` | starts and breaks nodes, for drills and tests |
@@ -63,9 +65,11 @@ mod operation;
 mod output;
 mod pairs;
 mod recover;
+mod redis_cli;
 mod signals;
 mod sink;
 mod status;
+mod subprocess;
 mod target;
 mod tool;
 mod upgrade;
@@ -92,7 +96,9 @@ pub use members::Members;
 pub use operation::Operating;
 pub use output::{Output, note, one_line, printable};
 pub use recover::Recover;
+pub use redis_cli::run_redis_cli;
 pub use status::{Health, Status};
+pub use subprocess::run_to_end;
 pub use target::Target;
 pub use tool::Tool;
 pub use upgrade::Upgrade;

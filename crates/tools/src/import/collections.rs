@@ -153,7 +153,7 @@ impl Importer {
             self.discard(&mut upload).await;
             let (key, missing) = (&record.key, upload.offset + 1);
             self.fail(line, &format!("{key} is not stored: this is not the line with its member {missing}"));
-        } else if !more && !record.count_down(unix_ms()) {
+        } else if !more && !self.count_down(&mut record, unix_ms()) {
             self.discard(&mut upload).await;
             self.note_expired(upload.line, &record.key);
         } else {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek as _, Write as _};
 
-use jumpgate_rdb::{Found, read};
+use jumpgate_rdb::{Found, Summary, read, read_start};
 
 use super::encoding::{self, READ_AHEAD_BYTES};
 use super::lines::{Content, Line, Outlet};
@@ -27,16 +27,48 @@ pub(super) fn import(
     };
     let mut counts = BTreeMap::new();
     let first = FirstPass { source, copy: is_copy.then_some(&mut file), outlet };
-    let checked = read(&mut BufReader::with_capacity(READ_AHEAD_BYTES, first), &mut |found| {
-        if let Found::Key(db, _) = found {
-            *counts.entry(db).or_default() += 1;
-        }
-    });
+    let checked = read(&mut BufReader::with_capacity(READ_AHEAD_BYTES, first), &mut |found| count(&mut counts, &found));
     let is_cluster = checked.map_err(|reason| Failure::Failed(format!("{reason}. Nothing was stored")))?;
     let mut keys = RedisKeys::begin(outlet, &counts, is_cluster, choice)?;
     let again = file.rewind().and_then(|()| encoding::text_of(encoding::buffered(file)));
     let mut again = again.map_err(|error| Failure::Failed(format!("it cannot be read: {error}")))?;
     read(&mut again, &mut |found| keys.take(found)).map(|_| ()).map_err(Failure::Failed)
+}
+
+/// An RDB file at the start of an append-only file, or the snapshot for a replica. It has been checked.
+pub(super) struct Snapshot {
+    file: File,
+    /// The number of keys in each database.
+    pub(super) counts: BTreeMap<u64, u64>,
+    pub(super) summary: Summary,
+    /// The snapshot's length. Commands may follow it.
+    pub(super) bytes: u64,
+}
+
+impl Snapshot {
+    /// Checks the start of `file`.
+    pub(super) fn check(mut file: File) -> Result<Self, String> {
+        let (cannot, mut counts) = (|error| format!("it cannot be read: {error}"), BTreeMap::new());
+        file.rewind().map_err(cannot)?;
+        let mut source = BufReader::with_capacity(READ_AHEAD_BYTES, &file);
+        let summary = read_start(&mut source, &mut |found| count(&mut counts, &found))?;
+        let bytes = source.stream_position().map_err(cannot)?;
+        Ok(Self { file, counts, summary, bytes })
+    }
+
+    /// Passes its keys on.
+    pub(super) fn import(mut self, outlet: &mut Outlet, choice: Choice) -> Result<(), Failure> {
+        let mut keys = RedisKeys::begin(outlet, &self.counts, false, choice)?;
+        self.file.rewind().map_err(|error| Failure::Failed(format!("it cannot be read: {error}")))?;
+        let mut source = BufReader::with_capacity(READ_AHEAD_BYTES, &self.file);
+        read_start(&mut source, &mut |found| keys.take(found)).map(drop).map_err(Failure::Failed)
+    }
+}
+
+fn count(counts: &mut BTreeMap<u64, u64>, found: &Found) {
+    if let Found::Key(db, _) = found {
+        *counts.entry(*db).or_default() += 1;
+    }
 }
 
 /// Shows the progress of the check, and copies what can't be read again.

@@ -15,6 +15,7 @@ mod values;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(crate) use connection::PASSWORD;
 use connection::{Connection, Stop, array, number, text};
 pub(super) use connection::{Server, TlsOptions, is_url};
 use jumpgate_rdb::Found;
@@ -102,6 +103,11 @@ fn census(connection: &mut Connection) -> Result<BTreeMap<u64, Census>, Stop> {
     // A server that is loading its data would tell only a part of it, but refuses this.
     connection.ask(&cmd("DBSIZE"))?;
     Ok(text(connection.ask(cmd("INFO").arg("keyspace"))?)?.lines().filter_map(database_in).collect())
+}
+
+/// The databases that have keys, by the text of `INFO`.
+pub(super) fn databases_in(info: &str) -> impl Iterator<Item = u64> {
+    info.lines().filter_map(database_in).map(|(number, _)| number)
 }
 
 /// Reads a line such as `db3:keys=7,expires=0,avg_ttl=0,subexpiry=1`.

@@ -13,7 +13,7 @@ use crate::Failure;
 use crate::target::read;
 
 /// The variable with the password, as for redis-cli.
-const PASSWORD: &str = "REDISCLI_AUTH";
+pub(crate) const PASSWORD: &str = "REDISCLI_AUTH";
 /// A busy server gets at least this long for a reply, because a long import can't continue where it stopped.
 const REPLY_TIME_MIN: Duration = Duration::from_secs(60);
 const URL_FORM: &str = "the URL is not redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or the same with rediss://; \
@@ -44,15 +44,15 @@ pub(in crate::import) fn is_url(argument: &Path) -> bool {
 pub(in crate::import) struct Server {
     /// Its name in messages.
     pub(in crate::import) name: String,
-    pub(super) host: String,
-    pub(super) port: u16,
+    pub(in crate::import) host: String,
+    pub(in crate::import) port: u16,
     /// The database that the URL names.
-    pub(super) db: Option<u64>,
+    pub(in crate::import) db: Option<u64>,
     info: ConnectionInfo,
     /// The arguments of `AUTH`, if there is a password.
-    credentials: Vec<String>,
-    tls: Option<TlsCertificates>,
-    timeout: Duration,
+    pub(in crate::import) credentials: Vec<String>,
+    pub(in crate::import) tls: Option<TlsCertificates>,
+    pub(in crate::import) timeout: Duration,
 }
 
 /// Why reading doesn't go on.

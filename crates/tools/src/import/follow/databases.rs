@@ -1,0 +1,352 @@
+//! The databases that follow one source: sends them their batches, loads their snapshot, and lets them go.
+
+use std::cell::Cell;
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use indicatif::ProgressBar;
+use jumpgate_client::client::{Client, ClientError};
+use jumpgate_commands::follow::Batch;
+use jumpgate_rdb::commands::CommandReader;
+use jumpgate_requests::follower::{Aside, Follower};
+use jumpgate_types::api::Database;
+use jumpgate_types::api::follow::{BatchAnswer, Mark};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::clock::unix_ms;
+use crate::failure::{explain, is_unknown_scope};
+use crate::import::Importer;
+use crate::import::lines::Outlet;
+use crate::import::rdb::Snapshot;
+use crate::import::redis_keys::Choice;
+use crate::import::report::Report;
+use crate::output::{Output, note, one_line};
+use crate::{Failure, MergeUpload};
+
+/// How often each database gets a new mark, even without commands.
+const MARK_EVERY: Duration = Duration::from_secs(1);
+/// A process has ended if its marks don't change for this long.
+const SILENCE: Duration = Duration::from_secs(3);
+/// The pause before a batch is sent again.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Why batches are no longer sent.
+pub(super) enum Stop {
+    /// A database has an earlier mark than this process has written, as after a power cut.
+    Rewound,
+    /// A command can't be applied, and would fail again at the next attempt.
+    Refused(String),
+    Failed(Failure),
+}
+
+impl<T: Into<Failure>> From<T> for Stop {
+    fn from(failure: T) -> Self {
+        Self::Failed(failure.into())
+    }
+}
+
+pub(super) struct Databases {
+    /// The source's name in messages.
+    name: String,
+    client: Client,
+    pub(super) follower: Follower,
+    /// Shows the progress on a terminal.
+    pub(super) bar: ProgressBar,
+    /// Whether a batch is sent again for as long as the cluster doesn't answer.
+    pub(super) is_patient: bool,
+    /// The time of day at a primary, less that of this machine.
+    pub(super) clock_ahead_ms: Cell<i64>,
+    choice: Choice,
+    importing: (u16, MergeUpload),
+    marks_due_at: Instant,
+    has_told_of_split: bool,
+}
+
+impl Databases {
+    /// `importing` has the concurrency and the hook of the snapshot's import.
+    pub(super) fn new(
+        name: String,
+        client: Client,
+        follower: Follower,
+        choice: Choice,
+        importing: (u16, MergeUpload),
+    ) -> Self {
+        let (bar, marks_due_at) = (ProgressBar::hidden(), Instant::now());
+        Self {
+            name,
+            client,
+            follower,
+            bar,
+            is_patient: false,
+            clock_ahead_ms: Cell::new(0),
+            choice,
+            importing,
+            marks_due_at,
+            has_told_of_split: false,
+        }
+    }
+
+    /// Prints a line about the source.
+    pub(super) fn tell(&self, text: &str) {
+        self.bar.suspend(|| note(&one_line(&format!("{}: {text}", self.name))));
+    }
+
+    /// An error about the source.
+    pub(super) fn failure(&self, text: impl std::fmt::Display) -> Failure {
+        Failure::Failed(format!("{}: {text}", self.name))
+    }
+
+    /// Reads the marks that an earlier process, or this one, has left for this source.
+    pub(super) async fn read_marks(&mut self) -> Result<(), Stop> {
+        let mut others = Vec::new();
+        for database in self.follower.candidates() {
+            let mark = self.read_mark(database).await?.0.filter(|mark| self.follower.recognizes(mark).0);
+            others.extend(mark.clone().filter(|mark| !self.follower.recognizes(mark).1).map(|mark| (database, mark)));
+            self.follower.on_mark(database, mark);
+        }
+        if let Some((database, before)) = others.pop() {
+            sleep(SILENCE).await;
+            if self.read_mark(database).await?.0 != Some(before) {
+                return Err(self.failure("another `jumpgate import` is reading it into this cluster").into());
+            }
+        }
+        Ok(())
+    }
+
+    /// The mark of `database`, or else the number of its keys.
+    async fn read_mark(&self, database: Database) -> Result<(Option<Mark>, u64), Stop> {
+        Ok(match self.send(database, &Batch::default()).await? {
+            BatchAnswer::OtherMark(mark) => (mark, 0),
+            BatchAnswer::Applied { keys, .. } | BatchAnswer::Occupied(keys) => (None, keys),
+        })
+    }
+
+    /// The places of these databases of the source that don't follow yet. Refuses those that can't.
+    pub(super) async fn free_places(&self, numbers: impl Iterator<Item = u64>) -> Result<Vec<Database>, Stop> {
+        let mut places = Vec::new();
+        for number in numbers {
+            let place = self.follower.place_of(number).map_err(|why| self.failure(why))?;
+            let Some(database) = place.filter(|place| !self.follower.marks().contains_key(place)) else { continue };
+            match self.read_mark(database).await? {
+                (None, 0) => places.push(database),
+                (None, keys) => return Err(self.refusal(database, BatchAnswer::Occupied(keys))),
+                (mark, _) => return Err(self.refusal(database, BatchAnswer::OtherMark(mark))),
+            }
+        }
+        Ok(places)
+    }
+
+    /// Replaces the keys of all databases by those of `snapshot`.
+    pub(super) async fn load(&mut self, snapshot: Snapshot) -> Result<(), Stop> {
+        let new = self.free_places(snapshot.counts.keys().copied()).await?;
+        self.follower.begin_at(None, 0, 0);
+        self.send_to_all(Follower::empty).await?;
+        self.claim(new).await?;
+        let (choice, (concurrency, merge_upload)) = (self.choice, self.importing);
+        let mut chunks = Outlet::spawn(move |mut outlet| {
+            let result = snapshot.import(&mut outlet, choice);
+            outlet.finish(result);
+        });
+        let report = Report::new(self.name.clone(), None, false);
+        let mut importer =
+            Importer { keeps_expired: true, ..Importer::new(self.client.clone(), report, concurrency, merge_upload) };
+        self.while_marking(importer.store_all(&mut chunks)).await?;
+        importer.report.bar.finish_and_clear();
+        importer.report.ended_early()?;
+        if importer.failed + importer.report.lost() > 0 {
+            return Err(self.failure("not all keys of its snapshot can be stored; see above").into());
+        }
+        // No key expires meanwhile, so only a loss in the cluster makes them fewer.
+        if self.send_to_all(Follower::sign_of_life).await? < importer.stored {
+            return Err(self.failure("the cluster has lost keys while its snapshot was loaded").into());
+        }
+        self.tell(&format!("loaded {} keys in {:.2?}", importer.stored, importer.started.elapsed()));
+        Ok(())
+    }
+
+    /// Waits for `work`. Meanwhile the marks change, so that no other process takes the databases over.
+    pub(super) async fn while_marking<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Stop> {
+        let mut work = pin!(work);
+        loop {
+            tokio::select! {
+                done = &mut work => return Ok(done),
+                () = sleep_until(self.marks_due_at) => {}
+            }
+            self.send_to_all(Follower::sign_of_life).await?;
+            self.marks_due_at = Instant::now() + MARK_EVERY;
+        }
+    }
+
+    /// Applies the complete commands in `reader`, up to the size of one round. Returns whether more may be there.
+    pub(super) async fn apply(&mut self, reader: &mut CommandReader) -> Result<bool, Stop> {
+        while !self.follower.is_full()
+            && let Some((words, bytes)) = reader.next_command().map_err(Stop::Refused)?
+        {
+            match self.follower.take(words, bytes).map_err(Stop::Refused)? {
+                Some(Aside::Library(code)) => self.store_library(code.0).await?,
+                Some(Aside::SplitTransaction) if !std::mem::replace(&mut self.has_told_of_split, true) => {
+                    self.tell("a transaction writes to several databases; here each database gets its part by itself");
+                }
+                _ => {}
+            }
+        }
+        let (has_more, moves_all) = (self.follower.is_full(), Instant::now() >= self.marks_due_at);
+        self.claim(self.follower.unclaimed()).await?;
+        let round = self.follower.round(moves_all);
+        self.send_all(round).await?;
+        if moves_all {
+            self.marks_due_at = Instant::now() + MARK_EVERY;
+        }
+        Ok(has_more)
+    }
+
+    async fn store_library(&self, code: Bytes) -> Result<(), Stop> {
+        match self.repeating(|| self.client.store_library(code.clone(), true)).await {
+            Ok(_) => Ok(()),
+            Err(error) => Err(Stop::Refused(format!("FUNCTION LOAD can't be applied: {}", explain(&error)))),
+        }
+    }
+
+    async fn claim(&mut self, databases: Vec<Database>) -> Result<(), Stop> {
+        for database in databases {
+            let batch = self.follower.claim(database);
+            self.send_all(vec![(database, batch)]).await?;
+        }
+        Ok(())
+    }
+
+    /// Lets all databases go, with their keys or without. Returns the number of their keys.
+    pub(super) async fn release(&mut self, keeps_keys: bool) -> Result<u64, Stop> {
+        let last = if keeps_keys { Follower::sign_of_life } else { Follower::empty };
+        self.send_to_all(|follower, database| Batch { next: None, ..last(follower, database) }).await
+    }
+
+    /// Sends each database the batch that `batch_for` makes. Returns the number of their keys.
+    pub(super) async fn send_to_all(
+        &mut self,
+        batch_for: impl Fn(&mut Follower, Database) -> Batch,
+    ) -> Result<u64, Stop> {
+        let databases: Vec<Database> = self.follower.marks().keys().copied().collect();
+        let batches =
+            databases.into_iter().map(|database| (database, batch_for(&mut self.follower, database))).collect();
+        self.send_all(batches).await
+    }
+
+    /// Sends batches for different databases at once. Returns the number of their keys.
+    async fn send_all(&mut self, batches: Vec<(Database, Batch)>) -> Result<u64, Stop> {
+        let answers = join_all(batches.iter().map(|(database, batch)| self.send(*database, batch))).await;
+        let (mut all_keys, mut stop) = (0, None);
+        for ((database, batch), answer) in batches.into_iter().zip(answers) {
+            match answer {
+                Ok(BatchAnswer::Applied { keys, .. }) => {
+                    self.follower.on_mark(database, batch.next);
+                    all_keys += keys;
+                }
+                Ok(BatchAnswer::OtherMark(None)) => {
+                    self.follower.on_mark(database, None);
+                    stop = Some(self.refusal(database, BatchAnswer::OtherMark(None)));
+                }
+                Ok(other) => stop = stop.or(Some(self.refusal(database, other))),
+                Err(error) => stop = Some(error),
+            }
+        }
+        stop.map_or(Ok(all_keys), Err)
+    }
+
+    /// What it means that `database` has not applied a batch.
+    fn refusal(&self, database: Database, answer: BatchAnswer) -> Stop {
+        let why = match answer {
+            BatchAnswer::OtherMark(Some(mark)) => match self.follower.recognizes(&mark) {
+                (true, true) => return Stop::Rewound,
+                (true, false) => "has been taken over by another `jumpgate import`".to_owned(),
+                (false, _) => {
+                    format!("follows {}; `jumpgate import --unfollow --db {database}` ends that", mark.source)
+                }
+            },
+            BatchAnswer::Occupied(keys) => format!(
+                "of the cluster has {keys} keys, and must be empty; run FLUSHDB there, or choose other databases with --from-db and --db"
+            ),
+            _ => "no longer follows: it was emptied, `import --unfollow` was run, or the cluster has lost its data"
+                .to_owned(),
+        };
+        self.failure(format!("database {database} {why}")).into()
+    }
+
+    async fn send(&self, database: Database, batch: &Batch) -> Result<BatchAnswer, Stop> {
+        let body = Bytes::from(batch.to_body());
+        let answer = self.repeating(|| self.client.follow(database, body.clone())).await;
+        if let Ok(BatchAnswer::Applied { unix_ms: there_ms, .. }) = answer {
+            self.clock_ahead_ms.set(there_ms as i64 - unix_ms() as i64);
+        }
+        answer.map_err(|error| match error {
+            ClientError::Refused { problem, .. } if matches!(problem.status, 409 | 413) => {
+                Stop::Refused(problem.detail)
+            }
+            ClientError::Refused { problem, .. } if problem.status == 507 => {
+                self.failure(format!("{}; raise [limits] memory", problem.detail)).into()
+            }
+            error => failure_of(error).into(),
+        })
+    }
+
+    /// Sends a request that may be repeated, until the cluster gives an answer that waiting wouldn't change.
+    async fn repeating<T, F>(&self, request: impl Fn() -> F) -> Result<T, ClientError>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        let mut has_told = false;
+        loop {
+            match request().await {
+                Err(error) if self.is_patient && may_pass(&error) => {
+                    if !std::mem::replace(&mut has_told, true) {
+                        self.tell(&format!("waiting for the cluster: {error}"));
+                    }
+                    sleep(PAUSE).await;
+                }
+                answer => return answer,
+            }
+        }
+    }
+}
+
+fn may_pass(error: &ClientError) -> bool {
+    match error {
+        ClientError::Refused { problem, .. } => {
+            matches!(problem.status, 408 | 429 | 502..=504) && !is_unknown_scope(error)
+        }
+        _ => !error.is_usage(),
+    }
+}
+
+fn failure_of(error: ClientError) -> Failure {
+    if !is_unknown_scope(&error) {
+        return error.into();
+    }
+    let text = "this needs a cluster of level 5: upgrade all nodes to release 0.5.0 or later, then run `jumpgate upgrade --finish`";
+    Failure::Failed(text.to_owned())
+}
+
+/// `--unfollow`: removes the mark of `only` that database, or those of all.
+pub(in crate::import) async fn unfollow(client: &Client, only: Option<Database>) -> Result<(), Failure> {
+    let mut output = Output::new();
+    let mut lines = Vec::new();
+    for database in Database::all().filter(|database| only.is_none_or(|only| only == *database)) {
+        let mut batch = Batch::default();
+        // A follower that still runs may write another mark in between.
+        while let BatchAnswer::OtherMark(mark) =
+            client.follow(database, batch.to_body().into()).await.map_err(failure_of)?
+        {
+            batch.expected = mark;
+        }
+        lines.extend(batch.expected.map(|Mark { source, position, .. }| {
+            let state = if position.is_some() { "it may lack the last writes there" } else { "its copy is incomplete" };
+            one_line(&format!("database {database} no longer follows {source}, and takes writes; {state}"))
+        }));
+    }
+    if lines.is_empty() {
+        lines.push("no database follows a Redis".to_owned());
+    }
+    lines.into_iter().try_for_each(|line| output.line(line)).and_then(|()| output.flush())
+}

@@ -1,0 +1,151 @@
+//! The program under the name `redis-cli`: sends one command, for the health checks that were written for Redis' image.
+
+use std::ffi::OsString;
+use std::io::IsTerminal as _;
+use std::path::PathBuf;
+
+use clap::{ArgAction, Parser};
+use redis::{
+    Client, Cmd, Connection, ConnectionAddr, ConnectionInfo, IntoConnectionInfo as _, RedisConnectionInfo, RedisError,
+    Value,
+};
+
+use super::Failure;
+use super::import::PASSWORD;
+use super::output::{Output, note, one_line};
+
+/// Sends one command to a Redis port, and prints the reply. This is jumpgate: it has no prompt, and no other options
+#[derive(Debug, Parser)]
+#[command(
+    name = "redis-cli",
+    version,
+    disable_help_flag = true,
+    args_override_self = true,
+    after_help = "\
+As with Redis' own program, the exit code is 1 if the server can't be reached. With -e it is also 1 after an error reply.
+
+Examples:
+  redis-cli ping
+  REDISCLI_AUTH=… redis-cli -e -h redis -n 2 llen celery"
+)]
+struct RedisCli {
+    /// The server's host
+    #[arg(short = 'h', value_name = "HOST", default_value = "127.0.0.1")]
+    host: String,
+    /// The server's port
+    #[arg(short = 'p', value_name = "PORT", default_value_t = 6379)]
+    port: u16,
+    /// The server's Unix socket, in place of host and port
+    #[arg(short = 's', value_name = "FILE")]
+    socket: Option<PathBuf>,
+    /// The server as redis://USER:PASSWORD@HOST:PORT/DATABASE
+    #[arg(short = 'u', value_name = "URL")]
+    url: Option<String>,
+    /// The password [env: REDISCLI_AUTH]
+    #[arg(short = 'a', long = "pass", value_name = "PASSWORD", allow_hyphen_values = true)]
+    password: Option<String>,
+    /// The user for that password
+    #[arg(long, value_name = "USER")]
+    user: Option<String>,
+    /// The database
+    #[arg(short = 'n', value_name = "N")]
+    database: Option<i64>,
+    /// Print replies without quotes and types, as is done anyway if stdout is no terminal
+    #[arg(long)]
+    raw: bool,
+    /// End with 1 after an error reply
+    #[arg(short = 'e')]
+    fails_on_error: bool,
+    /// Changes nothing, because there is no such warning
+    #[arg(long)]
+    no_auth_warning: bool,
+    /// Print help
+    #[arg(long, action = ArgAction::Help)]
+    help: Option<bool>,
+    /// The command and its arguments
+    #[arg(required = true, trailing_var_arg = true, allow_negative_numbers = true, value_name = "COMMAND")]
+    words: Vec<OsString>,
+}
+
+/// Runs the program as `redis-cli`, with the `arguments` after that name. Exits if they are wrong, or ask for help.
+///
+/// # Errors
+/// The message for the user, with the exit code.
+pub fn run_redis_cli(arguments: Vec<OsString>) -> Result<(), Failure> {
+    let cli =
+        RedisCli::try_parse_from([OsString::from("redis-cli")].into_iter().chain(arguments)).unwrap_or_else(|error| {
+            _ = error.print();
+            // Docker reserves the exit code 2 of a health check.
+            std::process::exit(error.use_stderr().into())
+        });
+    let (mut connection, logins) = cli.connect()?;
+    let mut ask = |words: &[&[u8]]| {
+        let sent = connection.send_packed_command(&Cmd::new().arg(words).get_packed_command());
+        sent.and_then(|()| connection.recv_response())
+            .map_err(|error| Failure::Failed(format!("the connection broke: {error}")))
+    };
+    for words in logins {
+        if let Value::ServerError(error) = ask(&words.iter().map(String::as_bytes).collect::<Vec<_>>())? {
+            // Redis' program goes on, too. The reply isn't shown, because it may have the password.
+            note(&format!("{} failed: {}", words[0], error.code()));
+            if words[0] == "SELECT" {
+                return Err(Failure::Failed("the command was not sent".to_owned()));
+            }
+        }
+    }
+    let reply = ask(&cli.words.iter().map(|word| word.as_encoded_bytes()).collect::<Vec<_>>())?;
+    let (mut output, mut lines) = (Output::new(), Vec::new());
+    add_lines(&reply, cli.raw || !std::io::stdout().is_terminal(), &mut lines);
+    if cli.fails_on_error && matches!(reply, Value::ServerError(_)) {
+        return Err(Failure::Failed(one_line(&String::from_utf8_lossy(&lines[0]))));
+    }
+    lines.iter().try_for_each(|line| output.line(line)).and_then(|()| output.flush())
+}
+
+impl RedisCli {
+    /// Connects. Also returns the commands that log in and select the database.
+    fn connect(&self) -> Result<(Connection, Vec<Vec<String>>), Failure> {
+        let info: Result<ConnectionInfo, RedisError> = match (&self.socket, &self.url) {
+            (Some(path), _) => ConnectionAddr::Unix(path.clone()).into_connection_info(),
+            (None, Some(url)) => url.as_str().into_connection_info(),
+            (None, None) => ConnectionAddr::Tcp(self.host.clone(), self.port).into_connection_info(),
+        };
+        let info = info
+            .map_err(|_| Failure::Failed("the URL is not redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]".to_owned()))?;
+        let settings = info.redis_settings();
+        let from_variable = || [PASSWORD, "VALKEYCLI_AUTH"].iter().find_map(|name| std::env::var(name).ok());
+        let password = self.password.clone().or(settings.password().map(str::to_owned)).or_else(from_variable);
+        let user = self.user.clone().or(settings.username().map(str::to_owned));
+        let login = (password.is_some() || user.is_some())
+            .then(|| ["AUTH".to_owned()].into_iter().chain(user).chain(password).collect());
+        let database = self.database.unwrap_or(settings.db());
+        let logins =
+            login.into_iter().chain((database != 0).then(|| vec!["SELECT".to_owned(), database.to_string()])).collect();
+        let address = info.addr().to_string();
+        let client = Client::open(info.set_redis_settings(RedisConnectionInfo::default().set_skip_set_lib_name()));
+        let connection = client.and_then(|client| client.get_connection());
+        Ok((connection.map_err(|error| Failure::Failed(format!("cannot connect to {address}: {error}")))?, logins))
+    }
+}
+
+/// Adds the lines of a reply, one for each item.
+fn add_lines(reply: &Value, is_raw: bool, lines: &mut Vec<Vec<u8>>) {
+    let typed = |kind: &str, text: String| if is_raw { text } else { format!("({kind}) {text}").trim_end().to_owned() };
+    let line = match reply {
+        Value::Array(items) if !items.is_empty() => {
+            return items.iter().for_each(|item| add_lines(item, is_raw, lines));
+        }
+        Value::BulkString(bytes) if is_raw => return lines.push(bytes.clone()),
+        Value::BulkString(bytes) => format!("\"{}\"", bytes.escape_ascii()),
+        Value::Array(_) => typed("empty array", String::new()),
+        Value::Nil => typed("nil", String::new()),
+        Value::Int(number) => typed("integer", number.to_string()),
+        Value::Okay => "OK".to_owned(),
+        Value::SimpleString(text) => text.clone(),
+        Value::ServerError(error) => {
+            typed("error", format!("{} {}", error.code(), error.details().unwrap_or_default()))
+        }
+        other => format!("{other:?}"),
+    };
+    lines.push(line.into_bytes());
+}

@@ -1,0 +1,161 @@
+"""Follows real Redis servers with `jumpgate import --follow`, compares with `--verify`, and imports append-only files.
+
+    python3 tests/redis_clients/following.py JUMPGATE [REDIS_SERVER]
+"""
+
+import contextlib
+import os
+import pathlib
+import signal
+import subprocess
+import sys
+import tempfile
+
+from checks import expect, until
+from import_export import PASSWORD, Stage, certificates
+from round_trip import fill
+from servers import Cluster, free_port
+
+AT_ONCE = ("--repl-diskless-sync-delay", "0")
+
+
+class Follower:
+    """A process of `import --follow`, whose lines go to a file in `folder`."""
+
+    def __init__(self, program, folder, source, url, *options, password=""):
+        self.log = pathlib.Path(tempfile.mkstemp(".log", "follow", folder)[1])
+        command = [program, "import", source, "--follow", "--url", url, "--timeout", "60s", *options]
+        with open(self.log, "wb") as log:
+            self.process = subprocess.Popen(command, stdout=log, stderr=log, env={**os.environ, "REDISCLI_AUTH": password})
+
+    def until_it_says(self, words, times=1):
+        try:
+            until(f"the line {words!r}", lambda: self.process.poll() is not None or self.log.read_text().count(words) >= times)
+        finally:
+            if self.log.read_text().count(words) < times:
+                raise SystemExit(f"the import has not said {words!r}, but:\n{self.log.read_text()}")
+
+    def ends(self, code, words):
+        self.until_it_says(words)
+        expect(self.process.wait(), code)
+
+    def cut_over(self):
+        self.process.send_signal(signal.SIGINT)
+        self.ends(0, "start the writers at the new address")
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+
+def follow(stage, source, *options, password=""):
+    follower = Follower(stage.cluster.program, stage.folder(), source, stage.url, *options, password=password)
+    stage.stack.callback(follower.kill)
+    return follower
+
+
+def all_types_arrive_as_commands(stage):
+    server = stage.redis(*AT_ONCE)
+    server.client.pipeline([["SET", "in the snapshot", 1], ["SET", "brief", 1, "PX", 3000]])
+    follower = follow(stage, server.url)
+    follower.until_it_says("caught up")
+    expect(stage.databases.ask("SET", "early", 1).error.split()[0], "READONLY")
+    fill(server, 300)
+    server.client.pipeline([["MULTI"], ["SPOP", "none"], ["INCRBYFLOAT", "n", 0.1], ["SELECT", 7], ["SET", "a", 1], ["EXEC"]])
+    server.client.ask("EVAL", "redis.call('SADD', 's', 1, 2, 3); return redis.call('SPOP', 's')", 0)
+    follower.cut_over()
+    stage.run(0, "import", server.url, "--verify", says=["keys are equal"])
+    stage.databases.pipeline([["SET", "in the snapshot", 2], ["SET", "added", 1], ["EXPIRE", "n", 900], ["SELECT", 7], ["DEL", "a"]])
+    stage.run(1, "import", server.url, "--verify", says=["in the snapshot", "added", "another expiry", "4 keys differ"])
+
+
+def each_command_counts_once_whatever_breaks(stage):
+    server, count = stage.redis(*AT_ONCE), 0
+
+    def write():
+        nonlocal count
+        count += 500
+        server.client.pipeline([words for _ in range(500) for db in (0, 1) for words in (["SELECT", db], ["INCR", "n"])])
+
+    follower = follow(stage, server.url)
+    follower.until_it_says("caught up")
+    write()
+    server.client.ask("CLIENT", "KILL", "TYPE", "replica")
+    write()
+    follower.kill()
+    write()
+    follower = follow(stage, server.url)
+    follower.until_it_says("going on at offset")
+    write()
+    # The source forgets its stream, as in a restart.
+    server.client.pipeline([["REPLICAOF", "127.0.0.1", free_port() + 1], ["REPLICAOF", "NO", "ONE"]] * 2)
+    write()
+    follower.until_it_says("loaded anew")
+    follower.until_it_says("caught up", 1 + follower.log.read_text().partition("loaded anew")[0].count("caught up"))
+    follower.cut_over()
+    expect([int(it.value) for it in stage.databases.pipeline([["GET", "n"], ["SELECT", 1], ["GET", "n"]])[::2]], [count] * 2)
+
+
+def what_cannot_be_followed_is_named(stage):
+    server = stage.redis(*AT_ONCE)
+    server.client.ask("SET", "job", 1)
+    stage.databases.ask("SET", "ours", 1)
+    follow(stage, server.url).ends(1, "database 0")
+    expect(stage.keys(0), [b"ours"])
+    stage.databases.ask("FLUSHDB")
+    follower = follow(stage, server.url)
+    follower.until_it_says("caught up")
+    server.client.ask("MOVE", "job", 1)
+    follower.ends(1, "MOVE job")
+    stage.run(0, "import", "--unfollow")
+    expect(stage.databases.ask("DEL", "job").value, b"1")
+    follow(stage, stage.redis("--rename-command", "PSYNC", "").url).ends(1, "without --follow")
+
+
+def tls_and_a_password_are_taken(stage):
+    port, (authority, certificate, key) = free_port() + 1, certificates(stage.folder())
+    tls = ("--tls-port", str(port), "--tls-cert-file", certificate, "--tls-key-file", key, "--tls-ca-cert-file", authority)
+    server = stage.redis(*tls, "--repl-diskless-sync", "no")
+    server.client.pipeline([["SET", "a", 1], ["CONFIG", "SET", "requirepass", PASSWORD], ["AUTH", PASSWORD]])
+    options = ("--redis-cacert", authority, "--redis-cert", certificate, "--redis-key", key)
+    follower = follow(stage, f"rediss://127.0.0.1:{port}", *options, password=PASSWORD)
+    follower.until_it_says("caught up")
+    server.client.ask("SET", "b", 1)
+    follower.cut_over()
+    expect(stage.keys(0), [b"a", b"b"])
+
+
+def an_append_only_file_is_replayed(stage):
+    server = stage.redis("--appendonly", "yes", "--appendfsync", "always")
+    server.client.pipeline([["RPUSH", "jobs", 1, 2], ["BGREWRITEAOF"]])
+    until("the rewrite", lambda: b"aof_rewrite_in_progress:0" in server.client.ask("INFO").value)
+    server.client.pipeline([["LPOP", "jobs"], ["SELECT", 3], ["SET", "kept", 1, "PX", 200], ["PERSIST", "kept"], ["SET", "last", 1]])
+    path = server.file.with_name("appendonlydir" if server.version >= (7, 0) else "appendonly.aof")
+    stage.run(0, "import", path, says=["imported 3 keys"])
+    stage.run(0, "import", server.url, "--verify", says=["all 3 keys are equal"])
+    stage.databases.ask("FLUSHALL")
+    last = max(path.glob("*.incr.aof")) if path.is_dir() else path
+    last.write_bytes(last.read_bytes()[:-3])
+    stage.run(0, "import", path, says=["incomplete", "imported 2 keys"])
+
+
+def main(program, server_program=None):
+    with tempfile.TemporaryDirectory() as work:
+        cluster = Cluster(program, work, has_faults=False)
+        try:
+            for test in (
+                all_types_arrive_as_commands,
+                each_command_counts_once_whatever_breaks,
+                what_cannot_be_followed_is_named,
+                tls_and_a_password_are_taken,
+                an_append_only_file_is_replayed,
+            ):
+                with contextlib.ExitStack() as stack:
+                    test(Stage(cluster, server_program, stack))
+                print(f"ok: {test.__name__}", flush=True)
+        finally:
+            cluster.stop()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
