@@ -1,5 +1,6 @@
 //! `jumpgate check`: says what is wrong with a configuration and its files, without starting a node.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -9,6 +10,7 @@ use tracing::Level;
 
 use super::Failure;
 use super::serve::{FILE, environment, file_parser, read_text};
+use super::service::Service;
 use crate::config::Config;
 use crate::logging::{self, LogFormat};
 use crate::server;
@@ -17,7 +19,8 @@ use crate::server;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 It reads what `jumpgate serve` reads: the configuration, the variables JUMPGATE_*, and the secret, tokens, certificates, keys and
-folder for kept data that these name. Run it as the node's user, in the node's working directory and container. It binds no port
+folder for kept data that these name. Run it as the node's user, in the node's working directory and container. For the systemd
+unit's /etc/jumpgate/cluster.toml it does that by itself, if root runs it, and also reads /etc/jumpgate/node. It binds no port
 and looks up no name, so it works beside a running node. The exit code is 0 if there are at most warnings, and 2 if
 something is wrong.
 
@@ -56,12 +59,21 @@ impl Check {
     ///
     /// # Errors
     /// If there is a problem.
-    pub fn run(self) -> Result<(), Failure> {
+    pub fn run(mut self) -> Result<(), Failure> {
         let name = self.config.display().to_string();
-        let examined = Config::examine(&name, &read_text(&self.config)?, environment());
+        let (service, mut variables) = (Service::of(&self.config)?, BTreeMap::new());
+        if let Some(service) = &service {
+            self.config = std::path::absolute(&self.config).unwrap_or(self.config);
+            note(&Service::enter()?);
+            variables.extend(service.variables.iter().cloned());
+        }
+        variables.extend(environment());
+        self.node = self.node.or_else(|| variables.get("JUMPGATE_NODE").cloned());
+        let mut examined = Config::examine(&name, &read_text(&self.config)?, variables.clone().into_iter());
+        examined.rest.iter_mut().filter(|_| service.is_some()).for_each(Service::omit_unprepared_folders);
         let (mut problems, mut warnings, mut checked) = (Messages::default(), Messages::default(), Vec::new());
         problems.add(examined.errors);
-        if let Some(Err(why)) = std::env::var("JUMPGATE_LOG_FORMAT").ok().map(|word| word.parse::<LogFormat>()) {
+        if let Some(Err(why)) = variables.get("JUMPGATE_LOG_FORMAT").map(|word| word.parse::<LogFormat>()) {
             problems.add([format!("environment variable JUMPGATE_LOG_FORMAT: {why}")]);
         }
         warnings.add(examined.warnings);

@@ -13,7 +13,7 @@ pub(crate) fn obstacles(config: &Config, slot: Slot, insecure: bool) -> Vec<Serv
     let results = [
         refuse_open_network(config, slot, insecure),
         secrets::load(config.security.secret_file.as_deref()).map(drop),
-        tokens::load(config.security.tokens_file.as_deref()).map(drop),
+        tokens::load_at_start(config).map(drop),
         gateway_tls::check(config, slot),
         certificates::check(config, slot),
         Keeper::check(config, slot),
@@ -38,8 +38,9 @@ fn refuse_shared_ports(config: &Config, slot: Slot) -> Result<(), ServerError> {
         ("redis_replica", node.redis_replica.as_ref()),
     ];
     let listeners: Vec<_> = listeners.into_iter().filter_map(|(name, address)| Some((name, address?))).collect();
-    let covers =
-        |one: &Address, other: &Address| one.host == other.host || one.host == "0.0.0.0" && !other.host.contains(':');
+    let covers = |one: &Address, other: &Address| {
+        one.host == other.host || one.host == "::" || one.host == "0.0.0.0" && !other.host.contains(':')
+    };
     for (nth, (name, address)) in listeners.iter().enumerate() {
         let is_same =
             |other: &Address| other.port == address.port && (covers(other, address) || covers(address, other));

@@ -1,0 +1,108 @@
+//! What deploy/jumpgate.service gives a node: its variables, its user and its working directory. `jumpgate check` takes these on,
+//! so that it judges the files as the service will.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::{fs, io};
+
+use jumpgate_types::base::text;
+use rustix::process::{Gid, Uid, geteuid};
+use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
+
+use super::Failure;
+use crate::config::Config;
+
+const CONFIG: &str = "/etc/jumpgate/cluster.toml";
+const VARIABLES: &str = "/etc/jumpgate/node";
+const USER: &str = "jumpgate";
+/// systemd makes this folder at each start, and gives it to the user.
+const STATE_FOLDER: &str = "/var/lib/jumpgate";
+
+/// The service of this machine.
+pub(super) struct Service {
+    /// The variables of its file.
+    pub(super) variables: Vec<(String, String)>,
+}
+
+impl Service {
+    /// The service, if `config` is its configuration and its variables are written.
+    pub(super) fn of(config: &Path) -> Result<Option<Self>, Failure> {
+        let is_its = fs::canonicalize(CONFIG).is_ok_and(|its| fs::canonicalize(config).is_ok_and(|path| path == its));
+        let bytes = match fs::read(VARIABLES) {
+            Ok(bytes) if is_its => bytes,
+            // Only root has to be able to read the file.
+            _ => return Ok(None),
+        };
+        let text =
+            text::read(&bytes).map_err(|error| Failure::Usage(format!("{VARIABLES}:{}: {error}", error.line())))?;
+        Ok(Some(Self { variables: variables_in(&text) }))
+    }
+
+    /// Goes to the service's working directory. In a process of root, this thread also becomes the service's user for good.
+    /// Returns what has changed, for the operator.
+    pub(super) fn enter() -> Result<String, Failure> {
+        let [users, groups] = ["/etc/passwd", "/etc/group"].map(|path| fs::read_to_string(path).unwrap_or_default());
+        let account = account_in(&users, &groups).filter(|_| geteuid().is_root());
+        let enter = || -> io::Result<()> {
+            std::env::set_current_dir("/")?;
+            let Some((user, groups)) = &account else { return Ok(()) };
+            let groups: Vec<Gid> = groups.iter().copied().map(Gid::from_raw).collect();
+            set_thread_groups(&groups)?;
+            set_thread_gid(groups[0])?;
+            Ok(set_thread_uid(Uid::from_raw(*user))?)
+        };
+        enter().map_err(|error| Failure::Failed(format!("cannot check as the user {USER}: {error}")))?;
+        let user = if account.is_some() { format!("as the user {USER}, and ") } else { String::new() };
+        Ok(format!("checking as the service runs: {user}with the variables in {VARIABLES}"))
+    }
+
+    /// Removes the folders from `config` that can be used only after systemd has prepared them.
+    pub(super) fn omit_unprepared_folders(config: &mut Config) {
+        if fs::metadata(STATE_FOLDER).is_ok_and(|folder| folder.uid() == geteuid().as_raw()) {
+            return;
+        }
+        for folder in [&mut config.cluster.journal, &mut config.cluster.keep] {
+            folder.take_if(|folder| folder.starts_with(STATE_FOLDER));
+        }
+    }
+}
+
+/// The assignments of systemd's `EnvironmentFile`. Values with escapes or line breaks aren't understood.
+fn variables_in(text: &str) -> Vec<(String, String)> {
+    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';']));
+    let assignment = |line: &str| {
+        let (name, value) = line.split_once('=').map(|(name, value)| (name.trim(), value.trim()))?;
+        let unquoted = ['"', '\''].iter().find_map(|quote| value.strip_prefix(*quote)?.strip_suffix(*quote));
+        Some((name.to_owned(), unquoted.unwrap_or(value).to_owned()))
+    };
+    lines.filter_map(assignment).collect()
+}
+
+/// The ID of the service's user, and those of its groups with the main one first.
+fn account_in(users: &str, groups: &str) -> Option<(u32, Vec<u32>)> {
+    let user: Vec<&str> = users.lines().find(|line| line.split(':').next() == Some(USER))?.split(':').collect();
+    let further = groups.lines().filter_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
+        [_, _, id, members] if members.split(',').any(|member| member == USER) => id.parse().ok(),
+        _ => None,
+    });
+    Some((user.get(2)?.parse().ok()?, [user.get(3)?.parse().ok()?].into_iter().chain(further).collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn variables_may_have_quotes_and_comments() {
+        let found = variables_in("# A=0\r\n A = 1 \r\n; B=0\nnothing\nC=\"a=b c\"\nD=''");
+        assert_eq!(found, [("A", "1"), ("C", "a=b c"), ("D", "")].map(|(name, value)| (name.into(), value.into())));
+    }
+
+    #[test]
+    fn the_user_has_its_further_groups() {
+        let users = "jumpgate2:x:7:7::/:/bin/sh\njumpgate:x:998:997::/:/usr/sbin/nologin\n";
+        let groups = "jumpgate:x:997:\nssl-cert:x:110:postgres,jumpgate\nadm:x:4:jumpgate2\n";
+        assert_eq!(account_in(users, groups), Some((998, vec![997, 110])));
+        assert_eq!(account_in("root:x:0:0::/:/bin/sh", groups), None);
+    }
+}
