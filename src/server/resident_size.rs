@@ -37,8 +37,15 @@ pub(super) fn gauge(limit: &MemoryLimit, nodes: usize) -> Option<ResidentGauge> 
 fn watch_cgroup(cgroup: Cgroup, bytes: &Arc<AtomicU64>) {
     let bytes = Arc::downgrade(bytes);
     let started = std::thread::Builder::new().name("cgroup".to_owned()).spawn(move || {
+        let own =
+            || std::fs::read_to_string("/proc/self/status").ok().and_then(|it| own_bytes(&it)).unwrap_or(u64::MAX);
+        let mut others_before = 0;
         while let Some(bytes) = bytes.upgrade() {
-            bytes.store(beside_bytes(&cgroup.read("memory.stat")), Ordering::Relaxed);
+            let (before, stat) = (own(), cgroup.read("memory.stat"));
+            let others = others_bytes(&stat, before.max(own()));
+            // The kernel's statistics lag, so memory that this process has just freed looks like that of another.
+            let lasting = others.min(std::mem::replace(&mut others_before, others));
+            bytes.store(beside_bytes(&stat) + lasting, Ordering::Relaxed);
             drop(bytes);
             std::thread::sleep(CGROUP_EVERY);
         }
@@ -59,6 +66,12 @@ fn beside_bytes(stat: &str) -> u64 {
     files.unwrap_or(0) + number_after(stat, "sock").unwrap_or(0)
 }
 
+/// What cgroups v2 charge for the group's other processes, and for the kernel's own structures. This process has `own` bytes.
+fn others_bytes(stat: &str, own: u64) -> u64 {
+    let names = ["anon", "pagetables", "kernel_stack", "slab_unreclaimable", "percpu", "vmalloc"];
+    names.iter().filter_map(|name| number_after(stat, name)).sum::<u64>().saturating_sub(own)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -71,5 +84,7 @@ mod tests {
         );
         assert_eq!(beside_bytes("anon 1000\nfile 7000\nsock 30\nshmem 400\nshmem_thp 0\n"), 430);
         assert_eq!(beside_bytes("cache 7000\nshmem 100\ntotal_cache 9000\ntotal_shmem 400\n"), 400);
+        let stat = "anon 1000\nanon_thp 512\nfile 7000\npagetables 20\nslab_reclaimable 900\nslab_unreclaimable 50\n";
+        assert_eq!([620, 2000].map(|own| others_bytes(stat, own)), [450, 0]);
     }
 }
