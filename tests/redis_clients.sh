@@ -28,6 +28,8 @@ python3 tests/redis_clients/lagging_subscriber.py "$jumpgate"
 python3 tests/redis_clients/round_trip.py "$jumpgate" --keys 2000
 python3 tests/redis_clients/backups.py "$jumpgate"
 python3 tests/redis_clients/import_export.py "$jumpgate"
+python3 tests/redis_clients/following.py "$jumpgate"
+python3 tests/redis_clients/redis_names.py "$jumpgate"
 python3 tests/redis_clients/laravel.py "$jumpgate"
 
 python3 -m venv "$work/venv"

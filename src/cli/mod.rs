@@ -11,8 +11,10 @@
 //! | file | commands |
 //! |---|---|
 //! | `serve`, `dev`, `single` | the server: one node of a cluster, a whole cluster on loopback, or one node alone |
+//! | `redis_names` | the program under the names `redis-server` and `redis-cli` |
 //! | `local` | `--url local` |
 //! | `check` | `check`: what is wrong with a configuration and its files |
+//! | `service` | the user and the variables of the systemd unit, for `check` |
 //! | `secret` | `secret`: a new secret for a cluster |
 //! | `token` | `token`: a token for a client |
 //! | `cert` | `cert`: certificates for a cluster's nodes and gateways |
@@ -29,8 +31,10 @@ mod drill;
 mod files;
 mod local;
 mod plan;
+mod redis_names;
 mod secret;
 mod serve;
+mod service;
 mod single;
 mod token;
 
@@ -48,6 +52,7 @@ pub use jumpgate_tools::{
 };
 use jumpgate_tools::{Tool as _, run_backup, run_drill, run_export, run_import, without_passwords};
 pub use plan::Plan;
+pub use redis_names::RedisName;
 pub use secret::Secret;
 pub use serve::Serve;
 pub use single::Single;
@@ -86,13 +91,16 @@ pub enum CommandLine {
     Command(Command),
     /// Add or remove the nodes of a StatefulSet; the jobs of the Helm chart run this
     Kubernetes(Kubernetes),
+    /// The program was called under one of Redis' names.
+    #[command(skip)]
+    RedisName(RedisName),
 }
 
 impl CommandLine {
     /// Parses the command line of this process. Exits if it is wrong, or asks for help.
     #[must_use]
     pub fn of_process() -> Self {
-        parse_or_exit()
+        RedisName::of_process().map_or_else(parse_or_exit, Self::RedisName)
     }
 
     /// Runs the command, outside of any runtime.
@@ -104,6 +112,7 @@ impl CommandLine {
             Self::Single(single) => single.run(),
             Self::Command(command) => run(command),
             Self::Kubernetes(kubernetes) => run_client(kubernetes.execute()),
+            Self::RedisName(name) => name.run(),
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::config::{Address, Config, Ports};
 use crate::server::{self, LogFormat};
 
 /// Where Redis clients look by default.
-const REDIS_PORT: u16 = 6379;
+pub(super) const REDIS_PORT: u16 = 6379;
 /// Where the other commands look by default.
 pub(super) const HTTP_PORT: u16 = 7401;
 

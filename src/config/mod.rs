@@ -22,6 +22,7 @@
 //! | `check` | from raw values to a [`Config`] and its warnings |
 //! | `all_errors` | repeats the checks after each error, so that `jumpgate check` reports all errors |
 //! | `redis_ports` | `[redis]`: the ports of all nodes for Redis clients |
+//! | `redis_conf` | Redis' settings, for the program under the name `redis-server` |
 //! | `certificates` | names and files of nodes' certificates |
 //! | `values`, `show` | durations, sizes and addresses as people write them: read, and printed |
 //! | `write` | from [`Config`] to commented text |
@@ -35,6 +36,8 @@ mod certificates;
 mod check;
 mod error;
 mod read;
+#[doc(hidden)]
+pub mod redis_conf;
 mod redis_ports;
 mod setting;
 mod show;
@@ -196,6 +199,12 @@ impl Config {
     #[must_use]
     pub fn journal_folder(&self, slot: Slot) -> Option<PathBuf> {
         Some(certificates::path(self.cluster.journal.as_ref()?, &self.nodes.get(slot.index())?.id))
+    }
+
+    /// The Unix socket of the node in `slot`; `None` if `[redis] socket` isn't set.
+    #[must_use]
+    pub fn redis_socket(&self, slot: Slot) -> Option<PathBuf> {
+        Some(certificates::path(self.gateway.socket.as_ref()?, &self.nodes.get(slot.index())?.id))
     }
 
     /// The files with which the gateway of the node in `slot` proves its identity; none without TLS.

@@ -20,7 +20,7 @@ pub(super) const NODE: &str = "node";
 const DATABASE: &str = "database";
 
 /// Variables that aren't settings of the file.
-const OTHER_VARIABLES: [&str; 7] = [
+const OTHER_VARIABLES: [&str; 8] = [
     "JUMPGATE_NODE",
     "JUMPGATE_URL",
     "JUMPGATE_CACERT",
@@ -28,6 +28,7 @@ const OTHER_VARIABLES: [&str; 7] = [
     "JUMPGATE_TOKEN_FILE",
     "JUMPGATE_CONFIG",
     "JUMPGATE_LOG_FORMAT",
+    "JUMPGATE_PROTECTED_MODE",
 ];
 
 /// The prefix of the program's variables.

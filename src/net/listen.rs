@@ -4,10 +4,15 @@
 //! it starts anything.
 
 use std::fmt;
+use std::fs;
 use std::io;
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
 
-use socket2::{Domain, Protocol, Socket, Type};
+use rustix::io::Errno;
+use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 /// The queue of connections that the kernel completes before they are accepted; more than all nodes of a cluster
 /// need.
@@ -47,6 +52,32 @@ impl std::error::Error for BindError {
     }
 }
 
+/// Listens on a Unix socket with these permissions. A socket at `path` is replaced if no process listens on it.
+///
+/// # Errors
+/// If the socket can't be made.
+pub fn unix(what: &str, path: &Path, mode: Option<u32>) -> Result<UnixListener, BindError> {
+    let listen = || {
+        let is_socket = fs::symlink_metadata(path).is_ok_and(|metadata| metadata.file_type().is_socket());
+        if is_socket && UnixStream::connect(path).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+            fs::remove_file(path)?;
+        }
+        let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+        socket.bind(&SockAddr::unix(path)?)?;
+        // No client can connect before `listen`.
+        mode.iter().try_for_each(|mode| fs::set_permissions(path, fs::Permissions::from_mode(*mode)))?;
+        socket.listen(BACKLOG)?;
+        socket.set_nonblocking(true)?;
+        io::Result::Ok(socket.into())
+    };
+    // The messages for the usual kinds of error speak of ports.
+    listen().map_err(|error| BindError {
+        what: what.to_owned(),
+        address: path.display().to_string(),
+        source: io::Error::other(error),
+    })
+}
+
 /// Listens for connections on `address` (`host:port`; 0 for a free port). `what` is the purpose for the error. The
 /// listener is non-blocking, as runtimes require.
 ///
@@ -54,7 +85,7 @@ impl std::error::Error for BindError {
 /// If the address can't be resolved or bound.
 pub fn tcp(what: &str, address: &str) -> Result<TcpListener, BindError> {
     bind(what, address, |at| {
-        let socket = Socket::new(Domain::for_address(at), Type::STREAM, Some(Protocol::TCP))?;
+        let (socket, at) = socket_for(at, Type::STREAM, Protocol::TCP)?;
         // Connections of an earlier process may still be closing on this port. This option doesn't share the port
         // with another listener.
         #[cfg(unix)]
@@ -72,7 +103,7 @@ pub fn tcp(what: &str, address: &str) -> Result<TcpListener, BindError> {
 /// If the address can't be resolved or bound.
 pub fn udp(what: &str, address: &str) -> Result<UdpSocket, BindError> {
     bind(what, address, |at| {
-        let socket = Socket::new(Domain::for_address(at), Type::DGRAM, Some(Protocol::UDP))?;
+        let (socket, at) = socket_for(at, Type::DGRAM, Protocol::UDP)?;
         socket.set_nonblocking(true)?;
         // The system may grant less, which only reduces the tolerance for delays.
         let _ = socket.set_recv_buffer_size(DATAGRAM_BUFFER_BYTES);
@@ -95,6 +126,16 @@ pub fn elsewhere(address: &str) -> Option<SocketAddr> {
         }
     }
     foreign
+}
+
+/// A new socket, and the address to bind it to. On a kernel without IPv6, `[::]` means all addresses of IPv4.
+fn socket_for(at: SocketAddr, kind: Type, protocol: Protocol) -> io::Result<(Socket, SocketAddr)> {
+    match Socket::new(Domain::for_address(at), kind, Some(protocol)) {
+        Err(error) if at.ip() == Ipv6Addr::UNSPECIFIED && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
+            socket_for((Ipv4Addr::UNSPECIFIED, at.port()).into(), kind, protocol)
+        }
+        socket => Ok((socket?, at)),
+    }
 }
 
 /// Tries each address behind `address`, and returns the last error.

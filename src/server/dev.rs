@@ -96,10 +96,11 @@ pub fn dev(
         node.redis_standalone = sockets.redis_standalone_port().map(loopback);
         node.redis_sentinel = sockets.redis_sentinel_port().map(loopback);
         // These ports are known to be free. Release them, because `change` may give them to another node.
-        (sockets.redis, sockets.redis_standalone, sockets.redis_sentinel) = (None, None, None);
+        let clients = &mut sockets.clients;
+        (clients.redis, clients.redis_standalone, clients.redis_sentinel) = (None, None, None);
     }
     change(&mut config)?;
-    let sockets = sockets.into_iter().zip(&config.nodes).map(|(sockets, node)| sockets.with_redis_of(node));
+    let sockets = sockets.into_iter().zip(0..).map(|(sockets, slot)| sockets.with_redis_of(&config, Slot(slot)));
     run(&config, sockets.collect::<Result<_, _>>()?, format)
 }
 
@@ -107,12 +108,18 @@ pub fn dev(
 /// any free ports.
 pub(crate) fn single(mut config: Config, format: LogFormat) -> Result<(), ServerError> {
     let _log = logging::start_logging(format, Level::WARN);
+    let sockets = bind_alone(&mut config)?;
+    run(&config, vec![sockets], format)
+}
+
+/// Binds the only node of `config`, and notes the ports that it has got.
+pub(super) fn bind_alone(config: &mut Config) -> Result<Sockets, ServerError> {
     let node = &mut config.nodes[0];
     (node.bind_pulse.port, node.bind_stream.port) = (0, 0);
-    let sockets = Sockets::bind(&config, Slot(0))?;
+    let sockets = Sockets::bind(config, Slot(0))?;
     let (node, ports) = (&mut config.nodes[0], sockets.ports()?);
     (node.pulse.port, node.stream.port) = (ports.pulse, ports.stream);
-    run(&config, vec![sockets], format)
+    Ok(sockets)
 }
 
 /// Runs the nodes of `config` on their `sockets`.
@@ -138,23 +145,28 @@ fn run(config: &Config, sockets: Vec<Sockets>, format: LogFormat) -> Result<(), 
             out.print(&format.printed(&introduction(&config)));
         };
         until_signalled_beside(signal, told).await;
-        // A node writes its kept file only in `leave`. Without that file, the next start would mistake this stop for a
-        // crash.
-        let leaving = servers.iter().zip(&config.nodes).filter(|(server, _)| server.keeper.is_some());
-        let left = tokio::select! {
-            left = futures_util::future::join_all(leaving.map(|(server, node)| server.leave(&node.id))) => left,
-            Ok(()) = until_told_again() => {
-                let unwritten = servers.iter().filter(|server| keep::tell_unwritten(server.keeper.as_ref())).count();
-                return if unwritten > 0 { Err(ServerError::Unwritten) } else { Ok(()) };
-            }
-        };
-        futures_util::future::join_all(servers.into_iter().map(Server::stop)).await;
-        left.into_iter().collect()
+        stop(servers, &config).await
     })
 }
 
+/// Stops all nodes of `config` in order.
+pub(super) async fn stop(servers: Vec<Server>, config: &Config) -> Result<(), ServerError> {
+    // A node writes its kept file only in `leave`. Without that file, the next start would mistake this stop for a
+    // crash.
+    let leaving = servers.iter().zip(&config.nodes).filter(|(server, _)| server.keeper.is_some());
+    let left = tokio::select! {
+        left = futures_util::future::join_all(leaving.map(|(server, node)| server.leave(&node.id))) => left,
+        Ok(()) = until_told_again() => {
+            let unwritten = servers.iter().filter(|server| keep::tell_unwritten(server.keeper.as_ref())).count();
+            return if unwritten > 0 { Err(ServerError::Unwritten) } else { Ok(()) };
+        }
+    };
+    futures_util::future::join_all(servers.into_iter().map(Server::stop)).await;
+    left.into_iter().collect()
+}
+
 /// Waits until every node is ready and one leads.
-async fn until_ready(servers: &[Server]) {
+pub(super) async fn until_ready(servers: &[Server]) {
     let health = |server: &Server| server.engine.health();
     while !servers.iter().all(|server| health(server).ready) || !servers.iter().any(|server| health(server).leader) {
         tokio::time::sleep(Duration::from_millis(20)).await;

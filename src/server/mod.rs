@@ -26,6 +26,7 @@
 //! | `metrics` | `/metrics` |
 //! | `stdout`, `access_notice`, `startup_warnings` | what a starting node prints and logs |
 //! | `dev`, `check` | `jumpgate dev` and `single`; `jumpgate check` |
+//! | `redis_server`, `redis_files` | the program under the name `redis-server`; the files that Redis has left in its folder |
 //!
 //! The other files read and write the kept data and the journal.
 
@@ -48,6 +49,8 @@ mod memory_plan;
 mod metrics;
 mod open_files;
 mod private_files;
+mod redis_files;
+mod redis_server;
 mod renewal;
 mod resident_size;
 mod secrets;
@@ -59,7 +62,6 @@ mod tokens;
 mod workers;
 
 use std::io;
-use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -71,15 +73,16 @@ pub(crate) use dev::{add_redis_sentinel, single};
 use jumpgate_core::node::{ControlCore, Ending};
 use jumpgate_gateway::pool::Pool;
 use jumpgate_gateway::service::Core;
-use jumpgate_gateway::{
-    Gateway, GatewayOptions, Guard, Listeners, Neighbours, PeerGateway, RedisAddress, ReplicaPort, Subnets,
-};
+use jumpgate_gateway::{Gateway, GatewayOptions, Guard, Neighbours, PeerGateway, RedisAddress, ReplicaPort, Subnets};
 use jumpgate_types::base::{self, Incarnation, NodeId, Options, Slot, limits};
 use jumpgate_types::codec::frame::Frame;
 use jumpgate_types::codec::{Keyring, NameHash};
 use keep::Keeper;
 use memory_plan::MemoryPlan;
 use metrics::Numbers;
+pub(crate) use redis_files::RedisFiles;
+pub(crate) use redis_server::{RedisServer, redis_server};
+use sockets::ClientSockets;
 pub use sockets::Sockets;
 use stdout::LeaderLines;
 use streams::{PeerStreams, Plane, StreamSocket, Trust};
@@ -205,9 +208,22 @@ impl Server {
         options: Options,
         config: &Config,
         memory: &MemoryPlan,
-        sockets: Sockets,
+        mut sockets: Sockets,
         events: EventSink,
     ) -> Result<Self, ServerError> {
+        let clients = std::mem::take(&mut sockets.clients);
+        let (server, options) = Self::start_without_clients(options, config, memory, sockets, events)?;
+        server.serve_clients(config, options, clients).map(|()| server)
+    }
+
+    /// Starts all but the gateway. Returns the options for [`Self::serve_clients`], too.
+    fn start_without_clients(
+        options: Options,
+        config: &Config,
+        memory: &MemoryPlan,
+        sockets: Sockets,
+        events: EventSink,
+    ) -> Result<(Self, GatewayOptions), ServerError> {
         let slot = options.me.slot;
         let counters = Arc::new(Counters::default());
         let pool = Pool::new(memory.pool_bytes as usize);
@@ -250,9 +266,6 @@ impl Server {
         let pulse = PulseThread::start(core, Arc::clone(&engine), inbox, link)
             .map_err(ServerError::system("starting the pulse thread"))?;
 
-        let redis = [sockets.redis, sockets.redis_standalone, sockets.redis_sentinel, sockets.redis_replica];
-        let listeners =
-            listeners(sockets.gateway, redis).map_err(ServerError::system("watching the gateway's listeners"))?;
         let (pool, limits) = (Some(Arc::clone(engine.pool())), Some(memory.limits(names[slot.index()].clone())));
         let mut options = GatewayOptions { guard, tls, pool, memory: limits, ..gateway_options(config, slot) };
         options.metrics = {
@@ -262,8 +275,26 @@ impl Server {
             Numbers { engine, counters, traffic, guard, tally, links, names, process_bytes_max, tls, trust }.source()
         };
         let leaving = Arc::clone(&options.leaving);
-        let (gateway_shutdown, gateway) = start_gateway(config, &engine, options, listeners, sockets.ftp)?;
-        Ok(Self { engine, pulse, counters, leaving, gateway_shutdown, gateway, shutdown, tasks, keeper, ending })
+        let (gateway_shutdown, gateway) = (CancellationToken::new(), TaskTracker::new());
+        Ok((
+            Self { engine, pulse, counters, leaving, gateway_shutdown, gateway, shutdown, tasks, keeper, ending },
+            options,
+        ))
+    }
+
+    /// Starts the gateway.
+    fn serve_clients(
+        &self,
+        config: &Config,
+        options: GatewayOptions,
+        sockets: ClientSockets,
+    ) -> Result<(), ServerError> {
+        let (listeners, ftp) = sockets.register().map_err(ServerError::system("watching the gateway's listeners"))?;
+        if let Some(listener) = ftp {
+            ftp::start(listener, config, self.core(), options.clone(), self.gateway_shutdown.clone(), &self.gateway)?;
+        }
+        self.gateway.spawn(Gateway::serve_on(listeners, self.core(), options, self.gateway_shutdown.clone()));
+        Ok(())
     }
 
     /// The node as gateways see it.
@@ -294,38 +325,6 @@ impl Server {
         self.tasks.close();
         self.tasks.wait().await;
     }
-}
-
-/// Starts to serve clients. Returns the token that stops the gateway, and the gateway's tasks.
-fn start_gateway(
-    config: &Config,
-    engine: &Arc<Engine>,
-    options: GatewayOptions,
-    (listeners, replica): (Listeners, Option<tokio::net::TcpListener>),
-    ftp: Option<TcpListener>,
-) -> Result<(CancellationToken, TaskTracker), ServerError> {
-    let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
-    let core: Arc<dyn Core> = Arc::<Engine>::clone(engine);
-    if let Some(listener) = ftp {
-        ftp::start(listener, config, Arc::clone(&core), options.clone(), shutdown.clone(), &tasks)?;
-    }
-    tasks.spawn(Gateway::serve_with_replica(listeners, replica, core, options, shutdown.clone()));
-    Ok((shutdown, tasks))
-}
-
-/// Registers the gateway's sockets with the runtime. The replica port is returned separately.
-fn listeners(
-    http: TcpListener,
-    [redis, redis_standalone, redis_sentinel, redis_replica]: [Option<TcpListener>; 4],
-) -> io::Result<(Listeners, Option<tokio::net::TcpListener>)> {
-    let register = tokio::net::TcpListener::from_std;
-    let listeners = Listeners {
-        http: register(http)?,
-        redis: redis.map(register).transpose()?,
-        redis_standalone: redis_standalone.map(register).transpose()?,
-        redis_sentinel: redis_sentinel.map(register).transpose()?,
-    };
-    Ok((listeners, redis_replica.map(register).transpose()?))
 }
 
 /// Checks the certificate that the configuration names for the node in `slot`.

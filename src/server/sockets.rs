@@ -2,7 +2,10 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::os::unix::net::UnixListener;
+use std::path::PathBuf;
 
+use jumpgate_gateway::AllListeners;
 use jumpgate_types::base::Slot;
 
 use super::streams::StreamSocket;
@@ -15,12 +18,34 @@ use crate::net::listen::{self, BindError};
 pub struct Sockets {
     pub(super) pulse: UdpSocket,
     pub(super) stream: StreamSocket,
-    pub(super) gateway: TcpListener,
+    pub(super) clients: ClientSockets,
+}
+
+/// The sockets for a node's clients.
+#[derive(Debug, Default)]
+pub(super) struct ClientSockets {
+    pub(super) gateway: Option<TcpListener>,
     pub(super) ftp: Option<TcpListener>,
     pub(super) redis: Option<TcpListener>,
     pub(super) redis_standalone: Option<TcpListener>,
     pub(super) redis_sentinel: Option<TcpListener>,
     pub(super) redis_replica: Option<TcpListener>,
+    pub(super) redis_socket: Option<UnixListener>,
+}
+
+impl ClientSockets {
+    /// Registers them with the runtime. That of FTP is returned separately.
+    pub(super) fn register(self) -> io::Result<(AllListeners, Option<TcpListener>)> {
+        let register = |listener: Option<TcpListener>| listener.map(tokio::net::TcpListener::from_std).transpose();
+        let mut all = AllListeners::default();
+        all.http = register(self.gateway)?;
+        all.redis = register(self.redis)?;
+        all.redis_standalone = register(self.redis_standalone)?;
+        all.redis_sentinel = register(self.redis_sentinel)?;
+        all.redis_replica = register(self.redis_replica)?;
+        all.redis_socket = self.redis_socket.map(tokio::net::UnixListener::from_std).transpose()?;
+        Ok((all, self.ftp))
+    }
 }
 
 impl Sockets {
@@ -37,28 +62,31 @@ impl Sockets {
                 &purpose("stream", node),
                 &node.bind_stream.to_string(),
             )?,
-            gateway: listen::tcp(&purpose("gateway", node), &node.bind_gateway.to_string())?,
-            ftp: ftp::bind(config, slot)?,
-            redis: None,
-            redis_standalone: None,
-            redis_sentinel: None,
-            redis_replica: None,
+            clients: ClientSockets {
+                gateway: Some(listen::tcp(&purpose("gateway", node), &node.bind_gateway.to_string())?),
+                ftp: ftp::bind(config, slot)?,
+                ..ClientSockets::default()
+            },
         };
-        sockets.with_redis_of(node)
+        sockets.with_redis_of(config, slot)
     }
 
-    /// Adds the ports of `node` for Redis clients.
-    pub(super) fn with_redis_of(self, node: &NodeConfig) -> Result<Self, BindError> {
+    /// Adds the ports and the Unix socket for the Redis clients of the node in `slot`.
+    pub(super) fn with_redis_of(mut self, config: &Config, slot: Slot) -> Result<Self, BindError> {
+        let node = &config.nodes[slot.index()];
         let optional = |plane: &str, address: Option<&Address>| {
             address.map(|address| listen::tcp(&purpose(plane, node), &address.to_string())).transpose()
         };
-        Ok(Self {
+        let unix = |path: PathBuf| listen::unix("setting [redis] socket", &path, config.gateway.socket_mode);
+        self.clients = ClientSockets {
             redis: optional("redis", node.redis.as_ref())?,
             redis_standalone: optional("redis_standalone", node.redis_standalone.as_ref())?,
             redis_sentinel: optional("redis_sentinel", node.redis_sentinel.as_ref())?,
             redis_replica: optional("redis_replica", node.redis_replica.as_ref())?,
-            ..self
-        })
+            redis_socket: config.redis_socket(slot).map(unix).transpose()?,
+            ..self.clients
+        };
+        Ok(self)
     }
 
     /// Binds a node on loopback with TCP streams: free ports for its planes, and `gateway` for clients (0 for a free
@@ -70,12 +98,10 @@ impl Sockets {
         Ok(Self {
             pulse: listen::udp("pulse", "127.0.0.1:0")?,
             stream: StreamSocket::bind(Transport::Tcp, "stream", "127.0.0.1:0")?,
-            gateway: listen::tcp("gateway, --port", &format!("127.0.0.1:{gateway}"))?,
-            ftp: None,
-            redis: None,
-            redis_standalone: None,
-            redis_sentinel: None,
-            redis_replica: None,
+            clients: ClientSockets {
+                gateway: Some(listen::tcp("gateway, --port", &format!("127.0.0.1:{gateway}"))?),
+                ..ClientSockets::default()
+            },
         })
     }
 
@@ -83,24 +109,27 @@ impl Sockets {
     ///
     /// # Errors
     /// If the port is taken.
-    pub fn with_ftp(self, port: u16) -> Result<Self, BindError> {
-        Ok(Self { ftp: Some(listen::tcp("ftp, --ftp", &format!("127.0.0.1:{port}"))?), ..self })
+    pub fn with_ftp(mut self, port: u16) -> Result<Self, BindError> {
+        self.clients.ftp = Some(listen::tcp("ftp, --ftp", &format!("127.0.0.1:{port}"))?);
+        Ok(self)
     }
 
     /// Adds a port for Redis clients on loopback. 0 selects a free one.
     ///
     /// # Errors
     /// If the port is taken.
-    pub fn with_redis(self, port: u16) -> Result<Self, BindError> {
-        Ok(Self { redis: Some(listen::tcp("redis", &format!("127.0.0.1:{port}"))?), ..self })
+    pub fn with_redis(mut self, port: u16) -> Result<Self, BindError> {
+        self.clients.redis = Some(listen::tcp("redis", &format!("127.0.0.1:{port}"))?);
+        Ok(self)
     }
 
     /// Adds the standalone port for Redis clients on loopback. 0 selects a free one.
     ///
     /// # Errors
     /// If the port is taken.
-    pub fn with_redis_standalone(self, port: u16) -> Result<Self, BindError> {
-        Ok(Self { redis_standalone: Some(listen::tcp("redis_standalone", &format!("127.0.0.1:{port}"))?), ..self })
+    pub fn with_redis_standalone(mut self, port: u16) -> Result<Self, BindError> {
+        self.clients.redis_standalone = Some(listen::tcp("redis_standalone", &format!("127.0.0.1:{port}"))?);
+        Ok(self)
     }
 
     /// Adds each port for Redis clients on loopback if it is free. The Sentinel port is added only with the standalone
@@ -110,30 +139,33 @@ impl Sockets {
         let bind = |port: u16| listen::tcp("redis", &format!("127.0.0.1:{port}")).ok();
         let redis_standalone = bind(standalone);
         let redis_sentinel = redis_standalone.as_ref().and_then(|_| bind(sentinel));
-        Self { redis: bind(cluster), redis_standalone, redis_sentinel, ..self }
+        Self {
+            clients: ClientSockets { redis: bind(cluster), redis_standalone, redis_sentinel, ..self.clients },
+            ..self
+        }
     }
 
     /// The Sentinel port, if there is one.
     pub(super) fn redis_sentinel_port(&self) -> Option<u16> {
-        self.redis_sentinel.as_ref()?.local_addr().ok().map(|address| address.port())
+        self.clients.redis_sentinel.as_ref()?.local_addr().ok().map(|address| address.port())
     }
 
     /// The standalone port for Redis clients, if there is one.
     #[must_use]
     pub fn redis_standalone_port(&self) -> Option<u16> {
-        self.redis_standalone.as_ref()?.local_addr().ok().map(|address| address.port())
+        self.clients.redis_standalone.as_ref()?.local_addr().ok().map(|address| address.port())
     }
 
     /// The port for Redis clients, if there is one.
     #[must_use]
     pub fn redis_port(&self) -> Option<u16> {
-        self.redis.as_ref()?.local_addr().ok().map(|address| address.port())
+        self.clients.redis.as_ref()?.local_addr().ok().map(|address| address.port())
     }
 
     /// The port of FTP, if there is one.
     #[must_use]
     pub fn ftp_port(&self) -> Option<u16> {
-        self.ftp.as_ref()?.local_addr().ok().map(|address| address.port())
+        self.clients.ftp.as_ref()?.local_addr().ok().map(|address| address.port())
     }
 
     /// The ports of the sockets.
@@ -146,7 +178,7 @@ impl Sockets {
             Ok(Ports {
                 pulse: port(self.pulse.local_addr())?,
                 stream: port(self.stream.local_addr())?,
-                gateway: port(self.gateway.local_addr())?,
+                gateway: self.clients.gateway.as_ref().map_or(Ok(0), |gateway| port(gateway.local_addr()))?,
             })
         };
         read().map_err(ServerError::system("reading a socket's address"))

@@ -1,6 +1,7 @@
 //! The tables `[gateway]` and `[redis]`: how nodes serve clients.
 
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use jumpgate_gateway::RedisPatience;
@@ -40,6 +41,10 @@ pub struct GatewayConfig {
     pub reads_without_quorum: bool,
     /// `[redis] own_slots_only`: whether a node lists, counts and announces only the keys of its own hash slots at the cluster port.
     pub own_slots_only: bool,
+    /// `[redis] socket`: the Unix socket at which a node serves as at the standalone port.
+    pub socket: Option<PathBuf>,
+    /// `[redis] socket_mode`: the permissions of that socket; by default those that the umask leaves.
+    pub socket_mode: Option<u32>,
     /// `[redis] script_time`: the processor time of a script.
     pub script_time: Duration,
     /// `[redis] server_name`: what `HELLO` calls the server.
@@ -62,6 +67,8 @@ impl Default for GatewayConfig {
             patience: RedisPatience::default(),
             reads_without_quorum: true,
             own_slots_only: false,
+            socket: None,
+            socket_mode: None,
             script_time: Duration::from_secs(5),
             server_name: "jumpgate",
             has_value_limit: false,
@@ -158,6 +165,18 @@ const REDIS_SETTINGS: &[Setting] = &[
     port("advertise_sentinel"),
     port("advertise_replica"),
     Setting::new(
+        "socket",
+        "the standalone port as a Unix socket",
+        |config, raw| set(&mut config.gateway.socket, values::path(raw)),
+        |config| show::path(config.gateway.socket.as_ref()?),
+    ),
+    Setting::new(
+        "socket_mode",
+        "the permissions of that socket",
+        |config, raw| set(&mut config.gateway.socket_mode, socket_mode(raw)),
+        |config| show::text(format_args!("{:o}", config.gateway.socket_mode?)),
+    ),
+    Setting::new(
         "direct_neighbours",
         "on: clients in a node's subnet aren't given advertised addresses",
         |config, raw| set(&mut config.gateway.direct_neighbours, values::choice(raw, &SWITCH)),
@@ -212,6 +231,11 @@ const REDIS_SETTINGS: &[Setting] = &[
         |config| show::choice(config.gateway.server_name, &SERVER_NAMES),
     ),
 ];
+
+fn socket_mode(raw: &Raw<'_>) -> Result<u32, String> {
+    let mode = raw.as_text().and_then(|digits| u32::from_str_radix(digits, 8).ok()).filter(|mode| *mode <= 0o777);
+    mode.ok_or_else(|| format!("{raw} is not a mode; write it in quotes as for chmod, such as \"660\""))
+}
 
 const SERVER_NAMES: [(&str, &str); 2] = [("jumpgate", "jumpgate"), ("redis", "redis")];
 
