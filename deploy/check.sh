@@ -76,7 +76,7 @@ scripts() { shellcheck --severity=warning --external-sources --source-path=deplo
 if command -v shellcheck >/dev/null; then
     copy=$(broken deploy/base-images.sh 's/^tag=/tug=/')
     refuses "a script" scripts "$copy"
-    good "scripts, by shellcheck" scripts deploy/*.sh .ci/* tests/*.sh tests/kubernetes/*.sh
+    good "scripts, by shellcheck" scripts deploy/*.sh .ci/* docs/*.sh tests/*.sh tests/*/*.sh
 else
     missing "scripts, because shellcheck isn't there"
 fi
@@ -97,6 +97,10 @@ is_generated() { bash deploy/manifest.sh | diff "$1" -; }
 renders() { chart --set "$2" >"$work/rendered.yaml" && grep -F -- "$1" "$work/rendered.yaml"; }
 all_on=tls.enabled=true,journal.enabled=true,backup.enabled=true,metrics.dashboard=true,spread.machines=required,spread.zones=required
 all_on+=',imagePullSecrets={registry},nodeSelector.disk=fast,tolerations[0].operator=Exists,podAnnotations.team=shop'
+all_on+=,podLabels.team=shop,priorityClassName=high,resources.limits.cpu=2,service.type=NodePort,service.annotations.team=shop
+all_on+=',podSecurityContext.fsGroup=7,securityContext.runAsUser=7,extraEnv[0].name=TZ,extraEnv[0].value=UTC,backup.then=true'
+all_on+=',extraVolumes[0].name=own,extraVolumes[0].emptyDir.medium=Memory,extraVolumeMounts[0].name=own,extraVolumeMounts[0].mountPath=/own'
+has_no_fixed_user() { chart --api-versions security.openshift.io/v1 --set backup.enabled=true >"$work/rendered.yaml" && ! grep 65532 "$work/rendered.yaml"; }
 # kubernetes-validate doesn't know the kinds of the Prometheus Operator.
 operator=metrics.podMonitor=true,metrics.alerts=true
 if command -v helm >/dev/null; then
@@ -106,6 +110,8 @@ if command -v helm >/dev/null; then
     good "the chart, by helm lint" helm lint --strict deploy/helm --kube-version 1.34.0
     good "the chart with all parts, by helm lint" helm lint --strict deploy/helm --kube-version 1.34.0 --set "$all_on,$operator"
     good "the chart gives data 40 % of a large container" renders '{name: JUMPGATE_LIMITS_MEMORY, value: "3257MiB"}' memory=8Gi
+    good "resources override the chart's memory" renders '{name: JUMPGATE_LIMITS_MEMORY, value: "3257MiB"}' resources.limits.memory=8Gi
+    good "the chart leaves the user to OpenShift" has_no_fixed_user
     good "the chart's alerts name the job of its PodMonitor" renders 'up{job="shop/store"} == 0' "$operator"
     copy=$(broken deploy/kubernetes.yaml 's/replicas: 5/replicas: 3/')
     refuses "the chart's manifest" is_generated "$copy"

@@ -78,45 +78,45 @@ data:
     pulse = "jumpgate-0.jumpgate-nodes:8501"
     stream = "jumpgate-0.jumpgate-nodes:9501"
     gateway = "jumpgate-0.jumpgate-nodes:7501"
-    bind_pulse = "0.0.0.0:8501"
-    bind_stream = "0.0.0.0:9501"
-    bind_gateway = "0.0.0.0:7501"
+    bind_pulse = "[::]:8501"
+    bind_stream = "[::]:9501"
+    bind_gateway = "[::]:7501"
 
     [[node]]
     id = "jumpgate-1"
     pulse = "jumpgate-1.jumpgate-nodes:8501"
     stream = "jumpgate-1.jumpgate-nodes:9501"
     gateway = "jumpgate-1.jumpgate-nodes:7501"
-    bind_pulse = "0.0.0.0:8501"
-    bind_stream = "0.0.0.0:9501"
-    bind_gateway = "0.0.0.0:7501"
+    bind_pulse = "[::]:8501"
+    bind_stream = "[::]:9501"
+    bind_gateway = "[::]:7501"
 
     [[node]]
     id = "jumpgate-2"
     pulse = "jumpgate-2.jumpgate-nodes:8501"
     stream = "jumpgate-2.jumpgate-nodes:9501"
     gateway = "jumpgate-2.jumpgate-nodes:7501"
-    bind_pulse = "0.0.0.0:8501"
-    bind_stream = "0.0.0.0:9501"
-    bind_gateway = "0.0.0.0:7501"
+    bind_pulse = "[::]:8501"
+    bind_stream = "[::]:9501"
+    bind_gateway = "[::]:7501"
 
     [[node]]
     id = "jumpgate-3"
     pulse = "jumpgate-3.jumpgate-nodes:8501"
     stream = "jumpgate-3.jumpgate-nodes:9501"
     gateway = "jumpgate-3.jumpgate-nodes:7501"
-    bind_pulse = "0.0.0.0:8501"
-    bind_stream = "0.0.0.0:9501"
-    bind_gateway = "0.0.0.0:7501"
+    bind_pulse = "[::]:8501"
+    bind_stream = "[::]:9501"
+    bind_gateway = "[::]:7501"
 
     [[node]]
     id = "jumpgate-4"
     pulse = "jumpgate-4.jumpgate-nodes:8501"
     stream = "jumpgate-4.jumpgate-nodes:9501"
     gateway = "jumpgate-4.jumpgate-nodes:7501"
-    bind_pulse = "0.0.0.0:8501"
-    bind_stream = "0.0.0.0:9501"
-    bind_gateway = "0.0.0.0:7501"
+    bind_pulse = "[::]:8501"
+    bind_stream = "[::]:9501"
+    bind_gateway = "[::]:7501"
 ---
 # Names of all nodes, ready or not: they have to find each other to become ready.
 apiVersion: v1
@@ -180,7 +180,7 @@ spec:
       labels: {app.kubernetes.io/name: jumpgate}
       annotations:
         # Nodes read cluster.toml only when they start.
-        checksum/configuration: "a29263c335ff4288"
+        checksum/configuration: "eb0393ece85e3790"
     spec:
       automountServiceAccountToken: false
       # A stopping node ends within seconds, unless it has the last copy of some data. Then it waits until others have

@@ -14,6 +14,8 @@ imagePullSecrets: [] # names
 memory: 1Gi
 # The processor time that is reserved for each node. Give it 1 in production.
 cpu: 250m
+# Requests and limits of each node's container, in the form of Kubernetes. They override the two values above.
+resources: {}
 
 # Variables of the nodes (docs/reference/configuration.md), such as JUMPGATE_LIMITS_WHEN_FULL: evict
 settings: {}
@@ -55,6 +57,10 @@ backup:
   storageClass: ""
   # A claim of your own for the files.
   existingClaim: ""
+  # A command that gets each finished file, such as "rclone copy {} s3:backups"; an image that has it; and its variables.
+  then: ""
+  image: ""
+  extraEnv: []
 
 # Each is preferred, required or none. Only with `machines: required` does the death of a machine cost one node at most.
 spread:
@@ -62,7 +68,22 @@ spread:
   zones: preferred
 nodeSelector: {}
 tolerations: []
+priorityClassName: ""
 podAnnotations: {}
+podLabels: {}
+# Each replaces the chart's own: the user 65532, or on OpenShift the namespace's; no capabilities; a read-only root.
+# Any user will do, with an fsGroup.
+podSecurityContext: {}
+securityContext: {}
+# For the nodes' containers, in the form of Kubernetes.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+
+# The service for clients.
+service:
+  type: ClusterIP
+  annotations: {}
 
 # Only nodes reach each other's planes. It needs a network plugin with policies.
 networkPolicy: true

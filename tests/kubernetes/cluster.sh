@@ -42,15 +42,13 @@ END
     tar -C pause -cf pause.tar manifest.json config.json layer.tar
 }
 
-# One certificate for the API server, and one token for all of its own clients.
+# One certificate for the API server, which is its own authority, and one token for all of its own clients.
 make_credentials() {
     local token new=(openssl req -x509 -newkey rsa:2048 -nodes -days 2)
-    "${new[@]}" -keyout authority.key -out authority.pem -subj /CN=authority 2>/dev/null
-    "${new[@]}" -keyout key.pem -out cert.pem -subj /CN=kubernetes -CA authority.pem -CAkey authority.key \
-        -addext basicConstraints=CA:FALSE -addext "subjectAltName=IP:$api,IP:10.96.0.1" 2>/dev/null
+    "${new[@]}" -keyout key.pem -out cert.pem -subj /CN=kubernetes -addext "subjectAltName=IP:$api,IP:10.96.0.1" 2>/dev/null
     token=$(openssl rand -hex 16)
     echo "$token,admin,admin,system:masters" >tokens.csv
-    kubectl config set-cluster drill --server "https://$api:6443" --certificate-authority "$state/authority.pem"
+    kubectl config set-cluster drill --server "https://$api:6443" --certificate-authority "$state/cert.pem"
     kubectl config set-credentials admin --token "$token"
     kubectl config set-context drill --cluster drill --user admin
     kubectl config use-context drill
@@ -122,7 +120,7 @@ control() {
         --service-account-key-file cert.pem --service-account-signing-key-file key.pem \
         --service-account-issuer https://$api:6443 >log/apiserver.log 2>&1 &
     until kubectl get --raw /readyz >/dev/null 2>&1; do sleep 1; done
-    kube-controller-manager --kubeconfig admin.conf --leader-elect=false --secure-port 0 --root-ca-file authority.pem \
+    kube-controller-manager --kubeconfig admin.conf --leader-elect=false --secure-port 0 --root-ca-file cert.pem \
         --service-account-private-key-file key.pem --flex-volume-plugin-dir "$state/flex" >log/controller.log 2>&1 &
     kube-scheduler --kubeconfig admin.conf --leader-elect=false --secure-port 0 >log/scheduler.log 2>&1 &
     start_name_server

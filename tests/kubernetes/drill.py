@@ -1,9 +1,10 @@
-"""The steps of run.sh, inside the cluster of cluster.sh: `drill.py RELEASED [PART...]`. Each part has a namespace.
+"""The steps of run.sh, inside the cluster of cluster.sh: `drill.py [PART...]`. Each part has a namespace.
 
     install    the defaults, on one machine; the commands of the notes work, and clients need the password
-    life       under a queue: an upgrade from RELEASED and back, the journal, scaling both ways and by a rollback, a drain,
+    life       under a queue, and as an arbitrary user: an upgrade from RELEASED and back, the journal, scaling both ways and by a rollback, a drain,
                the death of all pods, and a backup with its restore
     tls        scaling with TLS; without a leader, no pod goes
+    outage     an upgrade lets pods start that had no machine, while the cluster has no quorum
     manifest   a cluster of the released deploy/kubernetes.yaml takes today's
 """
 
@@ -28,6 +29,10 @@ NEW, RELEASED = "jumpgate-drill:new", "jumpgate-drill:released"
 PATIENCE_S = 600
 # What the journal may lose at the death of all nodes.
 JOURNAL_S = 2
+# As OpenShift gives them.
+USER = 1000680000
+AS_USER = ",".join(f"podSecurityContext.{it}" for it in (f"runAsUser={USER}", "runAsGroup=0", f"fsGroup={USER}"))
+TOLERATING = """--set-json 'tolerations=[{"operator": "Exists"}]'"""
 
 
 def run(command, stdin=None, fails=False):
@@ -70,7 +75,7 @@ def secret(key):
 
 
 def helm(command, fails=False):
-    return run(f"helm {command} --timeout {PATIENCE_S}s", fails=fails)
+    return run(f"helm {command}" + f" --timeout {PATIENCE_S}s" * ("--timeout" not in command), fails=fails)
 
 
 def upgrade(values, flags="--wait", fails=False):
@@ -127,7 +132,7 @@ def make_volumes(count):
     """Folders that every machine sees, like volumes on a network."""
     for _ in range(count):
         folder = Path(tempfile.mkdtemp(prefix="volume-", dir=Path(os.environ["KUBECONFIG"]).parent))
-        os.chown(folder, 65532, 65532)
+        os.chown(folder, USER, USER)
         spec = {"capacity": {"storage": "10Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": str(folder)}}
         volume = {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"generateName": "volume-"}, "spec": spec}
         run("kubectl create -f -", json.dumps(volume))
@@ -157,13 +162,7 @@ def install():
 
 
 def life():
-    with tempfile.TemporaryDirectory() as folder:
-        # The released program can't read the chart's own tokens file.
-        for name, role in [("password", "write"), ("admin-token", "admin"), ("read-token", "read")]:
-            token = run(f"{sys.argv[1]} token --name {name} --role {role} --file {folder}/tokens")
-            Path(folder, name).write_text(token.strip())
-        run(f"kubectl create secret generic jumpgate-auth --from-file {folder}")
-    helm(f"install jumpgate {CHART} --wait --set image={RELEASED},toolsImage={NEW},auth.existingSecret=jumpgate-auth")
+    helm(f"install jumpgate {CHART} --wait --set image={RELEASED},{AS_USER}")
     queue = Queue("jumpgate.life", secret("password"))
     with step("the released image", queue):
         settle(3, RELEASED)
@@ -195,7 +194,8 @@ def upgrades(queue):
 def journal(queue):
     with step("the journal is turned on", queue):
         make_volumes(6)
-        run(re.search("kubectl delete .*orphan", upgrade("journal.enabled=true", fails=True))[0])
+        upgrade("journal.enabled=true,toolsImage=jumpgate-drill:none", "--timeout 10s", fails=True)
+        assert "volumeClaimTemplates" not in get("statefulset jumpgate")["spec"], "a hook that failed has changed the StatefulSet"
         upgrade("journal.enabled=true")
         settle(3)
         until("all is on disks", lambda: len(status()["journal"]["nodes"]) == 3 and status()["journal"]["behind_ms"])
@@ -256,7 +256,6 @@ def backups(queue):
 
 def no_journal(queue):
     with step("the journal is turned off", queue):
-        run("kubectl delete statefulset jumpgate --cascade=orphan")
         upgrade("journal.enabled=false")
         settle(3)
         assert not status().get("journal", {}).get("nodes")
@@ -277,9 +276,24 @@ def tls():
         run("kubectl cordon m1 m2")
         signal_nodes(signal.SIGKILL, ["jumpgate-0", "jumpgate-1"])
         run("kubectl delete pods jumpgate-0 jumpgate-1 --grace-period 1")
-        tolerating = """--set-json 'tolerations=[{"operator": "Exists"}]'"""
-        upgrade("nodes=3", tolerating, fails=True)
+        upgrade("nodes=3", TOLERATING, fails=True)
         assert "the pods stay" in run("kubectl logs job/jumpgate-shrink") and get("statefulset jumpgate")["spec"]["replicas"] == 4
+        run("kubectl uncordon m1 m2")
+
+
+def outage():
+    make_volumes(3)
+    helm(f"install jumpgate {CHART} --wait --set image={NEW},journal.enabled=true,{AS_USER}")
+    with step("an upgrade gives two pending pods a toleration"):
+        jumpgate("put greeting hello --db 0")
+        time.sleep(JOURNAL_S)
+        run("kubectl cordon m1 m2")
+        signal_nodes(signal.SIGKILL, ["jumpgate-0", "jumpgate-1"])
+        run("kubectl delete pods jumpgate-0 jumpgate-1 --grace-period 1")
+        until("both are pending", lambda: [pod["status"]["phase"] for pod in pods()] == ["Pending", "Pending", "Running"])
+        upgrade("nodes=3", f"--wait {TOLERATING}")
+        settle(3)
+        assert jumpgate("get greeting --db 0") == "hello"
         run("kubectl uncordon m1 m2")
 
 
@@ -291,7 +305,7 @@ def manifest():
         run("kubectl apply -f -", re.sub(r"      affinity:\n(        .*\n)+", "", text))
 
     run(f"kubectl create secret generic jumpgate-secret --from-literal secret={os.urandom(16).hex()}")
-    apply(run(f"git -C {ROOT} show a19e15f:deploy/kubernetes.yaml"), RELEASED)
+    apply(run(f"git -C {ROOT} show a3632c9d:deploy/kubernetes.yaml"), RELEASED)
     run(f"kubectl rollout status statefulset jumpgate --timeout {PATIENCE_S}s")
     queue = Queue("jumpgate.manifest")
     with step("the released manifest", queue):
@@ -303,8 +317,8 @@ def manifest():
 
 
 def main():
-    parts = {part.__name__: part for part in (install, life, tls, manifest)}
-    for name in sys.argv[2:] or parts:
+    parts = {part.__name__: part for part in (install, life, tls, outage, manifest)}
+    for name in sys.argv[1:] or parts:
         print(f"{name}:", flush=True)
         run(f"kubectl create namespace {name}")
         run(f"kubectl config set-context --current --namespace {name}")

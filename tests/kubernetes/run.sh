@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Takes the Helm chart and deploy/kubernetes.yaml through their life on a real Kubernetes of two machines:
-# `tests/kubernetes/run.sh PROGRAM RELEASED [PART...]`. RELEASED is the program of a19e15f; drill.py lists the parts. It needs
+# `tests/kubernetes/run.sh PROGRAM RELEASED [PART...]`. RELEASED is the program of a3632c9d; drill.py lists the parts. It needs
 # helm, Docker to make the images, and what cluster.sh needs.
 set -euo pipefail
 if [ $# -lt 2 ]; then
@@ -16,4 +16,4 @@ bash "$here/../../deploy/quick-image.sh" "$2" jumpgate-drill:released
 docker save jumpgate-drill:new jumpgate-drill:released >"$images"
 docker rmi jumpgate-drill:new jumpgate-drill:released >/dev/null
 bash "$here/cluster.sh" up 2 "$images"
-bash "$here/cluster.sh" in python3 -B "$here/drill.py" "$2" "${@:3}"
+bash "$here/cluster.sh" in python3 -B "$here/drill.py" "${@:3}"

@@ -21,9 +21,9 @@ id = "{{ $id }}"
 pulse = "{{ $host }}:8501"
 stream = "{{ $host }}:9501"
 gateway = "{{ $host }}:7501"
-bind_pulse = "0.0.0.0:8501"
-bind_stream = "0.0.0.0:9501"
-bind_gateway = "0.0.0.0:7501"
+bind_pulse = "[::]:8501"
+bind_stream = "[::]:9501"
+bind_gateway = "[::]:7501"
 {{- end }}
 {{- end }}
 
@@ -32,7 +32,8 @@ bind_gateway = "0.0.0.0:7501"
 {{- $all := dict "JUMPGATE_REDIS_STANDALONE" 6380 "JUMPGATE_REDIS_SENTINEL" 26379 "JUMPGATE_REDIS_CLUSTER" 6379 }}
 {{- /* For `kubectl exec`. */}}
 {{- $_ := set $all "JUMPGATE_URL" "http://127.0.0.1:7501" }}
-{{- $mebibytes := mul (regexFind "[0-9]+" .Values.memory) (ternary 1024 1 (hasSuffix "Gi" .Values.memory)) }}
+{{- $memory := include "jumpgate.memory" . }}
+{{- $mebibytes := mul (regexFind "[0-9]+" $memory) (ternary 1024 1 (hasSuffix "Gi" $memory)) }}
 {{- /* By itself a node may have only 2 GiB. This is "40%", which earlier releases can't read. */}}
 {{- if gt $mebibytes 5200 }}
 {{- $_ := set $all "JUMPGATE_LIMITS_MEMORY" (print (div (mul (sub $mebibytes 48) 40) 100) "MiB") }}
@@ -59,5 +60,8 @@ bind_gateway = "0.0.0.0:7501"
     fieldRef: {fieldPath: metadata.name}
 {{- range $name, $value := $all }}
 - {name: {{ $name }}, value: {{ quote $value }}}
+{{- end }}
+{{- range .Values.extraEnv }}
+- {{ toJson . }}
 {{- end }}
 {{- end }}

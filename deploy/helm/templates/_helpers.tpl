@@ -30,16 +30,36 @@
 {{ .Values.tls.existingSecret | default (print .Release.Name "-tls") }}
 {{- end }}
 
-{{/* What the specs of all pods have. */}}
+{{/* The limit of a node's container. */}}
+{{- define "jumpgate.memory" -}}
+{{ ((.Values.resources).limits).memory | default .Values.memory }}
+{{- end }}
+
+{{/* The labels of a pod. Takes the root and the name in its selector. */}}
+{{- define "jumpgate.podLabels" -}}
+{app.kubernetes.io/name: {{ last . }}{{ range $name, $value := omit ((first .).Values.podLabels | default dict) "app.kubernetes.io/name" }}, {{ quote $name }}: {{ quote $value }}{{ end }}}
+{{- end }}
+
+{{/* What the specs of all pods have. `helm upgrade --reuse-values` lacks the defaults of newer values, so those stand here. */}}
 {{- define "jumpgate.pod" -}}
 enableServiceLinks: false # its JUMPGATE_… variables would be taken for settings
+{{- if .Values.podSecurityContext }}
+securityContext: {{ toJson .Values.podSecurityContext }}
+{{- else }}
 securityContext:
   runAsNonRoot: true
+  {{- /* OpenShift gives each namespace its own IDs, and refuses others. */}}
+  {{- if not (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
   runAsUser: 65532
   runAsGroup: 65532
   fsGroup: 65532
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
+{{- end }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
 {{- with .Values.imagePullSecrets }}
 imagePullSecrets:
   {{- range . }}
@@ -56,10 +76,14 @@ tolerations: {{ toJson . }}
 
 {{/* What all containers have. */}}
 {{- define "jumpgate.container" -}}
+{{- if .Values.securityContext -}}
+securityContext: {{ toJson .Values.securityContext }}
+{{- else -}}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
+{{- end }}
 {{- with .Values.imagePullPolicy }}
 imagePullPolicy: {{ . }}
 {{- end }}

@@ -24,21 +24,24 @@ spec:
     matchLabels: {app.kubernetes.io/name: {{ $name }}}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: {{ $name }}}
+      labels: {{ include "jumpgate.podLabels" (list . $name) }}
     spec:
       automountServiceAccountToken: false
       {{- include "jumpgate.pod" . | nindent 6 }}
       containers:
         - name: backup
-          image: {{ .Values.toolsImage | default .Values.image }}
-          args: [backup, /backups, --every, {{ .Values.backup.every }}, --retain, {{ quote .Values.backup.retain }}]
+          image: {{ .Values.backup.image | default .Values.toolsImage | default .Values.image }}
+          args: [backup, /backups, --every, {{ .Values.backup.every }}, --retain, {{ quote .Values.backup.retain }}{{ with .Values.backup.then }}, --then, {{ quote . }}{{ end }}]
           env:
             {{- /* A restore has to write. */}}
             {{- include "jumpgate.clientVariables" (list . .Release.Name "password") | nindent 12 }}
             - {name: TMPDIR, value: /backups}
+            {{- range .Values.backup.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
           resources:
             requests: {cpu: 10m, memory: 64Mi}
-            limits: {memory: {{ .Values.memory }}}
+            limits: {memory: {{ include "jumpgate.memory" . }}}
           {{- include "jumpgate.container" . | nindent 10 }}
           volumeMounts:
             - {name: backups, mountPath: /backups}

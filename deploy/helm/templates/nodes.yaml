@@ -2,11 +2,7 @@
 {{- if not (regexMatch "^[a-z][a-z0-9-]{0,44}$" $name) }}
 {{- fail "the release's name is that of its services: begin it with a letter, and use at most 45 letters, digits and hyphens" }}
 {{- end }}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- if eq (empty .spec.volumeClaimTemplates) $.Values.journal.enabled }}
-{{- fail (printf "journal.enabled changes the volume claims, which a StatefulSet can't. Delete it without its pods, and upgrade again: kubectl delete statefulset %s --namespace %s --cascade=orphan" $name $.Release.Namespace) }}
-{{- end }}
-{{- end }}
+{{- $memory := include "jumpgate.memory" . }}
 {{- $scheme := ternary ", scheme: HTTPS" "" .Values.tls.enabled }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -24,7 +20,7 @@ spec:
     matchLabels: {{ include "jumpgate.labels" . }}
   template:
     metadata:
-      labels: {{ include "jumpgate.labels" . }}
+      labels: {{ include "jumpgate.podLabels" (list . $name) }}
       annotations:
         # Nodes read cluster.toml only when they start.
         checksum/configuration: {{ include "jumpgate.configuration" . | sha256sum | trunc 16 | quote }}
@@ -94,9 +90,14 @@ spec:
             timeoutSeconds: 3
             failureThreshold: 6
           # A node takes 40 to 60 % of its limit for data.
+          {{- if .Values.resources }}
+          {{- $usual := dict "requests" (dict "cpu" (toString .Values.cpu) "memory" $memory) "limits" (dict "memory" $memory) }}
+          resources: {{ mergeOverwrite $usual .Values.resources | toJson }}
+          {{- else }}
           resources:
-            requests: {cpu: {{ quote .Values.cpu }}, memory: {{ .Values.memory }}}
-            limits: {memory: {{ .Values.memory }}}
+            requests: {cpu: {{ quote .Values.cpu }}, memory: {{ $memory }}}
+            limits: {memory: {{ $memory }}}
+          {{- end }}
           {{- include "jumpgate.container" . | nindent 10 }}
           volumeMounts:
             - {name: config, mountPath: /etc/jumpgate, readOnly: true}
@@ -110,7 +111,13 @@ spec:
             {{- if .Values.journal.enabled }}
             - {name: journal, mountPath: /var/lib/jumpgate}
             {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
         - name: config
           configMap: {name: {{ $name }}}
         - name: secret

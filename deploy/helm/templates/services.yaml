@@ -19,7 +19,13 @@ kind: Service
 metadata:
   name: {{ .Release.Name }}
   labels: {{ include "jumpgate.labels" . }}
+  {{- with (.Values.service).annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
+  {{- if ne ((.Values.service).type | default "ClusterIP") "ClusterIP" }}
+  type: {{ .Values.service.type }}
+  {{- end }}
   selector: {{ include "jumpgate.labels" . }}
   ports:
     - {name: gateway, port: 7501, protocol: TCP}
