@@ -132,7 +132,8 @@ fn a_node_writes_what_prometheus_reads_and_documents_name_nothing_else() {
     for name in [
         "docs/reference/metrics.md",
         "docs/operating/monitoring.md",
-        "docs/operating/memory.md",
+        "docs/reference/alerts.md",
+        "docs/reference/memory.md",
         "deploy/grafana-dashboard.json",
         "deploy/alerts.yaml",
     ] {
@@ -147,12 +148,12 @@ fn a_node_writes_what_prometheus_reads_and_documents_name_nothing_else() {
     assert!(dumb.is_empty(), "docs/reference/metrics.md says nothing of {dumb:?}");
 
     // Every alert must be explained, too.
-    let pages = document("docs/operating/monitoring.md");
+    let pages = document("docs/reference/alerts.md");
     let alarms = document("deploy/alerts.yaml");
     let alarms: Vec<&str> = alarms.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     assert!(alarms.len() > 5, "deploy/alerts.yaml has {alarms:?}");
     for alarm in alarms {
-        assert!(pages.contains(&format!("`{alarm}`")), "docs/operating/monitoring.md says nothing of {alarm}");
+        assert!(pages.contains(&format!("`{alarm}`")), "docs/reference/alerts.md says nothing of {alarm}");
     }
     let grafana: serde_json::Value = serde_json::from_str(&document("deploy/grafana-dashboard.json")).expect("JSON");
     assert!(grafana["panels"].as_array().is_some_and(|panels| panels.len() > 5));
