@@ -185,7 +185,11 @@ impl Query {
         let Some(((centre, _), shape)) = self.centre.zip(self.shape) else { return Ok(Vec::new()) };
         let cells = match shape {
             Shape::Circle { radius } => centre.cover(radius, radius, radius),
-            Shape::Box { width, height } => centre.cover(width / 2.0, height / 2.0, (width / 2.0).hypot(height / 2.0)),
+            // With `hypot` the program would need glibc 2.35, which RHEL 9 lacks.
+            Shape::Box { width, height } => {
+                let (across, up) = (width / 2.0, height / 2.0);
+                centre.cover(across, up, (across * across + up * up).sqrt())
+            }
         };
         let rank = |score: u64| set.count_below(score as f64, &[]);
         let (mut found, enough) = (Vec::new(), self.count.filter(|_| self.takes_any));
