@@ -14,6 +14,7 @@ use super::dev::with_variables;
 use super::single::{HTTP_PORT, REDIS_PORT};
 use crate::config::redis_conf::RedisConf;
 use crate::config::{Address, Config, Ports};
+use crate::net::listen;
 use crate::server::{self, LogFormat, RedisFiles, RedisServer};
 
 /// Where Redis' image has its volume.
@@ -108,12 +109,15 @@ fn serve(conf: &RedisConf) -> Result<(), Failure> {
     let address = (port != 0).then(|| Address { host: host_of(&conf.bind, is_protected), port });
     // Without TCP, the socket's permissions decide who gets in. HTTP would let every user of the machine in.
     let has_http = address.is_some() || is_locked;
-    let mut config = with_variables(configuration(conf, address)?)?;
+    let mut config = configuration(conf, address)?;
+    config.cluster.journal = variable("JUMPGATE_CLUSTER_JOURNAL").map(PathBuf::from);
     let in_root = std::env::current_dir().is_ok_and(|folder| folder.parent().is_none()) && Path::new(VOLUME).is_dir();
     let folder = conf.folder.clone().unwrap_or_else(|| PathBuf::from(if in_root { VOLUME } else { "." }));
     let folder = std::path::absolute(&folder).unwrap_or(folder);
+    config.gateway.socket = conf.socket.as_ref().map(|path| folder.join(path));
     let files = RedisFiles::find(folder, conf, config.journal_folder(Slot(0)))?;
     config.cluster.journal.clone_from(&files.journal);
+    let config = with_variables(config)?;
     let format = variable("JUMPGATE_LOG_FORMAT")
         .map_or(Ok(LogFormat::Text), |it| it.parse())
         .map_err(|why| Failure::Usage(format!("JUMPGATE_LOG_FORMAT: {why}")))?;
@@ -124,7 +128,14 @@ fn serve(conf: &RedisConf) -> Result<(), Failure> {
 /// The one address to listen on, of those in `bind`.
 fn host_of(bind: &[String], is_protected: bool) -> String {
     let is_local = |host: &&str| Address { host: (*host).to_owned(), port: 1 }.is_loopback();
-    let mut hosts = bind.iter().map(|host| match host.as_str() {
+    let is_missing = |host: &str| listen::elsewhere(&Address { host: host.to_owned(), port: 1 }.to_string()).is_some();
+    let present: Vec<&String> = bind
+        .iter()
+        .filter(|host| !host.strip_prefix('-').is_some_and(|host| !host.ends_with('*') && is_missing(host)))
+        .collect();
+    // Without any address that is left, the default would let everyone in.
+    let bind = if present.is_empty() { bind.iter().collect() } else { present };
+    let mut hosts = bind.iter().map(|host| match host.trim_start_matches('-') {
         "*" => "0.0.0.0",
         "::*" => "::",
         host => host,
@@ -156,7 +167,7 @@ fn configuration(conf: &RedisConf, address: Option<Address>) -> Result<Config, F
         .map_err(|error| Failure::Failed(format!("no port is free for HTTP: {error}")))?;
     let mut config = Config::loopback("single", &[Ports { pulse: 1, stream: 1, gateway }]);
     config.nodes[0].redis_standalone = address;
-    (config.gateway.socket, config.gateway.socket_mode) = (conf.socket.clone(), conf.socket_mode);
+    config.gateway.socket_mode = conf.socket_mode;
     config.gateway.server_name = "redis";
     config.limits.connections = conf.connections.unwrap_or(config.limits.connections).min(1_000_000);
     if conf.memory_bytes > 0 {

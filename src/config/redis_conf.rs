@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use jumpgate_types::base::text;
 use jumpgate_types::redis::unquoted_words;
+use ring::digest::{SHA256, digest};
 
 /// How deep files may include each other.
 const DEPTH_MAX: usize = 8;
@@ -20,7 +21,8 @@ const IGNORED: &str = "acl-pubsub-default acllog-max-len active- activedefrag ac
     maxmemory-samples min-replicas-max-lag min-slaves-max-lag no-appendfsync-on-rewrite notify-keyspace-events oom-score-adj oom-score-adj-values \
     pidfile prefetch-batch-max-size primaryauth primaryuser proc-title-template propagation-error-behavior proto-max-bulk-len rdb- rdbchecksum \
     rdbcompression repl- replica- sanitize-dump-payload server-cpulist server_cpulist set- shutdown- slave- slowlog- socket-mark-id \
-    stop-writes-on-bgsave-error stream- supervised syslog- tcp- timeout tls- tracking-table-max-keys zset-";
+    stop-writes-on-bgsave-error stream- supervised syslog- tcp- timeout tls- tracking-table-max-keys zset- \
+    gopher-enabled import-mode key-load-delay mptcp rdma- slot-migration- unixsocketgroup use-exit-on-panic vset- watchdog-period";
 
 /// The settings that are refused, with the reason.
 const REFUSED: [(&str, &str); 6] = [
@@ -43,7 +45,7 @@ pub type ReadFile<'a> = &'a dyn Fn(&Path) -> Result<Vec<u8>, String>;
 pub struct RedisConf {
     /// `port`; 0 for none.
     pub port: Option<u16>,
-    /// The addresses of `bind`.
+    /// The addresses of `bind`. One that begins with `-` may be missing on this machine.
     pub bind: Vec<String>,
     /// `protected-mode`: whether only this machine gets in while there is no password.
     pub is_protected: Option<bool>,
@@ -131,7 +133,7 @@ impl RedisConf {
         let (name, values): (_, Vec<&str>) = (name.to_ascii_lowercase(), values.iter().map(String::as_str).collect());
         let is_off = matches!(values.join(" ").to_ascii_lowercase().as_str(), "no" | "0" | "no one") || values == [""];
         match REFUSED.iter().find(|(names, _)| names.split(' ').any(|it| it == name)) {
-            Some(_) if is_off => return Ok(()),
+            Some(_) if is_off || name == "user" && self.is_default_user(&values) => return Ok(()),
             Some((_, why)) => return Err(format!("{name}: {why}")),
             None => {}
         }
@@ -144,7 +146,9 @@ impl RedisConf {
         };
         let is_ignorable = |known: &str| known == name || known.ends_with('-') && name.starts_with(known);
         // A word that doesn't look like a name may be a password.
-        let is_shown = name.len() <= 64 && name.bytes().all(|byte| byte.is_ascii_lowercase() || b"-_".contains(&byte));
+        let letters = name.trim_end_matches("-ipv4").trim_end_matches("-ipv6");
+        let is_shown =
+            name.len() <= 64 && letters.bytes().all(|byte| byte.is_ascii_lowercase() || b"-_".contains(&byte));
         match result.map_err(|why| format!("{name}: {why}"))? {
             true => {}
             false if !is_shown => return Err("this is no setting of Redis".to_owned()),
@@ -155,6 +159,15 @@ impl RedisConf {
             false => self.ignored.push(name),
         }
         Ok(())
+    }
+
+    /// Whether the rules of a `user` say no more than `requirepass`. `CONFIG REWRITE` adds such a line.
+    fn is_default_user(&self, values: &[&str]) -> bool {
+        let hash = self.password.iter().flat_map(|password| digest(&SHA256, password.as_bytes()).as_ref().to_vec());
+        let hash: String = hash.map(|byte| format!("{byte:02x}")).collect();
+        let rules: Vec<&str> =
+            values.iter().copied().filter(|rule| !["sanitize-payload", "&*", "alldbs"].contains(rule)).collect();
+        matches!(rules[..], ["default", "on", login, "~*", "+@all"] if login == "nopass" || !hash.is_empty() && login == format!("#{hash}"))
     }
 
     /// Takes a setting that has an effect. Returns whether `name` is one.
@@ -169,7 +182,7 @@ impl RedisConf {
         match name {
             "port" => self.port = Some(one()?.parse().map_err(|_| "write a number up to 65535")?),
             "bind" if all().next().is_none() => return Err("it needs an address; port 0 turns TCP off"),
-            "bind" => self.bind = all().map(|address| address.trim_start_matches('-').to_owned()).collect(),
+            "bind" => self.bind = all().map(str::to_owned).collect(),
             "protected-mode" => self.is_protected = Some(is_yes()?),
             "requirepass" => self.password = filled()?,
             "unixsocket" => self.socket = filled()?.map(PathBuf::from),
@@ -251,7 +264,7 @@ mod tests {
                 .expect("it is sound");
             assert_eq!((conf.port, conf.password.as_deref(), conf.memory_bytes), (Some(7001), Some("a b#!"), 2 << 30));
             assert_eq!((conf.never_saves, conf.evicts_all), (true, Some(false)));
-            assert_eq!((conf.bind.join(" "), conf.ignored.join(" ")), ("* ::*".to_owned(), "hz".to_owned()));
+            assert_eq!((conf.bind.join(" "), conf.ignored.join(" ")), ("* -::*".to_owned(), "hz".to_owned()));
         }
     }
 
@@ -272,6 +285,8 @@ mod tests {
             ("--replicaof a 1", "", "--replicaof: one node"),
             ("--port 0", "", "nothing to listen on"),
             ("a.conf", "\nuser default on >Secret1", "a.conf:2: user: jumpgate has tokens"),
+            ("a.conf", "requirepass Secret1\nuser default on #00 ~* +@all", "a.conf:2: user"),
+            ("a.conf", "user default on nopass ~* &* +@all -flushall", "a.conf:1: user"),
             ("a.conf", "requirepass Secret1 # ours", "a.conf:1: requirepass: it needs exactly one"),
             ("a.conf", "requirepass\nSecret1", "a.conf:1: requirepass"),
             ("a.conf", "rename-command FLUSHALL \"\"", "rename-command"),

@@ -1,10 +1,10 @@
 //! The folder of the program under the name `redis-server`: the files that Redis has left there, and the journal beside them.
 //!
-//! Redis' files are loaded at the first start, and never changed. The empty file `jumpgate.loading` says that the journal has
-//! only a part of them, so that the next start begins anew.
+//! Redis' files are loaded at the first start, and never changed. The file `jumpgate.loading` says that the journal has
+//! only a part of them, so that the next start begins anew. It has their names, and is `jumpgate.loaded` afterwards.
 
 use std::fs::{self, File, TryLockError};
-use std::io;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -13,6 +13,7 @@ use crate::config::redis_conf::RedisConf;
 
 const JOURNAL: &str = "jumpgate";
 const LOADING: &str = "jumpgate.loading";
+const LOADED: &str = "jumpgate.loaded";
 /// The files of a copied volume get their times one after the other.
 const COPY_TIME_MAX: Duration = Duration::from_secs(5);
 
@@ -58,7 +59,7 @@ impl RedisFiles {
                 private_files::with_cure(&error, &self.folder)
             ))
         };
-        let (loading, mut found) = (self.folder.join(LOADING), self.found.iter());
+        let loading = self.folder.join(LOADING);
         let Some(journal) = &self.journal else { return Ok(self.first_start()) };
         if loading.exists() {
             delete_own_files(journal).map_err(cannot)?;
@@ -66,16 +67,23 @@ impl RedisFiles {
         if !has_files(journal) {
             match self.found.is_empty() {
                 true => self.note_loaded(),
-                false => File::create(&loading).and_then(|_| private_files::sync_folder(&self.folder)),
+                false => self.note_loading(),
             }
             .map_err(cannot)?;
             return Ok(self.first_start());
         }
-        if let Some(newer) = found.find(|path| changed_at(path) > changed_at(journal) + COPY_TIME_MAX) {
-            let (newer, journal) = (newer.display(), journal.display());
+        let loaded = fs::read_to_string(self.folder.join(LOADED)).unwrap_or_default();
+        for path in &self.found {
+            let why = if changed_at(path) > changed_at(journal) + COPY_TIME_MAX {
+                "is newer than the data in the journal, as if Redis had run meanwhile"
+            } else if !loaded.lines().any(|name| name == name_of(path)) {
+                "is not among the files that the journal began with; each server needs a dir of its own"
+            } else {
+                continue;
+            };
+            let (path, journal) = (path.display(), journal.display());
             return Err(ServerError::Refused(format!(
-                "{newer} is newer than the data in {journal}, as if Redis had run meanwhile. To load it, delete {journal}. To go on \
-                 without it, move it away"
+                "{path} {why}. To load it, delete the journal {journal}. To go on without it, move it away"
             )));
         }
         let note =
@@ -91,14 +99,24 @@ impl RedisFiles {
         (Some(first), others.iter().map(note).collect())
     }
 
+    fn note_loading(&self) -> io::Result<()> {
+        let mut file = File::create(self.folder.join(LOADING))?;
+        self.found.iter().try_for_each(|path| writeln!(file, "{}", name_of(path)))?;
+        file.sync_all().and_then(|()| private_files::sync_folder(&self.folder))
+    }
+
     /// Notes that the journal has all of Redis' data.
     pub(super) fn note_loaded(&self) -> io::Result<()> {
-        match fs::remove_file(self.folder.join(LOADING)) {
+        match fs::rename(self.folder.join(LOADING), self.folder.join(LOADED)) {
             Ok(()) => private_files::sync_folder(&self.folder),
             Err(error) if error.kind() == io::ErrorKind::NotFound || self.found.is_empty() => Ok(()),
             Err(error) => Err(error),
         }
     }
+}
+
+fn name_of(path: &Path) -> String {
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
 fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {

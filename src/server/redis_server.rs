@@ -105,7 +105,8 @@ async fn load(server: &Server, options: GatewayOptions, path: &Path) -> Result<(
     _ = gateway.await;
     if !imported? {
         return Err(ServerError::Refused(format!(
-            "{} can't be loaded whole, as the lines above say. It stays as it is. To start without it, move it away",
+            "{} can't be loaded whole, as the lines above say. It stays as it is. If memory is short, raise maxmemory. If a command \
+             is the cause, run BGREWRITEAOF in Redis first. To start without the file, move it away",
             path.display()
         )));
     }
@@ -126,7 +127,7 @@ async fn load(server: &Server, options: GatewayOptions, path: &Path) -> Result<(
 /// Returns whether the import has stored all. It is a process of its own, so that its memory is free afterwards.
 async fn import(path: &Path, url: &str, token: &str) -> std::io::Result<bool> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.arg0("jumpgate").args(["import", "--url", url, "--timeout", "60s", "--"]).arg(path);
+    command.arg0("jumpgate").args(["import", "--url", url, "--timeout", "60s", "--standalone", "--"]).arg(path);
     Ok(run_to_end(command.env("JUMPGATE_TOKEN", token).env_remove("JUMPGATE_CACERT")).await?.success())
 }
 

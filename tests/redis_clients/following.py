@@ -6,6 +6,7 @@
 import contextlib
 import os
 import pathlib
+import re
 import signal
 import subprocess
 import sys
@@ -24,7 +25,7 @@ class Follower:
 
     def __init__(self, program, folder, source, url, *options, password=""):
         self.log = pathlib.Path(tempfile.mkstemp(".log", "follow", folder)[1])
-        command = [program, "import", source, "--follow", "--url", url, "--timeout", "60s", *options]
+        command = [program, "import", source, "--follow", "--url", url, *options, *["--timeout", "60s"] * ("--timeout" not in options)]
         with open(self.log, "wb") as log:
             self.process = subprocess.Popen(command, stdout=log, stderr=log, env={**os.environ, "REDISCLI_AUTH": password})
 
@@ -63,6 +64,7 @@ def all_types_arrive_as_commands(stage):
     fill(server, 300)
     server.client.pipeline([["MULTI"], ["SPOP", "none"], ["INCRBYFLOAT", "n", 0.1], ["SELECT", 7], ["SET", "a", 1], ["EXEC"]])
     server.client.ask("EVAL", "redis.call('SADD', 's', 1, 2, 3); return redis.call('SPOP', 's')", 0)
+    server.client.pipeline([["XADD", "trimmed", "MAXLEN", "~", 10, "LIMIT", 100, "*", "a", "b"]] * 250)
     follower.cut_over()
     stage.run(0, "import", server.url, "--verify", says=["keys are equal"])
     stage.databases.pipeline([["SET", "in the snapshot", 2], ["SET", "added", 1], ["EXPIRE", "n", 900], ["SELECT", 7], ["DEL", "a"]])
@@ -112,6 +114,40 @@ def what_cannot_be_followed_is_named(stage):
     follow(stage, stage.redis("--rename-command", "PSYNC", "").url).ends(1, "without --follow")
 
 
+def a_source_that_has_lost_its_keys_takes_none_with_it(stage):
+    server = stage.redis(*AT_ONCE)
+    server.client.ask("MSET", *range(200))
+    follower = follow(stage, server.url)
+    follower.until_it_says("caught up")
+    server.stop()
+    stage.redis("--repl-diskless-sync-delay", "2", port=server.port).client.ask("SET", "heartbeat", 1)
+    follower.ends(1, "The cluster keeps its 100 keys")
+    follow(stage, server.url).ends(1, "The cluster keeps its 100 keys")
+
+
+def the_move_ends_only_with_all_writes(stage):
+    primary = stage.redis(*AT_ONCE)
+    primary.client.ask("MSET", *range(20_000))
+    follower = follow(stage, primary.url)
+    follower.until_it_says("caught up")
+    follower.process.send_signal(signal.SIGINT)
+    keys = iter(range(0, 20_000, 2))
+    until("a refusal", lambda: primary.client.ask("DEL", next(keys)) and "still gets writes" in follower.log.read_text())
+    # Redis' FAILOVER takes the first replica that has acknowledged all.
+    follower.until_it_says("the lag is 0")
+    info = primary.client.ask("INFO", "replication").value.decode()
+    expect(int(re.search(r",offset=(\d+)", info)[1]) < int(re.search(r"master_repl_offset:(\d+)", info)[1]), True)
+    follower.cut_over()
+
+    stage.databases.ask("FLUSHALL")
+    replica = stage.redis(*AT_ONCE, "--replicaof", "127.0.0.1", str(primary.port))
+    follower = follow(stage, replica.url, "--timeout", "3s")
+    follower.until_it_says("caught up")
+    primary.stop()
+    follower.process.send_signal(signal.SIGINT)
+    follower.ends(1, "has lost its primary")
+
+
 def tls_and_a_password_are_taken(stage):
     port, (authority, certificate, key) = free_port() + 1, certificates(stage.folder())
     tls = ("--tls-port", str(port), "--tls-cert-file", certificate, "--tls-key-file", key, "--tls-ca-cert-file", authority)
@@ -147,6 +183,8 @@ def main(program, server_program=None):
                 all_types_arrive_as_commands,
                 each_command_counts_once_whatever_breaks,
                 what_cannot_be_followed_is_named,
+                a_source_that_has_lost_its_keys_takes_none_with_it,
+                the_move_ends_only_with_all_writes,
                 tls_and_a_password_are_taken,
                 an_append_only_file_is_replayed,
             ):

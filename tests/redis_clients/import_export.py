@@ -42,9 +42,9 @@ class Stage:
     def folder(self):
         return self.stack.enter_context(tempfile.TemporaryDirectory())
 
-    def redis(self, *options):
+    def redis(self, *options, port=None):
         folder = self.folder()
-        server = RealServer(folder, *options, program=self.server_program)
+        server = RealServer(folder, *options, program=self.server_program, port=port)
         self.stack.callback(server.stop)
         server.url, server.file = f"redis://127.0.0.1:{server.port}", pathlib.Path(folder, "dump.rdb")
         server.client = Connection(server.port)

@@ -4,6 +4,7 @@
 """
 
 import contextlib
+import hashlib
 import os
 import pathlib
 import socket
@@ -80,6 +81,23 @@ def a_damaged_file_is_named_at_every_start(folder):
     expect(folder.cli("get", "a"), (0, "1"))
 
 
+def no_file_is_passed_over(folder):
+    slots = ["CLUSTER", "ADDSLOTS", *range(16384)]
+    real = RealServer(folder.data, "--cluster-enabled", "yes", program=folder.server_program)
+    folder.stack.callback(real.stop)
+    client = Connection(real.port)
+    until("the cluster", lambda: not client.pipeline([slots, ["SET", "a", 1], ["SAVE"]])[1].error)
+    (folder.data / "other.rdb").write_bytes((folder.data / "dump.rdb").read_bytes())
+    # CONFIG REWRITE adds the last line.
+    rewritten = f"requirepass s3cret\nuser default on sanitize-payload #{hashlib.sha256(b's3cret').hexdigest()} ~* &* +@all"
+    (folder.links / "redis.conf").write_text(f"bind 127.0.0.1 -203.0.113.7\n{rewritten}")
+    server = folder.start(folder.links / "redis.conf")
+    expect(folder.cli("-a", "s3cret", "get", "a"), (0, "1"))
+    server.terminate()
+    server.wait()
+    expect(folder.start("--dbfilename", "other.rdb", says="a dir of its own").wait(), 2)
+
+
 def a_job_that_a_worker_leaves_in_its_socket_goes_back(folder):
     path = folder.links / "redis.sock"
     (folder.links / "redis.conf").write_text(f'unixsocket "{path}"\r\nunixsocketperm 770\r\nsave ""\r\n')
@@ -98,7 +116,12 @@ def a_job_that_a_worker_leaves_in_its_socket_goes_back(folder):
 
 
 def main(program, server_program=None):
-    for test in (redis_files_are_loaded_once_and_stay, a_damaged_file_is_named_at_every_start, a_job_that_a_worker_leaves_in_its_socket_goes_back):
+    for test in (
+        redis_files_are_loaded_once_and_stay,
+        a_damaged_file_is_named_at_every_start,
+        no_file_is_passed_over,
+        a_job_that_a_worker_leaves_in_its_socket_goes_back,
+    ):
         with contextlib.ExitStack() as stack:
             test(Folder(program, server_program, stack))
         print(f"ok: {test.__name__}", flush=True)

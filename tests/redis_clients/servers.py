@@ -123,12 +123,12 @@ class Cluster:
 class RealServer:
     """A redis-server without persistence; with the lines of a sentinel.conf, a Sentinel."""
 
-    def __init__(self, work, *options, program=None, sentinel=None, wrapper=()):
+    def __init__(self, work, *options, program=None, sentinel=None, wrapper=(), port=None):
         # Debian's package redis-tools has the server under another name.
         program = program or shutil.which("redis-server") or shutil.which("redis-check-rdb")
         if not program:
             raise SystemExit("redis-server isn't installed (Debian package redis-tools)")
-        self.port = free_port() + 1
+        self.port = port or free_port() + 1
         command = ["redis-server", "--port", str(self.port), "--bind", "127.0.0.1", "--save", "", "--dir", work, *options]
         if sentinel:
             settings = pathlib.Path(work) / f"sentinel{self.port}.conf"

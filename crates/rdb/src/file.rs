@@ -1,9 +1,12 @@
 //! Reads an RDB file: its header, the fields about its server, and its keys.
 
+use std::collections::BTreeMap;
 use std::io::BufRead;
+use std::rc::Rc;
+
+use jumpgate_types::base::Blob;
 
 use crate::scanner::{Flaw, Scanner};
-use crate::templates::Templates;
 use crate::{Expiry, Found, packed};
 
 /// The name and the version together.
@@ -28,6 +31,9 @@ pub(crate) const EXPIRY_MS: u8 = 252;
 const EXPIRY_SECONDS: u8 = 253;
 pub(crate) const DATABASE: u8 = 254;
 pub(crate) const END: u8 = 255;
+
+/// The names of a hash's fields, in the order of its values.
+pub(crate) type Names = Rc<[Blob]>;
 
 /// Whether these are the first bytes of an RDB file. No text is, because the byte after the header can't be in UTF-8.
 #[must_use]
@@ -96,7 +102,7 @@ pub(crate) struct RdbFile<'a> {
     pub(crate) is_valkey: bool,
     summary: Summary,
     pub(crate) saved_at_ms: Option<u64>,
-    pub(crate) templates: Templates,
+    pub(crate) templates: BTreeMap<u64, Names>,
 }
 
 impl<'a> RdbFile<'a> {

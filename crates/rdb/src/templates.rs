@@ -3,23 +3,14 @@
 //! A file has each list of names once, as a numbered *template*, and a hash has that number and its values. A payload has
 //! no templates, so there the names come before the values.
 
-use std::collections::BTreeMap;
-use std::rc::Rc;
-
 use jumpgate_types::api::CollectionKind::Hash;
 use jumpgate_types::api::members::Member;
 use jumpgate_types::base::Blob;
 
-use crate::file::RdbFile;
+use crate::file::{Names, RdbFile};
 use crate::packed;
 use crate::scanner::Flaw;
 use crate::values::next;
-
-/// The names of a hash's fields, in the order of its values.
-type Names = Rc<[Blob]>;
-
-/// The templates of a file, by their numbers.
-pub(crate) type Templates = BTreeMap<u64, Names>;
 
 /// How the names in a payload are written.
 const IN_LISTPACK: u64 = 0;

@@ -185,6 +185,9 @@ pub struct Import {
     /// Store its keys in the main key space, which the cluster port and HTTP serve; of a backup, restore only that
     #[arg(long, conflicts_with = "db")]
     main: bool,
+    /// Store the keys of a Redis Cluster in database 0, for a node that has only the standalone port
+    #[arg(long, hide = true)]
+    standalone: bool,
     /// After the keys of a running Redis, apply all its changes until Ctrl-C
     #[arg(long, requires = "file", conflicts_with_all = follow::CONFLICTS)]
     follow: bool,
@@ -256,7 +259,7 @@ impl Import {
 
     fn choice(&self) -> Choice {
         let into = self.db.map(KeySpace::Database).or(self.main.then_some(KeySpace::Main));
-        Choice { from: self.from_db, into, revives_fields: self.relative_ttl }
+        Choice { from: self.from_db, into, revives_fields: self.relative_ttl, is_standalone: self.standalone }
     }
 
     /// Begins to read the source.

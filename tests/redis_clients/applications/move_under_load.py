@@ -8,6 +8,7 @@ Both sides must then be equal, and each acknowledged job must be done exactly on
 import contextlib
 import json
 import pathlib
+import re
 import subprocess
 import sys
 import tempfile
@@ -75,6 +76,9 @@ def main(program, server_program=None):
         follower.cut_over()
         pause = time.monotonic() - stopped_at
         subprocess.run([program, "import", url, "--verify", "--url", cluster.url(1)], check=True)
+        # A Celery worker that is stopped may put a job that it has done back into Redis' queue.
+        queued = {job.decode() for it in source.ask("LRANGE", "celery", 0, -1).value for job in re.findall(rb"(?:job|later)-\d+", it.value)}
+        put_back = {"Celery": queued & read(ledger, "Celery", "done").keys(), "Sidekiq": set()}
         real.stop()
 
         left = lambda name: read(ledger, name, "acknowledged").keys() - read(ledger, name, "done").keys()
@@ -83,8 +87,10 @@ def main(program, server_program=None):
         start_all(stack, cluster.standalone_port(1), ledger, "work")
         until("every job", lambda: not any(map(left, DATABASES)))
         for name in DATABASES:
-            check(f"{name}'s jobs that were done twice", [job for job, times in read(ledger, name, "done").items() if len(times) > 1], [])
-        print(f"each job was done once; {moved} moved in their queues, and the writers paused for {pause:.1f} s")
+            repeated = [job for job, times in read(ledger, name, "done").items() if len(times) > 1 + (job in put_back[name])]
+            check(f"{name}'s jobs that were done twice", repeated, [])
+        print(f"each job was done once, but for {len(put_back['Celery'])} that Celery had put back into Redis")
+        print(f"{moved} moved in their queues, and the writers paused for {pause:.1f} s")
 
 
 if __name__ == "__main__":

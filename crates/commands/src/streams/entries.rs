@@ -54,7 +54,7 @@ pub(super) fn add(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failur
         };
     }
     let new_id = if nth < args.count() { NewId::parse(args.get(nth))? } else { NewId::Any };
-    trim.check(false)?;
+    trim.check(false, draft)?;
     let words = args.count().saturating_sub(nth + 1);
     if words == 0 || !words.is_multiple_of(2) {
         return Err(Failure::wrong_arity("xadd"));
@@ -85,7 +85,7 @@ pub(super) fn trim(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failu
     while nth < args.count() {
         nth = trim.take_option(args, nth)?.ok_or_else(Failure::syntax)?;
     }
-    trim.check(true)?;
+    trim.check(true, draft)?;
     let key = args.key(1)?;
     let mut stream: Stream = draft.open(&key)?;
     let trimmed = trim.apply(&mut stream, draft)?;

@@ -59,11 +59,14 @@ impl Trim {
     }
 
     /// Refuses options that don't fit together.
-    pub(super) fn check(&self, needs_threshold: bool) -> Result<(), Failure> {
+    pub(super) fn check(&self, needs_threshold: bool, draft: &Draft<'_>) -> Result<(), Failure> {
         match (self.threshold, self.limit) {
             (None, Some(1..)) => Err(syntax("LIMIT cannot be used without specifying a trimming strategy")),
             (None, _) if needs_threshold => Err(syntax("XTRIM must be called with a trimming strategy")),
-            (_, Some(_)) if !self.is_approximate => Err(syntax("LIMIT cannot be used without the special ~ option")),
+            // Redis replicates `~` as `=`, and leaves the limit in the command.
+            (_, Some(_)) if !self.is_approximate && !draft.environment().is_followed => {
+                Err(syntax("LIMIT cannot be used without the special ~ option"))
+            }
             _ => Ok(()),
         }
     }

@@ -58,7 +58,7 @@ pub(super) async fn run(import: &Import, client: Client, merge_upload: MergeUplo
     let name = only.map_or_else(|| name.clone(), |(from, _)| format!("{name}/{from}"));
     let into = only.map(|(_, into)| KeySpace::Database(into));
     // A later command may still save a field that has expired.
-    let choice = Choice { from: only.map(|(from, _)| from), into, revives_fields: true };
+    let choice = Choice { from: only.map(|(from, _)| from), into, revives_fields: true, is_standalone: true };
     let follower = Follower::new(name.clone(), rand::random(), only);
     let databases = Databases::new(name, client, follower, choice, (import.concurrency, merge_upload));
     match server {

@@ -31,6 +31,8 @@ pub(super) struct Choice {
     pub(super) into: Option<KeySpace>,
     /// Fields of hashes that have ended are passed on, too: `--relative-ttl`.
     pub(super) revives_fields: bool,
+    /// The keys of a cluster go to database 0, too.
+    pub(super) is_standalone: bool,
 }
 
 impl Choice {
@@ -43,7 +45,7 @@ impl Choice {
         }
         let place = |number: u64| match (self.into, Database::new(number)) {
             (Some(space), _) => Ok((number, space)),
-            (None, _) if is_cluster && number == 0 => Ok((number, KeySpace::Main)),
+            (None, _) if is_cluster && number == 0 && !self.is_standalone => Ok((number, KeySpace::Main)),
             (None, Some(database)) => Ok((number, KeySpace::Database(database))),
             (None, None) => Err(format!(
                 "it has keys in database {number}, and jumpgate's are 0 to 15; import each by itself, such as with \

@@ -149,6 +149,9 @@ pub(super) async fn run(
     missing.iter().for_each(|key| comparison.name(key, "is missing in the cluster"));
     let Comparison { equal, different, mut output, printed, .. } = comparison;
     let (name, lost) = (&report.name, report.lost());
+    if spaces.is_empty() && lost == 0 {
+        return output.line("the source has no keys, so nothing was compared").and_then(|()| output.flush());
+    }
     if different + lost == 0 {
         return output.line(format!("all {equal} keys are equal")).and_then(|()| output.flush());
     }

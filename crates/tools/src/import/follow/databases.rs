@@ -163,6 +163,8 @@ impl Databases {
             return Err(self.failure("the cluster has lost keys while its snapshot was loaded").into());
         }
         self.tell(&format!("loaded {} keys in {:.2?}", importer.stored, importer.started.elapsed()));
+        // Until the marks have their place, a process that is killed would have to load the snapshot again.
+        self.marks_due_at = Instant::now();
         Ok(())
     }
 

@@ -41,13 +41,29 @@ const DOWNLOADS_MAX: u32 = 5;
 const CLOCK_SLACK_MS: i64 = 1000;
 const HOW_TO_GO_ON: &str = "The databases stay read-only. Run the same command to go on, or `jumpgate import --unfollow` to use them as they are";
 
-/// The source's offset by `INFO`, and when that was asked for.
-type Head = Option<(Instant, u64)>;
+/// How far the source is, by its `INFO`.
+#[derive(Clone, Copy)]
+struct Head {
+    asked_at: Instant,
+    offset: u64,
+    /// Rises with each write of a client, and not when keys expire. The stream has the same `DEL` for both.
+    changes: u64,
+}
+
+impl Head {
+    /// `None` for a replica that has lost its primary, because it doesn't know the last writes.
+    fn read(asked_at: Instant, info: &str) -> Option<Self> {
+        let (number, link) = (|name| field(info, name)?.parse().ok(), field(info, "master_link_status"));
+        // A replica also counts the deletes of expired keys.
+        let changes = number("rdb_changes_since_last_save").filter(|_| link.is_none()).unwrap_or(0);
+        (link != Some("down")).then_some(Self { asked_at, offset: number("master_repl_offset")?, changes })
+    }
+}
 
 struct Replica<'a> {
     server: Arc<Server>,
     databases: &'a mut Databases,
-    head: watch::Receiver<Head>,
+    head: watch::Receiver<Option<Head>>,
     /// When Ctrl-C was pressed.
     ending_since: &'a Cell<Option<Instant>>,
     /// Whether commands are being applied, so that Ctrl-C can complete the move.
@@ -111,15 +127,15 @@ pub(super) async fn follow(server: Server, mut databases: Databases) -> Result<(
 }
 
 /// Keeps asking the source for its offset, on a connection of its own.
-async fn watch_head(server: Arc<Server>, heads: watch::Sender<Head>) {
+async fn watch_head(server: Arc<Server>, heads: watch::Sender<Option<Head>>) {
     let mut link = None;
     while !heads.is_closed() {
         let asked_at = Instant::now();
         let asking = async {
             let mut open = if let Some(open) = link.take() { open } else { Link::open(&server).await.ok()? };
-            let offset = field(&open.info("replication").await.ok()?, "master_repl_offset")?.parse().ok()?;
+            let info = open.info("default").await.ok()?;
             link = Some(open);
-            Some((asked_at, offset))
+            Head::read(asked_at, &info)
         };
         heads.send_replace(timeout(server.timeout, asking).await.ok().flatten());
         sleep(ASK_EVERY).await;
@@ -234,9 +250,9 @@ impl Replica<'_> {
     /// Downloads and loads the snapshot, which is of the time of `place`.
     async fn load(&mut self, mut link: Link, place: Position) -> Result<Result<Spool, LinkError>, Stop> {
         let file = unnamed_file(&std::env::temp_dir()).map_err(|error| self.databases.failure(link::no_room(error)))?;
-        let had_keys =
-            self.databases.follower.places().is_some() && self.databases.send_to_all(Follower::sign_of_life).await? > 0;
-        self.databases.tell(match had_keys {
+        let is_same_history = self.databases.follower.places().is_some_and(|(_, last)| last.stream == place.stream);
+        let keys = self.databases.send_to_all(Follower::sign_of_life).await?;
+        self.databases.tell(match keys > 0 {
             true => "it no longer has the commands that are missing here, so its snapshot is loaded anew; a larger repl-backlog-size prevents that",
             false => "waiting for its snapshot",
         });
@@ -251,10 +267,14 @@ impl Replica<'_> {
         let snapshot = checked
             .expect("checking doesn't panic")
             .map_err(|why| self.databases.failure(format!("its snapshot: {why}")))?;
-        let is_wanted = |number: &u64| self.databases.follower.place_of(*number) != Ok(None);
-        if had_keys && !snapshot.counts.keys().any(is_wanted) {
-            let why = "it has no keys any more, as after a restart without persistence. The cluster keeps those that it has; FLUSHALL \
-                there gives them up";
+        let wanted =
+            snapshot.counts.iter().filter(|(number, _)| self.databases.follower.place_of(**number) != Ok(None));
+        let left: u64 = wanted.map(|(_, count)| count).sum();
+        if !is_same_history && left < keys.div_ceil(2) {
+            let why = format!(
+                "it has only {left} keys, as after a restart without persistence. The cluster keeps its {keys} keys; FLUSHALL at the \
+                 cluster gives them up"
+            );
             return Err(self.databases.failure(why).into());
         }
         let selected = snapshot.summary.selected;
@@ -298,28 +318,29 @@ impl Replica<'_> {
     }
 
     /// Whether Ctrl-C was pressed, and the databases have all that the source's writers have written.
-    fn is_complete(&self, progress: &mut Progress, head: Head) -> Result<bool, Stop> {
+    fn is_complete(&self, progress: &mut Progress, head: Option<Head>) -> Result<bool, Stop> {
         let Some(since) = self.ending_since.get() else { return Ok(false) };
-        let Some((asked_at, offset)) = head else {
-            let why = "it doesn't answer, so its last writes may be missing";
+        let Some(head) = head else {
+            let why = "it doesn't answer, or is a replica that has lost its primary, so the last writes may be missing";
             return if since.elapsed() < self.server.timeout {
                 Ok(false)
             } else {
                 Err(self.databases.failure(why).into())
             };
         };
-        if asked_at < since {
+        if head.asked_at < since {
             return Ok(false);
         }
-        let last = *progress.last_offset.get_or_insert(offset);
-        if let Some((_, words)) = self.databases.follower.last_write().filter(|(offset, _)| *offset > last) {
+        let last = *progress.last_head.get_or_insert(head);
+        let write = self.databases.follower.last_write().filter(|(offset, _)| *offset > last.offset);
+        if write.is_some() || head.changes > last.changes {
             self.databases.tell(&format!(
-                "it still gets writes, such as {}, so the import goes on. Stop all writers, and press Ctrl-C again. SIGTERM ends the \
-                 import, and leaves the databases read-only",
-                describe(words)
+                "it still gets writes{}, so the import goes on. Stop all writers, and press Ctrl-C again. SIGTERM ends the import, and \
+                 leaves the databases read-only",
+                write.map(|(_, words)| format!(", such as {}", describe(words))).unwrap_or_default()
             ));
             self.ending_since.set(None);
-            progress.last_offset = None;
+            progress.last_head = None;
             return Ok(false);
         }
         Ok(progress.caught_up_at.is_some_and(|at| at >= since && at >= progress.written_at + QUIET))
@@ -329,14 +350,16 @@ impl Replica<'_> {
 /// How far the databases are behind the source, and what the user was told of that.
 struct Progress {
     /// The source's offset that the databases are to reach next, and when it was asked for.
-    goal: Head,
+    goal: Option<Head>,
     /// The databases have all that the source had at this time.
     caught_up_at: Option<Instant>,
     /// The offset of the last write, and when that was applied.
     written: Option<u64>,
     written_at: Instant,
-    /// The source's first offset after Ctrl-C.
-    last_offset: Option<u64>,
+    /// The source's last count of changes.
+    changes: u64,
+    /// The source's first answer after Ctrl-C.
+    last_head: Option<Head>,
     is_broken: bool,
     is_quiet: bool,
     told_at: Instant,
@@ -344,13 +367,14 @@ struct Progress {
 
 impl Progress {
     fn new() -> Self {
-        let (goal, caught_up_at, written, last_offset, now) = (None, None, None, None, Instant::now());
+        let (goal, caught_up_at, written, last_head, now) = (None, None, None, None, Instant::now());
         Self {
             goal,
             caught_up_at,
             written,
             written_at: now,
-            last_offset,
+            changes: 0,
+            last_head,
             is_broken: false,
             is_quiet: false,
             told_at: now,
@@ -358,7 +382,7 @@ impl Progress {
     }
 
     /// Notes a round, and shows the lag. The spool has the commands up to `received`.
-    fn note(&mut self, databases: &Databases, head: Head, received: u64, trouble: Option<String>) {
+    fn note(&mut self, databases: &Databases, head: Option<Head>, received: u64, trouble: Option<String>) {
         match (std::mem::replace(&mut self.is_broken, trouble.is_some()), trouble) {
             (false, Some(why)) => databases.tell(&format!("the link is broken, and is opened again: {why}")),
             (true, None) => databases.tell("the link is back, and no write was missed"),
@@ -366,16 +390,17 @@ impl Progress {
         }
         let (applied, written) =
             (databases.follower.offset(), databases.follower.last_write().map(|(offset, _)| *offset));
-        if std::mem::replace(&mut self.written, written) != written {
+        let has_changed = head.is_some_and(|head| std::mem::replace(&mut self.changes, head.changes) < head.changes);
+        if std::mem::replace(&mut self.written, written) != written || has_changed {
             (self.written_at, self.is_quiet) = (Instant::now(), false);
         }
         self.goal = head.and(self.goal).or(head);
-        if let Some((asked_at, _)) = self.goal.take_if(|(_, offset)| *offset <= applied)
+        if let Some(Head { asked_at, .. }) = self.goal.take_if(|goal| goal.offset <= applied)
             && self.caught_up_at.replace(asked_at).is_none()
         {
             databases.tell("caught up. Stop the writers, and press Ctrl-C when the lag is 0");
         }
-        let lag = head.map(|(_, offset)| offset.max(received).saturating_sub(applied));
+        let lag = head.map(|head| head.offset.max(received).saturating_sub(applied));
         let text =
             lag.map_or_else(|| "the lag is unknown".to_owned(), |bytes| format!("the lag is {}", BinaryBytes(bytes)));
         let text = format!("{text}; the last write was {} s ago", self.written_at.elapsed().as_secs());
