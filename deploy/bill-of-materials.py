@@ -3,7 +3,7 @@
 import json
 import subprocess
 
-TREE = ["cargo", "tree", "--locked", "--edges", "normal,build", "--prefix", "none", "--format", "{p}|{l}"]
+TREE = ["cargo", "tree", "--locked", "--package", "jumpgate", "--edges", "normal,build", "--prefix", "none", "--format", "{p}|{l}"]
 
 
 def component(line):
@@ -14,7 +14,7 @@ def component(line):
     return {"type": "library", "name": name, "version": version, "purl": f"pkg:cargo/{name}@{version.replace('+', '%2B')}", "licenses": licences}
 
 
-program, *crates = map(component, subprocess.check_output(TREE, text=True).splitlines())
+program, *crates = map(component, filter(None, subprocess.check_output(TREE, text=True).splitlines()))
 crates = [crate for _, crate in sorted({crate["purl"]: crate for crate in crates}.items())]
 metadata = {"component": {**program, "type": "application"}}
 print(json.dumps({"bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1, "metadata": metadata, "components": crates}, indent=1))

@@ -31,7 +31,8 @@ fuzz_target!(|input: &[u8]| {
         let mut written = Vec::new();
         write(&words, &mut written);
         assert!(!describe(&words).contains('\n'));
-        assert_eq!(commands(&written, usize::MAX), [(words, written.len())]);
+        let again = commands(&written, usize::MAX);
+        assert!(matches!(&again[..], [(same, bytes)] if same.iter().eq(words.iter()) && *bytes == written.len()));
     }
     let names = manifest::parts(&String::from_utf8_lossy(input)).unwrap_or_default();
     assert!(names.iter().all(|name| !name.contains('/')), "a part lies outside of its folder");

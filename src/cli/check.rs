@@ -70,8 +70,11 @@ impl Check {
         variables.extend(environment());
         self.node = self.node.or_else(|| variables.get("JUMPGATE_NODE").cloned());
         let mut examined = Config::examine(&name, &read_text(&self.config)?, variables.clone().into_iter());
-        examined.rest.iter_mut().filter(|_| service.is_some()).for_each(Service::omit_unprepared_folders);
         let (mut problems, mut warnings, mut checked) = (Messages::default(), Messages::default(), Vec::new());
+        if let Some((service, config)) = service.zip(examined.rest.as_mut()) {
+            warnings.add(service.doubts(config));
+            Service::omit_unprepared_folders(config);
+        }
         problems.add(examined.errors);
         if let Some(Err(why)) = variables.get("JUMPGATE_LOG_FORMAT").map(|word| word.parse::<LogFormat>()) {
             problems.add([format!("environment variable JUMPGATE_LOG_FORMAT: {why}")]);

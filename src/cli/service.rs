@@ -17,10 +17,11 @@ const VARIABLES: &str = "/etc/jumpgate/node";
 const USER: &str = "jumpgate";
 /// systemd makes this folder at each start, and gives it to the user.
 const STATE_FOLDER: &str = "/var/lib/jumpgate";
+const KEEP_FOLDER: &str = "/dev/shm/jumpgate";
 
 /// The service of this machine.
 pub(super) struct Service {
-    /// The variables of its file.
+    /// The variables of the unit and its file. A later one counts more.
     pub(super) variables: Vec<(String, String)>,
 }
 
@@ -35,7 +36,7 @@ impl Service {
         };
         let text =
             text::read(&bytes).map_err(|error| Failure::Usage(format!("{VARIABLES}:{}: {error}", error.line())))?;
-        Ok(Some(Self { variables: variables_in(&text) }))
+        Ok(Some(Self { variables: variables_in(&format!("JUMPGATE_CLUSTER_KEEP={KEEP_FOLDER}\n{text}")) }))
     }
 
     /// Goes to the service's working directory. In a process of root, this thread also becomes the service's user for good.
@@ -54,6 +55,22 @@ impl Service {
         enter().map_err(|error| Failure::Failed(format!("cannot check as the user {USER}: {error}")))?;
         let user = if account.is_some() { format!("as the user {USER}, and ") } else { String::new() };
         Ok(format!("checking as the service runs: {user}with the variables in {VARIABLES}"))
+    }
+
+    /// What keeps the shipped unit from starting with `config`. They are only warnings, because an operator may have changed the unit.
+    pub(super) fn doubts(&self, config: &Config) -> Vec<String> {
+        let has_node = self.variables.iter().any(|(name, value)| name == "JUMPGATE_NODE" && !value.is_empty());
+        let folders = [&config.cluster.journal, &config.cluster.keep].into_iter().flatten();
+        let read_only = folders.filter(|folder| !folder.starts_with(STATE_FOLDER) && !folder.starts_with("/dev/shm"));
+        let security = &config.security;
+        let files =
+            [&security.secret_file, &security.tokens_file, &security.tls_cert, &security.tls_key].into_iter().flatten();
+        let hidden = files.filter(|file| ["/home", "/root", "/tmp"].iter().any(|folder| file.starts_with(folder)));
+        let mut doubts =
+            Vec::from_iter((!has_node).then(|| format!("{VARIABLES} has no line such as JUMPGATE_NODE=n1")));
+        doubts.extend(read_only.map(|folder| format!("the unit needs ReadWritePaths={}", folder.display())));
+        doubts.extend(hidden.map(|file| format!("the unit hides {}; move it to /etc/jumpgate", file.display())));
+        doubts
     }
 
     /// Removes the folders from `config` that can be used only after systemd has prepared them.

@@ -65,11 +65,12 @@ impl RedisFiles {
             delete_own_files(journal).map_err(cannot)?;
         }
         if !has_files(journal) {
+            // A folder that can't be written is refused later, with advice.
+            _ = fs::remove_file(self.folder.join(LOADED));
             match self.found.is_empty() {
-                true => self.note_loaded(),
-                false => self.note_loading(),
+                true => _ = fs::remove_file(&loading),
+                false => self.note_loading().map_err(cannot)?,
             }
-            .map_err(cannot)?;
             return Ok(self.first_start());
         }
         let loaded = fs::read_to_string(self.folder.join(LOADED)).unwrap_or_default();
@@ -109,7 +110,7 @@ impl RedisFiles {
     pub(super) fn note_loaded(&self) -> io::Result<()> {
         match fs::rename(self.folder.join(LOADING), self.folder.join(LOADED)) {
             Ok(()) => private_files::sync_folder(&self.folder),
-            Err(error) if error.kind() == io::ErrorKind::NotFound || self.found.is_empty() => Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error),
         }
     }

@@ -162,7 +162,7 @@ def install():
 
 
 def life():
-    helm(f"install jumpgate {CHART} --wait --set image={RELEASED},{AS_USER}")
+    helm(f"install jumpgate {CHART} --wait --set image={RELEASED},toolsImage={NEW},{AS_USER}")
     queue = Queue("jumpgate.life", secret("password"))
     with step("the released image", queue):
         settle(3, RELEASED)

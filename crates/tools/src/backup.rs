@@ -145,10 +145,14 @@ impl Backup {
         }
         // Count from the last good backup, so that a container that restarts again and again doesn't replace all older
         // backups.
-        let age = earlier.iter().rev().filter(|it| it.totals.is_ok()).find_map(|it| it.began_at.elapsed().ok());
-        if let Some(left) = age.and_then(|age| every.checked_sub(age)) {
+        let newest =
+            earlier.iter().rev().filter(|it| it.totals.is_ok()).find_map(|it| Some((it, it.began_at.elapsed().ok()?)));
+        if let Some((newest, left)) = newest.and_then(|(newest, age)| Some((newest, every.checked_sub(age)?))) {
             note(&format!("the next backup begins in {}", folder::age_text(left.as_millis() as u64)));
-            return Ok(left);
+            // The process before this one may have been restarted because its command had failed.
+            let due = Instant::now() + left;
+            self.hand_over(&newest.path, due).await?;
+            return Ok(due.saturating_duration_since(Instant::now()));
         }
         while folder.path_at(SystemTime::now()).exists() {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -165,7 +169,7 @@ impl Backup {
                 elusive.len()
             )));
         }
-        let handed_over = self.hand_over(&path, began).await;
+        let handed_over = self.hand_over(&path, began + every).await;
         if handed_over.is_ok()
             && let Err(error) = client.note_backup(began.elapsed(), totals.keys, bytes).await
         {
@@ -179,10 +183,10 @@ impl Backup {
         self.delete_old(earlier).and(handed_over).and(told).map(|()| every.saturating_sub(began.elapsed()))
     }
 
-    /// Runs the command of `--then`. With `--every`, a failed one is repeated until the next backup is due.
-    async fn hand_over(&self, path: &Path, began: Instant) -> Result<(), Failure> {
+    /// Runs the command of `--then`. With `--every`, a failed one is repeated until the next backup is `due`.
+    async fn hand_over(&self, path: &Path, due: Instant) -> Result<(), Failure> {
         let Some(command) = HandOver::parse(self.then.as_deref())? else { return Ok(()) };
-        let left = || self.every.map_or(Duration::MAX, |every| every.max(AGAIN_AFTER).saturating_sub(began.elapsed()));
+        let left = || self.every.map_or(Duration::MAX, |_| due.saturating_duration_since(Instant::now()));
         loop {
             match command.run(path, left().max(AGAIN_AFTER)).await {
                 Err(failure) if self.every.is_some() && left() > AGAIN_AFTER => _ = failure.report(),

@@ -74,7 +74,7 @@ fn a_backup_counts_only_once_the_operators_command_has_taken_it() {
     let failed = cluster.run(&["backup", folder.to_str().expect("it is text"), "--then", "false s3cret"], "").1;
     assert!(failed.contains("not handed over: false has ended") && !failed.contains("s3cret"), "{failed}");
     assert!(files_in(&folder).len() == 1 && !is_noted());
-    let file = cluster.back_up(&folder, &["--then", &format!("cp -v {{}} '{}'", copy.display())]);
+    let file = cluster.back_up(&folder, &["--then", &format!("dd if={{}} 'of={}'", copy.display())]);
     assert!(fs::read(file).expect("it is there") == fs::read(copy).expect("it is there") && is_noted());
 }
 

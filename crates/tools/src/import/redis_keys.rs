@@ -270,7 +270,7 @@ mod tests {
     }
 
     fn places(from: Option<u64>, into: Option<KeySpace>, databases: &[u64], is_cluster: bool) -> String {
-        match (Choice { from, into, revives_fields: false }).places(databases.iter().copied(), is_cluster) {
+        match (Choice { from, into, ..Choice::default() }).places(databases.iter().copied(), is_cluster) {
             Ok(places) => places.iter().map(|(from, into)| format!("{from} to {};", space_name(*into))).collect(),
             Err(reason) => reason,
         }

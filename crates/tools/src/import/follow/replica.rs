@@ -48,6 +48,8 @@ struct Head {
     offset: u64,
     /// Rises with each write of a client, and not when keys expire. The stream has the same `DEL` for both.
     changes: u64,
+    /// Whether the source waits for its replicas, to end afterwards.
+    is_ending: bool,
 }
 
 impl Head {
@@ -56,7 +58,8 @@ impl Head {
         let (number, link) = (|name| field(info, name)?.parse().ok(), field(info, "master_link_status"));
         // A replica also counts the deletes of expired keys.
         let changes = number("rdb_changes_since_last_save").filter(|_| link.is_none()).unwrap_or(0);
-        (link != Some("down")).then_some(Self { asked_at, offset: number("master_repl_offset")?, changes })
+        let is_ending = field(info, "shutdown_in_milliseconds").is_some();
+        (link != Some("down")).then_some(Self { asked_at, offset: number("master_repl_offset")?, changes, is_ending })
     }
 }
 
@@ -306,7 +309,9 @@ impl Replica<'_> {
             has_more = self.databases.apply(&mut reader).await?;
             let (received, trouble) = {
                 let mut state = spool.state();
-                state.applied = self.databases.follower.offset();
+                // One byte stays open, or `FAILOVER` would make this process the new primary, and `WAIT` would count it.
+                let is_ending = self.head.borrow().is_some_and(|head| head.is_ending);
+                state.acknowledged = self.databases.follower.offset().saturating_sub((!is_ending).into());
                 (state.received.offset, state.trouble.clone())
             };
             let head = self.head.borrow().filter(|_| trouble.is_none());

@@ -23,9 +23,6 @@ pub(super) const CONNECT_EVERY: Duration = Duration::from_millis(100);
 /// The most bytes that are taken at once.
 const PIECE_BYTES: u64 = 1 << 20;
 
-/// How the source asks for an acknowledgement, as before it shuts down.
-const ASKS_TO_ACKNOWLEDGE: &[u8] = b"GETACK\r\n$1\r\n*\r\n";
-
 /// The commands that have arrived, and the task that receives more.
 pub(super) struct Spool {
     shared: Arc<Shared>,
@@ -45,10 +42,8 @@ pub(super) struct State {
     taken: u64,
     /// The end of what has arrived.
     pub(super) received: Position,
-    /// The offset after the source's last request for an acknowledgement.
-    asked: u64,
-    /// The offset up to which the cluster has the commands.
-    pub(super) applied: u64,
+    /// The offset that is acknowledged to the source.
+    pub(super) acknowledged: u64,
     /// Why the link is broken, if it is.
     pub(super) trouble: Option<String>,
 }
@@ -57,7 +52,7 @@ impl Spool {
     /// Begins to receive the commands after `place` from `link`.
     pub(super) fn start(server: Arc<Server>, link: Link, place: Position) -> Result<Self, LinkError> {
         let file = unnamed_file(&std::env::temp_dir()).map_err(link::no_room)?;
-        let state = State { file, written: 0, taken: 0, received: place, asked: 0, applied: 0, trouble: None };
+        let state = State { file, written: 0, taken: 0, received: place, acknowledged: 0, trouble: None };
         let shared = Arc::new(Shared { state: Mutex::new(state), arrived: Notify::new() });
         Ok(Self { task: tokio::spawn(receive(server, link, Arc::clone(&shared))), shared })
     }
@@ -98,16 +93,7 @@ impl State {
         self.file.write_all_at(bytes, self.written)?;
         self.written += bytes.len() as u64;
         self.received.offset += bytes.len() as u64;
-        if bytes.ends_with(ASKS_TO_ACKNOWLEDGE) {
-            self.asked = self.received.offset;
-        }
         Ok(())
-    }
-
-    /// The offset to acknowledge. It is one byte short unless the source has asked, because `FAILOVER` makes the first replica
-    /// that has all the new primary.
-    fn acknowledged(&self) -> u64 {
-        self.applied.saturating_sub((self.applied != self.asked).into())
     }
 
     /// The file begins anew whenever all is taken, so it grows only during a lag.
@@ -162,7 +148,7 @@ async fn receive_until_broken(mut link: Link, shared: &Shared) -> LinkError {
             })),
             _ = ticks.tick() => None,
         };
-        let acknowledged = shared.state().acknowledged();
+        let acknowledged = shared.state().acknowledged;
         let result = match pushed {
             Some(pushed) => pushed.map(|count| {
                 link.consume(count);
