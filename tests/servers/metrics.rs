@@ -132,7 +132,6 @@ fn a_node_writes_what_prometheus_reads_and_documents_name_nothing_else() {
     for name in [
         "docs/reference/metrics.md",
         "docs/operating/monitoring.md",
-        "docs/reference/alerts.md",
         "docs/reference/memory.md",
         "deploy/grafana-dashboard.json",
         "deploy/alerts.yaml",

@@ -127,19 +127,18 @@ fn a_start_waits_after_the_disks_took_not_even_an_empty_file() {
     });
 }
 
+/// A journal with trouble is recorded as late, and is no witness after a power cut.
 #[test]
-fn nodes_that_were_paused_together_are_still_witnesses() {
-    assert_needed(Rule::PausesAreNoDiskTrouble, "may have run on", &options(5), |operator| {
-        let (paused, others) = (set(&[0, 3]), set(&[1, 2, 4]));
-        paused.iter().for_each(|slot| operator.world.suspend(slot, 12 * SECOND));
-        operator.work(4);
-        others.iter().for_each(|slot| operator.world.signal(slot));
-        others.iter().for_each(|slot| operator.await_end(slot));
-        operator.work(1);
-        operator.start(&[1, 2, 4]);
-        operator.work_until(SERVES_WITHIN, |world| leading(world).is_some_and(|node| node.view().settings.is_some()));
-        operator.cut_all_and_start_without(set(&[2, 4]));
-        operator.expect_service(set(&[2, 4]), false);
+fn nodes_that_were_paused_together_report_no_trouble_with_their_disks() {
+    assert_needed(Rule::PausesAreNoDiskTrouble, "trouble", &options(5), |operator| {
+        set(&[0, 3]).iter().for_each(|slot| operator.world.suspend(slot, 12 * SECOND));
+        let has_trouble = |world: &World| {
+            let status = |slot| Some(world.node(slot)?.control().journal_status(world.clock(slot)));
+            set(&[0, 1, 3]).iter().filter_map(status).flat_map(|it| it.nodes).any(|node| node.trouble.is_some())
+        };
+        if operator.work_until(14 * SECOND, has_trouble) {
+            operator.world.complain("a sound disk is in trouble".to_owned());
+        }
     });
 }
 

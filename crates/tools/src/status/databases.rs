@@ -88,7 +88,12 @@ mod tests {
     use super::*;
 
     fn shown(nodes: usize, replicas: u8, bytes: u64) -> String {
-        let status = ClusterStatus { nodes: vec![NodeStatus::default(); nodes], replicas, ..ClusterStatus::default() };
+        let status = ClusterStatus {
+            nodes: vec![NodeStatus::default(); nodes],
+            replicas,
+            quorum: true,
+            ..ClusterStatus::default()
+        };
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let (primary, in_sync, learners) = (Some("n2".to_owned()), names(&["n1", "n2"]), names(&["n3"]));
         let database =
