@@ -98,7 +98,7 @@ renders() { chart --set "$2" >"$work/rendered.yaml" && grep -F -- "$1" "$work/re
 all_on=tls.enabled=true,journal.enabled=true,backup.enabled=true,metrics.dashboard=true,spread.machines=required,spread.zones=required
 all_on+=',imagePullSecrets={registry},nodeSelector.disk=fast,tolerations[0].operator=Exists,podAnnotations.team=shop'
 all_on+=,podLabels.team=shop,priorityClassName=high,resources.limits.cpu=2,service.type=NodePort,service.annotations.team=shop
-all_on+=',podSecurityContext.fsGroup=7,securityContext.runAsUser=7,extraEnv[0].name=TZ,extraEnv[0].value=UTC,backup.then=true'
+all_on+=',podSecurityContext.fsGroup=7,securityContext.runAsUser=7,extraEnv[0].name=TZ,extraEnv[0].value=UTC,backup.then=rclone'
 all_on+=',extraVolumes[0].name=own,extraVolumes[0].emptyDir.medium=Memory,extraVolumeMounts[0].name=own,extraVolumeMounts[0].mountPath=/own'
 has_no_fixed_user() { chart --api-versions security.openshift.io/v1 --set backup.enabled=true >"$work/rendered.yaml" && ! grep 65532 "$work/rendered.yaml"; }
 # kubernetes-validate doesn't know the kinds of the Prometheus Operator.
