@@ -28,6 +28,7 @@ NOT_COMPARED += " dump restore restore-asking"
 # compare_newer.py has these.
 NOT_COMPARED += " acl fcall fcall_ro geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch"
 NOT_COMPARED += " geosearchstore hexpire hexpireat hexpiretime hgetdel hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl"
+NOT_COMPARED += " msetex xackdel xdelex"
 # compare_pubsub.py has these.
 NOT_COMPARED += " psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe"
 # compare_blocking.py has these.

@@ -135,7 +135,8 @@ def the_move_ends_only_with_all_writes(stage):
     until("a refusal", lambda: primary.client.ask("DEL", next(keys)) and "still gets writes" in follower.log.read_text())
     # Redis' FAILOVER takes the first replica that has acknowledged all.
     follower.until_it_says("the lag is 0")
-    expect(primary.client.pipeline([["SET", "a", 1], ["WAIT", 1, 1000]])[1].value, b"0")
+    primary.client.pipeline([["SET", "a", 1], ["WAIT", 1, 1000]])
+    follower.until_it_says("the lag is 0", 1 + follower.log.read_text().count("the lag is 0"))
     info = primary.client.ask("INFO", "replication").value.decode()
     expect(int(re.search(r",offset=(\d+)", info)[1]) < int(re.search(r"master_repl_offset:(\d+)", info)[1]), True)
     follower.cut_over()

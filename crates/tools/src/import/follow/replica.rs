@@ -309,7 +309,7 @@ impl Replica<'_> {
             has_more = self.databases.apply(&mut reader).await?;
             let (received, trouble) = {
                 let mut state = spool.state();
-                // One byte stays open, or `FAILOVER` would make this process the new primary, and `WAIT` would count it.
+                // One byte stays open, or `FAILOVER` would make this process the new primary.
                 let is_ending = self.head.borrow().is_some_and(|head| head.is_ending);
                 state.acknowledged = self.databases.follower.offset().saturating_sub((!is_ending).into());
                 (state.received.offset, state.trouble.clone())
