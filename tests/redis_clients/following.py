@@ -82,6 +82,9 @@ def each_command_counts_once_whatever_breaks(stage):
     follower = follow(stage, server.url)
     follower.until_it_says("caught up")
     write()
+    # Before their first commands, the databases have no place to go on from.
+    counts = lambda: [it.value for it in stage.databases.pipeline([["SELECT", 1], ["GET", "n"], ["SELECT", 0], ["GET", "n"]])[1::2]]
+    until("the first commands", lambda: counts() == [b"500"] * 2)
     server.client.ask("CLIENT", "KILL", "TYPE", "replica")
     write()
     follower.kill()
@@ -95,7 +98,7 @@ def each_command_counts_once_whatever_breaks(stage):
     follower.until_it_says("loaded anew")
     follower.until_it_says("caught up", 1 + follower.log.read_text().partition("loaded anew")[0].count("caught up"))
     follower.cut_over()
-    expect([int(it.value) for it in stage.databases.pipeline([["GET", "n"], ["SELECT", 1], ["GET", "n"]])[::2]], [count] * 2)
+    expect(counts(), [b"%d" % count] * 2)
 
 
 def what_cannot_be_followed_is_named(stage):
