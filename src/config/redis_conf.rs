@@ -115,9 +115,9 @@ impl RedisConf {
     fn take_file(&mut self, path: &Path, read_file: ReadFile<'_>, depth: usize) -> Result<(), String> {
         let (bytes, name) = (read_file(path)?, text::file_name(path));
         let text = text::read(&bytes).map_err(|error| format!("{name}:{}: {error}", error.line()))?;
-        for (line, number) in
-            text.lines().map(str::trim).zip(1..).filter(|(line, _)| !line.is_empty() && !line.starts_with('#'))
-        {
+        // A comment must end at a lone carriage return too, or it would hide a `requirepass`.
+        let lines = text.lines().flat_map(|line| line.split('\r')).map(str::trim);
+        for (line, number) in lines.zip(1..).filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
             let words =
                 words_in(line).ok_or_else(|| "a quote isn't closed, or something follows it directly".to_owned());
             words
@@ -259,7 +259,7 @@ mod tests {
     fn options_override_the_file_however_that_was_saved() {
         let text = "# ours\r\nPORT 7000\r\n  requirepass \"a b#\\x21\"\r\nbind * -::*\r\nmaxmemory 2GB\r\nhz 20\r\nhz 10\r\nsave 60 1";
         let utf16: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for file in [text.as_bytes(), format!("\u{feff}{text}").as_bytes(), &utf16] {
+        for file in [text.as_bytes(), text.replace('\n', "").as_bytes(), format!("\u{feff}{text}").as_bytes(), &utf16] {
             let conf = read("redis.conf --port 7001 --save --maxmemory-policy volatile-ttl --tls-port 0", file)
                 .expect("it is sound");
             assert_eq!((conf.port, conf.password.as_deref(), conf.memory_bytes), (Some(7001), Some("a b#!"), 2 << 30));
