@@ -107,7 +107,7 @@ fn serve(conf: &RedisConf) -> Result<(), Failure> {
         !is_locked && conf.is_protected.unwrap_or(variable("JUMPGATE_PROTECTED_MODE").as_deref() != Some("no"));
     let port = conf.port.unwrap_or(REDIS_PORT);
     let address = (port != 0).then(|| Address { host: host_of(&conf.bind, is_protected), port });
-    // Without TCP, the socket's permissions decide who gets in. HTTP would let every user of the machine in.
+    // With only a Unix socket, its mode limits which local users can connect. An HTTP port would be open to all of them.
     let has_http = address.is_some() || is_locked;
     let mut config = configuration(conf, address)?;
     config.cluster.journal = variable("JUMPGATE_CLUSTER_JOURNAL").map(PathBuf::from);
