@@ -89,7 +89,7 @@ pub enum CommandLine {
     /// A command of the released enum, which gets no more variants.
     #[command(flatten)]
     Command(Command),
-    /// Add or remove the nodes of a StatefulSet; the jobs of the Helm chart run this
+    /// Add or remove the nodes of a StatefulSet, or store its Secrets; the jobs of the Helm chart run this
     Kubernetes(Kubernetes),
     /// The program was called under one of Redis' names.
     #[command(skip)]

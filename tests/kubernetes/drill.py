@@ -5,6 +5,8 @@
                the death of all pods, and a backup with its restore
     tls        scaling with TLS; without a leader, no pod goes
     outage     an upgrade lets pods start that had no machine, while the cluster has no quorum
+    down       an upgrade that begins while one pod is down loses no job
+    template   syncs as by Argo CD, with `helm template`, keep the generated secrets
     manifest   a cluster of the released deploy/kubernetes.yaml takes today's
 """
 
@@ -297,6 +299,50 @@ def outage():
         run("kubectl uncordon m1 m2")
 
 
+def down():
+    helm(f"install jumpgate {CHART} --wait --set image={NEW}")
+    queue = Queue("jumpgate.down", secret("password"))
+    # Kubernetes stops the last pod although the first is down, and no journal has the data.
+    with step("an upgrade while a pod has no machine", queue):
+        run("kubectl cordon m1 m2")
+        run("kubectl delete pod jumpgate-0 --grace-period 1")
+        until("it is pending", lambda: [pod["status"]["phase"] for pod in pods()] == ["Pending", "Running", "Running"])
+        upgrade("nodes=3", f"--wait {TOLERATING}")
+        settle(3)
+        run("kubectl uncordon m1 m2")
+    queue.ended.set()
+
+
+def template():
+    def sync(values):
+        """The hooks by their weights, then the rest."""
+        text = run(f"helm template jumpgate {CHART} --namespace template --set image={NEW},tls.enabled=true,{values}")
+        waves = {}
+        for document in text.split("\n---\n"):
+            weight = re.search(r'hook-weight"?: ?"(-?\d+)"', document)
+            waves.setdefault(int(weight[1]) if weight else int("helm.sh/hook" not in document), []).append(document)
+        rest, hooks = waves.pop(1), ["\n---\n".join(waves[weight]) for weight in sorted(waves)]
+        for wave in hooks:
+            for job in re.findall(r"job.batch/\S+", run("kubectl apply -f -", wave)):
+                run(f"kubectl wait {job} --for condition=complete --timeout {PATIENCE_S}s")
+        run("kubectl delete -f -", "\n---\n".join(hooks))
+        run("kubectl apply -f -", "\n---\n".join(rest))
+        settle(3)
+        return rest, {name: get(f"secret jumpgate-{name}")["data"] for name in ("secret", "auth", "tls")}
+
+    with step("the first sync, whose hooks run before the install"):
+        first = sync("nodes=3")
+        jumpgate("put greeting hello --db 0")
+    with step("a second sync changes nothing"):
+        assert sync("nodes=3") == first
+    with step("a given password replaces the generated one"):
+        _, secrets = sync("auth.password=given")
+        changed = {key for name, data in secrets.items() for key in data if data[key] != first[1][name][key]}
+        assert changed == {"password", "tokens"}, changed
+        until("the nodes take it", lambda: jumpgate("get greeting --db 0 --token given") == "hello")
+        assert jumpgate("get greeting --db 0") == "hello"
+
+
 def manifest():
     def apply(text, image):
         """The five nodes have to share two small machines."""
@@ -317,7 +363,7 @@ def manifest():
 
 
 def main():
-    parts = {part.__name__: part for part in (install, life, tls, outage, manifest)}
+    parts = {part.__name__: part for part in (install, life, tls, outage, down, template, manifest)}
     for name in sys.argv[1:] or parts:
         print(f"{name}:", flush=True)
         run(f"kubectl create namespace {name}")

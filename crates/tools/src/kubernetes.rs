@@ -1,4 +1,4 @@
-//! `jumpgate kubernetes`: the two jobs with which the Helm chart changes the number of nodes.
+//! `jumpgate kubernetes`: the jobs of the Helm chart. Two of them change the number of nodes:
 //!
 //! ```text
 //! shrink: end the last `grow` ─▶ remove nodes ─▶ Helm changes cluster.toml and the pods ─▶ grow: restart old pods ─▶ add nodes
@@ -12,11 +12,14 @@
 //! | `api` | the requests to Kubernetes |
 //! | `trust` | which certificates of the API server are accepted |
 //! | `steps` | decides the next step from the state of the pods |
+//! | `secrets` | a third job, which stores the chart's Secrets for Argo CD |
 
 mod api;
+mod secrets;
 mod steps;
 mod trust;
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
@@ -65,6 +68,14 @@ It waits as long as that takes, and says for what.
 Examples:
   jumpgate kubernetes grow jumpgate --nodes 5 --url http://jumpgate-nodes:7501")]
     Grow(Wanted),
+    /// Before a sync of Argo CD: store the chart's Secrets, but keep the random values that they have
+    #[command(after_help = "\
+Examples:
+  jumpgate kubernetes secrets /run/proposed/secrets.json")]
+    Secrets {
+        /// The Secrets that the chart proposes
+        file: PathBuf,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -87,6 +98,7 @@ impl Kubernetes {
         match self.job {
             Job::Shrink(wanted) => wanted.shrink(&api).await,
             Job::Grow(wanted) => wanted.follow(&api, steps::grow, Duration::MAX).await,
+            Job::Secrets { file } => secrets::store(&api, &file).await,
         }
     }
 }

@@ -114,7 +114,7 @@ impl Status {
                     output.line(format!("\n{databases}"))?;
                 }
                 [
-                    databases::port_lines(&answer),
+                    databases::port_lines(&answer, client.last_url().starts_with("https:")),
                     journals::lines(&answer),
                     Vec::from_iter(answer.backup.map(last_backup)),
                     super::kept::lines(&answer),
@@ -290,6 +290,7 @@ fn summary(status: &ClusterStatus) -> String {
         partitions.push_str(&format!(", {misplaced} not led by their targets yet"));
     }
     let copies = format!("{} copies, at least {}", status.replicas, status.min_copies);
+    let copies = if status.quorum { copies } else { format!("wants {copies}") };
     format!("{}: {leader}; {partitions}; {copies}; seen by {}", printable(&status.name), printable(&status.node))
 }
 

@@ -91,7 +91,9 @@ spec:
             failureThreshold: 6
           # A node takes 40 to 60 % of its limit for data.
           {{- if .Values.resources }}
-          {{- $usual := dict "requests" (dict "cpu" (toString .Values.cpu) "memory" $memory) "limits" (dict "memory" $memory) }}
+          {{- /* A request above its limit is refused, so with a limit for processor time Kubernetes requests that. */}}
+          {{- $requests := omit (dict "cpu" (toString .Values.cpu) "memory" $memory) (ternary "" "cpu" (empty (.Values.resources.limits).cpu)) }}
+          {{- $usual := dict "requests" $requests "limits" (dict "memory" $memory) }}
           resources: {{ mergeOverwrite $usual .Values.resources | toJson }}
           {{- else }}
           resources:

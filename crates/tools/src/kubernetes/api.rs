@@ -1,4 +1,4 @@
-//! The few requests to Kubernetes that scaling needs, with the service account of this pod.
+//! The few requests to Kubernetes that the chart's jobs need, with the service account of this pod.
 
 use std::error::Error;
 use std::fs;
@@ -84,6 +84,19 @@ impl Api {
         Ok(self.ask(Method::DELETE, "apis/apps/v1", &format!("statefulsets/{name}"), Some(options)).await?.is_some())
     }
 
+    pub(super) async fn secret(&self, name: &str) -> Result<Option<Value>, Failure> {
+        self.ask(Method::GET, "api/v1", &format!("secrets/{name}"), None).await
+    }
+
+    pub(super) async fn create_secret(&self, secret: Value) -> Result<(), Failure> {
+        self.ask(Method::POST, "api/v1", "secrets", Some(secret)).await.map(drop)
+    }
+
+    /// Changes the fields that `patch` has, and leaves the others.
+    pub(super) async fn patch_secret(&self, name: &str, patch: Value) -> Result<(), Failure> {
+        self.ask(Method::PATCH, "api/v1", &format!("secrets/{name}"), Some(patch)).await.map(drop)
+    }
+
     /// The answer about `resource` of this namespace; `None` if there is no such thing.
     async fn ask(
         &self,
@@ -115,7 +128,10 @@ impl Api {
             .header(HOST, "kubernetes.default.svc")
             // Kubernetes replaces the token while the pod runs.
             .header(AUTHORIZATION, format!("Bearer {}", account_file("token")?))
-            .header(CONTENT_TYPE, "application/json")
+            .header(
+                CONTENT_TYPE,
+                if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" },
+            )
             .body(Full::new(body.map_or_else(Bytes::new, |body| body.to_string().into())))?;
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
         let stream = self.tls.connect(ServerName::try_from(self.host.clone())?, stream).await?;

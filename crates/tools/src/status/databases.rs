@@ -57,14 +57,15 @@ fn advice(FullStatus { status, databases, .. }: &FullStatus) -> Option<String> {
 }
 
 /// What each Redis port of the answering node is for. An application at the wrong port gets no error, only other keys.
-pub(super) fn port_lines(FullStatus { redis_ports, databases, .. }: &FullStatus) -> Vec<String> {
+pub(super) fn port_lines(FullStatus { redis_ports, databases, .. }: &FullStatus, has_tls: bool) -> Vec<String> {
     let Some(RedisPorts { standalone, sentinel, cluster, cluster_clients, .. }) = redis_ports else {
         return Vec::new();
     };
     let mut lines = Vec::new();
     if let Some(address) = standalone {
         let sentinel = sentinel.as_ref().map(|address| format!(", or the Sentinel at {address}")).unwrap_or_default();
-        lines.push(format!("Redis clients: the databases are at redis://{address}{sentinel}"));
+        let scheme = if has_tls { "rediss" } else { "redis" };
+        lines.push(format!("Redis clients: the databases are at {scheme}://{address}{sentinel}"));
     }
     if let Some(address) = cluster {
         let others = if standalone.is_some() {
@@ -113,7 +114,7 @@ mod tests {
     #[test]
     fn clients_at_the_cluster_port_are_told_where_the_databases_are() {
         let (mut answer, mut ports) = (FullStatus::default(), RedisPorts::default());
-        assert_eq!(port_lines(&answer), [""; 0]);
+        assert_eq!(port_lines(&answer, false), [""; 0]);
         (ports.standalone, ports.cluster, ports.cluster_clients) = (Some("a:6380".into()), Some("a:6379".into()), 3);
         (answer.redis_ports, answer.databases) = (Some(ports), vec![DatabaseStatus::default()]);
         let expected = [
@@ -121,7 +122,8 @@ mod tests {
             "Redis clients: a:6379 is only for Redis Cluster clients, and with other keys. Its connections (3) don't see the \
              keys of the databases above",
         ];
-        assert_eq!(port_lines(&answer), expected);
+        assert_eq!(port_lines(&answer, false), expected);
+        assert!(port_lines(&answer, true)[0].ends_with("rediss://a:6380"));
     }
 
     #[test]
