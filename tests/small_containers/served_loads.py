@@ -65,8 +65,12 @@ class TooLongReply(Served):
 
     def start(self):
         job = content(0, MIB // 16)
-        for _ in range(self.cluster.limit * 4 // 10 // MIB):
-            self.expect(self.cluster.primary(), "RPUSH", [("RPUSH", "long", *[job] * 16)])
+        # The allocator rounds these jobs up to twice their size. The second list gets the pages that the first has used.
+        for _ in range(2):
+            self.expect(self.cluster.primary(), "DEL", [("DEL", "long")])
+            self.trial.hold(1)
+            for _ in range(self.cluster.limit * 4 // 10 // MIB):
+                self.expect(self.cluster.primary(), "RPUSH", [("RPUSH", "long", *[job] * 16)])
         for node in self.cluster.present():
             with self.connect(node) as connection:
                 began, error = time.monotonic(), connection.pipeline([("LRANGE", "long", 0, -1)])[0].error
