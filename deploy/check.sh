@@ -111,6 +111,8 @@ if command -v helm >/dev/null; then
     good "the chart with all parts, by helm lint" helm lint --strict deploy/helm --kube-version 1.34.0 --set "$all_on,$operator"
     good "the chart gives data 40 % of a large container" renders '{name: JUMPGATE_LIMITS_MEMORY, value: "3257MiB"}' memory=8Gi
     good "resources override the chart's memory" renders '{name: JUMPGATE_LIMITS_MEMORY, value: "3257MiB"}' resources.limits.memory=8Gi
+    good "a low limit lowers the request for processor time" renders '"requests":{"cpu":"100m"' resources.limits.cpu=100m
+    good "a high limit leaves that request" renders '"requests":{"cpu":"250m"' resources.limits.cpu=2
     good "the chart leaves the user to OpenShift" has_no_fixed_user
     good "the chart's alerts name the job of its PodMonitor" renders 'up{job="shop/store"} == 0' "$operator"
     copy=$(broken deploy/kubernetes.yaml 's/replicas: 5/replicas: 3/')

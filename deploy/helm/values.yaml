@@ -5,7 +5,7 @@ nodes: 3
 
 # Your registry's name of the image, with its tag.
 image: jumpgate
-# The image of the jobs and of backups, if `image` is a release before 0.4.0.
+# The image of the jobs and of backups, if `image` is a release before 0.4.0, or under Argo CD one before 0.5.0.
 toolsImage: ""
 imagePullPolicy: IfNotPresent
 imagePullSecrets: [] # names

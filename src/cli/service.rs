@@ -1,12 +1,13 @@
-//! What deploy/jumpgate.service gives a node: its variables, its user and its working directory. `jumpgate check` takes these on,
+//! What deploy/jumpgate.service gives a node: its variables, its user, its memory and its working directory. `jumpgate check` takes these on,
 //! so that it judges the files as the service will.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::process::Command;
 use std::{fs, io};
 
 use jumpgate_types::base::text;
-use rustix::process::{Gid, Uid, geteuid};
+use rustix::process::{Gid, Resource, Rlimit, Uid, geteuid, getrlimit, setrlimit};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 
 use super::Failure;
@@ -44,6 +45,11 @@ impl Service {
     pub(super) fn enter() -> Result<String, Failure> {
         let [users, groups] = ["/etc/passwd", "/etc/group"].map(|path| fs::read_to_string(path).unwrap_or_default());
         let account = account_in(&users, &groups).filter(|_| geteuid().is_root());
+        // A node takes `ulimit -m` for its container, and Linux doesn't enforce it.
+        let own = getrlimit(Resource::Rss);
+        if let Some(bytes) = memory_max().filter(|bytes| own.current.is_none_or(|own| *bytes < own)) {
+            _ = setrlimit(Resource::Rss, Rlimit { current: Some(bytes), ..own });
+        }
         let enter = || -> io::Result<()> {
             std::env::set_current_dir("/")?;
             let Some((user, groups)) = &account else { return Ok(()) };
@@ -82,6 +88,13 @@ impl Service {
             folder.take_if(|folder| folder.starts_with(STATE_FOLDER));
         }
     }
+}
+
+/// The unit's `MemoryMax`, with the operator's changes; `None` without systemd, or without a limit.
+fn memory_max() -> Option<u64> {
+    let shown =
+        Command::new("systemctl").args(["show", "jumpgate", "--property=MemoryMax", "--value"]).output().ok()?;
+    String::from_utf8(shown.stdout).ok()?.trim().parse().ok()
 }
 
 /// The assignments of systemd's `EnvironmentFile`. Values with escapes or line breaks aren't understood.

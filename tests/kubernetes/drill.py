@@ -88,7 +88,7 @@ def settle(nodes, image=NEW):
     """Waits until so many pods run the newest template, and are the cluster."""
 
     def is_settled():
-        newest, found = get("statefulset jumpgate")["status"]["updateRevision"], pods()
+        newest, found = get("statefulset jumpgate")["status"].get("updateRevision"), pods()
         for pod in found:
             assert pod["metadata"]["labels"]["controller-revision-hash"] == newest, "an old pod"
             assert pod["spec"]["containers"][0]["image"] == image, "another image"
@@ -336,7 +336,8 @@ def template():
     with step("a second sync changes nothing"):
         assert sync("nodes=3") == first
     with step("a given password replaces the generated one"):
-        _, secrets = sync("auth.password=given")
+        rest, secrets = sync("auth.password=given")
+        assert rest != first[0], "Argo CD would see no reason to sync"
         changed = {key for name, data in secrets.items() for key in data if data[key] != first[1][name][key]}
         assert changed == {"password", "tokens"}, changed
         until("the nodes take it", lambda: jumpgate("get greeting --db 0 --token given") == "hello")

@@ -67,6 +67,7 @@ def main(package):
         forgetful = start.replace(" certificates/*.key", "").partition("systemctl")[0]
         assert "gateway.key can't be used" in on(1, forgetful, fails=True)
         assert "4GB" in on(1, "echo JUMPGATE_LIMITS_MEMORY=4GB >> node; jumpgate check", fails=True)
+        assert "DOES NOT FIT" in on(1, "echo JUMPGATE_LIMITS_MEMORY=8GiB > node; jumpgate check", fails=True)
         assert "/dev/shm/jumpgate" in on(1, "echo > node; mkdir -m 700 /dev/shm/jumpgate; jumpgate check", fails=True)
         assert "ReadWritePaths=/srv" in on(1, "rmdir /dev/shm/jumpgate; JUMPGATE_CLUSTER_JOURNAL=/srv jumpgate check", fails=True)
         for server in SERVERS:

@@ -67,8 +67,8 @@ The cluster needs level 4 and a quorum, and a token needs the role read for all 
 you no longer need them. Give each cluster a folder or a name of its own.
 
 --then runs a command without a shell; {} in it stands for the file, which is otherwise its last argument. If the command fails,
-the file stays, but the cluster doesn't note the backup, so its alert fires. The exit code is 1 then; with --every the command is
-tried again each minute.
+the cluster doesn't note the backup, so its alert fires, and the file stays as long as --retain keeps it. The exit code is 1 then;
+with --every the command is tried again each minute.
 
 Examples:
   jumpgate backup /var/backups/jumpgate

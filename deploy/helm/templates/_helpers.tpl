@@ -35,6 +35,11 @@
 {{ ((.Values.resources).limits).memory | default .Values.memory }}
 {{- end }}
 
+{{/* Takes a processor time such as 250m or 1.5. */}}
+{{- define "jumpgate.millicores" -}}
+{{ mulf (toString . | trimSuffix "m") (ternary 1 1000 (toString . | hasSuffix "m")) }}
+{{- end }}
+
 {{/* The labels of a pod. Takes the root and the name in its selector. */}}
 {{- define "jumpgate.podLabels" -}}
 {app.kubernetes.io/name: {{ last . }}{{ range $name, $value := omit ((first .).Values.podLabels | default dict) "app.kubernetes.io/name" }}, {{ quote $name }}: {{ quote $value }}{{ end }}}

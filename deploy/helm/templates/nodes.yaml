@@ -91,8 +91,10 @@ spec:
             failureThreshold: 6
           # A node takes 40 to 60 % of its limit for data.
           {{- if .Values.resources }}
-          {{- /* A request above its limit is refused, so with a limit for processor time Kubernetes requests that. */}}
-          {{- $requests := omit (dict "cpu" (toString .Values.cpu) "memory" $memory) (ternary "" "cpu" (empty (.Values.resources.limits).cpu)) }}
+          {{- /* Kubernetes refuses a request above its limit. */}}
+          {{- $limit := (.Values.resources.limits).cpu | default .Values.cpu }}
+          {{- $isLower := lt (include "jumpgate.millicores" $limit | float64) (include "jumpgate.millicores" .Values.cpu | float64) }}
+          {{- $requests := dict "cpu" (ternary $limit .Values.cpu $isLower | toString) "memory" $memory }}
           {{- $usual := dict "requests" $requests "limits" (dict "memory" $memory) }}
           resources: {{ mergeOverwrite $usual .Values.resources | toJson }}
           {{- else }}

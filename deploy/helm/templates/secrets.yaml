@@ -59,6 +59,15 @@ Each of $proposals has a Secret, and the keys in it whose values are random.
 {{- end }}
 
 {{- if $needsHook }}
+---
+# Argo CD leaves hooks out when it compares. This copy of the given values lets a changed password start a sync.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ .Release.Name }}-given
+  labels: {{ include "jumpgate.labels" . }}
+data:
+  auth: {{ pick .Values.auth "password" "tokens" | toJson | b64enc }}
 {{- $name := print .Release.Name "-proposed" }}
 {{- $hook := dict "helm.sh/hook" "pre-install,pre-upgrade" "helm.sh/hook-weight" "-3" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 {{- $changes := printf "{apiGroups: [%q], resources: [secrets], verbs: [get, patch], resourceNames: [%s]}" "" (join ", " $names) }}

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -16,6 +17,8 @@ use crate::output::note;
 
 /// The key of the tokens file. Each token that the chart makes has a line there, which begins with the token's own key.
 const TOKENS: &str = "tokens";
+/// What stands before the hash that ends such a line.
+const HASH: &str = " sha256:";
 
 /// One Secret, as the chart has rendered it.
 #[derive(Deserialize)]
@@ -53,12 +56,15 @@ impl Proposal {
         for key in &kept {
             secret["data"][key] = stored[key].clone();
         }
-        if let Some((proposed, earlier)) = text_of(&secret["data"][TOKENS]).zip(text_of(&stored[TOKENS])) {
-            let earlier_line = |line: &str| {
-                let start = kept.iter().map(|key| format!("{key} ")).find(|start| line.starts_with(start))?;
-                earlier.lines().find(|line| line.starts_with(&start))
+        if let Some(proposed) = text_of(&secret["data"][TOKENS]) {
+            let with_kept_token = |line: &str| {
+                let key = kept.iter().find(|key| line.split(' ').next() == Some(key))?;
+                let (start, _) = line.split_once(HASH)?;
+                let hash = digest(&SHA256, text_of(&stored[key])?.as_bytes());
+                Some(hash.as_ref().iter().fold(format!("{start}{HASH}"), |line, byte| format!("{line}{byte:02x}")))
             };
-            let lines: Vec<&str> = proposed.lines().map(|line| earlier_line(line).unwrap_or(line)).collect();
+            let lines =
+                Vec::from_iter(proposed.lines().map(|line| with_kept_token(line).unwrap_or_else(|| line.to_owned())));
             secret["data"][TOKENS] = BASE64_STANDARD.encode(lines.join("\n")).into();
         }
         secret
@@ -76,13 +82,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn random_values_and_their_lines_stay_and_given_ones_change() {
-        let secret = |password: &str, admin: &str, further: &str| {
-            let tokens = format!("admin-token admin {admin}\npassword write {password}\n{further}");
-            json!({"data": {"password": password, "admin-token": admin, "tokens": BASE64_STANDARD.encode(tokens)}})
+    fn a_stored_random_value_stays_and_gets_its_line_and_a_given_one_changes() {
+        const OF_ABC: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+        let secret = |password: &str, admin: &str, hash: &str| {
+            let tokens = format!("admin-token admin sha256:{hash}\npassword write sha256:00\nweb read sha256:11");
+            let [admin, tokens] = [admin, &tokens].map(|text| BASE64_STANDARD.encode(text));
+            json!({"data": {"password": password, "admin-token": admin, "tokens": tokens}})
         };
-        let proposal = || Proposal { secret: secret("p2", "a2", "web read w"), random: vec!["admin-token".to_owned()] };
-        assert_eq!(proposal().keeping(&secret("p1", "a1", "old read o")), secret("p2", "a1", "web read w"));
-        assert_eq!(proposal().keeping(&json!({})), secret("p2", "a2", "web read w"));
+        let proposal = || Proposal { secret: secret("new", "drawn", "22"), random: vec!["admin-token".to_owned()] };
+        assert_eq!(proposal().keeping(&secret("old", "abc", "stale")), secret("new", "abc", OF_ABC));
+        assert_eq!(proposal().keeping(&json!({})), secret("new", "drawn", "22"));
     }
 }
