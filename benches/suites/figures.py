@@ -1,7 +1,7 @@
 """The figures of docs/reference/performance.md that whole servers give, and README's chart.
 
 It runs the other suites with the options that the manual's figures have, and prints their tables. Two scenarios of `faults`
-follow. That takes about 45 minutes on two cores, and nothing else should run meanwhile. The chart is drawn after `commands`
+follow. That takes 30 to 45 minutes on two cores, and nothing else should run meanwhile. The chart is drawn after `commands`
 and `jobs`. Needs 8 GiB, the tools of those suites, and `cargo build --release --example faults`.
 """
 
@@ -19,15 +19,12 @@ from .commands import ELSEWHERE, JOBS, PRIMARY, SPREAD
 
 CHARTED = ["commands --calls 15000", "jobs --jobs 3000"]
 OTHERS = [
-    "counts --functions 6",
-    "collections fill",
     "collections memory --settle 5",
     "collections latency --rounds 3",
-    "collections waiters --calls 5000 --settle 12",
     "curves rest",
     "curves load",
     "curves import",
-    "capacity",
+    "capacity --mebibytes 512",
     "hit-rate --memory 64MiB --rounds 1",
     "journal",
     "backup --rounds 1",
