@@ -79,7 +79,7 @@ class TooLongReply(Served):
 
 
 class Transactions(Served):
-    """MULTI with 100,000 GETs, and with 50 MB of SETs"""
+    """MULTI with 100,000 GETs, and five times with 50 MB of SETs, each right after its keys were deleted"""
 
     name = "transactions"
 
@@ -87,8 +87,11 @@ class Transactions(Served):
         primary = self.cluster.primary()
         for node in (primary, primary % self.cluster.size + 1):
             self.expect(node, "MULTI with GETs", [("MULTI",), *(("GET", f"key{nth}") for nth in range(100_000)), ("EXEC",)])
-        sets = (("SET", f"key{nth}", content(nth, 10_000)) for nth in range(5000))
-        self.expect(primary, "MULTI with SETs", [("MULTI",), *sets, ("EXEC",)])
+        sets = [("SET", f"key{nth}", content(nth, 10_000)) for nth in range(5000)]
+        # The nodes still have the pages of the last round.
+        for _ in range(5):
+            self.expect(primary, "DEL", [("DEL", *(key for _, key, _ in sets))])
+            self.expect(primary, "MULTI with SETs", [("MULTI",), *sets, ("EXEC",)])
 
 
 class Connections(Served):

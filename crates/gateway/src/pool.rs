@@ -16,8 +16,8 @@
 //! - When a loan is recalled, granted charges stay. Small requests still find room beside them.
 //! - Charges that wait to grow never wait for each other: see [`Charge::resize_by`].
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -52,6 +52,8 @@ pub struct Pool {
     waiting: AtomicUsize,
     /// Whether the process is near the memory limit of its container or machine.
     is_short: AtomicBool,
+    /// When [`Self::is_short`] last changed.
+    short_changed_at: Mutex<Instant>,
     refusals: AtomicUsize,
 }
 
@@ -131,6 +133,7 @@ impl Pool {
             used_for: Default::default(),
             waiting: AtomicUsize::new(0),
             is_short: AtomicBool::new(false),
+            short_changed_at: Mutex::new(Instant::now()),
             refusals: AtomicUsize::new(0),
         })
     }
@@ -194,7 +197,17 @@ impl Pool {
     /// Sets whether the process is near its real limit. Large charges then get only a third of the pool. If they got
     /// nothing, a queue of large jobs couldn't drain.
     pub fn set_short(&self, is_short: bool) {
-        self.is_short.store(is_short, Ordering::Relaxed);
+        let mut changed_at = self.short_changed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.is_short.swap(is_short, Ordering::Relaxed) != is_short {
+            *changed_at = Instant::now();
+        }
+    }
+
+    /// Since when the process has been near its real limit; `None` if it isn't.
+    #[must_use]
+    pub fn short_since(&self) -> Option<std::time::Instant> {
+        let changed_at = self.short_changed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        self.is_short().then(|| changed_at.into_std())
     }
 
     /// Whether the process is near its real limit.

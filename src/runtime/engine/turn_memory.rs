@@ -41,6 +41,8 @@ const PLACE_KEPT_FOR: Duration = Duration::from_secs(3);
 const HELD_PART: usize = 3;
 /// If less than `1 / EMPTY_PART` of the pool is in use, a turn that lacks memory would lack it later, too.
 const EMPTY_PART: usize = 16;
+/// Freed memory has left the process after this time. A process that is still near its limit then stays there.
+const SETTLED_AFTER: Duration = Duration::from_secs(4);
 /// A turn that runs alone may overdraw the pool up to this multiple of its commands' size. The factor is large because
 /// even a short key takes 500 bytes in a draft.
 const OVERDRAFT_FACTOR: usize = 32;
@@ -235,12 +237,13 @@ impl TurnMemory {
                 (account.seats_held, account.overdraft_bytes) = (count, overdraft_bytes);
                 return Ok(());
             }
-            if Instant::now() >= deadline || had_seats && seats.is_held() {
-                let is_empty = pool.used_bytes() < pool.bytes_max() / EMPTY_PART && !pool.is_short();
-                if had_seats && is_empty && Instant::now() >= deadline {
-                    seats.leave(false);
-                    return Err(Obstacle::Size);
-                }
+            let now = Instant::now();
+            let is_too_large = had_seats && !may_get_more_room(&pool, now);
+            if is_too_large && now >= deadline {
+                seats.leave(false);
+                return Err(Obstacle::Size);
+            }
+            if now >= deadline || had_seats && !is_too_large && seats.is_held() {
                 seats.leave(had_seats);
                 is_waiting = false;
             }
@@ -297,6 +300,12 @@ impl Account {
         }
         true
     }
+}
+
+/// Whether clients may give memory back to `pool`, or the process may still shrink.
+fn may_get_more_room(pool: &Pool, now: Instant) -> bool {
+    pool.used_bytes() >= pool.bytes_max() / EMPTY_PART
+        || pool.short_since().is_some_and(|since| now < since + SETTLED_AFTER)
 }
 
 /// The charge for `bytes`: a multiple of [`STEP_BYTES`], without the first step, which is free.
@@ -356,6 +365,23 @@ mod tests {
             (TurnMemory::new(&pool, Arc::clone(&seats), MIB), pool.reserve(Purpose::Connection, MIB));
         assert_eq!(turn.wait_for(Lack::Bytes(32 * MIB), SHORT, Instant::now()), Err(Obstacle::Size));
         assert!(!seats.is_held());
+
+        // The clients that held the pool a moment ago are gone.
+        seats.line().held_at = Some(Instant::now() + Duration::from_secs(600));
+        assert_eq!(turn.wait_for(Lack::Bytes(32 * MIB), SHORT, Instant::now() + 50 * PAUSE), Err(Obstacle::Size));
+    }
+
+    #[test]
+    fn a_process_that_stays_near_its_limit_gets_no_more_room() {
+        let pool = Pool::new(40 * MIB);
+        assert!(!may_get_more_room(&pool, Instant::now()));
+        pool.set_short(true);
+        let since = pool.short_since().expect("it is short");
+        pool.set_short(true);
+        assert!(may_get_more_room(&pool, since + SETTLED_AFTER / 2));
+        assert!(!may_get_more_room(&pool, since + SETTLED_AFTER));
+        let _of_clients = pool.reserve(Purpose::Request, 10 * MIB);
+        assert!(may_get_more_room(&pool, since + SETTLED_AFTER));
     }
 
     #[test]

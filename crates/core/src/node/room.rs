@@ -199,6 +199,13 @@ impl Rooms {
         self.of(slots).map(|room| room.bytes.load(Ordering::Relaxed) / 2).min().unwrap_or(u64::MAX)
     }
 
+    /// Like [`Self::write_bytes_max`], for a run whose draft lies on the node in `drafter`. That node's resident size
+    /// includes the draft, which is one of the two halves.
+    pub(super) fn drafted_bytes_max(&self, slots: SlotSet, drafter: Slot) -> u64 {
+        let own = self.write_bytes_max(SlotSet::EMPTY.with(drafter)).saturating_mul(2);
+        own.min(self.write_bytes_max(slots.without(drafter)))
+    }
+
     /// The size of the largest copy that the node in `slot` takes. `is_needed` says whether `min_copies` needs it.
     pub(super) fn copy_bytes_max(&self, slot: Slot, is_needed: bool) -> u64 {
         let Some(room) = self.0.get(slot.index()) else { return u64::MAX };
@@ -352,6 +359,15 @@ mod tests {
         }
         let (full, overfull) = (Fullness::Full, Fullness::Overfull);
         assert_eq!(told, [(850, full), (920, overfull), (889, full), (819, Fullness::Ample)]);
+    }
+
+    #[test]
+    fn a_draft_does_not_count_twice_against_the_node_that_has_it() {
+        let (rooms, both) = (Rooms::new(2), SlotSet::first(2));
+        rooms.set(Slot(0), &RoomReport { bytes: 70, ..RoomReport::UNLIMITED });
+        rooms.set(Slot(1), &RoomReport { bytes: 200, ..RoomReport::UNLIMITED });
+        assert_eq!(rooms.write_bytes_max(both), 35);
+        assert_eq!([0, 1].map(|slot| rooms.drafted_bytes_max(both, Slot(slot))), [70, 35]);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use jumpgate_types::api::{
 };
 use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::base::{Blob, Level, PartitionId, PartitionRecord, Slot};
-use jumpgate_types::redis::Reply;
+use jumpgate_types::redis::{ErrorCode, Reply};
 
 /// The virtual time within which everything must happen.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -389,6 +389,22 @@ fn a_backup_near_its_real_limit_has_writes_refused_and_takes_them_again_after_de
         assert!(is_done(&mut world, put(nth, 100)), "{} % are taken", world.resident_percent(N2));
         assert!(!world.is_broken(), "{:?}", world.complaints());
     }
+}
+
+#[test]
+fn a_large_write_waits_for_freed_memory_and_is_refused_if_none_comes() {
+    let mut world = in_containers(&[8, 8, 8], WorldOptions { partitions: 64, ..WorldOptions::default() });
+    let has_room = |world: &World| world.running().into_iter().all(|slot| world.resident_percent(slot) < 70);
+    let count = (0..).take_while(|nth| has_room(&world) && is_done(&mut world, put(*nth, RECORD_BYTES))).count();
+    world.run(Duration::from_secs(1));
+    let push = format!("RPUSH {{jobs}} {0} {0}", "x".repeat(768 << 10));
+    let is_oom = |reply: &Reply| matches!(reply, Reply::Error(failure) if failure.code == ErrorCode::OutOfMemory);
+    assert!(is_oom(&reply(&mut world, &push)));
+    (0..count).for_each(|nth| assert!(is_done(&mut world, delete(nth))));
+    let hasty = Request { timeout_ms: 200, ..world.run_of(&"{jobs}".parse().expect("a key"), &push) };
+    assert!(matches!(world.ask(N1, hasty), Some(Ok(Response::Run(answer))) if is_oom(&answer.replies[0])));
+    assert_eq!(reply(&mut world, &push), Reply::number(2));
+    assert!(!world.is_broken(), "{:?}", world.complaints());
 }
 
 #[test]

@@ -15,7 +15,7 @@ use jumpgate_commands::source::MemoryQuota;
 use jumpgate_types::api::{Change, Consistency, Key, KeySpace, Operation, Response, UPLOADS};
 use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{Blob, Instant, PartitionId, SlotSet};
-use jumpgate_types::redis::{Reply, RunReplies};
+use jumpgate_types::redis::{Reply, Run, RunReplies, Step};
 
 use super::ShardCore;
 use super::context::Context;
@@ -175,10 +175,37 @@ impl ShardCore {
 
     /// The limit that has refused `operation`: that of its database if the operation doesn't fit there, and else the node's.
     pub(super) fn limit_in_the_way(&self, index: usize, operation: &Operation) -> u64 {
-        self.room(index, space_of(operation), true).memory_bytes_max
+        self.within_processes(index, self.room(index, space_of(operation), true)).memory_bytes_max
     }
 
-    /// How much a run may add to `space` in the partition at `index`. If `is_full`, nothing can be evicted for it.
+    /// The part of `quota` that the processes with a copy of the partition at `index` have room for at the moment.
+    #[inline]
+    pub(super) fn within_processes(&self, index: usize, quota: MemoryQuota) -> MemoryQuota {
+        let most = self.context.view.rooms.write_bytes_max(self.replicas[index].holders());
+        let (bytes, overdraft_bytes) = (quota.bytes.min(most), quota.overdraft_bytes.min(most));
+        MemoryQuota {
+            bytes,
+            lent_bytes: quota.lent_bytes.min(overdraft_bytes - bytes),
+            overdraft_bytes,
+            memory_bytes_max: if most <= quota.bytes {
+                self.context.memory_bytes_max()
+            } else {
+                quota.memory_bytes_max
+            },
+        }
+    }
+
+    /// Whether `run` is within the limit for data, but too large for the room of a process that isn't full. That room
+    /// often comes back: freed memory stays with a process for a second.
+    #[inline]
+    pub(super) fn lacks_only_room(&self, index: usize, run: &Run) -> bool {
+        let (bytes, holders) =
+            (run.steps.iter().map(Step::bytes).sum::<usize>() as u64, self.replicas[index].holders());
+        bytes > self.context.view.rooms.write_bytes_max(holders) && bytes <= self.room_for(index, run, false).bytes
+    }
+
+    /// How much a run may add to `space` in the partition at `index`, by the limits for data. If `is_full`, nothing can be
+    /// evicted for it.
     pub(super) fn room(&self, index: usize, space: KeySpace, is_full: bool) -> MemoryQuota {
         self.within_database(index, space, is_full, self.room_of_nodes(index, is_full))
     }
@@ -191,12 +218,11 @@ impl ShardCore {
         let replica = &self.replicas[index];
         let holders = replica.holders();
         let is_strained = memory.is_strained(holders);
-        let write_bytes_max = self.context.view.rooms.write_bytes_max(holders);
         if evicts && !is_full && !is_strained {
-            let bytes = memory_bytes_max.min(write_bytes_max);
+            let bytes = memory_bytes_max;
             return MemoryQuota { bytes, lent_bytes: 0, overdraft_bytes: bytes, memory_bytes_max };
         }
-        let free = |percent| memory.share(percent).saturating_sub(memory.node_bytes).min(write_bytes_max);
+        let free = |percent| memory.share(percent).saturating_sub(memory.node_bytes);
         let bytes = if !is_strained && memory.too_full_for(replica, 0, 100).is_empty() { free(100) } else { 0 };
         let overdraft_bytes = free(FITS_PERCENT);
         MemoryQuota {
@@ -229,7 +255,8 @@ impl ShardCore {
                 Operation::Run(_, run) => self.room_for(index, run, true),
                 _ => self.room(index, space, true),
             };
-            let fits = bytes <= room.overdraft_bytes;
+            let view = &self.context.view;
+            let fits = bytes <= room.overdraft_bytes.min(view.rooms.drafted_bytes_max(holders, view.me.slot));
             return if fits { self.at_pace(now, holders, bytes, |_| Admission::Now) } else { Admission::Never };
         }
         self.at_pace(now, holders, bytes, |shard| {

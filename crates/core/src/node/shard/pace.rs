@@ -117,6 +117,15 @@ impl Pace {
         self.must_wait(now, nodes, bytes, view)
     }
 
+    /// Whether `work` has the time to wait for room, and to be executed or refused afterwards. If so, a retry is scheduled.
+    pub(super) fn may_await_room(&mut self, now: Instant, work: &Work) -> bool {
+        let has_time = now + COST_MAX + AHEAD < work.deadline;
+        if has_time {
+            self.writes_at = self.writes_at.min(now + AHEAD);
+        }
+        has_time
+    }
+
     /// Whether it is the first half of this node's [`TIGHT_SLOT`], and the shard hasn't used it yet. If the nodes' clocks
     /// differ, their time slots merely overlap.
     fn has_tight_slot(&self, now: Instant, context: &Context) -> bool {

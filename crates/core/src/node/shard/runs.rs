@@ -367,6 +367,9 @@ impl ShardCore {
         if self.pace.must_hold_back(now, &work, &self.replicas[index], &self.context) {
             return self.wait_or_refuse(now, work);
         }
+        if !attempt.is_read() && self.lacks_only_room(index, &run) && self.pace.may_await_room(now, &work) {
+            return self.wait(work);
+        }
         let mut reads = Reads::new(clock, ReadView::Ordered);
         let outcome = match attempt {
             Attempt::LookUp => Ok(Outcome::default()),
@@ -546,7 +549,11 @@ impl ShardCore {
             reply_bytes_max: if is_read { limits::READ_REPLY_BYTES_MAX } else { limits::STORED_REPLY_BYTES_MAX },
             script_bytes_max: 0,
             collection_number: Some(self.replicas[index].next_collection_number()),
-            room: if is_read { MemoryQuota::ANY } else { self.room_for(index, run, is_full) },
+            room: if is_read {
+                MemoryQuota::ANY
+            } else {
+                self.within_processes(index, self.room_for(index, run, is_full))
+            },
             is_followed: self.replicas[index].table().is_followed(run.key.space()),
         }
     }
