@@ -1,19 +1,95 @@
 //! Lends the pool for clients the memory that a node's data doesn't use.
 
+use std::time::Duration;
+
 use jumpgate_core::node::SpareMemory;
 use jumpgate_gateway::pool::{Loan, Pool};
+use jumpgate_types::base::Instant;
 
 /// The memory of the program, its threads and its tables of partitions.
 pub(crate) const PROGRAM_BYTES: u64 = 48 << 20;
 /// The largest pool, with its loan. A larger one would only let clients wait longer before they are refused.
 pub(crate) const POOL_BYTES_MAX: u64 = 4 << 30;
+/// A measurement counts for at least this long, and at most twice as long. So a request doesn't shrink the loan that it uses.
+const MEASURED_FOR: Duration = Duration::from_secs(3);
+/// The part of the measured room that isn't lent, for what the pool doesn't count.
+const UNLENT_PART: u64 = 6;
+/// Deletes that raise the spare memory by this part are freed within about this time.
+const FREED_PART: u64 = 8;
+const FREED_WITHIN: Duration = Duration::from_millis(300);
 
-pub(super) fn lend(pool: &Pool, spare: SpareMemory) {
-    let beyond_fixed = |pool_bytes: u64| (pool_bytes.min(POOL_BYTES_MAX) as usize).saturating_sub(pool.bytes_max());
-    pool.set_loan(Loan {
-        bytes: beyond_fixed(spare.beside_data_bytes.saturating_sub(PROGRAM_BYTES)),
-        now_bytes: beyond_fixed(spare.unused_bytes + pool.used_bytes() as u64),
-        lasting_bytes: beyond_fixed(spare.after_death_bytes.saturating_sub(PROGRAM_BYTES)),
-    });
-    pool.set_recalled(spare.is_needed);
+/// What the loan depends on, beside the last measurement.
+#[derive(Debug, Default)]
+pub(super) struct Lender {
+    /// How much more the process had unused than the estimate by its data says: the most in the last period, and in this one.
+    surplus_bytes: [Option<i64>; 2],
+    period_ends: Instant,
+    /// As of the last call.
+    beside_data_bytes: u64,
+    refusals: usize,
+    frees_until: Instant,
+}
+
+impl Lender {
+    /// Sets the loan of `pool`. Returns whether freed memory should leave the process at once, because it looks like used
+    /// memory until then.
+    pub(super) fn lend(&mut self, now: Instant, pool: &Pool, spare: SpareMemory) -> bool {
+        // The estimate by the data is made for the worst case, and most processes have more room.
+        let measured = self.room_at_rest(now, spare.unused_bytes, spare.beside_data_bytes);
+        let whole = spare.beside_data_bytes.saturating_sub(PROGRAM_BYTES).max(measured - measured / UNLENT_PART);
+        let beyond_fixed = |pool_bytes: u64| (pool_bytes.min(POOL_BYTES_MAX) as usize).saturating_sub(pool.bytes_max());
+        pool.set_loan(Loan {
+            bytes: beyond_fixed(whole),
+            now_bytes: beyond_fixed(spare.unused_bytes + pool.used_bytes() as u64),
+            lasting_bytes: beyond_fixed(spare.after_death_bytes.saturating_sub(PROGRAM_BYTES)),
+        });
+        pool.set_ceiling(pool.used_bytes().saturating_add(spare.utmost_bytes.try_into().unwrap_or(usize::MAX)));
+        pool.set_recalled(spare.is_needed);
+        let is_filling_fast = spare.unused_bytes < measured / 2;
+        self.wants_purge(now, spare.beside_data_bytes, pool.refusals()) || is_filling_fast
+    }
+
+    /// What the process would have unused without its requests, by recent measurements and the change of its data since.
+    fn room_at_rest(&mut self, now: Instant, unused_bytes: u64, beside_data_bytes: u64) -> u64 {
+        if now >= self.period_ends {
+            (self.surplus_bytes, self.period_ends) = ([self.surplus_bytes[1], None], now + MEASURED_FOR);
+        }
+        let [before, latest] = &mut self.surplus_bytes;
+        *latest = (*latest).max(Some(unused_bytes as i64 - beside_data_bytes as i64));
+        beside_data_bytes.saturating_add_signed((*latest).max(*before).unwrap_or(0))
+    }
+
+    /// Whether much data was just deleted, or the pool has refused something.
+    fn wants_purge(&mut self, now: Instant, beside_data_bytes: u64, refusals: usize) -> bool {
+        let before = std::mem::replace(&mut self.beside_data_bytes, beside_data_bytes);
+        if beside_data_bytes > before + before / FREED_PART {
+            self.frees_until = now + FREED_WITHIN;
+        }
+        std::mem::replace(&mut self.refusals, refusals) != refusals || now < self.frees_until
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Instant {
+        Instant::ZERO + Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn the_room_before_a_request_counts_for_some_seconds_less_the_new_data() {
+        let mut lender = Lender::default();
+        let measured = [(0, 70, 80), (1, 30, 80), (3, 20, 50), (5, 10, 50), (6, 10, 50), (7, 90, 50)];
+        let rooms = measured.map(|(now, unused, beside_data)| lender.room_at_rest(at(now), unused, beside_data));
+        assert_eq!(rooms, [70, 70, 40, 40, 20, 90]);
+    }
+
+    #[test]
+    fn only_large_deletes_and_refusals_hurry_the_purge() {
+        let mut lender = Lender { beside_data_bytes: 80, ..Lender::default() };
+        let seen = [(0, 85, 0), (1, 60, 0), (2, 120, 0), (3, 120, 0), (4, 120, 1), (5, 120, 1)];
+        let wanted = seen.map(|(now, bytes, refusals)| lender.wants_purge(at(now), bytes, refusals));
+        assert_eq!(wanted, [false, false, true, false, true, false]);
+    }
 }

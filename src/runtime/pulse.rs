@@ -17,6 +17,8 @@ use tracing::warn;
 
 use super::control_input::{ControlCounts, ControlInput};
 use super::engine::Engine;
+use super::pool_loan::Lender;
+use super::sweeps;
 use super::transport::PulseTransport;
 
 /// The size of the control core's inbox. An input takes microseconds, so a full inbox means that the thread hangs.
@@ -115,7 +117,7 @@ impl<L: PulseTransport> Pulse<L> {
 
     async fn drive(mut self) {
         let mut buffer = [0; limits::DATAGRAM_BYTES_MAX + 1];
-        let (mut load_at, mut was_founded) = (Instant::ZERO, false);
+        let (mut load_at, mut was_founded, mut lender) = (Instant::ZERO, false, Lender::default());
         self.carry();
         while !self.is_halted {
             let now = self.engine.now();
@@ -131,10 +133,9 @@ impl<L: PulseTransport> Pulse<L> {
                     self.core
                         .handle_resident(now, resident.with_unread_replies(self.engine.pool().has_too_much_unread()));
                     self.engine.pool().set_short(self.core.is_near_real_limit());
-                    self.core
-                        .spare_memory()
-                        .into_iter()
-                        .for_each(|spare| super::pool_loan::lend(self.engine.pool(), spare));
+                    if self.core.spare_memory().is_some_and(|spare| lender.lend(now, self.engine.pool(), spare)) {
+                        sweeps::hurry();
+                    }
                 }
                 self.engine.handle_kept_status(self.core.kept_status(now));
                 self.carry();

@@ -8,7 +8,7 @@
 //! | when | each thread |
 //! |---|---|
 //! | every 10 ms while garbage is freed | collects the freed blocks. Otherwise that would be one long stall, later. |
-//! | every second, and when memory is short | also gives its empty pages to the system |
+//! | every second, while memory is scarce, and after large deletes | also gives its empty pages to the system |
 //!
 //! The next thread that sweeps also sweeps the heaps of ended threads. The pulse thread allocates little, and is never asked.
 

@@ -11,8 +11,9 @@ use super::ServerError;
 use crate::config::Config;
 use crate::runtime::sweeps;
 
-/// An idle blocking thread ends after this time. Only then can other threads sweep its heap.
-const IDLE_FOR: Duration = Duration::from_millis(500);
+/// An idle blocking thread ends after this time. Only then can other threads sweep its heap. If occasional work kept these
+/// threads alive, each would keep the pages of every long command that it has handled.
+const IDLE_FOR: Duration = Duration::from_millis(2);
 /// How often the workers' loads are measured. A load is a share of one core, in percent.
 const BALANCE_EVERY: Duration = Duration::from_millis(200);
 /// A worker with a higher load shares its connections with one below [`SPARE_LOAD`]. The limit is high, because a worker

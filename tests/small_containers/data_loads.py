@@ -242,3 +242,49 @@ class Uploads(Filling):
             return 0
         self.prove(name, lambda reader: reader.download(f"/v1/files/{name}") == content(number, size))
         return size
+
+
+class Churn(Load):
+    """values of 1 KB until the node is full; every other one gives way to values of 3 KB; then four clients repeat MGET of 20 MB"""
+
+    name = "churn"
+
+    def fill(self, redis, prefix, size):
+        """Returns the batches of keys that were stored."""
+        batches = []
+        while Kind.FULL not in redis.kinds:
+            keys = [f"{prefix}{len(batches)}-{nth}" for nth in range(BATCH)]
+            if redis.ask("MSET", *itertools.chain(*((key, content(0, size)) for key in keys))):
+                batches.append(keys)
+        return batches
+
+    def start(self):
+        primary = self.cluster.primary() - 1
+        self.callers = [Redis(self.trial, self.name, primary + nth // 3) for nth in range(4)]
+        batches = self.fill(self.callers[0], "short", 1000)
+        for keys in batches:
+            self.callers[0].insist("DEL", *keys[1::2])
+        self.trial.hold(2)
+        self.fill(self.callers[0], "long", 3000)
+        kept = [key for keys in batches for key in keys[::2]]
+        for first in range(0, len(kept), 100 * BATCH):
+            self.trial.proofs.append(functools.partial(self.prove, kept[first : first + BATCH]))
+        for redis in self.callers:
+            self.threads.repeat(functools.partial(self.read, redis, kept[:20_000]))
+
+    def prove(self, keys, reader):
+        is_there = elements(reader.ask(False, "MGET", *keys)) == [content(0, 1000)] * len(keys)
+        return None if is_there else f"{self.name}: {keys[0]} and the following keys"
+
+    @staticmethod
+    def read(redis, keys):
+        redis.ask("MGET", *keys)
+        return 0.2
+
+    def wait_for_peak(self):
+        self.trial.hold(10)
+
+    def close(self):
+        super().close()
+        for redis in getattr(self, "callers", ()):
+            redis.close()

@@ -48,7 +48,7 @@ class Pipelines(Served):
 
 
 class LongReplies(Served):
-    """HGETALL of 28 MB at each node"""
+    """HGETALL of 28 MB and XRANGE of 40 MB, at each node"""
 
     name = "long-replies"
 
@@ -56,6 +56,11 @@ class LongReplies(Served):
         self.expect(self.cluster.primary(), "HSET", [("HSET", "hash", nth, content(nth, 1000)) for nth in range(28_000)])
         for node in self.cluster.present():
             self.expect(node, "HGETALL", [("HGETALL", "hash")])
+        entries = [("XADD", "stream", "*", "v", content(nth, 1000)) for nth in range(40_000)]
+        self.expect(self.cluster.primary(), "XADD", [("DEL", "hash"), *entries])
+        for node in self.cluster.present():
+            self.trial.hold(1)
+            self.expect(node, "XRANGE", [("XRANGE", "stream", "-", "+")])
 
 
 class TooLongReply(Served):
@@ -89,9 +94,37 @@ class Transactions(Served):
             self.expect(node, "MULTI with GETs", [("MULTI",), *(("GET", f"key{nth}") for nth in range(100_000)), ("EXEC",)])
         sets = [("SET", f"key{nth}", content(nth, 10_000)) for nth in range(5000)]
         # The nodes still have the pages of the last round.
-        for _ in range(5):
+        for node in [primary] * 3 + [primary % self.cluster.size + 1] * 2:
             self.expect(primary, "DEL", [("DEL", *(key for _, key, _ in sets))])
-            self.expect(primary, "MULTI with SETs", [("MULTI",), *sets, ("EXEC",)])
+            self.expect(node, "MULTI with SETs", [("MULTI",), *sets, ("EXEC",)])
+
+
+class Overwrites(Served):
+    """A MULTI with 60 MB of SETs, four times on the same keys; the later ones may be refused"""
+
+    name = "overwrites"
+
+    def start(self):
+        node, count = self.cluster.primary(), 6000
+        commands = [("MULTI",), *(("SET", f"key{nth}", content(nth, 10_000)) for nth in range(count)), ("EXEC",)]
+        self.expect(node, "MULTI with SETs", commands)
+        for _ in range(3):
+            with self.connect(node) as connection:
+                if error := next((it.error for it in connection.pipeline(commands) if it.error), None):
+                    self.trial.note_error(self.name, error)
+
+
+class Rewrites(Served):
+    """Four scripts that write 60 MB, each right after those keys were deleted"""
+
+    name = "rewrites"
+    SCRIPT = "local value = string.rep('x', 10000) for i = 1, ARGV[1] do redis.call('SET', 'key' .. i, value .. i) end"
+
+    def start(self):
+        node, count = self.cluster.primary(), 6000
+        for _ in range(4):
+            self.expect(node, "EVAL", [("EVAL", self.SCRIPT, 0, count)])
+            self.expect(node, "DEL", [("DEL", *(f"key{nth + 1}" for nth in range(count)))])
 
 
 class Connections(Served):
@@ -137,4 +170,4 @@ class ReturningCopy(Served):
         self.cluster.wait(node, "/readyz/copies")
 
 
-SERVED = [Pipelines, LongReplies, TooLongReply, Transactions, Connections, ReturningCopy]
+SERVED = [Pipelines, LongReplies, TooLongReply, Transactions, Overwrites, Rewrites, Connections, ReturningCopy]

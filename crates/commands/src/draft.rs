@@ -698,8 +698,11 @@ impl<'a> Draft<'a> {
     /// Refuses the step if the store lacks the memory for it. `reply_bytes` of the step's reply will be stored, too. Returns the
     /// bytes that the run has added so far, or `None` if the step is allowed however full the node is.
     pub(crate) fn check_room(&self, reply_bytes: usize) -> Result<Option<u64>, Failure> {
-        let MemoryQuota { bytes, lent_bytes, overdraft_bytes, memory_bytes_max } = self.environment.room;
+        let MemoryQuota { bytes, lent_bytes, overdraft_bytes, written_bytes, memory_bytes_max } = self.environment.room;
         let StepState { before, denies_oom, may_overdraw, drains, pushes, .. } = self.step;
+        if denies_oom && !drains && self.totals.changed_bytes as u64 > written_bytes {
+            return Err(api::Error::MemoryFull { bytes_max: memory_bytes_max }.into());
+        }
         let bytes = if pushes { bytes } else { bytes.saturating_add(lent_bytes) };
         let room = if may_overdraw || drains { overdraft_bytes } else { bytes };
         let added_bytes =

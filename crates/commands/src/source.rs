@@ -196,12 +196,20 @@ pub struct MemoryQuota {
     pub lent_bytes: u64,
     /// Instead of `bytes`, for scripts with the flag `allow-oom` or that begin with a pop, and for restores that ask for it.
     pub overdraft_bytes: u64,
+    /// The size of its changes, also if they add nothing: the replaced values stay in memory beside them for a while. Steps
+    /// that a full node allows, such as deletes, may exceed it.
+    pub written_bytes: u64,
     /// The node's limit, for the error.
     pub memory_bytes_max: u64,
 }
 
 impl MemoryQuota {
     /// No limit.
-    pub const ANY: Self =
-        Self { bytes: u64::MAX, lent_bytes: 0, overdraft_bytes: u64::MAX, memory_bytes_max: u64::MAX };
+    pub const ANY: Self = Self {
+        bytes: u64::MAX,
+        lent_bytes: 0,
+        overdraft_bytes: u64::MAX,
+        written_bytes: u64::MAX,
+        memory_bytes_max: u64::MAX,
+    };
 }

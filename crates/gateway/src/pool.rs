@@ -12,6 +12,7 @@
 //!   unread replies have filled the pool, small requests and connections still get a tenth each. And one long answer at
 //!   a time may [exceed the pool](Pool::reserve_passage).
 //! - Large charges leave a fifth of the pool to small ones. So locks, jobs and rate limits go on beside large commands.
+//! - Large charges and overdrafts stay below the [ceiling](Pool::set_ceiling), which follows the process's real size.
 //! - Unread replies take at most half of the pool, and idle connections two fifths and most of the loan: see [`Purpose`].
 //! - When a loan is recalled, granted charges stay. Small requests still find room beside them.
 //! - Charges that wait to grow never wait for each other: see [`Charge::resize_by`].
@@ -41,6 +42,11 @@ pub struct Pool {
     lent_for_long: AtomicUsize,
     /// How far small requests may fill the pool. After a recall this falls only as charges end.
     small_requests_max: AtomicUsize,
+    /// See [`Pool::set_ceiling`].
+    ceiling: AtomicUsize,
+    /// Long replies that a short process has just freed. They still count against large charges, because the next reply
+    /// may be built on another thread, beside their pages.
+    lingering: AtomicUsize,
     /// See [`Pool::set_recalled`].
     is_recalled: AtomicBool,
     /// Whether a [`RightOfWay`] exists.
@@ -127,6 +133,8 @@ impl Pool {
             lent_now: AtomicUsize::new(0),
             lent_for_long: AtomicUsize::new(0),
             small_requests_max: AtomicUsize::new(bytes_max),
+            ceiling: AtomicUsize::new(usize::MAX),
+            lingering: AtomicUsize::new(0),
             is_recalled: AtomicBool::new(false),
             has_given_way: AtomicBool::new(false),
             used: AtomicUsize::new(0),
@@ -158,6 +166,14 @@ impl Pool {
         let beside_charges =
             self.small_requests_max.load(Ordering::Relaxed).min(self.used_bytes() + self.bytes_max / 5);
         self.small_requests_max.store(self.size().max(beside_charges), Ordering::Relaxed);
+    }
+
+    /// Sets the sum of charges that the process has room for. That is below the fixed size if its heap is fragmented.
+    /// Large charges keep a third of the fixed size, as in a process that [is short](Self::set_short). Call it after each
+    /// measurement.
+    pub fn set_ceiling(&self, bytes: usize) {
+        self.ceiling.store(bytes, Ordering::Relaxed);
+        self.lingering.fetch_sub(self.lingering.load(Ordering::Relaxed).div_ceil(2), Ordering::Relaxed);
     }
 
     /// Sets whether the node needs the memory back that connections have beyond their present share.
@@ -298,11 +314,11 @@ impl Pool {
         charge
     }
 
-    /// Whether `bytes` may be used although the pool is full. That is allowed up to the fixed size once more, unless the
-    /// process is near its real limit.
+    /// Whether `bytes` may be used although the pool is full. That is allowed up to the fixed size once more, if the
+    /// process has room for them.
     #[must_use]
     pub fn may_exceed(&self, bytes: usize) -> bool {
-        !self.is_short() && self.used_bytes() + bytes <= self.size() + self.bytes_max
+        self.used_bytes() + bytes <= self.ceiling().min(self.size() + self.bytes_max) && !self.is_short()
     }
 
     /// Whether unread replies fill more than four fifths of the pool, so that further writes should wait. Replies to
@@ -363,11 +379,14 @@ impl Pool {
     fn limit(&self, share: usize, charge_bytes: usize) -> usize {
         if charge_bytes <= self.small_bytes() {
             share
-        } else if self.is_short.load(Ordering::Relaxed) {
-            without_fifth(share).min(self.bytes_max / 3)
         } else {
-            without_fifth(share)
+            let third = (self.bytes_max / 3).saturating_sub(self.lingering.load(Ordering::Relaxed));
+            without_fifth(share).min(self.ceiling().max(third))
         }
+    }
+
+    fn ceiling(&self) -> usize {
+        if self.is_short() { 0 } else { self.ceiling.load(Ordering::Relaxed) }
     }
 }
 
@@ -452,6 +471,9 @@ impl Charge {
     pub fn set(&mut self, bytes: usize) {
         if bytes == self.bytes {
             return;
+        }
+        if self.purpose == Purpose::Unread && self.pool.is_short() && self.bytes > bytes + self.pool.small_bytes() {
+            self.pool.lingering.fetch_add(self.bytes - bytes, Ordering::Relaxed);
         }
         for used in [&self.pool.used, &self.pool.used_for[self.purpose as usize]] {
             if bytes > self.bytes {
@@ -569,6 +591,25 @@ mod tests {
         assert_eq!(pool.charge(Purpose::Request).add(MIB), Err(Refusal::InUse { bytes: MIB }));
         pool.set_short(false);
         assert!(pool.reserve(Purpose::Request, MIB).is_ok());
+    }
+
+    #[test]
+    fn a_node_near_its_limit_gives_a_freed_reply_time_to_leave() {
+        let pool = Pool::new(39 * MIB);
+        pool.set_short(true);
+        drop(pool.reserve(Purpose::Unread, 12 * MIB).expect("room"));
+        let has_room = [(); 4].map(|()| (pool.has_room(Purpose::Unread, 10 * MIB), pool.set_ceiling(0)).0);
+        assert_eq!(has_room, [false, false, true, true]);
+    }
+
+    #[test]
+    fn a_fragmented_process_grants_only_what_it_has_room_for() {
+        let pool = Pool::new(39 * MIB);
+        pool.set_ceiling(20 * MIB);
+        assert!(pool.has_room(Purpose::Request, 20 * MIB) && pool.may_exceed(20 * MIB));
+        assert!(!pool.has_room(Purpose::Request, 21 * MIB) && pool.reserve_passage(21 * MIB).is_err());
+        pool.set_ceiling(0);
+        assert!(pool.has_room(Purpose::Request, 13 * MIB) && !pool.may_exceed(1));
     }
 
     #[test]

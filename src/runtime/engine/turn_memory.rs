@@ -41,6 +41,8 @@ const PLACE_KEPT_FOR: Duration = Duration::from_secs(3);
 const HELD_PART: usize = 3;
 /// If less than `1 / EMPTY_PART` of the pool is in use, a turn that lacks memory would lack it later, too.
 const EMPTY_PART: usize = 16;
+/// About what a gateway charges for each command of a transaction, beyond the command's size.
+const COMMAND_OVERHEAD_BYTES: usize = 128;
 /// Freed memory has left the process after this time. A process that is still near its limit then stays there.
 const SETTLED_AFTER: Duration = Duration::from_secs(4);
 /// A turn that runs alone may overdraw the pool up to this multiple of its commands' size. The factor is large because
@@ -84,6 +86,8 @@ pub(super) struct Asker {
     pub(super) partition: PartitionId,
     /// The size of its commands.
     pub(super) command_bytes: usize,
+    /// The number of its commands.
+    pub(super) commands: usize,
 }
 
 /// Why a turn's wait has failed.
@@ -213,7 +217,7 @@ impl TurnMemory {
     pub(super) fn wait_for(
         &self,
         lack: Lack,
-        Asker { partition, command_bytes }: Asker,
+        Asker { partition, command_bytes, commands }: Asker,
         deadline: Instant,
     ) -> Result<(), Obstacle> {
         let account = &mut *self.lock();
@@ -222,6 +226,7 @@ impl TurnMemory {
             Lack::Seat => (1, 0, 0),
             Lack::Bytes(bytes) => (seats.count, bytes, command_bytes * OVERDRAFT_FACTOR),
         };
+        let own_bytes = command_bytes + command_bytes / 8 + commands * COMMAND_OVERHEAD_BYTES;
         let mut is_waiting = seats.join(partition, lack);
         while is_waiting {
             thread::sleep(PAUSE);
@@ -238,7 +243,7 @@ impl TurnMemory {
                 return Ok(());
             }
             let now = Instant::now();
-            let is_too_large = had_seats && !may_get_more_room(&pool, now);
+            let is_too_large = had_seats && !may_get_more_room(&pool, own_bytes, now);
             if is_too_large && now >= deadline {
                 seats.leave(false);
                 return Err(Obstacle::Size);
@@ -293,7 +298,8 @@ impl Account {
     fn raise(&mut self, bytes: usize, overdraft_bytes: usize) -> bool {
         let more = bytes.saturating_sub(self.charge.bytes());
         if self.charge.add(more).is_err() {
-            return bytes <= overdraft_bytes && self.charge.pool().may_exceed(more);
+            // The message to the backups will take as much again.
+            return bytes <= overdraft_bytes && self.charge.pool().may_exceed(more + bytes);
         }
         if more > 0 {
             self.seats.charged_bytes.fetch_add(more, Ordering::Relaxed);
@@ -302,9 +308,10 @@ impl Account {
     }
 }
 
-/// Whether clients may give memory back to `pool`, or the process may still shrink.
-fn may_get_more_room(pool: &Pool, now: Instant) -> bool {
-    pool.used_bytes() >= pool.bytes_max() / EMPTY_PART
+/// Whether other clients may give memory back to `pool`, or the process may still shrink. Up to `own_bytes` are charged for
+/// the turn's own commands.
+fn may_get_more_room(pool: &Pool, own_bytes: usize, now: Instant) -> bool {
+    pool.used_bytes().saturating_sub(own_bytes) >= pool.bytes_max() / EMPTY_PART
         || pool.short_since().is_some_and(|since| now < since + SETTLED_AFTER)
 }
 
@@ -318,7 +325,7 @@ mod tests {
     use super::*;
 
     const MIB: usize = 1 << 20;
-    const SHORT: Asker = Asker { partition: PartitionId(0), command_bytes: 100 };
+    const SHORT: Asker = Asker { partition: PartitionId(0), command_bytes: 100, commands: 1 };
 
     #[test]
     fn a_script_and_its_draft_share_one_charge_that_all_returns() {
@@ -374,14 +381,15 @@ mod tests {
     #[test]
     fn a_process_that_stays_near_its_limit_gets_no_more_room() {
         let pool = Pool::new(40 * MIB);
-        assert!(!may_get_more_room(&pool, Instant::now()));
+        assert!(!may_get_more_room(&pool, 0, Instant::now()));
         pool.set_short(true);
         let since = pool.short_since().expect("it is short");
         pool.set_short(true);
-        assert!(may_get_more_room(&pool, since + SETTLED_AFTER / 2));
-        assert!(!may_get_more_room(&pool, since + SETTLED_AFTER));
+        assert!(may_get_more_room(&pool, 0, since + SETTLED_AFTER / 2));
+        assert!(!may_get_more_room(&pool, 0, since + SETTLED_AFTER));
         let _of_clients = pool.reserve(Purpose::Request, 10 * MIB);
-        assert!(may_get_more_room(&pool, since + SETTLED_AFTER));
+        assert!(may_get_more_room(&pool, 0, since + SETTLED_AFTER));
+        assert!(!may_get_more_room(&pool, 10 * MIB, since + SETTLED_AFTER), "that is its own command");
     }
 
     #[test]

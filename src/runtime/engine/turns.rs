@@ -197,7 +197,8 @@ impl Executor {
             let deadline = if lack == Lack::Seat { &mut seat_by } else { &mut bytes_by };
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + WAIT_MAX);
             let command_bytes = turn.run.steps.iter().map(Step::bytes).sum();
-            let asker = Asker { partition: turn.id.partition, command_bytes };
+            let commands = turn.run.steps.iter().map(|step| step.calls().len()).sum();
+            let asker = Asker { partition: turn.id.partition, command_bytes, commands };
             self.memory.wait_for(lack, asker, deadline).map_err(|obstacle| match obstacle {
                 Obstacle::Turns => Halt::Refused(Cause::kept_busy("its primary busy")),
                 Obstacle::Clients => Halt::Refused(Cause::MemoryInUse.error()),

@@ -122,7 +122,8 @@ mod tests {
     #[test]
     fn only_an_overdrawing_step_exceeds_the_memory() {
         let (mut store, step) = (Store::new(), step_of("k", &part(0, &[(0, "value")], false)));
-        store.environment.room = MemoryQuota { bytes: 0, lent_bytes: 0, overdraft_bytes: 1000, memory_bytes_max: 1 };
+        store.environment.room =
+            MemoryQuota { bytes: 0, overdraft_bytes: 1000, memory_bytes_max: 1, ..MemoryQuota::ANY };
         assert!(reply(&mut store, step.clone()).starts_with("OOM"));
         assert_eq!(reply(&mut store, overdrawing(&step)), ":1");
     }

@@ -283,7 +283,7 @@ fn a_read_of_all_members_takes_at_most_128_bytes_for_each() {
 #[test]
 fn a_full_node_lets_members_go_and_a_member_is_no_larger_than_a_value() {
     let mut store = filled(200);
-    store.environment.room = MemoryQuota { bytes: 0, lent_bytes: 0, overdraft_bytes: 0, memory_bytes_max: 1 };
+    store.environment.room = MemoryQuota { bytes: 0, overdraft_bytes: 0, memory_bytes_max: 1, ..MemoryQuota::ANY };
     (store.environment.value_bytes_max, store.environment.string_bytes_max) = (4, 4);
     store.check(
         "sadd s new -> OOM

@@ -134,7 +134,7 @@ fn a_value_that_a_step_replaces_again_and_again_counts_once() {
 fn a_full_store_refuses_a_transaction_as_a_whole_and_only_if_it_grows() {
     let mut map = Map::new();
     map.run(vec![step("MSET a 1 b 1")]).expect("it is short");
-    let full = MemoryQuota { bytes: 0, lent_bytes: 0, overdraft_bytes: 0, memory_bytes_max: 1 };
+    let full = MemoryQuota { bytes: 0, overdraft_bytes: 0, memory_bytes_max: 1, ..MemoryQuota::ANY };
     let steps = vec![exec(&["DEL b", "SET c 1", "SET d 1"]), step("INCR a"), step("RENAME b e")];
     let replies = map.execute("a".parse().expect("a key"), steps, Access::ALL, full).expect("it is short");
     assert_eq!(replies.iter().map(code).collect::<Vec<_>>(), [Some(ErrorCode::OutOfMemory), None, None]);
@@ -145,7 +145,7 @@ fn a_full_store_refuses_a_transaction_as_a_whole_and_only_if_it_grows() {
 fn incr_and_lmove_need_no_memory_on_a_full_node() {
     let mut store = crate::testing::Store::new();
     store.check("set n 1 -> OK \n rpush jobs a b -> :2");
-    store.environment.room = MemoryQuota { bytes: 0, lent_bytes: 0, overdraft_bytes: 0, memory_bytes_max: 1 };
+    store.environment.room = MemoryQuota { bytes: 0, overdraft_bytes: 0, memory_bytes_max: 1, ..MemoryQuota::ANY };
     let outcome = store.execute(vec![step("INCR n"), step("LMOVE jobs taken LEFT LEFT")]).expect("it is short");
     assert_eq!((outcome.replies.iter().map(code).collect::<Vec<_>>(), outcome.added_bytes), (vec![None, None], 0));
 }

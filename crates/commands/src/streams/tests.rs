@@ -128,7 +128,7 @@ fn a_consumer_that_finds_nothing_rarely_writes() {
 #[test]
 fn a_full_node_lets_consumers_work() {
     let mut store = filled(2);
-    store.environment.room = MemoryQuota { bytes: 0, lent_bytes: 0, overdraft_bytes: 0, memory_bytes_max: 1 };
+    store.environment.room = MemoryQuota { bytes: 0, overdraft_bytes: 0, memory_bytes_max: 1, ..MemoryQuota::ANY };
     store.check(
         "xadd s * n 3 -> OOM
         xgroup create s other 0 -> OOM

@@ -88,6 +88,8 @@ pub struct SpareMemory {
     pub after_death_bytes: u64,
     /// How much its process may grow at the moment. Freed memory returns only after some seconds.
     pub unused_bytes: u64,
+    /// How much its process may grow for a moment, until it is overfull.
+    pub utmost_bytes: u64,
     /// Whether the node lacks the room for writes or for a copy, so that lasting uses must give back what they have borrowed.
     pub is_needed: bool,
 }
@@ -102,6 +104,7 @@ impl SpareMemory {
             beside_data_bytes: beside(data_bytes),
             after_death_bytes: beside(most_data_bytes.max(data_bytes) / 100 * AFTER_DEATH_PERCENT),
             unused_bytes: resident.room_below(STRAINED_PERCENT),
+            utmost_bytes: resident.room_below(NO_ROOM_PERCENT),
             is_needed,
         }
     }

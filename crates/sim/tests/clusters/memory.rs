@@ -408,6 +408,19 @@ fn a_large_write_waits_for_freed_memory_and_is_refused_if_none_comes() {
 }
 
 #[test]
+fn a_huge_run_that_only_overwrites_needs_room_too() {
+    let mut world = in_containers(&[48, 48, 48], WorldOptions::default());
+    let value = "x".repeat(1 << 20);
+    let set = |count| (0..count).fold("MSET".to_owned(), |line, nth| format!("{line} {{jobs}}{nth} {value}"));
+    assert_eq!(reply(&mut world, &set(14)), Reply::OK);
+    let has_room = |world: &World| world.running().into_iter().all(|slot| world.resident_percent(slot) < 60);
+    let _ = (0..).take_while(|nth| has_room(&world) && is_done(&mut world, put(*nth, RECORD_BYTES))).count();
+    world.run(Duration::from_millis(200));
+    assert!(matches!(reply(&mut world, &set(14)), Reply::Error(failure) if failure.code == ErrorCode::OutOfMemory));
+    assert_eq!(reply(&mut world, &set(11)), Reply::OK);
+}
+
+#[test]
 fn survivors_in_unequal_containers_stay_within_them_and_their_queues_drain() {
     for sizes in [&[6, 4, 8][..], &[5, 4, 6, 8, 8]] {
         let mut world = in_containers(sizes, WorldOptions { partitions: 64, ..WorldOptions::default() });

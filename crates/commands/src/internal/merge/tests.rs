@@ -168,7 +168,7 @@ fn a_merge_that_is_cut_off_or_refused_has_changed_nothing() {
         execute(&mut store, first);
         assert!(show(&execute(&mut store, last.clone())).contains("a part is missing"));
         execute(&mut store, second);
-        store.environment.room = MemoryQuota { bytes: 0, lent_bytes: 0, overdraft_bytes: 0, memory_bytes_max: 1 };
+        store.environment.room = MemoryQuota { bytes: 0, overdraft_bytes: 0, memory_bytes_max: 1, ..MemoryQuota::ANY };
         let larger = Backup::of(CollectionKind::List, &format!("a b c d {}", "e".repeat(900)));
         assert!(show(&execute(&mut store, larger.steps().remove(2))).starts_with("OOM"));
         store.check("lrange k 0 -1 -> [new]\nexists ledger -> :0");

@@ -111,6 +111,7 @@ impl ShardCore {
             lent_bytes: lent_bytes.min(overdraft_bytes - bytes),
             overdraft_bytes,
             memory_bytes_max: if bytes < quota.bytes { limit } else { quota.memory_bytes_max },
+            ..quota
         }
     }
 

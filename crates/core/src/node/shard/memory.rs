@@ -15,7 +15,7 @@ use jumpgate_commands::source::MemoryQuota;
 use jumpgate_types::api::{Change, Consistency, Key, KeySpace, Operation, Response, UPLOADS};
 use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{Blob, Instant, PartitionId, SlotSet};
-use jumpgate_types::redis::{Reply, Run, RunReplies, Step};
+use jumpgate_types::redis::{ErrorCode, Reply, Run, RunReplies};
 
 use super::ShardCore;
 use super::context::Context;
@@ -35,6 +35,8 @@ const SHORT_PERCENT: u64 = 100;
 /// The most that is evicted in advance for all waiting writes of a shard, in percent of the memory, unless a single
 /// write needs more.
 const AWAITED_PERCENT_MAX: u64 = 1;
+/// A run may overwrite this much however little room the processes have, so that a full node's values can be replaced.
+const WRITTEN_BYTES_FREE: u64 = 12 << 20;
 
 /// When there is memory for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -187,6 +189,7 @@ impl ShardCore {
             bytes,
             lent_bytes: quota.lent_bytes.min(overdraft_bytes - bytes),
             overdraft_bytes,
+            written_bytes: most.max(WRITTEN_BYTES_FREE),
             memory_bytes_max: if most <= quota.bytes {
                 self.context.memory_bytes_max()
             } else {
@@ -195,13 +198,13 @@ impl ShardCore {
         }
     }
 
-    /// Whether `run` is within the limit for data, but too large for the room of a process that isn't full. That room
-    /// often comes back: freed memory stays with a process for a second.
+    /// Whether `run` was refused with these `replies` by the room of a process, and not by a limit for data. That room
+    /// often comes back, because a process keeps freed memory for a moment.
     #[inline]
-    pub(super) fn lacks_only_room(&self, index: usize, run: &Run) -> bool {
-        let (bytes, holders) =
-            (run.steps.iter().map(Step::bytes).sum::<usize>() as u64, self.replicas[index].holders());
-        bytes > self.context.view.rooms.write_bytes_max(holders) && bytes <= self.room_for(index, run, false).bytes
+    pub(super) fn lacked_only_room(&self, index: usize, run: &Run, replies: &[Reply], is_full: bool) -> bool {
+        let most = || self.context.view.rooms.write_bytes_max(self.replicas[index].holders());
+        replies.iter().any(|reply| matches!(reply, Reply::Error(failure) if failure.code == ErrorCode::OutOfMemory))
+            && most() < self.room_for(index, run, is_full).bytes
     }
 
     /// How much a run may add to `space` in the partition at `index`, by the limits for data. If `is_full`, nothing can be
@@ -220,7 +223,7 @@ impl ShardCore {
         let is_strained = memory.is_strained(holders);
         if evicts && !is_full && !is_strained {
             let bytes = memory_bytes_max;
-            return MemoryQuota { bytes, lent_bytes: 0, overdraft_bytes: bytes, memory_bytes_max };
+            return MemoryQuota { bytes, overdraft_bytes: bytes, memory_bytes_max, ..MemoryQuota::ANY };
         }
         let free = |percent| memory.share(percent).saturating_sub(memory.node_bytes);
         let bytes = if !is_strained && memory.too_full_for(replica, 0, 100).is_empty() { free(100) } else { 0 };
@@ -230,6 +233,7 @@ impl ShardCore {
             lent_bytes: self.holds.lent_bytes(index, &self.replicas).min(overdraft_bytes - bytes),
             overdraft_bytes,
             memory_bytes_max,
+            ..MemoryQuota::ANY
         }
     }
 

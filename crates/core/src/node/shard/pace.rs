@@ -52,6 +52,10 @@ const LONG_REPLY_NEEDS: Duration = Duration::from_millis(750);
 const UNCOUNTED_BYTES_MAX: u64 = 16 << 10;
 /// The least pause of a write or fill that waits for the pace, so that many of them go on together.
 const PAUSE: Duration = Duration::from_millis(10);
+/// The pause of a run that was too large for a process's room: long enough for a new report of that room.
+const ROOM_PAUSE: Duration = Duration::from_millis(150);
+/// Freed memory has returned after this time, so no run waits longer for room.
+const ROOM_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How often a shard checks again whether a learner has room for a whole copy.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
@@ -117,11 +121,13 @@ impl Pace {
         self.must_wait(now, nodes, bytes, view)
     }
 
-    /// Whether `work` has the time to wait for room, and to be executed or refused afterwards. If so, a retry is scheduled.
-    pub(super) fn may_await_room(&mut self, now: Instant, work: &Work) -> bool {
-        let has_time = now + COST_MAX + AHEAD < work.deadline;
+    /// Whether `work`, whose draft was `begun` at that time, has the time for a pause and another draft. If so, a retry is
+    /// scheduled.
+    pub(super) fn may_await_room(&mut self, now: Instant, begun: Instant, work: &Work) -> bool {
+        let unused = Duration::from_millis(work.request.timeout_ms.into()).saturating_sub(ROOM_WAIT_MAX);
+        let has_time = now + 2 * (ROOM_PAUSE + now.since(begun)) + unused < work.deadline;
         if has_time {
-            self.writes_at = self.writes_at.min(now + AHEAD);
+            self.writes_at = self.writes_at.min(now + ROOM_PAUSE);
         }
         has_time
     }

@@ -367,9 +367,6 @@ impl ShardCore {
         if self.pace.must_hold_back(now, &work, &self.replicas[index], &self.context) {
             return self.wait_or_refuse(now, work);
         }
-        if !attempt.is_read() && self.lacks_only_room(index, &run) && self.pace.may_await_room(now, &work) {
-            return self.wait(work);
-        }
         let mut reads = Reads::new(clock, ReadView::Ordered);
         let outcome = match attempt {
             Attempt::LookUp => Ok(Outcome::default()),
@@ -653,7 +650,9 @@ impl ShardCore {
         let is_held_back = !is_withheld
             && (pace::is_late_for_its_reply(reads.clock.now, &work, &self.context.view)
                 || self.pace.must_hold_back(now, &work, &self.replicas[index], &self.context));
-        let admission = match is_withheld || is_held_back {
+        let awaits_room = self.lacked_only_room(index, run, &outcome.replies, is_full)
+            && self.pace.may_await_room(now, reads.clock.now, &work);
+        let admission = match is_withheld || is_held_back || awaits_room {
             true => Admission::Soon,
             false => self.admit_run(now, index, &work, &reads, outcome.added_bytes, is_full),
         };

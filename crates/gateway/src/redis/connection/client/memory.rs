@@ -147,17 +147,23 @@ impl Client {
 
     /// Reserves memory for a command of a transaction, and returns the answer.
     pub(super) fn reserve_queued(&mut self, bytes: usize) -> Reply {
-        if self.queued.add(bytes).is_ok() {
-            return Reply::status("QUEUED");
-        }
+        let Err(refusal) = self.queued.add(bytes) else { return Reply::status("QUEUED") };
         self.release_queued();
-        self.session.refuse(no_room_for_transaction())
+        self.session.refuse(no_room_for_transaction(refusal))
+    }
+
+    /// Waits until a long transaction has room for the next command, which has `length` bytes.
+    pub(super) async fn await_queue_room(&mut self, length: usize) {
+        let (held, ends) = (self.queued.bytes(), Instant::now() + self.shared.options.body_timeout);
+        // If the wait fails, so does `reserve_queued`.
+        let _ = self.queued.resize_by(held + length + self.parser.count() * PART_BYTES, ends).await;
+        self.queued.set(held);
     }
 
     /// Reserves memory for further watched keys. A few are a part of the connection.
     pub(super) fn reserve_watched(&mut self, more: &[Watch]) -> Result<(), Failure> {
         let bytes = watched_bytes(self.session.watched.iter().chain(more));
-        self.queued.resize(bytes).map_err(|_| no_room_for_transaction())
+        self.queued.resize(bytes).map_err(no_room_for_transaction)
     }
 
     /// Keeps only the memory of the keys that are still watched.
@@ -211,6 +217,12 @@ fn watched_bytes<'a>(watches: impl IntoIterator<Item = &'a Watch>) -> usize {
     bytes.saturating_sub(IDLE_BYTES)
 }
 
-fn no_room_for_transaction() -> Failure {
-    Failure::new(ErrorCode::Unavailable, "the memory for transactions is in use")
+fn no_room_for_transaction(refusal: Refusal) -> Failure {
+    let detail = match refusal {
+        Refusal::TooLarge { bytes_max } => {
+            format!("this node has memory for transactions of at most {bytes_max} bytes; send less at once")
+        }
+        Refusal::InUse { .. } => "the memory for transactions is in use".to_owned(),
+    };
+    Failure::new(ErrorCode::Unavailable, detail)
 }
