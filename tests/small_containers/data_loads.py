@@ -245,7 +245,7 @@ class Uploads(Filling):
 
 
 class Churn(Load):
-    """values of 1 KB until the node is full; every other one gives way to values of 3 KB; then four clients repeat MGET of 20 MB"""
+    """values of 1 KB until the node is full; every other one gives way to values of 3 KB; then four clients repeat large reads, and then overwrites"""
 
     name = "churn"
 
@@ -260,7 +260,9 @@ class Churn(Load):
 
     def start(self):
         primary = self.cluster.primary() - 1
-        self.callers = [Redis(self.trial, self.name, primary + nth // 3) for nth in range(4)]
+        self.callers = [Redis(self.trial, self.name, primary)]
+        fields = ["HSET", "hash", *(word for nth in range(50_000) for word in (f"field{nth}", content(0, VALUE_BYTES)))]
+        self.callers[0].insist(*fields)
         batches = self.fill(self.callers[0], "short", 1000)
         for keys in batches:
             self.callers[0].insist("DEL", *keys[1::2])
@@ -269,20 +271,24 @@ class Churn(Load):
         kept = [key for keys in batches for key in keys[::2]]
         for first in range(0, len(kept), 100 * BATCH):
             self.trial.proofs.append(functools.partial(self.prove, kept[first : first + BATCH]))
-        for redis in self.callers:
-            self.threads.repeat(functools.partial(self.read, redis, kept[:20_000]))
+        overwrite = [word for key in kept[:10_000] for word in (key, content(0, 1000))]
+        for nodes, words in [((0, 0, 0, 1), ["MGET", *kept[:20_000]]), ((1, 2, 2, 2), ["MSET", *overwrite]),
+                             ((2, 2, 2, 2), ["MSET", *overwrite[:8000]]), ((0, 1, 2, 2), fields)]:
+            self.threads.stop()
+            self.threads, callers = Threads(self.trial), [Redis(self.trial, self.name, primary + nth) for nth in nodes]
+            self.callers += callers
+            for redis in callers:
+                self.threads.repeat(functools.partial(self.repeat, redis, words))
+            self.trial.hold(5)
 
     def prove(self, keys, reader):
         is_there = elements(reader.ask(False, "MGET", *keys)) == [content(0, 1000)] * len(keys)
         return None if is_there else f"{self.name}: {keys[0]} and the following keys"
 
     @staticmethod
-    def read(redis, keys):
-        redis.ask("MGET", *keys)
-        return 0.2
-
-    def wait_for_peak(self):
-        self.trial.hold(10)
+    def repeat(redis, words):
+        redis.ask(*words)
+        return 0.05
 
     def close(self):
         super().close()

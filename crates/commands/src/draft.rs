@@ -660,6 +660,11 @@ impl<'a> Draft<'a> {
         self.totals.own_changes() > self.step.before.own_changes()
     }
 
+    /// Whether a full node would refuse the step if it added bytes.
+    pub(crate) const fn is_step_storing(&self) -> bool {
+        self.step.denies_oom && !self.step.drains
+    }
+
     /// Undoes the step.
     pub(crate) fn undo_step(&mut self) {
         if self.step.is_first && is_enforced(Rule::FailedStepsAreUndone) {
@@ -700,7 +705,7 @@ impl<'a> Draft<'a> {
     pub(crate) fn check_room(&self, reply_bytes: usize) -> Result<Option<u64>, Failure> {
         let MemoryQuota { bytes, lent_bytes, overdraft_bytes, written_bytes, memory_bytes_max } = self.environment.room;
         let StepState { before, denies_oom, may_overdraw, drains, pushes, .. } = self.step;
-        if denies_oom && !drains && self.totals.changed_bytes as u64 > written_bytes {
+        if self.is_step_storing() && self.totals.changed_bytes as u64 > written_bytes {
             return Err(api::Error::MemoryFull { bytes_max: memory_bytes_max }.into());
         }
         let bytes = if pushes { bytes } else { bytes.saturating_add(lent_bytes) };

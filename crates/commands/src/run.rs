@@ -56,6 +56,8 @@ pub struct Outcome {
     pub bytes: usize,
     /// The bytes that the run adds to the store, up to its last step that a full node would refuse.
     pub added_bytes: u64,
+    /// The size of its changes up to its last step that stores something, even if that only replaces values.
+    pub written_bytes: u64,
     /// Reads that have found their key.
     pub hits: u32,
     /// Reads that haven't found their key.
@@ -168,6 +170,7 @@ fn execute_steps(
         only_expires,
         is_flushed: totals.is_flushed,
         added_bytes,
+        written_bytes: sizes.written_bytes,
         hits,
         misses,
         ..Outcome::default()
@@ -191,6 +194,8 @@ struct Sizes {
     of_reads: usize,
     /// The bytes that the run has added to the store, up to its last step that a full node would refuse.
     added_bytes: u64,
+    /// See [`Outcome::written_bytes`].
+    written_bytes: u64,
     /// Whether the first step has changed so much that the run is packed. No other step follows then.
     is_packed: bool,
 }
@@ -232,6 +237,9 @@ impl Sizes {
         } else {
             (self.replies, self.of_reads, self.is_packed) = (self.replies + bytes, of_reads, is_packed);
             self.added_bytes = added_bytes.unwrap_or(self.added_bytes);
+            if draft.is_step_storing() {
+                self.written_bytes = totals.changed_bytes as u64;
+            }
             return Some(reply);
         };
         draft.undo_step();

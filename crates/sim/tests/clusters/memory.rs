@@ -417,7 +417,26 @@ fn a_huge_run_that_only_overwrites_needs_room_too() {
     let _ = (0..).take_while(|nth| has_room(&world) && is_done(&mut world, put(*nth, RECORD_BYTES))).count();
     world.run(Duration::from_millis(200));
     assert!(matches!(reply(&mut world, &set(14)), Reply::Error(failure) if failure.code == ErrorCode::OutOfMemory));
-    assert_eq!(reply(&mut world, &set(11)), Reply::OK);
+    assert_eq!(reply(&mut world, &set(4)), Reply::OK);
+}
+
+#[test]
+fn large_overwrites_and_large_forwarded_requests_keep_the_pace() {
+    let (name, value): (Key, _) = ("{jobs}".parse().expect("a key"), "x".repeat(1 << 20));
+    for (command, is_at_primary) in [("SET", true), ("SREM", false)] {
+        let mut world = in_containers(&[8, 8, 8], WorldOptions::default());
+        let primary = world.node(N1).expect("it runs").view().primary(world.partition_of(&name)).expect("it has one");
+        let at = world.running().into_iter().find(|slot| (*slot == primary.slot) == is_at_primary).expect("three run");
+        let send = |world: &mut World| {
+            let request = world.run_of(&name, &format!("{command} {{jobs}} {value}"));
+            assert!(matches!(world.ask(at, request), Some(Ok(Response::Run(_)))));
+        };
+        send(&mut world);
+        world.run(Duration::from_secs(1));
+        let begun = world.now;
+        (0..4).for_each(|_| send(&mut world));
+        assert!(world.now.since(begun) > Duration::from_millis(500), "{command}: {:?}", world.now.since(begun));
+    }
 }
 
 #[test]

@@ -11,11 +11,13 @@ use std::sync::Arc;
 
 use jumpgate_backup::snapshot;
 use jumpgate_commands::internal::memory_use::ShardMemory;
+use jumpgate_commands::run::Outcome;
 use jumpgate_commands::source::MemoryQuota;
-use jumpgate_types::api::{Change, Consistency, Key, KeySpace, Operation, Response, UPLOADS};
+use jumpgate_types::api::cause::Cause;
+use jumpgate_types::api::{Change, Consistency, Error, Key, KeySpace, Operation, Response, UPLOADS};
 use jumpgate_types::base::rule::{Rule, forbids};
-use jumpgate_types::base::{Blob, Instant, PartitionId, SlotSet};
-use jumpgate_types::redis::{ErrorCode, Reply, Run, RunReplies};
+use jumpgate_types::base::{Blob, Instant, PartitionId, Slot, SlotSet};
+use jumpgate_types::redis::{Attempt, ErrorCode, Reply, Run, RunReplies, Step};
 
 use super::ShardCore;
 use super::context::Context;
@@ -35,8 +37,11 @@ const SHORT_PERCENT: u64 = 100;
 /// The most that is evicted in advance for all waiting writes of a shard, in percent of the memory, unless a single
 /// write needs more.
 const AWAITED_PERCENT_MAX: u64 = 1;
-/// A run may overwrite this much however little room the processes have, so that a full node's values can be replaced.
-const WRITTEN_BYTES_FREE: u64 = 12 << 20;
+/// A run may overwrite this much, and a request may carry this much, however little room the processes have. So pipelines
+/// can still replace and delete the values of a full node.
+const WRITTEN_BYTES_FREE: u64 = 2 << 20;
+/// Larger requests and overwrites keep to the pace, like all writes that add data.
+const UNPACED_BYTES_MAX: u64 = 64 << 10;
 
 /// When there is memory for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,16 +121,7 @@ impl ShardCore {
     /// Whether `work`, a write to the partition at `index`, may begin. Evicts values for it if that is configured.
     pub(super) fn admit(&mut self, now: Instant, index: usize, work: &Work) -> Admission {
         let operation = &work.request.operation;
-        let bytes = match operation {
-            // Upload records are free: they are small, and deleting a file begins by writing one.
-            Operation::Put { key, .. } if key.as_bytes().starts_with(UPLOADS.as_bytes()) => 0,
-            Operation::Put { key, value, .. } => key.as_bytes().len() + value.len(),
-            Operation::Change { key, change, .. } => grows_by(key, change),
-            Operation::Batch(parts) => {
-                parts.iter().filter_map(|part| Some(grows_by(&part.key, part.change.as_ref()?))).sum()
-            }
-            _ => 0,
-        };
+        let bytes = stored_bytes(operation);
         if bytes == 0 {
             return Admission::Now;
         }
@@ -154,6 +150,28 @@ impl ShardCore {
             }
             false => Admission::Now,
         })
+    }
+
+    /// Whether `work` may be forwarded now to the node in `slot`, which can't refuse a request before all of it has arrived.
+    ///
+    /// # Errors
+    /// If that node has no room for the request.
+    #[inline]
+    pub(super) fn may_forward(&mut self, now: Instant, slot: Slot, work: &Work) -> Result<bool, Error> {
+        let (bytes, is_first) = match &work.request.operation {
+            Operation::Run(attempt, run) => (run.steps.iter().map(Step::bytes).sum(), *attempt == Attempt::First),
+            other => (stored_bytes(other), work.request.once.is_none()),
+        };
+        let (bytes, receiver, rooms) = (bytes as u64, SlotSet::EMPTY.with(slot), &self.context.view.rooms);
+        if bytes <= UNPACED_BYTES_MAX {
+            Ok(true)
+        } else if bytes <= rooms.write_bytes_max(receiver).max(WRITTEN_BYTES_FREE) {
+            Ok(self.at_pace(now, receiver, bytes, |_| Admission::Now) == Admission::Now)
+        } else if is_first && rooms.is_any_strained(receiver) {
+            Err(Error::MemoryFull { bytes_max: self.context.memory_bytes_max() })
+        } else {
+            Err(Cause::MemoryInUse.error())
+        }
     }
 
     /// Delays a write that adds `bytes` on `holders` if it is ahead of the pace. Otherwise calls `decide`, and counts
@@ -237,7 +255,7 @@ impl ShardCore {
         }
     }
 
-    /// Whether a finished draft that adds `bytes` may be ordered. The draft has kept to the [room](Self::room) that
+    /// Whether a finished draft may be ordered. The draft has kept to the [room](Self::room) that
     /// there was when it began.
     pub(super) fn admit_run(
         &mut self,
@@ -245,13 +263,18 @@ impl ShardCore {
         index: usize,
         work: &Work,
         reads: &Reads,
-        bytes: u64,
+        outcome: &Outcome,
         is_full: bool,
     ) -> Admission {
-        if bytes == 0 {
+        let written_bytes = if outcome.written_bytes > UNPACED_BYTES_MAX { outcome.written_bytes } else { 0 };
+        let (bytes, paced_bytes) = (outcome.added_bytes, outcome.added_bytes.max(written_bytes));
+        if paced_bytes == 0 {
             return Admission::Now;
         }
         let holders = self.replicas[index].holders();
+        if bytes == 0 {
+            return self.at_pace(now, holders, paced_bytes, |_| Admission::Now);
+        }
         let (operation, space) = (&work.request.operation, space_of(&work.request.operation));
         if is_full || !self.context.evicts_any || self.memory().is_strained(holders) {
             // Other partitions may have taken that room during the run's turn.
@@ -261,9 +284,9 @@ impl ShardCore {
             };
             let view = &self.context.view;
             let fits = bytes <= room.overdraft_bytes.min(view.rooms.drafted_bytes_max(holders, view.me.slot));
-            return if fits { self.at_pace(now, holders, bytes, |_| Admission::Now) } else { Admission::Never };
+            return if fits { self.at_pace(now, holders, paced_bytes, |_| Admission::Now) } else { Admission::Never };
         }
-        self.at_pace(now, holders, bytes, |shard| {
+        self.at_pace(now, holders, paced_bytes, |shard| {
             let fits = shard.memory().too_full_for(&shard.replicas[index], bytes, FITS_PERCENT).is_empty()
                 && shard.fits_into_database(index, space, bytes);
             shard.replicas[index].pin(reads, fits);
@@ -373,6 +396,20 @@ fn replaced_bytes(replica: &Replica, operation: &Operation) -> u64 {
         Operation::Change { key, change, .. } => of_change(key, change),
         Operation::Batch(parts) => {
             parts.iter().filter_map(|part| Some(of_change(&part.key, part.change.as_ref()?))).sum()
+        }
+        _ => 0,
+    }
+}
+
+/// How many bytes `operation` adds at most, unless it is a run.
+fn stored_bytes(operation: &Operation) -> usize {
+    match operation {
+        // Upload records are free: they are small, and deleting a file begins by writing one.
+        Operation::Put { key, .. } if key.as_bytes().starts_with(UPLOADS.as_bytes()) => 0,
+        Operation::Put { key, value, .. } => key.as_bytes().len() + value.len(),
+        Operation::Change { key, change, .. } => grows_by(key, change),
+        Operation::Batch(parts) => {
+            parts.iter().filter_map(|part| Some(grows_by(&part.key, part.change.as_ref()?))).sum()
         }
         _ => 0,
     }

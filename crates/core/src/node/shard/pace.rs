@@ -5,7 +5,7 @@
 //! copy wouldn't fit, because a part of a copy is of no use.
 //!
 //! A pop adds no data, but its job is replicated as a stored reply and as a hold, and travels to the client's node. So writes
-//! with long replies keep to the pace, too.
+//! with long replies keep to the pace, too. So do large overwrites, and large requests that are forwarded to another node.
 
 use std::time::Duration;
 

@@ -85,13 +85,15 @@ impl ShardCore {
         if self.context.view.is_degraded(now) {
             return self.route_degraded(now, partition, work);
         }
-        match next {
-            Some(to) if self.detours.saves_time_for_repeat(now, &work, to, &self.context) => {
+        let Some(to) = next else { return self.wait(work) };
+        match self.may_forward(now, to.slot, &work) {
+            Ok(true) if self.detours.saves_time_for_repeat(now, &work, to, &self.context) => {
                 let deadline = now + work.deadline.since(now) / 2;
                 self.forward(now, partition, record.epoch, to, Work { deadline, ..work });
             }
-            Some(to) => self.forward(now, partition, record.epoch, to, work),
-            None => self.wait(work),
+            Ok(true) => self.forward(now, partition, record.epoch, to, work),
+            Ok(false) => self.wait(work),
+            Err(error) => self.outbox.reply(work.origin, Err(error)),
         }
     }
 

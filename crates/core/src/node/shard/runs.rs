@@ -654,7 +654,7 @@ impl ShardCore {
             && self.pace.may_await_room(now, reads.clock.now, &work);
         let admission = match is_withheld || is_held_back || awaits_room {
             true => Admission::Soon,
-            false => self.admit_run(now, index, &work, &reads, outcome.added_bytes, is_full),
+            false => self.admit_run(now, index, &work, &reads, &outcome, is_full),
         };
         if !matches!(admission, Admission::Now) {
             if is_long {

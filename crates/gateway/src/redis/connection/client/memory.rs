@@ -33,6 +33,9 @@ pub(super) const PART_BYTES: usize = 192;
 const ARGUMENT_BYTES: usize = 16;
 /// The pause between attempts to reserve memory.
 pub(super) const MEMORY_PAUSE: Duration = Duration::from_millis(10);
+/// How long a transaction waits for room: enough for freed memory to return. It keeps its own meanwhile, so after a longer wait
+/// transactions would block each other.
+const QUEUE_WAIT_MAX: Duration = Duration::from_millis(500);
 
 impl Client {
     /// Makes the empty buffer small. Usually that only reclaims the space of executed commands, without an allocation.
@@ -154,7 +157,7 @@ impl Client {
 
     /// Waits until a long transaction has room for the next command, which has `length` bytes.
     pub(super) async fn await_queue_room(&mut self, length: usize) {
-        let (held, ends) = (self.queued.bytes(), Instant::now() + self.shared.options.body_timeout);
+        let (held, ends) = (self.queued.bytes(), Instant::now() + QUEUE_WAIT_MAX);
         // If the wait fails, so does `reserve_queued`.
         let _ = self.queued.resize_by(held + length + self.parser.count() * PART_BYTES, ends).await;
         self.queued.set(held);
