@@ -100,14 +100,16 @@ class Transactions(Served):
 
 
 class Overwrites(Served):
-    """A MULTI with 60 MB of SETs, four times on the same keys; the later ones may be refused"""
+    """A MULTI with 60 MB of SETs, repeated on the same keys; three nodes must take the first"""
 
     name = "overwrites"
 
     def start(self):
         node, count = self.cluster.primary(), 6000
         commands = [("MULTI",), *(("SET", f"key{nth}", content(nth, 10_000)) for nth in range(count)), ("EXEC",)]
-        self.expect(node, "MULTI with SETs", commands)
+        # With five nodes, the primary has two messages for its backups.
+        if self.cluster.size == 3:
+            self.expect(node, "MULTI with SETs", commands)
         for _ in range(3):
             with self.connect(node) as connection:
                 if error := next((it.error for it in connection.pipeline(commands) if it.error), None):

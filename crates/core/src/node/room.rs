@@ -33,6 +33,8 @@ const NO_ROOM_PERCENT: u64 = 92;
 const BACK_PERCENT: u64 = 3;
 /// The resident size of a copy, in percent of its accounted size.
 const RESIDENT_PERCENT: u64 = 125;
+/// The resident size of a process without data and clients.
+const EMPTY_BYTES: u64 = 12 << 20;
 /// After the death of one of three nodes, a survivor holds this much of what it held, in percent.
 const AFTER_DEATH_PERCENT: u64 = 150;
 /// The pace lets a node's room last at least this long: several times as long as it takes to measure a resident size
@@ -162,6 +164,8 @@ struct Room {
     spare_copy_bytes: AtomicU64,
     is_strained: AtomicBool,
     has_unread_replies: AtomicBool,
+    /// The room of a process without data and requests. Only a node's own is known.
+    empty_bytes: AtomicU64,
     /// The time, in nanoseconds, at which everything sent to the node would have been sent if the pace had been kept.
     paced_until: AtomicU64,
 }
@@ -207,6 +211,15 @@ impl Rooms {
     pub(super) fn drafted_bytes_max(&self, slots: SlotSet, drafter: Slot) -> u64 {
         let own = self.write_bytes_max(SlotSet::EMPTY.with(drafter)).saturating_mul(2);
         own.min(self.write_bytes_max(slots.without(drafter)))
+    }
+
+    /// The most bytes that this node, in `slot`, may write in one run with so many `copies`, beside `held_bytes` of data and
+    /// commands. It has the draft and a message for each backup. These grow faster than its resident size is measured.
+    pub(super) fn written_bytes_max(&self, slot: Slot, held_bytes: u64, copies: usize) -> u64 {
+        match self.0.get(slot.index()).map_or(0, |room| room.empty_bytes.load(Ordering::Relaxed)) {
+            0 => u64::MAX,
+            bytes => bytes.saturating_sub(held_bytes) / copies.max(1) as u64,
+        }
     }
 
     /// The size of the largest copy that the node in `slot` takes. `is_needed` says whether `min_copies` needs it.
@@ -304,6 +317,10 @@ impl RoomWatch {
     /// Tells this node's shards its own room. Returns a report if the others should hear it now.
     pub(super) fn update(&mut self, now: Instant, view: &View, load: &Load, limit: DataLimit) -> Option<RoomReport> {
         let (resident, (told, told_at)) = (self.resident?, self.told);
+        if let Some(own) = self.rooms.0.get(view.me.slot.index()) {
+            let empty = Resident { bytes: EMPTY_BYTES, ..resident };
+            own.empty_bytes.store(empty.room_below(NO_ROOM_PERCENT), Ordering::Relaxed);
+        }
         let copy_bytes = |resident_percent, data_bytes_max: u64| {
             // A learner's partial copy counts as free, because a new fill replaces it. Otherwise the remains of an
             // aborted fill could keep the next fill out.
@@ -371,6 +388,14 @@ mod tests {
         rooms.set(Slot(1), &RoomReport { bytes: 200, ..RoomReport::UNLIMITED });
         assert_eq!(rooms.write_bytes_max(both), 35);
         assert_eq!([0, 1].map(|slot| rooms.drafted_bytes_max(both, Slot(slot))), [70, 35]);
+    }
+
+    #[test]
+    fn a_primary_writes_less_at_once_the_more_backups_it_has() {
+        let rooms = Rooms::new(1);
+        assert_eq!(rooms.written_bytes_max(Slot(0), 60, 2), u64::MAX, "no limit is known");
+        rooms.0[0].empty_bytes.store(222, Ordering::Relaxed);
+        assert_eq!([2, 3].map(|copies| rooms.written_bytes_max(Slot(0), 60, copies)), [81, 54]);
     }
 
     #[test]

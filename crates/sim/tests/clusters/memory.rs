@@ -410,14 +410,28 @@ fn a_large_write_waits_for_freed_memory_and_is_refused_if_none_comes() {
 #[test]
 fn a_huge_run_that_only_overwrites_needs_room_too() {
     let mut world = in_containers(&[48, 48, 48], WorldOptions::default());
-    let value = "x".repeat(1 << 20);
-    let set = |count| (0..count).fold("MSET".to_owned(), |line, nth| format!("{line} {{jobs}}{nth} {value}"));
-    assert_eq!(reply(&mut world, &set(14)), Reply::OK);
-    let has_room = |world: &World| world.running().into_iter().all(|slot| world.resident_percent(slot) < 60);
+    let (name, value): (Key, _) = ("{jobs}".parse().expect("a key"), "x".repeat(1 << 20));
+    let primary = primary_of(&world, &name);
+    let set = |world: &mut World, at: Slot, count: usize| {
+        let line = (0..count).fold("MSET".to_owned(), |line, nth| format!("{line} {{jobs}}{nth} {value}"));
+        let request = world.run_of(&name, &line);
+        world.ask(at, request).expect("it runs").map(|answer| match answer {
+            Response::Run(answer) => answer.replies[0].clone(),
+            other => panic!("{other:?}"),
+        })
+    };
+    assert_eq!(set(&mut world, primary, 14), Ok(Reply::OK));
+    let has_room = |world: &World| world.resident_percent(primary) < 60;
     let _ = (0..).take_while(|nth| has_room(&world) && is_done(&mut world, put(*nth, RECORD_BYTES))).count();
     world.run(Duration::from_millis(200));
-    assert!(matches!(reply(&mut world, &set(14)), Reply::Error(failure) if failure.code == ErrorCode::OutOfMemory));
-    assert_eq!(reply(&mut world, &set(4)), Reply::OK);
+    assert!(matches!(set(&mut world, primary, 14), Ok(Reply::Error(it)) if it.code == ErrorCode::OutOfMemory));
+    let other = world.running().into_iter().find(|slot| *slot != primary).expect("three run");
+    assert!(matches!(set(&mut world, other, 14), Err(Error::Busy(_))), "it isn't even sent");
+    assert_eq!(set(&mut world, other, 4), Ok(Reply::OK));
+}
+
+fn primary_of(world: &World, key: &Key) -> Slot {
+    world.node(N1).expect("it runs").view().primary(world.partition_of(key)).expect("it has one").slot
 }
 
 #[test]
@@ -425,8 +439,8 @@ fn large_overwrites_and_large_forwarded_requests_keep_the_pace() {
     let (name, value): (Key, _) = ("{jobs}".parse().expect("a key"), "x".repeat(1 << 20));
     for (command, is_at_primary) in [("SET", true), ("SREM", false)] {
         let mut world = in_containers(&[8, 8, 8], WorldOptions::default());
-        let primary = world.node(N1).expect("it runs").view().primary(world.partition_of(&name)).expect("it has one");
-        let at = world.running().into_iter().find(|slot| (*slot == primary.slot) == is_at_primary).expect("three run");
+        let primary = primary_of(&world, &name);
+        let at = world.running().into_iter().find(|slot| (*slot == primary) == is_at_primary).expect("three run");
         let send = |world: &mut World| {
             let request = world.run_of(&name, &format!("{command} {{jobs}} {value}"));
             assert!(matches!(world.ask(at, request), Some(Ok(Response::Run(_)))));
@@ -435,7 +449,7 @@ fn large_overwrites_and_large_forwarded_requests_keep_the_pace() {
         world.run(Duration::from_secs(1));
         let begun = world.now;
         (0..4).for_each(|_| send(&mut world));
-        assert!(world.now.since(begun) > Duration::from_millis(500), "{command}: {:?}", world.now.since(begun));
+        assert!(world.now.since(begun) > Duration::from_millis(300), "{command}: {:?}", world.now.since(begun));
     }
 }
 

@@ -216,6 +216,15 @@ impl ShardCore {
         }
     }
 
+    /// How much `run` may add to the partition at `index`, and write there. If `is_full`, nothing can be evicted for it.
+    #[inline]
+    pub(super) fn quota_for(&self, index: usize, run: &Run, is_full: bool) -> MemoryQuota {
+        let (view, quota) = (&self.context.view, self.within_processes(index, self.room_for(index, run, is_full)));
+        let held_bytes = self.memory().node_bytes + run.steps.iter().map(Step::bytes).sum::<usize>() as u64;
+        let own = view.rooms.written_bytes_max(view.me.slot, held_bytes, self.replicas[index].holders().len());
+        MemoryQuota { written_bytes: quota.written_bytes.min(own.max(WRITTEN_BYTES_FREE)), ..quota }
+    }
+
     /// Whether `run` was refused with these `replies` by the room of a process, and not by a limit for data. That room
     /// often comes back, because a process keeps freed memory for a moment.
     #[inline]

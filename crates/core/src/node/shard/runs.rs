@@ -546,11 +546,7 @@ impl ShardCore {
             reply_bytes_max: if is_read { limits::READ_REPLY_BYTES_MAX } else { limits::STORED_REPLY_BYTES_MAX },
             script_bytes_max: 0,
             collection_number: Some(self.replicas[index].next_collection_number()),
-            room: if is_read {
-                MemoryQuota::ANY
-            } else {
-                self.within_processes(index, self.room_for(index, run, is_full))
-            },
+            room: if is_read { MemoryQuota::ANY } else { self.quota_for(index, run, is_full) },
             is_followed: self.replicas[index].table().is_followed(run.key.space()),
         }
     }

@@ -261,10 +261,7 @@ impl Client {
                 }
             };
             self.begun = None;
-            self.executor.long_work.begin_for(self.parser.count()).await;
-            if self.queued.bytes() > READ_BYTES {
-                Box::pin(self.await_queue_room(length)).await;
-            }
+            self.prepare_for_command(length).await;
             let parts = self.charge_parts();
             let refusal = parts.as_ref().and_then(|parts| parts.check().err());
             if let Some(alone) = self.take_command(&mut group, length, refusal) {

@@ -155,8 +155,16 @@ impl Client {
         self.session.refuse(no_room_for_transaction(refusal))
     }
 
-    /// Waits until a long transaction has room for the next command, which has `length` bytes.
-    pub(super) async fn await_queue_room(&mut self, length: usize) {
+    /// Finds a thread and memory for the next command, of `length` bytes, if that command or its transaction is long.
+    #[inline]
+    pub(super) async fn prepare_for_command(&mut self, length: usize) {
+        self.executor.long_work.begin_for(self.parser.count()).await;
+        if self.queued.bytes() > READ_BYTES {
+            Box::pin(self.await_queue_room(length)).await;
+        }
+    }
+
+    async fn await_queue_room(&mut self, length: usize) {
         let (held, ends) = (self.queued.bytes(), Instant::now() + QUEUE_WAIT_MAX);
         // If the wait fails, so does `reserve_queued`.
         let _ = self.queued.resize_by(held + length + self.parser.count() * PART_BYTES, ends).await;
