@@ -24,9 +24,11 @@ use crate::replica::Replica;
 
 /// How far large writes and fills may be ahead of the pace.
 const AHEAD: Duration = Duration::from_millis(50);
+/// How far writes with long replies may be ahead. They go first, or clients that keep overwriting would stop a queue.
+const POPS_AHEAD: Duration = AHEAD.saturating_mul(2);
 /// How far small writes may be ahead of the pace. A large write can't move the pace that far, so locks and jobs never
 /// wait because of a large write.
-const SMALL_AHEAD: Duration = AHEAD.saturating_mul(2).saturating_add(COST_MAX);
+const SMALL_AHEAD: Duration = POPS_AHEAD.saturating_add(COST_MAX);
 const SMALL_BYTES_MAX: u64 = 4 << 10;
 /// A write whose replies are longer than this keeps to the pace.
 const SHORT_REPLY_BYTES_MAX: usize = 16 << 10;
@@ -96,7 +98,10 @@ impl Pace {
 
     /// Whether a write that adds `bytes` on `holders` is ahead of the pace. If so, a retry is scheduled.
     pub(super) fn must_wait(&mut self, now: Instant, holders: SlotSet, bytes: u64, view: &View) -> bool {
-        let ahead = if bytes <= SMALL_BYTES_MAX { SMALL_AHEAD } else { AHEAD };
+        self.is_ahead(now, holders, if bytes <= SMALL_BYTES_MAX { SMALL_AHEAD } else { AHEAD }, view)
+    }
+
+    fn is_ahead(&mut self, now: Instant, holders: SlotSet, ahead: Duration, view: &View) -> bool {
         let at = paced_at(now, holders, ahead, view);
         self.writes_at = self.writes_at.min(at.unwrap_or(Instant::FAR));
         at.is_some()
@@ -118,7 +123,7 @@ impl Pace {
             self.writes_at = self.writes_at.min(now + TIGHT_SLOT / 8);
             return true;
         }
-        self.must_wait(now, nodes, bytes, view)
+        self.is_ahead(now, nodes, POPS_AHEAD, view)
     }
 
     /// Whether `work`, whose draft was `begun` at that time, has the time for a pause and another draft. If so, a retry is
