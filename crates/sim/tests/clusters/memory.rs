@@ -409,7 +409,7 @@ fn a_large_write_waits_for_freed_memory_and_is_refused_if_none_comes() {
 
 #[test]
 fn a_huge_run_that_only_overwrites_needs_room_too() {
-    let mut world = in_containers(&[48, 48, 48], WorldOptions::default());
+    let mut world = in_containers(&[96, 96, 96], WorldOptions::default());
     let (name, value): (Key, _) = ("{jobs}".parse().expect("a key"), "x".repeat(1 << 20));
     let primary = primary_of(&world, &name);
     let set = |world: &mut World, at: Slot, count: usize| {
@@ -421,13 +421,13 @@ fn a_huge_run_that_only_overwrites_needs_room_too() {
         })
     };
     assert_eq!(set(&mut world, primary, 14), Ok(Reply::OK));
-    let has_room = |world: &World| world.resident_percent(primary) < 60;
+    let has_room = |world: &World| world.resident_percent(primary) < 70;
     let _ = (0..).take_while(|nth| has_room(&world) && is_done(&mut world, put(*nth, RECORD_BYTES))).count();
     world.run(Duration::from_millis(200));
     assert!(matches!(set(&mut world, primary, 14), Ok(Reply::Error(it)) if it.code == ErrorCode::OutOfMemory));
     let other = world.running().into_iter().find(|slot| *slot != primary).expect("three run");
     assert!(matches!(set(&mut world, other, 14), Err(Error::Busy(_))), "it isn't even sent");
-    assert_eq!(set(&mut world, other, 4), Ok(Reply::OK));
+    assert_eq!(set(&mut world, other, 1), Ok(Reply::OK));
 }
 
 fn primary_of(world: &World, key: &Key) -> Slot {

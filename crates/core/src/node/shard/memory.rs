@@ -40,6 +40,9 @@ const AWAITED_PERCENT_MAX: u64 = 1;
 /// A run may overwrite this much, and a request may carry this much, however little room the processes have. So pipelines
 /// can still replace and delete the values of a full node.
 const WRITTEN_BYTES_FREE: u64 = 2 << 20;
+/// A larger run stays this far below the largest write. A backup's own clients may take twice as much meanwhile, because its pool
+/// grants that even near the limit.
+const WRITTEN_BYTES_MARGIN: u64 = 7 << 20;
 /// Larger requests and overwrites keep to the pace, like all writes that add data.
 const UNPACED_BYTES_MAX: u64 = 64 << 10;
 
@@ -207,7 +210,7 @@ impl ShardCore {
             bytes,
             lent_bytes: quota.lent_bytes.min(overdraft_bytes - bytes),
             overdraft_bytes,
-            written_bytes: most.max(WRITTEN_BYTES_FREE),
+            written_bytes: most.saturating_sub(WRITTEN_BYTES_MARGIN).max(WRITTEN_BYTES_FREE),
             memory_bytes_max: if most <= quota.bytes {
                 self.context.memory_bytes_max()
             } else {
