@@ -40,7 +40,7 @@ const AWAITED_PERCENT_MAX: u64 = 1;
 /// A run may overwrite this much, and a request may carry this much, however little room the processes have. So pipelines
 /// can still replace and delete the values of a full node.
 const WRITTEN_BYTES_FREE: u64 = 2 << 20;
-/// A larger run stays this far below the largest write. A backup's own clients may take twice as much meanwhile, because its pool
+/// A larger one stays this far below the largest write. The receiver's own clients may take twice as much meanwhile, because its pool
 /// grants that even near the limit.
 const WRITTEN_BYTES_MARGIN: u64 = 7 << 20;
 /// Larger requests and overwrites keep to the pace, like all writes that add data.
@@ -168,7 +168,7 @@ impl ShardCore {
         let (bytes, receiver, rooms) = (bytes as u64, SlotSet::EMPTY.with(slot), &self.context.view.rooms);
         if bytes <= UNPACED_BYTES_MAX {
             Ok(true)
-        } else if bytes <= rooms.write_bytes_max(receiver).max(WRITTEN_BYTES_FREE) {
+        } else if bytes <= with_margin(rooms.write_bytes_max(receiver)) {
             Ok(self.at_pace(now, receiver, bytes, |_| Admission::Now) == Admission::Now)
         } else if is_first && rooms.is_any_strained(receiver) {
             Err(Error::MemoryFull { bytes_max: self.context.memory_bytes_max() })
@@ -210,7 +210,7 @@ impl ShardCore {
             bytes,
             lent_bytes: quota.lent_bytes.min(overdraft_bytes - bytes),
             overdraft_bytes,
-            written_bytes: most.saturating_sub(WRITTEN_BYTES_MARGIN).max(WRITTEN_BYTES_FREE),
+            written_bytes: with_margin(most),
             memory_bytes_max: if most <= quota.bytes {
                 self.context.memory_bytes_max()
             } else {
@@ -389,6 +389,11 @@ impl ShardCore {
         let index = self.replicas.index_of(partition);
         self.replicas[index].reports_use(key, self.evictor.evicted_idle())
     }
+}
+
+/// The most that a run may overwrite, or a request may carry, where one write may add `write_bytes_max`.
+fn with_margin(write_bytes_max: u64) -> u64 {
+    write_bytes_max.saturating_sub(WRITTEN_BYTES_MARGIN).max(WRITTEN_BYTES_FREE)
 }
 
 /// The key space that `operation` writes to. No operation writes to two.

@@ -191,8 +191,10 @@ impl Client {
             let keys = table::find(args.get(0)).and_then(|spec| spec.key_positions(args).ok());
             let bytes_each =
                 if keys.is_some_and(|keys| keys.take(2).count() == 1) { ARGUMENT_BYTES } else { PART_BYTES };
+            // Growing vectors and a heap of their own can double that. Only near the limit is there no room for it.
+            let factor = if self.shared.pool.is_short() { 2 } else { 1 };
             // The charge remembers a refusal, and the caller checks it.
-            let _ = charge.add(self.parser.count() * bytes_each);
+            let _ = charge.add(factor * self.parser.count() * bytes_each);
             charge
         })
     }
