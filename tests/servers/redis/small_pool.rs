@@ -106,6 +106,27 @@ async fn a_command_without_memory_is_answered_and_its_connection_lives() {
 }
 
 #[tokio::test]
+async fn a_command_counts_by_its_size_wherever_its_long_arguments_are() {
+    let served = Served::start(GatewayOptions { pool: Some(Pool::new(10 * MIB)), ..Default::default() }).await;
+    let (mut client, long) = (served.connect().await, vec![b'x'; 3 * MIB]);
+    client.send_words(&[b"SET", b"large", &long, b"EX", b"100"]).await;
+    assert_eq!(client.answer().await, "OK");
+    for members in [2200, 2700, 3300] {
+        let words: Vec<&[u8]> = [&b"SREM"[..], b"set"].into_iter().chain(long.chunks(950).take(members)).collect();
+        client.send_words(&words).await;
+        assert_eq!(client.answer().await, ":0", "{members}");
+    }
+}
+
+#[tokio::test]
+async fn a_command_whose_own_buffer_leaves_no_room_for_its_keys_is_too_large() {
+    let served = Served::start(GatewayOptions { pool: Some(Pool::new(10 * MIB)), ..Default::default() }).await;
+    let (mut client, keys) = (served.connect().await, vec![b'x'; 2_500_000]);
+    client.send_words(&std::iter::once(&b"DEL"[..]).chain(keys.chunks(100)).collect::<Vec<_>>()).await;
+    assert!(client.answer().await.starts_with("!ERR this would build more than"));
+}
+
+#[tokio::test]
 async fn connections_beyond_their_share_of_the_pool_are_refused() {
     let pool = Pool::new(41 * MIB);
     let served = Served::start(GatewayOptions { pool: Some(Arc::clone(&pool)), ..Default::default() }).await;

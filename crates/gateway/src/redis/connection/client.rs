@@ -263,7 +263,7 @@ impl Client {
             self.begun = None;
             self.prepare_for_command(length).await;
             let parts = self.charge_parts();
-            let refusal = parts.as_ref().and_then(|parts| parts.check().err());
+            let refusal = parts.as_ref().and_then(|parts| self.refusal_of(parts));
             if let Some(alone) = self.take_command(&mut group, length, refusal) {
                 let (spec, command) = *alone;
                 self.run_timed_group(&mut group, 1).await?;

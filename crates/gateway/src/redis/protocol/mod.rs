@@ -4,4 +4,4 @@ mod output;
 mod parse;
 
 pub(super) use output::Output;
-pub(super) use parse::{ARGUMENTS_MAX, Parser, ProtocolError};
+pub(super) use parse::{ARGUMENTS_MAX, OPTIONS_BYTES, Parser, ProtocolError};

@@ -21,6 +21,8 @@ pub(crate) const ARGUMENTS_MAX: usize = 1 << 21;
 const SKIPPED_BYTES_MAX: usize = 1 << 31;
 /// A connection keeps the memory for this many.
 const ARGUMENTS_KEPT: usize = 64;
+/// Enough for the options after a long value, such as `EX 100`.
+pub(crate) const OPTIONS_BYTES: usize = 128;
 /// The longest inline command.
 const INLINE_BYTES_MAX: usize = 64 << 10;
 /// The longest line with a length.
@@ -132,6 +134,16 @@ impl Parser {
     /// The buffer's length once the current argument is complete.
     pub(crate) fn awaited(&self) -> usize {
         self.length.map_or(0, |length| self.at + length + LINE_END.len())
+    }
+
+    /// Guesses the length of an incomplete array, as if its further arguments were like those that have arrived. Once its last
+    /// argument has begun, that is the exact length.
+    pub(crate) fn expected(&self) -> Option<usize> {
+        let further = self.left.filter(|_| !self.is_complete)?.checked_sub(self.length.is_some().into())?;
+        let alike = (self.at / self.count().max(1) + 1).saturating_mul(further);
+        // A buffer that grew by less than an eighth would be copied too often.
+        let rest = if further == 0 { 0 } else { alike.saturating_add(alike / 32).max(self.at / 8).max(OPTIONS_BYTES) };
+        Some(self.at.max(self.awaited()).saturating_add(rest))
     }
 
     /// Whether the incomplete command is an array, so that it can be [skipped](Self::skip).

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::{Client, Goal};
 use crate::pool::{Purpose, Refusal};
 use crate::redis::execution::{CommandCharge, GROUP_PARTS_MAX};
-use crate::redis::protocol::{ARGUMENTS_MAX, ProtocolError};
+use crate::redis::protocol::{ARGUMENTS_MAX, OPTIONS_BYTES, ProtocolError};
 
 /// The buffer of an idle connection.
 const IDLE_BYTES: usize = 4 << 10;
@@ -54,19 +54,10 @@ impl Client {
             self.buffer.reserve(IDLE_BYTES);
             return Ok(());
         }
-        let awaited = self.parser.awaited();
-        let wanted = if awaited > capacity {
-            let unproven = UNPROVEN_BYTES_MAX.min(self.shared.pool.bytes_max() / UNPROVEN_PART_MAX);
-            // In a busy pool, reserve the whole command at once. Otherwise the beginnings of many commands would leave
-            // no room to finish any.
-            let is_stepwise = length < unproven && self.has_spare_memory();
-            let proven = if is_stepwise { unproven.max(2 * length) } else { awaited };
-            awaited.min(proven).max(READ_BYTES)
-        } else if length == capacity {
-            (2 * capacity).clamp(READ_BYTES, COMMAND_BYTES_MAX + READ_BYTES)
-        } else {
+        if self.parser.awaited() <= capacity && length < capacity {
             return Ok(());
-        };
+        }
+        let wanted = self.larger_capacity();
         if wanted <= capacity {
             return Ok(());
         }
@@ -101,6 +92,18 @@ impl Client {
         larger.extend_from_slice(&self.buffer);
         self.buffer = larger;
         Ok(())
+    }
+
+    /// The next size of the buffer. It stays near the command's size, because it is charged, and a long value keeps all of it.
+    fn larger_capacity(&self) -> usize {
+        let length = self.buffer.len();
+        let unproven = UNPROVEN_BYTES_MAX.min(self.shared.pool.bytes_max() / UNPROVEN_PART_MAX);
+        // In a busy pool, reserve the whole argument at once. Otherwise the beginnings of many commands would leave
+        // no room to finish any.
+        let is_stepwise = length < unproven && self.has_spare_memory();
+        let announced = if is_stepwise { unproven } else { self.parser.awaited() + OPTIONS_BYTES };
+        let expected = self.parser.expected().filter(|bytes| *bytes > length).unwrap_or(2 * length);
+        expected.min(announced.max(2 * length)).clamp(READ_BYTES, COMMAND_BYTES_MAX + READ_BYTES)
     }
 
     /// Whether a buffer may be larger than it has to be.
@@ -196,6 +199,15 @@ impl Client {
             // The charge remembers a refusal, and the caller checks it.
             let _ = charge.add(factor * self.parser.count() * bytes_each);
             charge
+        })
+    }
+
+    /// Why the pool has refused these `parts`. If only the command's own buffer is in their way, no repeat can succeed.
+    pub(super) fn refusal_of(&self, parts: &CommandCharge) -> Option<Refusal> {
+        let bytes_max = self.shared.pool.charge_bytes_max(Purpose::Request);
+        parts.check().err().map(|refusal| match refusal {
+            Refusal::InUse { bytes } if bytes + self.reserved.bytes() > bytes_max => Refusal::TooLarge { bytes_max },
+            other => other,
         })
     }
 
