@@ -100,8 +100,15 @@ impl UnreadReplies {
 /// Grows `charge` to at least `bytes`. One reply may be larger than the share of all unread ones, if the pool has room for it.
 fn grow(charge: &mut Charge, bytes: usize) -> Result<(), Refusal> {
     let more = bytes.saturating_sub(charge.bytes());
+    // A reply that comes in parts holds some of the pool already. The process needs room to copy all replies into their outputs.
+    let has_room_for_part = |pool: &Pool| {
+        pool.has_room_to_spare(Purpose::Request, more)
+            && pool.may_exceed(pool.used_bytes_for(Purpose::Unread) + 2 * more)
+    };
     match charge.add(more) {
-        Err(Refusal::TooLarge { .. }) if charge.pool().has_room(Purpose::Request, bytes) => {
+        Err(Refusal::TooLarge { .. })
+            if charge.pool().has_room(Purpose::Request, bytes) || has_room_for_part(charge.pool()) =>
+        {
             charge.set(bytes);
             Ok(())
         }
@@ -119,5 +126,23 @@ pub(super) fn own_reply_bytes(reply: &Reply) -> usize {
             pairs.iter().map(|(name, value)| own_reply_bytes(name) + own_reply_bytes(value)).sum()
         }
         _ => reply.bytes(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    #[test]
+    fn a_reply_in_parts_grows_as_far_as_a_whole_one_if_the_process_has_room_for_its_copy() {
+        let largest = |ceiling: usize| {
+            let pool = Pool::new(40 * MIB);
+            pool.set_ceiling(ceiling * MIB);
+            let mut charge = pool.charge(Purpose::Unread);
+            (1..).take_while(|parts| grow(&mut charge, parts * MIB).is_ok()).count()
+        };
+        assert_eq!([100, 50].map(largest), [32, 25]);
     }
 }
