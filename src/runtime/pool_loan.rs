@@ -38,11 +38,11 @@ impl Lender {
         let measured = self.room_at_rest(now, spare.unused_bytes, spare.beside_data_bytes);
         let whole = spare.beside_data_bytes.saturating_sub(PROGRAM_BYTES).max(measured - measured / UNLENT_PART);
         let beyond_fixed = |pool_bytes: u64| (pool_bytes.min(POOL_BYTES_MAX) as usize).saturating_sub(pool.bytes_max());
-        pool.set_loan(Loan {
-            bytes: beyond_fixed(whole),
-            now_bytes: beyond_fixed(spare.unused_bytes + pool.used_bytes() as u64),
-            lasting_bytes: beyond_fixed(spare.after_death_bytes.saturating_sub(PROGRAM_BYTES)),
-        });
+        let lasting_bytes = beyond_fixed(spare.after_death_bytes.saturating_sub(PROGRAM_BYTES));
+        let unused_bytes = beyond_fixed(spare.unused_bytes + pool.used_bytes() as u64);
+        // Otherwise a stream of large requests would keep out the copy of a dead node for as long as it lasts.
+        let now_bytes = if spare.is_needed { unused_bytes.min(lasting_bytes) } else { unused_bytes };
+        pool.set_loan(Loan { bytes: beyond_fixed(whole), now_bytes, lasting_bytes });
         pool.set_ceiling(pool.used_bytes().saturating_add(spare.utmost_bytes.try_into().unwrap_or(usize::MAX)));
         pool.set_recalled(spare.is_needed);
         let is_filling_fast = spare.unused_bytes < measured / 2;

@@ -8,8 +8,8 @@
 //!
 //! # Invariants
 //!
-//! - Granted charges never add up to more than the pool, with two exceptions. If [forced](Charge::set) charges for
-//!   unread replies have filled the pool, small requests and connections still get a tenth each. And one long answer at
+//! - Granted charges never add up to more than the pool, with three exceptions. Connections always get a tenth. So do small
+//!   requests, if [forced](Charge::set) charges for unread replies have filled the pool. And one long answer at
 //!   a time may [exceed the pool](Pool::reserve_passage).
 //! - Large charges leave a fifth of the pool to small ones. So locks, jobs and rate limits go on beside large commands.
 //! - Large charges and overdrafts stay below the [ceiling](Pool::set_ceiling), which follows the process's real size.
@@ -328,11 +328,12 @@ impl Pool {
         self.used_bytes_for(Purpose::Unread) > without_fifth(self.size())
     }
 
-    /// Whether a small charge of `bytes` is granted although unread replies fill the pool.
+    /// Whether a small charge of `bytes` is granted although the pool is full: to the first connections always, and to
+    /// requests if unread replies have filled it.
     pub(crate) fn is_assured(&self, purpose: Purpose, bytes: usize) -> bool {
-        purpose != Purpose::Unread
+        let has_unread_excess = self.used_bytes_for(Purpose::Unread) > self.share(Purpose::Unread);
+        (purpose == Purpose::Connection || purpose != Purpose::Unread && has_unread_excess)
             && bytes <= self.small_bytes()
-            && self.used_bytes_for(Purpose::Unread) > self.share(Purpose::Unread)
             && self.used_bytes_for(purpose) <= self.bytes_max / 10
     }
 
@@ -619,6 +620,17 @@ mod tests {
         let fill = |purpose| std::iter::from_fn(|| pool.reserve(purpose, 64 << 10).ok()).collect::<Vec<Charge>>();
         let held = [Purpose::Unread, Purpose::Request, Purpose::Connection].map(fill);
         assert_eq!(held.each_ref().map(Vec::len), [0, 64, 64]);
+    }
+
+    #[test]
+    fn some_connections_get_in_after_the_loan_of_running_requests_has_ended() {
+        let pool = Pool::new(40 * MIB);
+        pool.set_loan(Loan { bytes: 120 * MIB, now_bytes: 120 * MIB, lasting_bytes: 0 });
+        let _large = pool.reserve(Purpose::Request, 100 * MIB).expect("room");
+        pool.set_loan(Loan::default());
+        let connections: Vec<Charge> =
+            std::iter::from_fn(|| pool.reserve(Purpose::Connection, 64 << 10).ok()).collect();
+        assert_eq!(connections.len(), 64);
     }
 
     #[test]
