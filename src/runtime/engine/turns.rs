@@ -17,7 +17,7 @@ use jumpgate_lua::{LuaInterpreter, TimeSource as _};
 use jumpgate_types::api::Key;
 use jumpgate_types::api::cause::Cause;
 use jumpgate_types::base::limits;
-use jumpgate_types::redis::{Failure, Reply, Step};
+use jumpgate_types::redis::{Failure, Reply};
 
 use super::Engine;
 use super::turn_clock::TurnClock;
@@ -196,9 +196,8 @@ impl Executor {
             self.forget_scripts();
             let deadline = if lack == Lack::Seat { &mut seat_by } else { &mut bytes_by };
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + WAIT_MAX);
-            let command_bytes = turn.run.steps.iter().map(Step::bytes).sum();
             let commands = turn.run.steps.iter().map(|step| step.calls().len()).sum();
-            let asker = Asker { partition: turn.id.partition, command_bytes, commands };
+            let asker = Asker { partition: turn.id.partition, command_bytes: turn.run.bytes(), commands };
             self.memory.wait_for(lack, asker, deadline).map_err(|obstacle| match obstacle {
                 Obstacle::Turns => Halt::Refused(Cause::kept_busy("its primary busy")),
                 Obstacle::Clients => Halt::Refused(Cause::MemoryInUse.error()),

@@ -4,7 +4,7 @@
 use jumpgate_types::api::{Operation, Response};
 use jumpgate_types::base::{PartitionId, limits};
 use jumpgate_types::codec::fragments::LongQueue;
-use jumpgate_types::redis::{Reply, Step};
+use jumpgate_types::redis::Reply;
 
 use super::message::{AnswerMessage, PeerMessage, ShardMessage};
 
@@ -32,7 +32,7 @@ impl PeerMessage {
             }
             Self::Shard(_, ShardMessage::Forward(forward) | ShardMessage::Asked { forward, .. }) => {
                 let Operation::Run(_, run) = &forward.request.operation else { return None };
-                run.steps.iter().map(Step::bytes).sum()
+                run.bytes()
             }
             Self::Answer(_, AnswerMessage::Forwarded(Ok(Response::Run(answer)))) => {
                 answer.replies.iter().map(Reply::bytes).sum()

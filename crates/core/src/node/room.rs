@@ -92,7 +92,7 @@ pub struct SpareMemory {
     pub unused_bytes: u64,
     /// How much its process may grow for a moment, until it is overfull.
     pub utmost_bytes: u64,
-    /// Whether the node lacks the room for writes or for a copy, so that lasting uses must give back what they have borrowed.
+    /// Whether the node lacks the room for writes or for a copy, so that its clients must give back what they have borrowed.
     pub is_needed: bool,
 }
 
@@ -233,13 +233,25 @@ impl Rooms {
         Instant(self.of(slots).map(|room| room.paced_until.load(Ordering::Relaxed)).max().unwrap_or(0))
     }
 
-    /// Counts `bytes` against the pace for the node in `slot`. This number of `senders` share that node's room.
+    /// How long `bytes` for the node in `slot` take at the pace. This number of `senders` share that node's room.
+    pub(super) fn cost(&self, slot: Slot, bytes: u64, senders: usize) -> Duration {
+        let Some(room) = self.0.get(slot.index()) else { return Duration::ZERO };
+        let share = u128::from(room.bytes.load(Ordering::Relaxed) / senders.max(1) as u64);
+        Duration::from_nanos((ROOM_LASTS.as_nanos() * u128::from(bytes) / share.max(1)).min(COST_MAX.as_nanos()) as u64)
+    }
+
+    /// Counts the [cost](Self::cost) of `bytes` against the pace for the node in `slot`.
     pub(super) fn spend(&self, now: Instant, slot: Slot, bytes: u64, senders: usize) {
         let Some(room) = self.0.get(slot.index()) else { return };
-        let share = u128::from(room.bytes.load(Ordering::Relaxed) / senders.max(1) as u64);
-        let cost = (ROOM_LASTS.as_nanos() * u128::from(bytes) / share.max(1)).min(COST_MAX.as_nanos());
         room.paced_until.fetch_max(now.0, Ordering::Relaxed);
-        room.paced_until.fetch_add(cost as u64, Ordering::Relaxed);
+        room.paced_until.fetch_add(self.cost(slot, bytes, senders).as_nanos() as u64, Ordering::Relaxed);
+    }
+
+    /// Takes back a part of a cost that was spent for the node in `slot`.
+    pub(super) fn refund(&self, slot: Slot, cost: Duration) {
+        let Some(room) = self.0.get(slot.index()) else { return };
+        let earlier = |until: u64| Some(until.saturating_sub(cost.as_nanos() as u64));
+        let _ = room.paced_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, earlier);
     }
 }
 

@@ -391,24 +391,33 @@ fn a_backup_near_its_real_limit_has_writes_refused_and_takes_them_again_after_de
     }
 }
 
-#[test]
-fn a_large_write_waits_for_freed_memory_and_is_refused_if_none_comes() {
+/// The reply to a large write that was refused before, and comes again right after all values were deleted.
+fn reply_after_deletes() -> Reply {
     let mut world = in_containers(&[8, 8, 8], WorldOptions { partitions: 64, ..WorldOptions::default() });
     let has_room = |world: &World| world.running().into_iter().all(|slot| world.resident_percent(slot) < 70);
     let count = (0..).take_while(|nth| has_room(&world) && is_done(&mut world, put(*nth, RECORD_BYTES))).count();
     world.run(Duration::from_secs(1));
     let push = format!("RPUSH {{jobs}} {0} {0}", "x".repeat(768 << 10));
-    let is_oom = |reply: &Reply| matches!(reply, Reply::Error(failure) if failure.code == ErrorCode::OutOfMemory);
     assert!(is_oom(&reply(&mut world, &push)));
     (0..count).for_each(|nth| assert!(is_done(&mut world, delete(nth))));
     let hasty = Request { timeout_ms: 200, ..world.run_of(&"{jobs}".parse().expect("a key"), &push) };
     assert!(matches!(world.ask(N1, hasty), Some(Ok(Response::Run(answer))) if is_oom(&answer.replies[0])));
-    assert_eq!(reply(&mut world, &push), Reply::number(2));
+    let last = reply(&mut world, &push);
     assert!(!world.is_broken(), "{:?}", world.complaints());
+    last
+}
+
+fn is_oom(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(failure) if failure.code == ErrorCode::OutOfMemory)
 }
 
 #[test]
-fn a_huge_run_that_only_overwrites_needs_room_too() {
+fn a_large_write_waits_for_freed_memory_and_is_refused_if_none_comes() {
+    assert_eq!(reply_after_deletes(), Reply::number(2));
+}
+
+/// The answer to a run that overwrites `mebibytes` on nodes that have room for fewer than 14.
+fn huge_overwrite(mebibytes: usize, is_at_primary: bool) -> Result<Reply, Error> {
     let mut world = in_containers(&[96, 96, 96], WorldOptions::default());
     let (name, value): (Key, _) = ("{jobs}".parse().expect("a key"), "x".repeat(1 << 20));
     let primary = primary_of(&world, &name);
@@ -424,32 +433,61 @@ fn a_huge_run_that_only_overwrites_needs_room_too() {
     let has_room = |world: &World| world.resident_percent(primary) < 70;
     let _ = (0..).take_while(|nth| has_room(&world) && is_done(&mut world, put(*nth, RECORD_BYTES))).count();
     world.run(Duration::from_millis(200));
-    assert!(matches!(set(&mut world, primary, 14), Ok(Reply::Error(it)) if it.code == ErrorCode::OutOfMemory));
-    let other = world.running().into_iter().find(|slot| *slot != primary).expect("three run");
-    assert!(matches!(set(&mut world, other, 14), Err(Error::Busy(_))), "it isn't even sent");
-    assert_eq!(set(&mut world, other, 1), Ok(Reply::OK));
+    let at = world.running().into_iter().find(|slot| (*slot == primary) == is_at_primary).expect("three run");
+    set(&mut world, at, mebibytes)
+}
+
+#[test]
+fn a_huge_run_that_only_overwrites_needs_room_too() {
+    assert!(huge_overwrite(14, true).is_ok_and(|reply| is_oom(&reply)));
+    assert!(matches!(huge_overwrite(14, false), Err(Error::Busy(_))), "it isn't even sent");
+    assert_eq!(huge_overwrite(1, false), Ok(Reply::OK));
 }
 
 fn primary_of(world: &World, key: &Key) -> Slot {
     world.node(N1).expect("it runs").view().primary(world.partition_of(key)).expect("it has one").slot
 }
 
-#[test]
-fn large_overwrites_and_large_forwarded_requests_keep_the_pace() {
+/// At the pace, [`overwritten_at_once`] takes at least this long.
+const PACED_MIN: Duration = Duration::from_millis(100);
+
+/// Sends 16 such commands at once, each with an argument of 1 MiB that adds nothing. Returns how long they have taken.
+fn overwritten_at_once(command: &str, is_at_primary: bool) -> Duration {
     let (name, value): (Key, _) = ("{jobs}".parse().expect("a key"), "x".repeat(1 << 20));
+    // A low limit for data keeps the rings of the latest writes small.
+    let mut world = formed(WorldOptions {
+        process_bytes: vec![16 << 20; 3],
+        memory_bytes: Some(8 << 20),
+        ..WorldOptions::default()
+    });
+    let primary = primary_of(&world, &name);
+    let at = world.running().into_iter().find(|slot| (*slot == primary) == is_at_primary).expect("three run");
+    let line = format!("{command} {{jobs}} {value}");
+    reply(&mut world, &line);
+    // The nodes have to hear of each other's room, and a report may get lost.
+    world.run(Duration::from_secs(3));
+    let begun = world.now;
+    let requests = [(); 16].map(|()| {
+        let request = world.run_of(&name, &line);
+        match world.submit(at, request).expect("it runs") {
+            (shard, Submitted::Later(id)) => (shard, id),
+            (_, Submitted::Now(answer)) => panic!("{answer:?}"),
+        }
+    });
+    let answered = |world: &World| requests.iter().filter(|(shard, id)| world.has_answer(at, *shard, *id)).count();
+    assert!(world.run_until(PATIENCE, |world| answered(world) == requests.len()));
+    for (shard, id) in requests {
+        world.take_answer(at, shard, id).expect("it has come").expect("it is executed");
+    }
+    world.now.since(begun)
+}
+
+#[test]
+fn large_overwrites_and_large_forwarded_requests_keep_the_pace_and_get_most_of_it_back() {
     for (command, is_at_primary) in [("SET", true), ("SREM", false)] {
-        let mut world = in_containers(&[8, 8, 8], WorldOptions::default());
-        let primary = primary_of(&world, &name);
-        let at = world.running().into_iter().find(|slot| (*slot == primary) == is_at_primary).expect("three run");
-        let send = |world: &mut World| {
-            let request = world.run_of(&name, &format!("{command} {{jobs}} {value}"));
-            assert!(matches!(world.ask(at, request), Some(Ok(Response::Run(_)))));
-        };
-        send(&mut world);
-        world.run(Duration::from_secs(1));
-        let begun = world.now;
-        (0..4).for_each(|_| send(&mut world));
-        assert!(world.now.since(begun) > Duration::from_millis(300), "{command}: {:?}", world.now.since(begun));
+        let time = overwritten_at_once(command, is_at_primary);
+        // Without refunds they would take about 1.5 s.
+        assert!((PACED_MIN..Duration::from_millis(500)).contains(&time), "{command}: {time:?}");
     }
 }
 
@@ -564,6 +602,10 @@ fn each_broken_rule_of_real_limits_does_harm() {
                 let (mut world, flood) = flooded(true);
                 flood.missing(&mut world) > 0
             }
+            Rule::OverwritesNeedRoom => huge_overwrite(14, true).is_ok_and(|reply| !is_oom(&reply)),
+            Rule::OverwritesKeepPace => overwritten_at_once("SET", true) < PACED_MIN,
+            Rule::ForwardsNeedRoom => overwritten_at_once("SREM", false) < PACED_MIN,
+            Rule::RunsAwaitFreedMemory => is_oom(&reply_after_deletes()),
             Rule::CopiesMustFit => without_room_for_a_copy().0.resident_percent(N1) >= 85,
             Rule::DataElsewhereCounts => !filled_to_its_budget(3, 0, 0).1,
             other => unreachable!("{other:?} has no test"),

@@ -408,6 +408,14 @@ rules! {
     ResidentSizeEvictsNothing,
     /// Primaries send a node more than it has room for before it can say that it is full.
     PrimariesKeepPace,
+    /// A run replaces more values at once than its processes have room for beside the old ones.
+    OverwritesNeedRoom,
+    /// Large overwrites go faster than the pace, because they add no data.
+    OverwritesKeepPace,
+    /// A node forwards large requests without regard to their receiver's room.
+    ForwardsNeedRoom,
+    /// A run is refused for the sake of memory that is already freed.
+    RunsAwaitFreedMemory,
     /// A node is filled with a part of a copy that it has no room for.
     CopiesMustFit,
     /// A node uses its whole budget, and has no room left for the copies of a dead node.
@@ -741,10 +749,14 @@ mod switch {
         ];
 
         /// `crates/sim/tests/clusters/memory.rs` notices these. They need processes that are near their real limits.
-        pub const OF_REAL_LIMITS: [Self; 5] = [
+        pub const OF_REAL_LIMITS: [Self; 9] = [
             Self::ResidentSizeCounts,
             Self::ResidentSizeEvictsNothing,
             Self::PrimariesKeepPace,
+            Self::OverwritesNeedRoom,
+            Self::OverwritesKeepPace,
+            Self::ForwardsNeedRoom,
+            Self::RunsAwaitFreedMemory,
             Self::CopiesMustFit,
             Self::DataElsewhereCounts,
         ];

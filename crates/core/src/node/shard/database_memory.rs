@@ -115,17 +115,17 @@ impl ShardCore {
         }
     }
 
-    /// The [room](Self::room) for `run`. A part of a restore has a larger overdraft in a database that doesn't evict.
+    /// The [quota](Self::data_quota) for `run`. A part of a restore has a larger overdraft in a database that doesn't evict.
     #[inline]
-    pub(super) fn room_for(&self, index: usize, run: &Run, is_full: bool) -> MemoryQuota {
+    pub(super) fn data_quota_for(&self, index: usize, run: &Run, is_full: bool) -> MemoryQuota {
         let space = run.key.space();
-        let room = self.room(index, space, is_full);
+        let quota = self.data_quota(index, space, is_full);
         match self.limited(space) {
             Some((database, limit)) if internal::is_overdrawing(&run.steps) && !self.context.evicts_keys_of(space) => {
                 let own = limit.saturating_mul(RESTORE_FACTOR).saturating_sub(self.database_bytes(index, database));
-                MemoryQuota { overdraft_bytes: own.min(self.room_of_nodes(index, is_full).overdraft_bytes), ..room }
+                MemoryQuota { overdraft_bytes: own.min(self.node_quota(index, is_full).overdraft_bytes), ..quota }
             }
-            _ => room,
+            _ => quota,
         }
     }
 

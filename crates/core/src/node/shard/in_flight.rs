@@ -38,6 +38,8 @@ pub(super) struct Work {
     pub(super) extended_at: Option<Instant>,
     /// The size of the run's last draft, if that draft was a write with a long reply. Otherwise 0.
     pub(super) moved_bytes: u32,
+    /// Whether the run's last draft was a large write.
+    pub(super) is_large: bool,
     pub(super) path: Path,
     /// How many times the request was forwarded.
     pub(super) hops: u8,
@@ -48,7 +50,17 @@ pub(super) struct Work {
 impl Work {
     /// A request that hasn't been forwarded or tried yet.
     pub(super) const fn new(origin: Origin, request: Request, deadline: Instant, path: Path) -> Self {
-        Self { origin, request, deadline, extended_at: None, moved_bytes: 0, path, hops: 0, epoch_min: Epoch::ZERO }
+        Self {
+            origin,
+            request,
+            deadline,
+            extended_at: None,
+            moved_bytes: 0,
+            is_large: false,
+            path,
+            hops: 0,
+            epoch_min: Epoch::ZERO,
+        }
     }
 
     /// When the request is answered at the latest.
@@ -164,6 +176,10 @@ impl InFlightRequests {
 
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub(super) fn contains(&self, id: RequestId) -> bool {
+        self.0.contains_key(&id)
     }
 
     pub(super) fn insert(&mut self, id: RequestId, in_flight: InFlight) {

@@ -15,14 +15,15 @@ use jumpgate_commands::run::Outcome;
 use jumpgate_commands::source::MemoryQuota;
 use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{Change, Consistency, Error, Key, KeySpace, Operation, Response, UPLOADS};
-use jumpgate_types::base::rule::{Rule, forbids};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Blob, Instant, PartitionId, Slot, SlotSet};
-use jumpgate_types::redis::{Attempt, ErrorCode, Reply, Run, RunReplies, Step};
+use jumpgate_types::redis::{Attempt, ErrorCode, Reply, Run, RunReplies};
 
 use super::ShardCore;
 use super::context::Context;
 use super::eviction::{Payment, Progress, STEPS_BY_WRITE_MAX};
 use super::in_flight::{Work, keys_of};
+use super::pace::{self, UNPACED_BYTES_MAX};
 use crate::node::load::FITS_PERCENT;
 use crate::replica::{Reads, Replica};
 use crate::store::{LastUse, RECORD_OVERHEAD_BYTES};
@@ -43,8 +44,6 @@ const WRITTEN_BYTES_FREE: u64 = 2 << 20;
 /// A larger one stays this far below the largest write. The receiver's own clients may take twice as much meanwhile, because its pool
 /// grants that even near the limit.
 const WRITTEN_BYTES_MARGIN: u64 = 7 << 20;
-/// Larger requests and overwrites keep to the pace, like all writes that add data.
-const UNPACED_BYTES_MAX: u64 = 64 << 10;
 
 /// When there is memory for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,21 +154,22 @@ impl ShardCore {
         })
     }
 
-    /// Whether `work` may be forwarded now to the node in `slot`, which can't refuse a request before all of it has arrived.
+    /// Whether `work` may be forwarded now to the node in `slot`, which can't refuse a request before all of it has arrived. If
+    /// so, returns the bytes that were counted against the pace.
     ///
     /// # Errors
     /// If that node has no room for the request.
     #[inline]
-    pub(super) fn may_forward(&mut self, now: Instant, slot: Slot, work: &Work) -> Result<bool, Error> {
+    pub(super) fn may_forward(&mut self, now: Instant, slot: Slot, work: &Work) -> Result<Option<u64>, Error> {
         let (bytes, is_first) = match &work.request.operation {
-            Operation::Run(attempt, run) => (run.steps.iter().map(Step::bytes).sum(), *attempt == Attempt::First),
+            Operation::Run(attempt, run) => (run.bytes(), *attempt == Attempt::First),
             other => (stored_bytes(other), work.request.once.is_none()),
         };
         let (bytes, receiver, rooms) = (bytes as u64, SlotSet::EMPTY.with(slot), &self.context.view.rooms);
-        if bytes <= UNPACED_BYTES_MAX {
-            Ok(true)
+        if !forbids(Rule::ForwardsNeedRoom, bytes > UNPACED_BYTES_MAX) {
+            Ok(Some(0))
         } else if bytes <= with_margin(rooms.write_bytes_max(receiver)) {
-            Ok(self.at_pace(now, receiver, bytes, |_| Admission::Now) == Admission::Now)
+            Ok((self.at_pace(now, receiver, bytes, |_| Admission::Now) == Admission::Now).then_some(bytes))
         } else if is_first && rooms.is_any_strained(receiver) {
             Err(Error::MemoryFull { bytes_max: self.context.memory_bytes_max() })
         } else {
@@ -198,12 +198,12 @@ impl ShardCore {
 
     /// The limit that has refused `operation`: that of its database if the operation doesn't fit there, and else the node's.
     pub(super) fn limit_in_the_way(&self, index: usize, operation: &Operation) -> u64 {
-        self.within_processes(index, self.room(index, space_of(operation), true)).memory_bytes_max
+        self.within_room(index, self.data_quota(index, space_of(operation), true)).memory_bytes_max
     }
 
     /// The part of `quota` that the processes with a copy of the partition at `index` have room for at the moment.
     #[inline]
-    pub(super) fn within_processes(&self, index: usize, quota: MemoryQuota) -> MemoryQuota {
+    pub(super) fn within_room(&self, index: usize, quota: MemoryQuota) -> MemoryQuota {
         let most = self.context.view.rooms.write_bytes_max(self.replicas[index].holders());
         let (bytes, overdraft_bytes) = (quota.bytes.min(most), quota.overdraft_bytes.min(most));
         MemoryQuota {
@@ -222,29 +222,38 @@ impl ShardCore {
     /// How much `run` may add to the partition at `index`, and write there. If `is_full`, nothing can be evicted for it.
     #[inline]
     pub(super) fn quota_for(&self, index: usize, run: &Run, is_full: bool) -> MemoryQuota {
-        let (view, quota) = (&self.context.view, self.within_processes(index, self.room_for(index, run, is_full)));
-        let held_bytes = self.memory().node_bytes + run.steps.iter().map(Step::bytes).sum::<usize>() as u64;
+        let (view, quota) = (&self.context.view, self.within_room(index, self.data_quota_for(index, run, is_full)));
+        let held_bytes = self.memory().node_bytes + run.bytes() as u64;
         let own = view.rooms.written_bytes_max(view.me.slot, held_bytes, self.replicas[index].holders().len());
-        MemoryQuota { written_bytes: quota.written_bytes.min(own.max(WRITTEN_BYTES_FREE)), ..quota }
+        let written_bytes = quota.written_bytes.min(own.max(WRITTEN_BYTES_FREE));
+        MemoryQuota {
+            written_bytes: if is_enforced(Rule::OverwritesNeedRoom) { written_bytes } else { u64::MAX },
+            ..quota
+        }
     }
 
     /// Whether `run` was refused with these `replies` by the room of a process, and not by a limit for data. That room
     /// often comes back, because a process keeps freed memory for a moment.
     #[inline]
     pub(super) fn lacked_only_room(&self, index: usize, run: &Run, replies: &[Reply], is_full: bool) -> bool {
-        let most = || self.context.view.rooms.write_bytes_max(self.replicas[index].holders());
+        let is_room_short = || {
+            let most = self.context.view.rooms.write_bytes_max(self.replicas[index].holders());
+            let data_bytes = self.data_quota_for(index, run, is_full).bytes;
+            // An overwrite needs room for all that it carries, however little it adds.
+            most < data_bytes || data_bytes > 0 && with_margin(most) < run.bytes() as u64
+        };
         replies.iter().any(|reply| matches!(reply, Reply::Error(failure) if failure.code == ErrorCode::OutOfMemory))
-            && most() < self.room_for(index, run, is_full).bytes
+            && forbids(Rule::RunsAwaitFreedMemory, is_room_short())
     }
 
     /// How much a run may add to `space` in the partition at `index`, by the limits for data. If `is_full`, nothing can be
     /// evicted for it.
-    pub(super) fn room(&self, index: usize, space: KeySpace, is_full: bool) -> MemoryQuota {
-        self.within_database(index, space, is_full, self.room_of_nodes(index, is_full))
+    pub(super) fn data_quota(&self, index: usize, space: KeySpace, is_full: bool) -> MemoryQuota {
+        self.within_database(index, space, is_full, self.node_quota(index, is_full))
     }
 
-    /// Like [`Self::room`], without the limit of a database.
-    pub(super) fn room_of_nodes(&self, index: usize, is_full: bool) -> MemoryQuota {
+    /// Like [`Self::data_quota`], without the limit of a database.
+    pub(super) fn node_quota(&self, index: usize, is_full: bool) -> MemoryQuota {
         let memory = self.memory();
         let memory_bytes_max = self.context.memory_bytes_max();
         let evicts = self.context.evicts_any;
@@ -267,7 +276,7 @@ impl ShardCore {
         }
     }
 
-    /// Whether a finished draft may be ordered. The draft has kept to the [room](Self::room) that
+    /// Whether a finished draft may be ordered. The draft has kept to the [quota](Self::data_quota) that
     /// there was when it began.
     pub(super) fn admit_run(
         &mut self,
@@ -278,8 +287,7 @@ impl ShardCore {
         outcome: &Outcome,
         is_full: bool,
     ) -> Admission {
-        let written_bytes = if outcome.written_bytes > UNPACED_BYTES_MAX { outcome.written_bytes } else { 0 };
-        let (bytes, paced_bytes) = (outcome.added_bytes, outcome.added_bytes.max(written_bytes));
+        let (bytes, paced_bytes) = (outcome.added_bytes, pace::paced_bytes(outcome));
         if paced_bytes == 0 {
             return Admission::Now;
         }
@@ -289,13 +297,13 @@ impl ShardCore {
         }
         let (operation, space) = (&work.request.operation, space_of(&work.request.operation));
         if is_full || !self.context.evicts_any || self.memory().is_strained(holders) {
-            // Other partitions may have taken that room during the run's turn.
-            let room = match operation {
-                Operation::Run(_, run) => self.room_for(index, run, true),
-                _ => self.room(index, space, true),
+            // Other partitions may have used that quota during the run's turn.
+            let quota = match operation {
+                Operation::Run(_, run) => self.data_quota_for(index, run, true),
+                _ => self.data_quota(index, space, true),
             };
             let view = &self.context.view;
-            let fits = bytes <= room.overdraft_bytes.min(view.rooms.drafted_bytes_max(holders, view.me.slot));
+            let fits = bytes <= quota.overdraft_bytes.min(view.rooms.drafted_bytes_max(holders, view.me.slot));
             return if fits { self.at_pace(now, holders, paced_bytes, |_| Admission::Now) } else { Admission::Never };
         }
         self.at_pace(now, holders, paced_bytes, |shard| {

@@ -5,19 +5,22 @@
 //! copy wouldn't fit, because a part of a copy is of no use.
 //!
 //! A pop adds no data, but its job is replicated as a stored reply and as a hold, and travels to the client's node. So writes
-//! with long replies keep to the pace, too. So do large overwrites, and large requests that are forwarded to another node.
+//! with long replies keep to the pace, too.
+//!
+//! Large overwrites and large forwarded requests take memory only while they are under way. They keep to the pace as well, but
+//! get most of their cost back with their answer. So the pace limits how many are under way, and hardly how many pass in a second.
 
 use std::time::Duration;
 
 use jumpgate_commands::run::Outcome;
 use jumpgate_types::api::{Error, Operation};
 use jumpgate_types::base::rule::{Rule, forbids};
-use jumpgate_types::base::{Instant, Slot, SlotSet, limits};
+use jumpgate_types::base::{Instant, RequestId, Slot, SlotSet, limits};
 use jumpgate_types::redis::{Attempt, Reply};
 
 use super::ShardCore;
 use super::context::Context;
-use super::in_flight::{Origin, Work};
+use super::in_flight::{InFlightRequests, Origin, Work};
 use crate::node::View;
 use crate::node::room::COST_MAX;
 use crate::replica::Replica;
@@ -30,6 +33,10 @@ const POPS_AHEAD: Duration = AHEAD.saturating_mul(2);
 /// wait because of a large write.
 const SMALL_AHEAD: Duration = POPS_AHEAD.saturating_add(COST_MAX);
 const SMALL_BYTES_MAX: u64 = 4 << 10;
+/// Larger requests and overwrites keep to the pace, like all writes that add data.
+pub(super) const UNPACED_BYTES_MAX: u64 = 64 << 10;
+/// This part of such a request's cost isn't refunded, because some of its memory is freed late, or fragments the heap.
+const UNREFUNDED_PART: u64 = 8;
 /// A write whose replies are longer than this keeps to the pace.
 const SHORT_REPLY_BYTES_MAX: usize = 16 << 10;
 /// How often an outcome may contain the bytes of its reply: as the reply, as a hold, in another list, and in a message.
@@ -70,6 +77,17 @@ pub(super) struct Pace {
     fills_at: Instant,
     /// The earliest time for the next write for which room is tight.
     tight_reply_at: Instant,
+    refunds: Vec<Refund>,
+}
+
+/// What a request will give back to the pace for the node in `slot`, once it is answered.
+#[derive(Debug)]
+struct Refund {
+    request: RequestId,
+    slot: Slot,
+    cost: Duration,
+    /// By this time the pace has caught up with the request, and nothing is left to give back.
+    lapses_at: Instant,
 }
 
 impl Pace {
@@ -79,6 +97,7 @@ impl Pace {
             writes_at: Instant::FAR,
             fills_at: Instant::FAR,
             tight_reply_at: Instant::ZERO,
+            refunds: Vec::new(),
         }
     }
 
@@ -99,6 +118,13 @@ impl Pace {
     /// Whether a write that adds `bytes` on `holders` is ahead of the pace. If so, a retry is scheduled.
     pub(super) fn must_wait(&mut self, now: Instant, holders: SlotSet, bytes: u64, view: &View) -> bool {
         self.is_ahead(now, holders, if bytes <= SMALL_BYTES_MAX { SMALL_AHEAD } else { AHEAD }, view)
+    }
+
+    /// Whether `work` is known as a large write to `replica`, and is ahead of the pace. If so, a retry is scheduled, and the
+    /// run needn't be drafted again meanwhile.
+    #[inline]
+    pub(super) fn must_wait_again(&mut self, now: Instant, work: &Work, replica: &Replica, view: &View) -> bool {
+        work.is_large && self.is_ahead(now, replica.holders(), AHEAD, view)
     }
 
     fn is_ahead(&mut self, now: Instant, holders: SlotSet, ahead: Duration, view: &View) -> bool {
@@ -165,6 +191,48 @@ impl Pace {
         if *uncounted >= UNCOUNTED_BYTES_MAX {
             view.rooms.spend(now, slot, std::mem::take(uncounted), view.up.len());
         }
+    }
+
+    /// Notes that `request` has just spent `bytes` for `nodes`, of which only `added_bytes` stay there after its answer.
+    #[inline]
+    pub(super) fn expect_refund(
+        &mut self,
+        request: RequestId,
+        nodes: SlotSet,
+        bytes: u64,
+        added_bytes: u64,
+        view: &View,
+    ) {
+        if bytes <= added_bytes + UNPACED_BYTES_MAX {
+            return;
+        }
+        let staying_bytes = added_bytes + (bytes - added_bytes) / UNREFUNDED_PART;
+        self.refunds.extend(nodes.iter().map(|slot| {
+            let [whole, staying] = [bytes, staying_bytes].map(|bytes| view.rooms.cost(slot, bytes, view.up.len()));
+            let lapses_at = view.rooms.paced_until(SlotSet::EMPTY.with(slot));
+            Refund { request, slot, cost: whole.saturating_sub(staying), lapses_at }
+        }));
+    }
+
+    /// Like [`Self::expect_refund`], for a run with this `outcome` that `replica` orders.
+    #[inline]
+    pub(super) fn expect_run_refund(&mut self, request: RequestId, replica: &Replica, outcome: &Outcome, view: &View) {
+        if outcome.written_bytes > UNPACED_BYTES_MAX {
+            self.expect_refund(request, replica.holders(), paced_bytes(outcome), outcome.added_bytes, view);
+        }
+    }
+
+    /// Pays the refunds of the requests that are no longer `in_flight`. Returns whether waiting writes should be retried.
+    #[inline]
+    pub(super) fn pay_refunds(&mut self, now: Instant, in_flight: &InFlightRequests, view: &View) -> bool {
+        if self.refunds.is_empty() {
+            return false;
+        }
+        let before = self.refunds.len();
+        for refund in self.refunds.extract_if(.., |refund| !in_flight.contains(refund.request)) {
+            view.rooms.refund(refund.slot, refund.cost.min(refund.lapses_at.since(now)));
+        }
+        self.refunds.len() < before && self.writes_at != Instant::FAR
     }
 
     /// The learners that `replica` may not send a chunk now. If there are any, a new check is scheduled.
@@ -247,6 +315,13 @@ fn take_if_due(at: &mut Instant, now: Instant) -> bool {
         *at = Instant::FAR;
     }
     is_due
+}
+
+/// The bytes of `outcome` that count against the pace as data.
+#[inline]
+pub(super) fn paced_bytes(outcome: &Outcome) -> u64 {
+    let is_large = forbids(Rule::OverwritesKeepPace, outcome.written_bytes > UNPACED_BYTES_MAX);
+    outcome.added_bytes.max(if is_large { outcome.written_bytes } else { 0 })
 }
 
 /// What `outcome` moves because of its reply, if it is a write with a long one, and otherwise 0. A transaction of many large `SET`s has

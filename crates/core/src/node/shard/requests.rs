@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use jumpgate_types::api::{Consistency, Error, Operation, Request, Response, Value};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
-use jumpgate_types::base::{Epoch, Instant, Level, NodeId, PartitionId, RequestId, ShardId, Slot, limits};
+use jumpgate_types::base::{Epoch, Instant, Level, NodeId, PartitionId, RequestId, ShardId, Slot, SlotSet, limits};
 use jumpgate_types::codec::encoded_bytes;
 use jumpgate_types::codec::frame::MESSAGE_BYTES_MAX;
 use jumpgate_types::redis::Attempt;
@@ -35,7 +35,7 @@ impl ShardCore {
     }
 
     /// Executes, forwards, delays or refuses `work`. Each way ends in one reply, now or later.
-    pub(super) fn route(&mut self, now: Instant, work: Work) {
+    pub(super) fn route(&mut self, now: Instant, mut work: Work) {
         if now >= work.deadline {
             let error = self.busy_with_large_change(now, &work).map(kept_busy);
             let error = error.unwrap_or_else(|| Error::DeadlineBefore(why_not_served(&work, &self.context)));
@@ -45,7 +45,8 @@ impl ShardCore {
         let Some(partition) = self.context.view.partition_of(key.as_bytes()) else { return self.wait(work) };
         if ShardId::of(partition, self.context.options.shards) != self.context.id {
             // The request came before this node knew the cluster's partitions, so it was given to the wrong shard.
-            return self.forward(now, partition, Epoch::ZERO, self.context.view.me, work);
+            self.forward(now, partition, Epoch::ZERO, self.context.view.me, work);
+            return;
         }
         if !self.replicas.owns(partition) {
             return self.wait(work);
@@ -86,15 +87,16 @@ impl ShardCore {
             return self.route_degraded(now, partition, work);
         }
         let Some(to) = next else { return self.wait(work) };
-        match self.may_forward(now, to.slot, &work) {
-            Ok(true) if self.detours.saves_time_for_repeat(now, &work, to, &self.context) => {
-                let deadline = now + work.deadline.since(now) / 2;
-                self.forward(now, partition, record.epoch, to, Work { deadline, ..work });
-            }
-            Ok(true) => self.forward(now, partition, record.epoch, to, work),
-            Ok(false) => self.wait(work),
-            Err(error) => self.outbox.reply(work.origin, Err(error)),
+        let paced_bytes = match self.may_forward(now, to.slot, &work) {
+            Ok(Some(bytes)) => bytes,
+            Ok(None) => return self.wait(work),
+            Err(error) => return self.outbox.reply(work.origin, Err(error)),
+        };
+        if self.detours.saves_time_for_repeat(now, &work, to, &self.context) {
+            work.deadline = now + work.deadline.since(now) / 2;
         }
+        let id = self.forward(now, partition, record.epoch, to, work);
+        self.pace.expect_refund(id, SlotSet::EMPTY.with(to.slot), paced_bytes, 0, &self.context.view);
     }
 
     /// Answers a read from this node's own copy of a partition that another node leads. This node must lead the cluster with a
@@ -184,7 +186,8 @@ impl ShardCore {
     }
 
     /// Sends `work` to the node `to`, or to another shard of this node. The receiver waits until it knows `epoch`.
-    pub(super) fn forward(&mut self, now: Instant, partition: PartitionId, epoch: Epoch, to: NodeId, work: Work) {
+    /// Returns the id under which the answer will come.
+    fn forward(&mut self, now: Instant, partition: PartitionId, epoch: Epoch, to: NodeId, work: Work) -> RequestId {
         let id = self.outbox.id_for(work.origin);
         let mut request = work.request.clone();
         let left = work.deadline.since(now);
@@ -203,6 +206,7 @@ impl ShardCore {
             false => self.note_in_flight(now, id, InFlight::Forwarded { to, work: Box::new(work) }),
         }
         self.outbox.send_until(Instant::FAR, to, PeerMessage::Shard(partition, message));
+        id
     }
 
     /// Handles the answer to a request that this shard has sent to the node `from`.
@@ -329,6 +333,9 @@ impl ShardCore {
         if self.waiters.has_packed_runs() {
             self.waiters.stir_after_packed_runs(&self.replicas);
             self.wake_waiters(now);
+        }
+        if self.pace.pay_refunds(now, &self.in_flight, &self.context.view) {
+            self.waiting.retry_all();
         }
         for (_, work) in self.waiting.take_due() {
             self.route(now, work);

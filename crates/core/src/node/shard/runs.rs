@@ -33,7 +33,7 @@ use super::field_expiry::removes_fields;
 use super::in_flight::{Work, blocking_step};
 use super::memory::Admission;
 use super::outbox::Outbox;
-use super::pace::{self, moved_bytes};
+use super::pace::{self, UNPACED_BYTES_MAX, moved_bytes};
 use super::turn_time::{CLOCK_FACTOR, COMMAND_TIME_MAX, Overruns, SHORT_SCRIPT_TIME, with_keys};
 use super::{ShardCore, ShardOutput};
 use crate::node::feed::Audience;
@@ -357,7 +357,8 @@ impl ShardCore {
             let Some(unqueued) = self.turns.maybe_queue(partition, work) else { return };
             work = unqueued;
         }
-        if self.replicas[index].has_packed_run() {
+        let replica = &self.replicas[index];
+        if replica.has_packed_run() || self.pace.must_wait_again(now, &work, replica, &self.context.view) {
             return self.wait(work);
         }
         if self.maybe_answer_repeat(now, partition, &run, &work) {
@@ -618,7 +619,7 @@ impl ShardCore {
         mut outcome: Outcome,
         is_full: bool,
     ) {
-        work.moved_bytes = moved_bytes(&outcome);
+        (work.moved_bytes, work.is_large) = (moved_bytes(&outcome), pace::paced_bytes(&outcome) > UNPACED_BYTES_MAX);
         let is_long = outcome.bytes > limits::LONG_BYTES || !outcome.pieces.is_empty();
         let index = self.replicas.index_of(partition);
         if is_long || self.replicas[index].is_behind_large_change() {
@@ -670,6 +671,7 @@ impl ShardCore {
         self.waiters.note_run(now, partition, run, &outcome, &self.context, &mut self.outbox);
         self.hold_work.add(outcome.changes.len() + outcome.pieces.len());
         let request = self.begin_writing(now, &work);
+        self.pace.expect_run_refund(request, &self.replicas[index], &outcome, &self.context.view);
         let unix_micros = self.unix_micros(now);
         let finished = FinishedRun { request, attempt: *attempt, once, run, reads, outcome };
         self.with_replica(now, partition, |replica, out| replica.finish_run(now, unix_micros, finished, out));

@@ -133,6 +133,14 @@ pub struct RunReplies {
     pub degraded: bool,
 }
 
+impl Run {
+    /// The size of its steps in memory.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.steps.iter().map(Step::bytes).sum()
+    }
+}
+
 impl Attempt {
     /// Whether it only reads.
     #[must_use]
