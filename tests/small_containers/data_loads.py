@@ -259,8 +259,8 @@ class Churn(Load):
         return batches
 
     def start(self):
-        primary = self.cluster.primary() - 1
-        self.callers = [Redis(self.trial, self.name, primary)]
+        self.primary = self.cluster.primary() - 1
+        self.callers = [Redis(self.trial, self.name, self.primary)]
         fields = ["HSET", "hash", *(word for nth in range(50_000) for word in (f"field{nth}", content(0, VALUE_BYTES)))]
         self.callers[0].insist(*fields)
         batches = self.fill(self.callers[0], "short", 1000)
@@ -269,26 +269,37 @@ class Churn(Load):
         self.trial.hold(2)
         self.fill(self.callers[0], "long", 3000)
         kept = [key for keys in batches for key in keys[::2]]
-        for first in range(0, len(kept), 100 * BATCH):
-            self.trial.proofs.append(functools.partial(self.prove, kept[first : first + BATCH]))
-        overwrite = [word for key in kept[:10_000] for word in (key, content(0, 1000))]
-        for nodes, words in [((0, 0, 0, 1), ["MGET", *kept[:20_000]]), ((1, 2, 2, 2), ["MSET", *overwrite]),
-                             ((2, 2, 2, 2), ["MSET", *overwrite[:8000]]), ((0, 1, 2, 2), fields)]:
-            self.threads.stop()
-            self.threads, callers = Threads(self.trial), [Redis(self.trial, self.name, primary + nth) for nth in nodes]
-            self.callers += callers
-            for redis in callers:
-                self.threads.repeat(functools.partial(self.repeat, redis, words))
-            self.trial.hold(5)
+        for first in range(0, len(kept), 20 * BATCH):
+            self.trial.proofs.append(functools.partial(self.prove, kept[first : first + BATCH], first))
+        # For each overwrite that was acknowledged: its number, and how many keys it has.
+        self.acknowledged = {0: len(kept)}
+        self.press((0, 0, 0, 1), ["MGET", *kept[:20_000]])
+        for number, nodes, count in [(1, (1, 2, 2, 2), 10_000), (2, (2, 2, 2, 2), 4000)]:
+            words = ["MSET", *(word for key in kept[:count] for word in (key, content(number, 1000)))]
+            self.press(nodes, words, {number: count})
+        self.press((0, 1, 2, 2), fields)
 
-    def prove(self, keys, reader):
-        is_there = elements(reader.ask(False, "MGET", *keys)) == [content(0, 1000)] * len(keys)
+    def press(self, nodes, words, written=()):
+        """Lets a client at each of `nodes`, counted from the primary, repeat a command."""
+
+        def repeat(redis):
+            if redis.ask(*words):
+                self.acknowledged.update(written)
+            return 0.05
+
+        self.threads.stop()
+        self.threads, callers = Threads(self.trial), [Redis(self.trial, self.name, self.primary + nth) for nth in nodes]
+        self.callers += callers
+        for redis in callers:
+            self.threads.repeat(functools.partial(repeat, redis))
+        self.trial.hold(5)
+
+    def prove(self, keys, first, reader):
+        """An overwrite whose outcome is unknown may have replaced the last acknowledged one."""
+        last = max(number for number, count in self.acknowledged.items() if first < count)
+        allowed = [[content(number, 1000)] * len(keys) for number in range(last, 3)]
+        is_there = elements(reader.ask(False, "MGET", *keys)) in allowed
         return None if is_there else f"{self.name}: {keys[0]} and the following keys"
-
-    @staticmethod
-    def repeat(redis, words):
-        redis.ask(*words)
-        return 0.05
 
     def close(self):
         super().close()

@@ -83,6 +83,23 @@ class TooLongReply(Served):
                 self.trial.fail(f"LRANGE at n{node}, after {time.monotonic() - began:.1f} s: {error}")
 
 
+class BesideData(Served):
+    """Beside 100 MB of data: MGET of 24 MB, and MSET and SREM of 12 MB, at each node"""
+
+    name = "beside-data"
+
+    def start(self):
+        keys = [f"key{nth}" for nth in range(100_000)]
+        for first in range(0, len(keys), 1000):
+            self.expect(self.cluster.primary(), "SET", [("SET", key, content(0, 1000)) for key in keys[first : first + 1000]])
+        mset = ("MSET", *(word for key in keys[:12_000] for word in (key, content(1, 1000))))
+        srem = ("SREM", "set", *(content(nth, 1000) for nth in range(12_000)))
+        for command in (("MGET", *keys[:24_000]), mset, srem):
+            for node in self.cluster.present():
+                self.trial.hold(1)
+                self.expect(node, command[0], [command])
+
+
 class Transactions(Served):
     """MULTI with 100,000 GETs, and five times with 50 MB of SETs, each right after its keys were deleted"""
 
@@ -172,4 +189,4 @@ class ReturningCopy(Served):
         self.cluster.wait(node, "/readyz/copies")
 
 
-SERVED = [Pipelines, LongReplies, TooLongReply, Transactions, Overwrites, Rewrites, Connections, ReturningCopy]
+SERVED = [Pipelines, LongReplies, TooLongReply, BesideData, Transactions, Overwrites, Rewrites, Connections, ReturningCopy]
