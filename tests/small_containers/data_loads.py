@@ -276,14 +276,15 @@ class Churn(Load):
         self.press((0, 0, 0, 1), ["MGET", *kept[:20_000]])
         for number, nodes, count in [(1, (1, 2, 2, 2), 10_000), (2, (2, 2, 2, 2), 4000)]:
             words = ["MSET", *(word for key in kept[:count] for word in (key, content(number, 1000)))]
-            self.press(nodes, words, {number: count})
+            self.press(nodes, words, written={number: count})
         self.press((0, 1, 2, 2), fields)
 
-    def press(self, nodes, words, written=()):
-        """Lets a client at each of `nodes`, counted from the primary, repeat a command."""
+    def press(self, nodes, *commands, written=()):
+        """Lets a client at each of `nodes`, counted from the primary, send the `commands` in turn, again and again."""
+        commands = itertools.cycle(commands)
 
         def repeat(redis):
-            if redis.ask(*words):
+            if redis.ask(*next(commands)):
                 self.acknowledged.update(written)
             return 0.05
 
@@ -305,3 +306,19 @@ class Churn(Load):
         super().close()
         for redis in getattr(self, "callers", ()):
             redis.close()
+
+
+class Shrinking(Churn):
+    """values of 1 KB until the node is full; 24 clients replace three of four by ever shorter ones; then 48 repeat a long HSET"""
+
+    name = "shrinking"
+
+    def start(self):
+        self.primary = self.cluster.primary() - 1
+        self.callers, self.acknowledged = [Redis(self.trial, self.name, self.primary)], {0: BATCH}
+        batches = self.fill(self.callers[0], "key", 1000)
+        self.trial.proofs.append(functools.partial(self.prove, [keys[0] for keys in batches], 0))
+        for size in (880, 750, 630):
+            pairs = ([word for nth, key in enumerate(keys) if nth % 4 for word in (key, content(1, size))] for keys in batches)
+            self.press(range(24), *(["MSET", *words] for words in pairs))
+        self.press(range(48), ["HSET", "hash", *(word for nth in range(10_000) for word in (nth, content(nth, 60)))])

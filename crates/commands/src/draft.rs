@@ -42,6 +42,8 @@ use crate::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
 pub(crate) const RECORD_BYTES: usize = 64;
 /// A script that pops a job may add this many bytes even on a full node, for a lock, a result or a member of another collection.
 const DRAINING_BYTES_FREE: i64 = 2048;
+/// A counter may lose this many digits however full its process is.
+const RESIZED_BYTES_FREE: u64 = 4;
 /// A table copies values up to this size for a read, and shares larger ones.
 const COPIED_BYTES_MAX: usize = 1024;
 /// The draft's memory for each key, besides name and value: a slot in a partly filled map, an undo record and a key event.
@@ -703,20 +705,28 @@ impl<'a> Draft<'a> {
     /// Refuses the step if the store lacks the memory for it. `reply_bytes` of the step's reply will be stored, too. Returns the
     /// bytes that the run has added so far, or `None` if the step is allowed however full the node is.
     pub(crate) fn check_room(&self, reply_bytes: usize) -> Result<Option<u64>, Failure> {
-        let MemoryQuota { bytes, lent_bytes, overdraft_bytes, written_bytes, memory_bytes_max } = self.environment.room;
+        let MemoryQuota { bytes, lent_bytes, overdraft_bytes, written_bytes, is_strained, memory_bytes_max } =
+            self.environment.room;
         let StepState { before, denies_oom, may_overdraw, drains, pushes, .. } = self.step;
+        let full = || Err(api::Error::MemoryFull { bytes_max: memory_bytes_max }.into());
         if self.is_step_storing() && self.totals.changed_bytes as u64 > written_bytes {
-            return Err(api::Error::MemoryFull { bytes_max: memory_bytes_max }.into());
+            return full();
         }
         let bytes = if pushes { bytes } else { bytes.saturating_add(lent_bytes) };
         let room = if may_overdraw || drains { overdraft_bytes } else { bytes };
         let added_bytes =
             self.totals.added_bytes + if self.has_step_changes() && !drains { reply_bytes as i64 } else { 0 };
         if !denies_oom || added_bytes <= before.added_bytes.max(0) + if drains { DRAINING_BYTES_FREE } else { 0 } {
-            return Ok(None);
+            // Jobs may still move from list to list.
+            let takes_new_pages = is_strained
+                && denies_oom
+                && !(drains || pushes)
+                && self.totals.added_bytes.abs_diff(before.added_bytes) > RESIZED_BYTES_FREE
+                && self.totals.changed_bytes.saturating_sub(before.changed_bytes) as u64 > room;
+            return if takes_new_pages { full() } else { Ok(None) };
         }
         if added_bytes as u64 > room {
-            return Err(api::Error::MemoryFull { bytes_max: memory_bytes_max }.into());
+            return full();
         }
         Ok(Some(self.totals.added_bytes.max(0).unsigned_abs()))
     }

@@ -199,6 +199,9 @@ pub struct MemoryQuota {
     /// The size of its changes, also if they add nothing: the replaced values stay in memory beside them for a while. Steps
     /// that a full node allows, such as deletes, may exceed it.
     pub written_bytes: u64,
+    /// Whether a process is near its real limit. Even a shorter value then needs room: it takes new pages, because other values
+    /// keep those of the old one.
+    pub is_strained: bool,
     /// The node's limit, for the error.
     pub memory_bytes_max: u64,
 }
@@ -210,6 +213,7 @@ impl MemoryQuota {
         lent_bytes: 0,
         overdraft_bytes: u64::MAX,
         written_bytes: u64::MAX,
+        is_strained: false,
         memory_bytes_max: u64::MAX,
     };
 }

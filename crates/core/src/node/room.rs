@@ -190,6 +190,11 @@ impl Rooms {
         slots.iter().filter_map(|slot| self.0.get(slot.index()))
     }
 
+    /// The room of the node in `slot`.
+    pub(super) fn bytes(&self, slot: Slot) -> u64 {
+        self.0.get(slot.index()).map_or(u64::MAX, |room| room.bytes.load(Ordering::Relaxed))
+    }
+
     /// Whether one of these nodes is full by its resident size.
     pub(super) fn is_any_strained(&self, slots: SlotSet) -> bool {
         self.of(slots).any(|room| room.is_strained.load(Ordering::Relaxed))

@@ -391,6 +391,26 @@ fn a_backup_near_its_real_limit_has_writes_refused_and_takes_them_again_after_de
     }
 }
 
+#[test]
+fn near_the_real_limit_a_value_keeps_its_size_or_goes() {
+    let mut world = in_containers(&[8, 8, 8], WorldOptions { partitions: 64, ..WorldOptions::default() });
+    let set = |world: &mut World, bytes: usize| reply(world, &format!("SET {{jobs}} {}", "x".repeat(bytes)));
+    assert_eq!([1000, 880].map(|bytes| set(&mut world, bytes)), [Reply::OK; 2]);
+    assert_eq!(reply(&mut world, "SET {jobs}count 100"), Reply::OK);
+    let is_near =
+        |world: &World| world.running().into_iter().filter(|slot| world.resident_percent(*slot) >= 85).count() >= 2;
+    for nth in 0..10_000 {
+        if !is_near(&world) {
+            is_done(&mut world, put(nth, RECORD_BYTES));
+        }
+    }
+    world.run(Duration::from_millis(200));
+    assert!(is_oom(&set(&mut world, 750)));
+    assert_eq!(set(&mut world, 880), Reply::OK);
+    assert_eq!(reply(&mut world, "DECR {jobs}count"), Reply::number(99));
+    assert_eq!(reply(&mut world, "DEL {jobs}"), Reply::number(1));
+}
+
 /// The reply to a large write that was refused before, and comes again right after all values were deleted.
 fn reply_after_deletes() -> Reply {
     let mut world = in_containers(&[8, 8, 8], WorldOptions { partitions: 64, ..WorldOptions::default() });
@@ -449,14 +469,14 @@ fn primary_of(world: &World, key: &Key) -> Slot {
 }
 
 /// At the pace, [`overwritten_at_once`] takes at least this long.
-const PACED_MIN: Duration = Duration::from_millis(100);
+const PACED_MIN: Duration = Duration::from_millis(40);
 
 /// Sends 16 such commands at once, each with an argument of 1 MiB that adds nothing. Returns how long they have taken.
 fn overwritten_at_once(command: &str, is_at_primary: bool) -> Duration {
     let (name, value): (Key, _) = ("{jobs}".parse().expect("a key"), "x".repeat(1 << 20));
     // A low limit for data keeps the rings of the latest writes small.
     let mut world = formed(WorldOptions {
-        process_bytes: vec![16 << 20; 3],
+        process_bytes: vec![64 << 20; 3],
         memory_bytes: Some(8 << 20),
         ..WorldOptions::default()
     });
@@ -486,8 +506,8 @@ fn overwritten_at_once(command: &str, is_at_primary: bool) -> Duration {
 fn large_overwrites_and_large_forwarded_requests_keep_the_pace_and_get_most_of_it_back() {
     for (command, is_at_primary) in [("SET", true), ("SREM", false)] {
         let time = overwritten_at_once(command, is_at_primary);
-        // Without refunds they would take about 1.5 s.
-        assert!((PACED_MIN..Duration::from_millis(500)).contains(&time), "{command}: {time:?}");
+        // Without refunds they would take about 350 ms.
+        assert!((PACED_MIN..Duration::from_millis(200)).contains(&time), "{command}: {time:?}");
     }
 }
 

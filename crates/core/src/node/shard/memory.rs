@@ -216,6 +216,7 @@ impl ShardCore {
             } else {
                 quota.memory_bytes_max
             },
+            ..quota
         }
     }
 
@@ -271,6 +272,7 @@ impl ShardCore {
             bytes,
             lent_bytes: self.holds.lent_bytes(index, &self.replicas).min(overdraft_bytes - bytes),
             overdraft_bytes,
+            is_strained,
             memory_bytes_max,
             ..MemoryQuota::ANY
         }

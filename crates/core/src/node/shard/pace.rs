@@ -8,7 +8,7 @@
 //! with long replies keep to the pace, too.
 //!
 //! Large overwrites and large forwarded requests take memory only while they are under way. They keep to the pace as well, but
-//! get most of their cost back with their answer. So the pace limits how many are under way, and hardly how many pass in a second.
+//! get most of their cost back with their answer, unless room is short. So the pace mainly limits how many are under way.
 
 use std::time::Duration;
 
@@ -35,8 +35,10 @@ const SMALL_AHEAD: Duration = POPS_AHEAD.saturating_add(COST_MAX);
 const SMALL_BYTES_MAX: u64 = 4 << 10;
 /// Larger requests and overwrites keep to the pace, like all writes that add data.
 pub(super) const UNPACED_BYTES_MAX: u64 = 64 << 10;
-/// This part of such a request's cost isn't refunded, because some of its memory is freed late, or fragments the heap.
-const UNREFUNDED_PART: u64 = 8;
+/// Refunds let such requests go faster than the pace: once for each so many bytes of their receiver's room, and at most
+/// [`SPEEDUP_MAX`] times. Values of another size may take new pages, which the receiver must have the time to report.
+const SPEEDUP_ROOM_BYTES: u64 = 16 << 20;
+const SPEEDUP_MAX: u64 = 8;
 /// A write whose replies are longer than this keeps to the pace.
 const SHORT_REPLY_BYTES_MAX: usize = 16 << 10;
 /// How often an outcome may contain the bytes of its reply: as the reply, as a hold, in another list, and in a message.
@@ -206,8 +208,9 @@ impl Pace {
         if bytes <= added_bytes + UNPACED_BYTES_MAX {
             return;
         }
-        let staying_bytes = added_bytes + (bytes - added_bytes) / UNREFUNDED_PART;
         self.refunds.extend(nodes.iter().map(|slot| {
+            let speedup = (view.rooms.bytes(slot) / SPEEDUP_ROOM_BYTES).clamp(1, SPEEDUP_MAX);
+            let staying_bytes = added_bytes + (bytes - added_bytes) / speedup;
             let [whole, staying] = [bytes, staying_bytes].map(|bytes| view.rooms.cost(slot, bytes, view.up.len()));
             let lapses_at = view.rooms.paced_until(SlotSet::EMPTY.with(slot));
             Refund { request, slot, cost: whole.saturating_sub(staying), lapses_at }
