@@ -1,4 +1,4 @@
-//! The program's allocator, mimalloc: its settings, the call that tidies a thread's heap, and the trimming of large blocks.
+//! The program's allocator, mimalloc: its settings, the call that tidies a thread's heap, and how it saves memory near the limit.
 
 #![allow(unsafe_code, reason = "mimalloc is a C library")]
 
@@ -19,8 +19,12 @@ const PURGE_DELAY_MS: c_long = 1000;
 const SLICE_BYTES: usize = 64 << 10;
 const MEDIUM_PAGE_BYTES: usize = 512 << 10;
 
-/// See [`set_trimming`].
+/// The size of the largest record that is packed into one block.
+const RECORD_BYTES_MAX: usize = 4 << 10;
+
+/// See [`set_resident`].
 static IS_TRIMMING: AtomicBool = AtomicBool::new(false);
+static KEEPS_BLOCKS: AtomicBool = AtomicBool::new(false);
 
 unsafe extern "C" {
     /// Sets an option unless an environment variable has set it. Not thread-safe.
@@ -58,6 +62,10 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        if size <= layout.size() && layout.size() <= RECORD_BYTES_MAX && KEEPS_BLOCKS.load(Ordering::Relaxed) {
+            // mimalloc frees a block without regard to its layout's size.
+            return block;
+        }
         unsafe { MiMalloc.realloc(block, layout, size) }
     }
 
@@ -67,10 +75,16 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Sets whether new large blocks give their unused ends to the system. Those ends are otherwise resident if an earlier block
+/// Tells the allocator that the process uses `bytes` of `bytes_max`.
+///
+/// From half of that on, new large blocks give their unused ends to the system. Those ends are otherwise resident if an earlier block
 /// has used them, so large values may take twice their size. Trimming costs a system call for each block, and page faults later.
-pub(crate) fn set_trimming(is_trimming: bool) {
-    IS_TRIMMING.store(is_trimming, Ordering::Relaxed);
+///
+/// From three quarters on, a small block that shrinks stays where it is. mimalloc would move it once it is half empty, and so
+/// removing members from many small collections, which is never refused, would take new pages.
+pub(crate) fn set_resident(bytes: u64, bytes_max: u64) {
+    IS_TRIMMING.store(bytes > bytes_max / 2, Ordering::Relaxed);
+    KEEPS_BLOCKS.store(bytes > bytes_max / 4 * 3, Ordering::Relaxed);
 }
 
 #[inline]

@@ -322,3 +322,22 @@ class Shrinking(Churn):
             pairs = ([word for nth, key in enumerate(keys) if nth % 4 for word in (key, content(1, size))] for keys in batches)
             self.press(range(24), *(["MSET", *words] for words in pairs))
         self.press(range(48), ["HSET", "hash", *(word for nth in range(10_000) for word in (nth, content(nth, 60)))])
+
+
+class Trimming(Churn):
+    """small hashes until the node is full; then most of them lose field after field, and no HDEL may be refused"""
+
+    name = "trimming"
+
+    def start(self):
+        redis = Redis(self.trial, self.name, self.cluster.primary() - 1)
+        self.callers, count = [redis], 0
+        fields = [word for nth in range(14) for word in (nth, content(nth, 60))]
+        while Kind.FULL not in redis.kinds:
+            redis.pipeline([("HSET", f"hash{nth}", *fields) for nth in range(count, count + BATCH)])
+            count += BATCH
+        for round_, removed in enumerate([(13, 12, 11), (10, 9), (8, 7), (6, 5), (4, 3)]):
+            for first in range(0, count, 4 * BATCH):
+                redis.pipeline([("HDEL", f"hash{nth}", *removed) for nth in range(first, first + 4 * BATCH) if nth % 10 > round_])
+                if redis.kinds & {Kind.FULL, Kind.SHORT}:
+                    self.trial.fail(f"{self.name}: an HDEL was refused")

@@ -44,6 +44,8 @@ pub(crate) const RECORD_BYTES: usize = 64;
 const DRAINING_BYTES_FREE: i64 = 2048;
 /// A counter may lose this many digits however full its process is.
 const RESIZED_BYTES_FREE: u64 = 4;
+/// The store can't write a value of this size over an earlier one.
+const LONG_STRING_BYTES_MIN: usize = 1025;
 /// A table copies values up to this size for a read, and shares larger ones.
 const COPIED_BYTES_MAX: usize = 1024;
 /// The draft's memory for each key, besides name and value: a slot in a partly filled map, an undo record and a key event.
@@ -138,6 +140,8 @@ pub(crate) struct Totals {
     pub expiries: u32,
     /// The database is emptied before the other changes.
     pub is_flushed: bool,
+    /// The size of the long strings that take the place of values of another size.
+    resized_bytes: u32,
     pub changed_keys: usize,
     pub changed_bytes: usize,
     /// The number of publications, and their size.
@@ -488,6 +492,13 @@ impl<'a> Draft<'a> {
             totals.changed_keys += usize::from(!was_changed);
             totals.changed_bytes += entry.sent_bytes() + around;
             totals.changed_bytes -= if was_changed { sent_before + around } else { 0 };
+            if let Some(bytes @ LONG_STRING_BYTES_MIN..) = after
+                && after != before
+                && entry.is_stored
+                && entry.collection.is_none()
+            {
+                totals.resized_bytes = totals.resized_bytes.saturating_add(bytes as u32);
+            }
             totals.changes += 1;
             entry.changed_at = totals.changes;
         } else {
@@ -716,19 +727,31 @@ impl<'a> Draft<'a> {
         let room = if may_overdraw || drains { overdraft_bytes } else { bytes };
         let added_bytes =
             self.totals.added_bytes + if self.has_step_changes() && !drains { reply_bytes as i64 } else { 0 };
-        if !denies_oom || added_bytes <= before.added_bytes.max(0) + if drains { DRAINING_BYTES_FREE } else { 0 } {
-            // Jobs may still move from list to list.
-            let takes_new_pages = is_strained
-                && denies_oom
-                && !(drains || pushes)
-                && self.totals.added_bytes.abs_diff(before.added_bytes) > RESIZED_BYTES_FREE
-                && self.totals.changed_bytes.saturating_sub(before.changed_bytes) as u64 > room;
-            return if takes_new_pages { full() } else { Ok(None) };
+        let is_free =
+            !denies_oom || added_bytes <= before.added_bytes.max(0) + if drains { DRAINING_BYTES_FREE } else { 0 };
+        if is_strained && denies_oom && !may_overdraw && self.new_page_bytes(is_free) > bytes {
+            return full();
+        }
+        if is_free {
+            return Ok(None);
         }
         if added_bytes as u64 > room {
             return full();
         }
         Ok(Some(self.totals.added_bytes.max(0).unsigned_abs()))
+    }
+
+    /// About how much of the step's changes takes new pages, beyond what it adds. `is_free` says that it adds nothing.
+    #[cold]
+    fn new_page_bytes(&self, is_free: bool) -> u64 {
+        let (StepState { before, drains, pushes, .. }, totals) = (&self.step, &self.totals);
+        // Jobs must still be able to move from list to list.
+        let shrinks =
+            is_free && !(*drains || *pushes) && totals.added_bytes.abs_diff(before.added_bytes) > RESIZED_BYTES_FREE;
+        match shrinks {
+            true => totals.changed_bytes.saturating_sub(before.changed_bytes) as u64,
+            false => totals.resized_bytes.saturating_sub(before.resized_bytes).into(),
+        }
     }
 
     /// The state of `key` for `WATCH`.

@@ -112,12 +112,17 @@ impl Stored {
         }
     }
 
-    /// Replaces the record by another one of the same key, in place if both pack to the same size.
+    /// Replaces the record by another one of the same key, in place if it packs to no more bytes. A new block would lie in other pages,
+    /// while the record's neighbours keep the old ones.
     pub(super) fn replace(&mut self, key: &Key, parts: Parts<'_>, hash: RecordHash) {
         if let Form::Packed(bytes) = &mut self.0
             && let Some(packing) = Packing::of(key.as_bytes(), parts, hash)
-            && packing.len() == bytes.len()
+            && packing.len() <= bytes.len()
         {
+            let mut block = std::mem::take(bytes).into_vec();
+            block.truncate(packing.len());
+            // The allocator decides whether the rest of the block is worth a move.
+            *bytes = block.into_boxed_slice();
             packing.write(bytes);
         } else {
             *self = Self::of_parts(key, parts, hash);
