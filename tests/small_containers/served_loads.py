@@ -152,6 +152,8 @@ class Connections(Served):
     name = "connections"
 
     def start(self):
+        # The limit follows the other nodes' data by gossip, which may still tell of the last load.
+        self.trial.hold(2)
         node = self.cluster.primary() % self.cluster.size + 1
         most = int(self.expect(node, "CONFIG GET", [("CONFIG", "GET", "maxclients")])[0].value[1].value)
         if most + 1000 > resource.getrlimit(resource.RLIMIT_NOFILE)[0]:
