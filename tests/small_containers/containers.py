@@ -50,6 +50,10 @@ class Containers(Cluster):
         located = json.loads(self.wait(self.present()[0], "/v1/db/0/locate/any"))
         return int((located["primary"] or located["owners"][0])[1:])
 
+    def reduced(self):
+        """How many partitions lack a copy."""
+        return json.loads(self.wait(self.present()[0], "/v1/cluster"))["partitions"]["reduced"]
+
     def declared_down(self):
         """How often each node has seen one declared down."""
         pattern = re.compile(rb"(?m)^jumpgate_nodes_down_total (\d+)")

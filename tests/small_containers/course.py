@@ -104,6 +104,8 @@ class Course:
 
     def kill(self, node):
         """Goes on until the survivors have taken the copies that they will take."""
+        # A busy machine makes copies late. If their primary died meanwhile, its keys would wait for its return.
+        self.trial.wait_until(lambda: not self.cluster.reduced(), "all copies to be in sync", self.cluster.reduced)
         self.trial.victim = node
         self.cluster.kill(node)
         self.trial.hold(2 + (REPLACE_SECONDS if self.cluster.size > 3 else 0))
