@@ -1,12 +1,14 @@
 """Loads that write until the nodes are full, and go on trying. Each acknowledged write leaves a proof."""
 
+import contextlib
 import functools
 import itertools
 
 from answers import Kind
 from callers import Ftp, Http, Redis
 from load import MIB, Load, content
-from trial import Threads
+from resp import Connection
+from trial import Aborted, Threads
 
 # A batch of small keys or members is one pipeline or command, and has one proof.
 BATCH = 250
@@ -157,13 +159,22 @@ class LargeJobs(Filling):
         missing = [number % self.QUEUES for number in self.pushed - self.popped.copy()]
         return all(missing.count(nth) <= self.unknown[nth] for nth in missing)
 
+    def lengths(self):
+        """Tells jobs that wait from jobs that are lost."""
+        with contextlib.closing(Connection(self.cluster.redis_port(self.cluster.present()[0]))) as connection:
+            return [reply.error or int(reply.value) for reply in connection.pipeline([("LLEN", f"queue{nth}") for nth in range(self.QUEUES)])]
+
     def release(self):
         super().release()
         self.threads, workers = Threads(self.trial), [Redis(self.trial, self.name, is_main=True) for _ in range(self.QUEUES)]
         for nth, redis in enumerate(workers):
             self.stored[redis] = 0
             self.threads.repeat(functools.partial(self.take, redis, nth))
-        self.trial.wait_until(self.have_all_come, "all large jobs to come", lambda: len(self.popped))
+        try:
+            self.trial.wait_until(self.have_all_come, "all large jobs to come", lambda: len(self.popped))
+        except Aborted:
+            self.trial.failures.append(f"{len(self.pushed - self.popped)} jobs haven't come; the queues have {self.lengths()}")
+            raise
         self.threads.stop()
 
 
