@@ -333,11 +333,11 @@ impl Acceptor {
     async fn give_back_memory(&self) {
         loop {
             sleep(RECALLS_EVERY).await;
-            let count = self.shared.pool.recalled_bytes().checked_div(connection_bytes(&self.shared.options));
+            let count = self.shared.pool.take_recalled_bytes().checked_div(connection_bytes(&self.shared.options));
             let closed = self.redis.close_idlest(count.unwrap_or(0));
             if closed > 0 {
                 tracing::warn!(
-                    "this node has closed its {closed} idlest Redis connections, because it needs their memory for data"
+                    "this node has closed its {closed} idlest Redis connections, because it needs their memory for data or requests"
                 );
             }
         }

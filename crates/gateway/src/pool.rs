@@ -49,6 +49,8 @@ pub struct Pool {
     lingering: AtomicUsize,
     /// See [`Pool::set_recalled`].
     is_recalled: AtomicBool,
+    /// The most that the whole pool has lacked for a request or a reply, since [`Pool::take_recalled_bytes`].
+    lacked: AtomicUsize,
     /// Whether a [`RightOfWay`] exists.
     has_given_way: AtomicBool,
     used: AtomicUsize,
@@ -136,6 +138,7 @@ impl Pool {
             ceiling: AtomicUsize::new(usize::MAX),
             lingering: AtomicUsize::new(0),
             is_recalled: AtomicBool::new(false),
+            lacked: AtomicUsize::new(0),
             has_given_way: AtomicBool::new(false),
             used: AtomicUsize::new(0),
             used_for: Default::default(),
@@ -181,10 +184,14 @@ impl Pool {
         self.is_recalled.store(is_recalled, Ordering::Relaxed);
     }
 
-    /// How much connections must give back.
-    pub(crate) fn recalled_bytes(&self) -> usize {
+    /// How much connections must give back: all beyond their present share if the node needs it, and otherwise what requests
+    /// or replies have lacked since the last call.
+    pub(crate) fn take_recalled_bytes(&self) -> usize {
         let excess = self.used_bytes_for(Purpose::Connection).saturating_sub(self.share(Purpose::Connection));
-        if self.is_recalled.load(Ordering::Relaxed) { excess } else { 0 }
+        let lacked = self.lacked.swap(0, Ordering::Relaxed);
+        // The pool's size keeps moving, so the exact amount might not be enough.
+        let wanted = if lacked > 0 { lacked + self.bytes_max / 10 } else { 0 };
+        if self.is_recalled.load(Ordering::Relaxed) { excess } else { excess.min(wanted) }
     }
 
     /// The right of way; `None` while another client has it.
@@ -430,6 +437,10 @@ impl Charge {
                 return Ok(());
             }
             of_purpose.fetch_sub(more, Ordering::Relaxed);
+            if self.purpose != Purpose::Connection {
+                let limit = pool.limit(pool.total(self.purpose, bytes), bytes);
+                pool.lacked.fetch_max((pool.used_bytes() + more).saturating_sub(limit), Ordering::Relaxed);
+            }
         }
         pool.refusals.fetch_add(1, Ordering::Relaxed);
         let bytes_max = pool.charge_bytes_max(self.purpose);
@@ -456,7 +467,9 @@ impl Charge {
         while matches!(result, Err(Refusal::InUse { .. })) && Instant::now() + PAUSE < deadline {
             let others = pool.waiting.fetch_add(held, Ordering::Relaxed);
             let _waiting = Waiting { pool: &pool, bytes: held };
-            let room = pool.limit(pool.size(), bytes).saturating_sub(pool.used_bytes_for(Purpose::Connection));
+            // Connections beyond their share will be closed.
+            let lasting = pool.used_bytes_for(Purpose::Connection).min(pool.share(Purpose::Connection));
+            let room = pool.limit(pool.size(), bytes).saturating_sub(lasting);
             if held > 0 && others + bytes > room {
                 break;
             }
@@ -577,10 +590,22 @@ mod tests {
         assert_eq!(connections.len() / 4, 16 + 32);
         pool.set_loan(Loan::default());
         assert!(pool.reserve(Purpose::Request, pool.small_bytes()).is_ok());
+        assert!(pool.reserve(Purpose::Connection, MIB / 4).is_err());
         assert!(!pool.has_room(Purpose::Request, MIB) && !pool.has_room(Purpose::Connection, 1));
-        assert_eq!(pool.recalled_bytes(), 0, "connections stay while the node has room");
+        assert_eq!(pool.take_recalled_bytes(), 0, "connections stay while the node has room");
         pool.set_recalled(true);
-        assert_eq!(pool.recalled_bytes(), 32 * MIB);
+        assert_eq!(pool.take_recalled_bytes(), 32 * MIB);
+    }
+
+    #[test]
+    fn connections_beyond_their_share_give_way_to_a_request_that_finds_no_room() {
+        let pool = Pool::new(40 * MIB);
+        pool.set_loan(Loan { bytes: 40 * MIB, now_bytes: 40 * MIB, lasting_bytes: 40 * MIB });
+        let _connections = [(); 192].map(|()| pool.reserve(Purpose::Connection, MIB / 4).expect("room"));
+        pool.set_loan(Loan::default());
+        assert!(pool.reserve(Purpose::Request, 100 * MIB).is_err() && pool.take_recalled_bytes() == 0, "it never fits");
+        assert!(pool.reserve(Purpose::Request, MIB).is_err());
+        assert_eq!([(); 2].map(|()| pool.take_recalled_bytes()), [17 * MIB + 4 * MIB, 0]);
     }
 
     #[test]
