@@ -1,9 +1,9 @@
-//! The program's allocator, mimalloc: its settings, the call that tidies a thread's heap, and how it saves memory near the limit.
+//! The program's allocator, mimalloc: its settings, the call that tidies a thread's heap, its sparse pages, and the trimming of large blocks.
 
 #![allow(unsafe_code, reason = "mimalloc is a C library")]
 
 use std::alloc::{GlobalAlloc, Layout};
-use std::ffi::{c_int, c_long};
+use std::ffi::{c_int, c_long, c_void};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -19,12 +19,11 @@ const PURGE_DELAY_MS: c_long = 1000;
 const SLICE_BYTES: usize = 64 << 10;
 const MEDIUM_PAGE_BYTES: usize = 512 << 10;
 
-/// The size of the largest record that is packed into one block.
-const RECORD_BYTES_MAX: usize = 4 << 10;
+/// A page is sparse if no more of its blocks are used, in percent.
+const SPARSE_PERCENT: usize = 85;
 
-/// See [`set_resident`].
+/// See [`set_trimming`].
 static IS_TRIMMING: AtomicBool = AtomicBool::new(false);
-static KEEPS_BLOCKS: AtomicBool = AtomicBool::new(false);
 
 unsafe extern "C" {
     /// Sets an option unless an environment variable has set it. Not thread-safe.
@@ -32,6 +31,8 @@ unsafe extern "C" {
     safe fn mi_option_get(option: c_int) -> c_long;
     safe fn mi_collect(force: bool);
     safe fn mi_malloc(size: usize) -> *mut u8;
+    safe fn mi_is_in_heap_region(address: *const u8) -> bool;
+    fn mi_unsafe_heap_page_is_under_utilized(heap: *mut c_void, block: *const u8, percent: usize) -> bool;
 }
 
 /// mimalloc. Each of its blocks is aligned like a word, so most allocations skip its search for an aligned one.
@@ -62,10 +63,6 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        if size <= layout.size() && layout.size() <= RECORD_BYTES_MAX && KEEPS_BLOCKS.load(Ordering::Relaxed) {
-            // mimalloc frees a block without regard to its layout's size.
-            return block;
-        }
         unsafe { MiMalloc.realloc(block, layout, size) }
     }
 
@@ -75,16 +72,10 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Tells the allocator that the process uses `bytes` of `bytes_max`.
-///
-/// From half of that on, new large blocks give their unused ends to the system. Those ends are otherwise resident if an earlier block
+/// Sets whether new large blocks give their unused ends to the system. Those ends are otherwise resident if an earlier block
 /// has used them, so large values may take twice their size. Trimming costs a system call for each block, and page faults later.
-///
-/// From three quarters on, a small block that shrinks stays where it is. mimalloc would move it once it is half empty, and so
-/// removing members from many small collections, which is never refused, would take new pages.
-pub(crate) fn set_resident(bytes: u64, bytes_max: u64) {
-    IS_TRIMMING.store(bytes > bytes_max / 2, Ordering::Relaxed);
-    KEEPS_BLOCKS.store(bytes > bytes_max / 4 * 3, Ordering::Relaxed);
+pub(crate) fn set_trimming(is_trimming: bool) {
+    IS_TRIMMING.store(is_trimming, Ordering::Relaxed);
 }
 
 #[inline]
@@ -127,6 +118,14 @@ pub unsafe fn delay_purges() {
 /// How long freed memory may stay with the process: a second, unless the environment asks for more.
 pub(crate) fn purge_delay() -> Duration {
     Duration::from_millis(mi_option_get(PURGE_DELAY).clamp(PURGE_DELAY_MS, c_int::MAX.into()) as u64)
+}
+
+/// Whether `block`, which the caller keeps alive, lies in a sparse page of mimalloc. In a program with another allocator none does.
+pub(crate) fn is_in_sparse_page(block: *const u8) -> bool {
+    // SAFETY: the page is mimalloc's, and stays while the block lives. The call only reads its counters. Another thread may be changing
+    // them, so the answer is only a hint.
+    mi_is_in_heap_region(block)
+        && unsafe { mi_unsafe_heap_page_is_under_utilized(std::ptr::null_mut(), block, SPARSE_PERCENT) }
 }
 
 /// Collects the blocks that other threads have freed in this thread's heap. With `purges`, empty pages go to the system

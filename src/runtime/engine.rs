@@ -7,12 +7,14 @@
 //! | `requests` | the gateways' calls |
 //! | `frames` | the messages of other nodes |
 //! | `tasks` | the loop for timers and gathered writes, and reports of progress |
+//! | `defragment` | the task that moves the data out of sparse pages |
 //! | `turns` | the threads for scripts |
 //! | `turn_memory` | the memory that those threads charge to the pool |
 //! | `turn_clock` | the time limit of a script |
 //! | `journal` | the interface between the shards and the journal's thread |
 //! | `kept` | copies that outlive the process |
 
+mod defragment;
 mod frames;
 mod journal;
 mod kept;
@@ -39,6 +41,7 @@ use jumpgate_types::base::{Instant, Options, PartitionId, ShardId, Slot};
 use jumpgate_types::codec::Envelope;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
+use self::defragment::Usage;
 use self::journal::JournalLink;
 use self::shard::LockedShard;
 use self::turns::Turns;
@@ -110,6 +113,8 @@ pub struct Engine {
     events: EventSink,
     host: OnceLock<Arc<dyn Host>>,
     resident_gauge: OnceLock<ResidentGauge>,
+    /// The last measurement of the process. Only a wasteful one wakes its receiver.
+    usage: watch::Sender<Usage>,
     /// The control core's latest status of the kept data.
     kept: ArcSwap<KeptStatus>,
     journal: JournalLink,
@@ -165,6 +170,7 @@ impl Engine {
             events,
             host: OnceLock::new(),
             resident_gauge: OnceLock::new(),
+            usage: watch::Sender::default(),
             kept: ArcSwap::default(),
             journal: JournalLink::default(),
             clock,

@@ -128,8 +128,10 @@ impl<L: PulseTransport> Pulse<L> {
             let is_founded = self.core.view().settings.is_some();
             if now >= load_at || is_founded != was_founded {
                 (load_at, was_founded) = (now + LOAD_EVERY, is_founded);
-                self.core.handle_load(now, self.engine.load());
+                let load = self.engine.load();
+                self.core.handle_load(now, load);
                 if let Some(resident) = self.engine.resident() {
+                    self.engine.handle_resident(resident, load.memory_bytes);
                     self.core
                         .handle_resident(now, resident.with_unread_replies(self.engine.pool().has_too_much_unread()));
                     self.engine.pool().set_short(self.core.is_near_real_limit());

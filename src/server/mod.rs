@@ -246,6 +246,7 @@ impl Server {
         links.report_to(&engine);
         if let Some(gauge) = memory.gauge() {
             engine.set_resident_gauge(gauge);
+            tasks.spawn(shutdown.clone().run_until_cancelled_owned(Arc::clone(&engine).drive_defragmentation()));
         }
         tasks.spawn(Arc::clone(&engine).drive_shards(0..options.shards, shutdown.clone()));
         tasks.spawn(Arc::clone(&engine).drive_progress(shutdown.clone()));

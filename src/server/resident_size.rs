@@ -30,7 +30,7 @@ pub(super) fn gauge(limit: &MemoryLimit, nodes: usize) -> Option<ResidentGauge> 
         let length = status.read_at(&mut text, 0).ok()?;
         let own = own_bytes(&String::from_utf8_lossy(&text[..length]))?;
         #[cfg(feature = "mimalloc")]
-        crate::allocator::set_resident(own, bytes_max);
+        crate::allocator::set_trimming(own > bytes_max / 2);
         Some(Resident::new(own + beside.load(Ordering::Relaxed), bytes_max, nodes))
     }))
 }

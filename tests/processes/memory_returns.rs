@@ -95,6 +95,47 @@ async fn a_deleted_list_returns_from_idle_threads_for_scripts() {
     a_deleted_list_returns(1, &[b"EVAL", script, b"1", b"list"]).await;
 }
 
+/// Three of four values go, so each page keeps some. The scripts' threads have allocated the long values, and the worker the short ones.
+#[tokio::test]
+async fn the_pages_of_scattered_deletes_return() {
+    let each = |first: usize, call: &str| format!("for i = {first}, {first} + 399 do {call} end return 1");
+    let kinds = [
+        ("redis.call('set', i, ('x'):rep(1000))", "redis.call('del', i)", 300),
+        ("redis.call('set', i, ('x'):rep(3000))", "redis.call('del', i)", 100),
+        ("redis.call('hset', 'h', i, ('x'):rep(3000))", "redis.call('hdel', 'h', i)", 100),
+    ];
+    for (store, delete, batches) in kinds {
+        let cluster = node(200, |config| config.limits.memory_bytes = 150 << 20);
+        let mut client = Resp::connect((Ipv4Addr::LOCALHOST, cluster.redis_standalone_port(0)).into()).await;
+        let before = resident_mib(&cluster);
+        for call in [store.to_owned(), format!("if i % 4 > 0 then {delete} end")] {
+            assert!(call == store || resident_mib(&cluster) > before + 110);
+            for batch in 0..batches {
+                assert_eq!(insist(&mut client, &[b"EVAL", each(400 * batch, &call).as_bytes(), b"0"]).await, ":1");
+            }
+        }
+        until_resident_below(&cluster, 105);
+    }
+}
+
+#[tokio::test]
+async fn scripts_that_pop_jobs_and_store_results_are_refused_before_the_process_is_too_large() {
+    let cluster = node(96, |config| config.limits.memory_bytes = 16 << 20);
+    let mut client = Resp::connect((Ipv4Addr::LOCALHOST, cluster.redis_standalone_port(0)).into()).await;
+    let push = b"for i = 1, 60000 do redis.call('rpush', 'jobs', i) end return 1";
+    assert_eq!(insist(&mut client, &[b"EVAL", push, b"0"]).await, ":1");
+    let (work, result) = (b"redis.call('set', redis.call('lpop', 'jobs'), ARGV[1]) return 1", [b'r'; 1900]);
+    loop {
+        let answer = insist(&mut client, &[b"EVAL", work, b"0", &result]).await;
+        assert!(resident_mib(&cluster) < 96);
+        if answer != ":1" {
+            assert!(answer.starts_with("!OOM") && resident_mib(&cluster) > 80, "{answer}");
+            break;
+        }
+    }
+    assert!(!insist(&mut client, &[b"LPOP", b"jobs"]).await.starts_with('!'));
+}
+
 #[tokio::test]
 async fn large_scripts_of_many_clients_share_the_pool() {
     let cluster = node(248, |_| {});

@@ -1,9 +1,11 @@
 """A cluster whose nodes each run in a memory cgroup."""
 
+import contextlib
 import json
 import os
 import re
 
+from resp import Connection
 from servers import Cluster
 
 
@@ -49,6 +51,12 @@ class Containers(Cluster):
         """Of database 0."""
         located = json.loads(self.wait(self.present()[0], "/v1/db/0/locate/any"))
         return int((located["primary"] or located["owners"][0])[1:])
+
+    def lengths(self, queues, is_main=False):
+        """Tells jobs that wait from jobs that are lost."""
+        port = (self.redis_port if is_main else self.standalone_port)(self.present()[0])
+        with contextlib.closing(Connection(port)) as connection:
+            return [reply.error or int(reply.value) for reply in connection.pipeline([("LLEN", queue) for queue in queues])]
 
     def reduced(self):
         """How many partitions lack a copy."""

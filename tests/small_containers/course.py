@@ -5,7 +5,8 @@ import time
 
 from callers import Http, Redis
 from client_loads import BlockedClients, IdleConnections, Scripts, SlowBodies, SlowReaders, Subscribers
-from data_loads import Churn, Collections, Database, LargeJobs, LargeValues, Reader, Shrinking, SmallKeys, Trimming, Uploads
+from data_loads import Collections, Database, LargeJobs, LargeValues, Reader, SmallKeys, Uploads
+from fragmenting_loads import FRAGMENTING
 from load import MIB, content
 from served_loads import SERVED
 from trial import PATIENCE, Aborted, Trial
@@ -15,7 +16,7 @@ DATA = [SmallKeys, Database, LargeValues, LargeJobs, Collections, Uploads]
 CLIENTS = [SlowReaders, BlockedClients, Subscribers, Scripts, SlowBodies]
 # A load has stages, each of which begins at the peak of the one before. Together, the clients meet full nodes, and the
 # idle connections come last because they might keep the others out.
-LOADS = {load.name: [[load]] for load in [*DATA, Churn, Shrinking, Trimming, *CLIENTS, IdleConnections, *SERVED]}
+LOADS = {load.name: [[load]] for load in [*DATA, *FRAGMENTING, *CLIENTS, IdleConnections, *SERVED]}
 LOADS["together"] = [DATA, CLIENTS, [IdleConnections]]
 LOADS["reversed"] = [[IdleConnections], CLIENTS, DATA]
 # `[cluster] replace_after`. With more than two copies, the survivors take those of a dead node only then.
@@ -92,6 +93,8 @@ class Course:
                 self.kill(victim)
         with self.phase("queue"):
             self.application.finish()
+            for node in self.cluster.present():
+                self.cluster.wait(node, "/metrics")
         with self.phase("release"):
             for load in loads:
                 load.threads.stopping.set()

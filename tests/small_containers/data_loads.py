@@ -1,13 +1,11 @@
 """Loads that write until the nodes are full, and go on trying. Each acknowledged write leaves a proof."""
 
-import contextlib
 import functools
 import itertools
 
 from answers import Kind
 from callers import Ftp, Http, Redis
 from load import MIB, Load, content
-from resp import Connection
 from trial import Aborted, Threads
 
 # A batch of small keys or members is one pipeline or command, and has one proof.
@@ -159,11 +157,6 @@ class LargeJobs(Filling):
         missing = [number % self.QUEUES for number in self.pushed - self.popped.copy()]
         return all(missing.count(nth) <= self.unknown[nth] for nth in missing)
 
-    def lengths(self):
-        """Tells jobs that wait from jobs that are lost."""
-        with contextlib.closing(Connection(self.cluster.redis_port(self.cluster.present()[0]))) as connection:
-            return [reply.error or int(reply.value) for reply in connection.pipeline([("LLEN", f"queue{nth}") for nth in range(self.QUEUES)])]
-
     def release(self):
         super().release()
         self.threads, workers = Threads(self.trial), [Redis(self.trial, self.name, is_main=True) for _ in range(self.QUEUES)]
@@ -173,7 +166,8 @@ class LargeJobs(Filling):
         try:
             self.trial.wait_until(self.have_all_come, "all large jobs to come", lambda: len(self.popped))
         except Aborted:
-            self.trial.failures.append(f"{len(self.pushed - self.popped)} jobs haven't come; the queues have {self.lengths()}")
+            lengths = self.cluster.lengths([f"queue{nth}" for nth in range(self.QUEUES)], is_main=True)
+            self.trial.failures.append(f"{len(self.pushed - self.popped)} jobs haven't come; the queues have {lengths}")
             raise
         self.threads.stop()
 
@@ -253,102 +247,3 @@ class Uploads(Filling):
             return 0
         self.prove(name, lambda reader: reader.download(f"/v1/files/{name}") == content(number, size))
         return size
-
-
-class Churn(Load):
-    """values of 1 KB until the node is full; every other one gives way to values of 3 KB; then four clients repeat large reads, and then overwrites"""
-
-    name = "churn"
-
-    def fill(self, redis, prefix, size):
-        """Returns the batches of keys that were stored."""
-        batches = []
-        while Kind.FULL not in redis.kinds:
-            keys = [f"{prefix}{len(batches)}-{nth}" for nth in range(BATCH)]
-            if redis.ask("MSET", *itertools.chain(*((key, content(0, size)) for key in keys))):
-                batches.append(keys)
-        return batches
-
-    def start(self):
-        self.primary = self.cluster.primary() - 1
-        self.callers = [Redis(self.trial, self.name, self.primary)]
-        fields = ["HSET", "hash", *(word for nth in range(50_000) for word in (f"field{nth}", content(0, VALUE_BYTES)))]
-        self.callers[0].insist(*fields)
-        batches = self.fill(self.callers[0], "short", 1000)
-        for keys in batches:
-            self.callers[0].insist("DEL", *keys[1::2])
-        self.trial.hold(2)
-        self.fill(self.callers[0], "long", 3000)
-        kept = [key for keys in batches for key in keys[::2]]
-        for first in range(0, len(kept), 20 * BATCH):
-            self.trial.proofs.append(functools.partial(self.prove, kept[first : first + BATCH], first))
-        # For each overwrite that was acknowledged: its number, and how many keys it has.
-        self.acknowledged = {0: len(kept)}
-        self.press((0, 0, 0, 1), ["MGET", *kept[:20_000]])
-        for number, nodes, count in [(1, (1, 2, 2, 2), 10_000), (2, (2, 2, 2, 2), 4000)]:
-            words = ["MSET", *(word for key in kept[:count] for word in (key, content(number, 1000)))]
-            self.press(nodes, words, written={number: count})
-        self.press((0, 1, 2, 2), fields)
-
-    def press(self, nodes, *commands, written=()):
-        """Lets a client at each of `nodes`, counted from the primary, send the `commands` in turn, again and again."""
-        commands = itertools.cycle(commands)
-
-        def repeat(redis):
-            if redis.ask(*next(commands)):
-                self.acknowledged.update(written)
-            return 0.05
-
-        self.threads.stop()
-        self.threads, callers = Threads(self.trial), [Redis(self.trial, self.name, self.primary + nth) for nth in nodes]
-        self.callers += callers
-        for redis in callers:
-            self.threads.repeat(functools.partial(repeat, redis))
-        self.trial.hold(5)
-
-    def prove(self, keys, first, reader):
-        """An overwrite whose outcome is unknown may have replaced the last acknowledged one."""
-        last = max(number for number, count in self.acknowledged.items() if first < count)
-        allowed = [[content(number, 1000)] * len(keys) for number in range(last, 3)]
-        is_there = elements(reader.ask(False, "MGET", *keys)) in allowed
-        return None if is_there else f"{self.name}: {keys[0]} and the following keys"
-
-    def close(self):
-        super().close()
-        for redis in getattr(self, "callers", ()):
-            redis.close()
-
-
-class Shrinking(Churn):
-    """values of 1 KB until the node is full; 24 clients replace three of four by ever shorter ones; then 48 repeat a long HSET"""
-
-    name = "shrinking"
-
-    def start(self):
-        self.primary = self.cluster.primary() - 1
-        self.callers, self.acknowledged = [Redis(self.trial, self.name, self.primary)], {0: BATCH}
-        batches = self.fill(self.callers[0], "key", 1000)
-        self.trial.proofs.append(functools.partial(self.prove, [keys[0] for keys in batches], 0))
-        for size in (880, 750, 630):
-            pairs = ([word for nth, key in enumerate(keys) if nth % 4 for word in (key, content(1, size))] for keys in batches)
-            self.press(range(24), *(["MSET", *words] for words in pairs))
-        self.press(range(48), ["HSET", "hash", *(word for nth in range(10_000) for word in (nth, content(nth, 60)))])
-
-
-class Trimming(Churn):
-    """small hashes until the node is full; then most of them lose field after field, and no HDEL may be refused"""
-
-    name = "trimming"
-
-    def start(self):
-        redis = Redis(self.trial, self.name, self.cluster.primary() - 1)
-        self.callers, count = [redis], 0
-        fields = [word for nth in range(14) for word in (nth, content(nth, 60))]
-        while Kind.FULL not in redis.kinds:
-            redis.pipeline([("HSET", f"hash{nth}", *fields) for nth in range(count, count + BATCH)])
-            count += BATCH
-        for round_, removed in enumerate([(13, 12, 11), (10, 9), (8, 7), (6, 5), (4, 3)]):
-            for first in range(0, count, 4 * BATCH):
-                redis.pipeline([("HDEL", f"hash{nth}", *removed) for nth in range(first, first + 4 * BATCH) if nth % 10 > round_])
-                if redis.kinds & {Kind.FULL, Kind.SHORT}:
-                    self.trial.fail(f"{self.name}: an HDEL was refused")

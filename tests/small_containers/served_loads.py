@@ -6,6 +6,7 @@ import resource
 import subprocess
 import time
 
+from answers import Kind
 from load import MIB, Load, content
 from resp import Connection
 from trial import PATIENCE
@@ -173,6 +174,32 @@ class Connections(Served):
                 self.trial.fail(f"jumpgate status at the limit: {status.stderr.decode()}")
 
 
+class CrowdedQueue(Served):
+    """Idle clients and data bring a node close to its guard, and a worker then takes a job of 8 MB there"""
+
+    name = "crowded-queue"
+    FILLED_SHARE = 0.82
+
+    def start(self):
+        node, job = self.cluster.primary(), content(0, 8_000_000)
+        self.expect(node, "RPUSH", [("RPUSH", "large", job)])
+        group, idle = self.cluster.groups[node], self.crowd()
+        with self.connect(node) as worker:
+            for _ in range(min(5000, resource.getrlimit(resource.RLIMIT_NOFILE)[0] - 2000)):
+                idle.join(node, self.cluster.standalone_port(node), b"PING\r\n")
+            idle.read(then_close=False)
+            batch = [("RPUSH", "ballast", *[content(0, 10_000)] * 50)]
+            while group.take_usage().anonymous < self.FILLED_SHARE * self.cluster.limit:
+                if error := worker.pipeline(batch)[0].error:
+                    if self.trial.note_error(self.name, error) is not Kind.FULL:
+                        self.trial.fail(f"idle clients keep out a write: {error}")
+                    break
+                self.trial.hold(0.01)
+            popped = worker.pipeline([("BLPOP", "large", PATIENCE // 2)])[0]
+        if popped.error or not popped.value or popped.value[1].value != job:
+            self.trial.fail(f"the job hasn't come: {popped.error or 'BLPOP has timed out'}")
+
+
 class ReturningCopy(Served):
     """The primary of a database that fills it restarts, and gets its copy again"""
 
@@ -191,4 +218,4 @@ class ReturningCopy(Served):
         self.cluster.wait(node, "/readyz/copies")
 
 
-SERVED = [Pipelines, LongReplies, TooLongReply, BesideData, Transactions, Overwrites, Rewrites, Connections, ReturningCopy]
+SERVED = [Pipelines, LongReplies, TooLongReply, BesideData, Transactions, Overwrites, Rewrites, Connections, CrowdedQueue, ReturningCopy]

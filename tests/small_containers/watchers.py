@@ -6,7 +6,17 @@ import re
 from answers import Kind
 from callers import Redis
 from cgroups import Usage
-from trial import Threads
+from trial import Aborted, Threads
+
+
+class Asker(Redis):
+    """It is idle for long, so a node that needs the memory of its connections may close it."""
+
+    def note_break(self, error):
+        if isinstance(error, ConnectionError):
+            self.close()
+        else:
+            super().note_break(error)
 
 
 class Gauge:
@@ -14,7 +24,7 @@ class Gauge:
 
     def __init__(self, trial):
         self.trial, self.peak, self.threads = trial, Usage(), Threads(trial)
-        self.askers = [Redis(trial, "gauge", nth) for nth in range(trial.cluster.size)]
+        self.askers = [Asker(trial, "gauge", nth) for nth in range(trial.cluster.size)]
         self.now()
         self.threads.repeat(self.step)
 
@@ -88,7 +98,11 @@ class Application:
                 self.waiting -= {job.value for job in popped[1].value}
             return not self.waiting
 
-        self.trial.wait_until(is_drained, "every job of the queue", lambda: len(self.waiting))
+        try:
+            self.trial.wait_until(is_drained, "every job of the queue", lambda: len(self.waiting))
+        except Aborted:
+            self.trial.failures.append(f"{len(self.waiting)} jobs haven't come; the queue has {self.trial.cluster.lengths(['jobs'])}")
+            raise
 
     def close(self):
         self.threads.stop()

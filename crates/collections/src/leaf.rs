@@ -7,7 +7,7 @@
 use std::hint::black_box;
 use std::ops::{Deref, Range};
 
-use jumpgate_types::base::Blob;
+use jumpgate_types::base::{Blob, Mover};
 
 use crate::sizes::{LEAF_ITEMS_MAX, sizes};
 
@@ -223,6 +223,13 @@ impl Leaf {
         self.starts[count..].iter_mut().zip(starts).for_each(|(own, start)| *own = start - starts[0] + end);
         self.is_large |= (other.is_large & below(range.end)) >> range.start << count;
         self.count += range.len() as u8;
+    }
+
+    /// Passes its blocks to `mover`.
+    pub(crate) fn defragment(&mut self, mover: &mut Mover<'_>) {
+        mover.visit_vec(&mut self.bytes);
+        mover.visit_vec(&mut self.large);
+        self.large.iter_mut().for_each(|value| mover.visit_blob(value));
     }
 
     fn span(&self, index: usize) -> Range<usize> {

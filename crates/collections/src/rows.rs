@@ -11,7 +11,7 @@
 use std::ops::Range;
 
 use jumpgate_types::api::CollectionKind;
-use jumpgate_types::base::Version;
+use jumpgate_types::base::{Blob, Mover, Version};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::leaf::{Entry, Item};
@@ -188,6 +188,37 @@ impl Rows {
     /// The rows with these ranks, as far as there are any.
     pub fn range(&self, ranks: Range<usize>) -> impl DoubleEndedIterator<Item = Row<'_>> + ExactSizeIterator + Clone {
         self.tree.range(ranks).map(Row::of)
+    }
+
+    /// Passes its blocks to `mover`, from the place `start` on, which is 0 at first. Returns where to go on; `None` at the end.
+    pub fn defragment(&mut self, start: usize, mover: &mut Mover<'_>) -> Option<usize> {
+        let length = self.len();
+        let mut reached = start;
+        if reached < length {
+            reached = self.tree.defragment(reached, mover);
+        }
+        // A sorted set has further places: its order, and then the large members, which both trees share.
+        let Some(order) = &mut self.order else { return (reached < length).then_some(reached) };
+        if (length..2 * length).contains(&reached) && !mover.is_spent() {
+            reached = length + order.defragment(reached - length, mover);
+        }
+        let has_large = self.value_bytes > 256 && !self.tree.is_shared();
+        let end = if has_large { 3 * length } else { 2 * length };
+        while (2 * length..end).contains(&reached) && !mover.is_spent() {
+            let first = reached - 2 * length;
+            let found = self.range(first..length).enumerate().find_map(|(nth, row)| {
+                mover.pass();
+                let should_move = row.value.len() > 256 && mover.should_move(row.value.bytes());
+                let copy = should_move.then(|| (row.address.to_vec(), Blob::from(row.value.bytes()), row.stamp()));
+                (should_move || mover.is_spent()).then_some((nth, copy))
+            });
+            let (nth, copy) = found?;
+            if let Some((address, value, stamp)) = copy {
+                self.put(&address, Item::from(&value), stamp);
+            }
+            reached += nth + 1;
+        }
+        (reached < end).then_some(reached)
     }
 
     /// Stores a row, and returns the stamp of the row that it replaces.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use jumpgate_types::api::CollectionKind;
-use jumpgate_types::base::{Rng, Version};
+use jumpgate_types::base::{Mover, Rng, Version};
 use jumpgate_types::codec;
 
 use crate::*;
@@ -215,4 +215,46 @@ fn rows_are_found_and_compared_however_alike_their_addresses_begin() {
     };
     (0..4).for_each(|seed| with_tiny_trees(|| run(seed)));
     (4..8).for_each(run);
+}
+
+#[test]
+fn defragmenting_in_steps_moves_each_row_unless_a_clone_shares_it() {
+    let addresses = |rows: &Rows| rows.range(0..usize::MAX).map(|row| row.value.as_ptr()).collect::<Vec<_>>();
+    let contents = |rows: &Rows| {
+        let all = rows.range(0..usize::MAX).map(|row| (row.address.to_vec(), row.value.to_vec(), row.stamp()));
+        (all.collect::<Vec<_>>(), rows.sum(), rows.bytes())
+    };
+    for (kind, work) in
+        [CollectionKind::List, CollectionKind::SortedSet].into_iter().flat_map(|it| [(it, 1), (it, 300)])
+    {
+        let mut rows = Rows::new(kind);
+        for nth in 0..1500_u32 {
+            let (address, value) = (nth.to_be_bytes(), nth.to_be_bytes().repeat(if nth % 7 == 0 { 100 } else { 5 }));
+            rows.put(
+                &address,
+                value[..].into(),
+                Stamp { version: Version(nth.into()), hash: RowHash::of(&address, &value) },
+            );
+        }
+        let pass = |rows: &mut Rows| {
+            let (before, mut place, mut steps) = (addresses(rows), Some(0), 0);
+            let mut stayed = vec![true; before.len()];
+            while let Some(start) = place {
+                (place, steps) = (rows.defragment(start, &mut Mover::new(&|_| true, work)), steps + 1);
+                // A later step may get a freed address again.
+                stayed
+                    .iter_mut()
+                    .zip(addresses(rows).iter().zip(&before))
+                    .for_each(|(it, (now, then))| *it &= now == then);
+            }
+            (stayed.iter().filter(|it| **it).count(), steps)
+        };
+        let (clone, expected) = (rows.clone(), contents(&rows));
+        assert_eq!(pass(&mut rows).0, 1500, "{kind:?}");
+        drop(clone);
+        let (stayed, steps) = pass(&mut rows);
+        assert!(stayed == 0 && steps > 5, "{kind:?}: {stayed} have stayed, after {steps} steps");
+        rows.check_invariants();
+        assert!(contents(&rows) == expected);
+    }
 }

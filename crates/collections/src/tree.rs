@@ -12,6 +12,8 @@ use std::hint::black_box;
 use std::ops::Range;
 use std::sync::Arc;
 
+use jumpgate_types::base::Mover;
+
 use crate::leaf::{Entry, Leaf};
 use crate::sizes::sizes;
 
@@ -174,6 +176,17 @@ impl Tree {
         self.change(rank, Split::InTheMiddle, &mut Leaf::remove);
     }
 
+    /// Passes its blocks to `mover`, from the leaf with `rank` on. Returns the rank at which `mover` was spent, or the tree's length.
+    /// Nodes that a clone shares stay where they are.
+    pub(crate) fn defragment(&mut self, rank: usize, mover: &mut Mover<'_>) -> usize {
+        self.root.as_mut().map_or(0, |root| root.defragment(rank, mover))
+    }
+
+    /// Whether a clone has the same root.
+    pub(crate) fn is_shared(&self) -> bool {
+        self.root.as_ref().is_some_and(|root| Arc::strong_count(&root.node) > 1)
+    }
+
     /// Panics if the tree contradicts itself.
     pub(crate) fn check_invariants(&self) {
         assert!(
@@ -298,6 +311,33 @@ impl Child {
         };
         self.describe();
         upper.map(Self::of)
+    }
+
+    /// See [`Tree::defragment`].
+    fn defragment(&mut self, rank: usize, mover: &mut Mover<'_>) -> usize {
+        let (length, mut reached) = (self.len(), 0);
+        mover.pass();
+        let Some(node) = Arc::get_mut(&mut self.node).filter(|_| rank < length) else { return length };
+        match node {
+            Node::Leaf(leaf) => leaf.defragment(mover),
+            Node::Inner(children) => {
+                for child in children.iter_mut() {
+                    let end = reached + child.len();
+                    if rank < end {
+                        reached += child.defragment(rank.saturating_sub(reached), mover);
+                        if mover.is_spent() && reached < length {
+                            return reached;
+                        }
+                    }
+                    reached = end;
+                }
+                mover.visit_vec(children);
+            }
+        }
+        if mover.should_move(node) {
+            self.node = Arc::new(std::mem::replace(node, Node::Inner(Vec::new())));
+        }
+        length
     }
 
     fn fits_with(&self, other: &Self) -> bool {

@@ -40,12 +40,8 @@ use crate::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
 
 /// The approximate overhead of a record in a table, besides its key, value and content type.
 pub(crate) const RECORD_BYTES: usize = 64;
-/// A script that pops a job may add this many bytes even on a full node, for a lock, a result or a member of another collection.
-const DRAINING_BYTES_FREE: i64 = 2048;
-/// A counter may lose this many digits however full its process is.
-const RESIZED_BYTES_FREE: u64 = 4;
-/// The store can't write a value of this size over an earlier one.
-const LONG_STRING_BYTES_MIN: usize = 1025;
+/// The same for its place in the index of deadlines, besides another copy of its key.
+const DEADLINE_BYTES: usize = 104;
 /// A table copies values up to this size for a read, and shares larger ones.
 const COPIED_BYTES_MAX: usize = 1024;
 /// The draft's memory for each key, besides name and value: a slot in a partly filled map, an undo record and a key event.
@@ -117,6 +113,10 @@ impl Entry {
         Some(self.record_bytes()? + self.state.record.as_ref()?.row_bytes())
     }
 
+    fn has_deadline(&self) -> bool {
+        self.state.record.as_ref().is_some_and(|record| record.ttl.is_some())
+    }
+
     /// The bytes that are replicated for the entry, without its key.
     fn sent_bytes(&self) -> usize {
         self.record_bytes().unwrap_or(0) + self.collection.as_ref().map_or(0, |members| members.written().bytes)
@@ -140,8 +140,6 @@ pub(crate) struct Totals {
     pub expiries: u32,
     /// The database is emptied before the other changes.
     pub is_flushed: bool,
-    /// The size of the long strings that take the place of values of another size.
-    resized_bytes: u32,
     pub changed_keys: usize,
     pub changed_bytes: usize,
     /// The number of publications, and their size.
@@ -150,12 +148,19 @@ pub(crate) struct Totals {
     /// How many more keys and bytes the store will have.
     pub added_keys: i64,
     pub added_bytes: i64,
+    /// How many more bytes its index of deadlines will have. A key that is replaced unread counts as one without a deadline.
+    deadline_bytes: i64,
 }
 
 impl Totals {
     /// The changes that commands have asked for.
     pub(crate) const fn own_changes(&self) -> u32 {
         self.changes - self.expiries
+    }
+
+    /// How much more memory the store will take.
+    const fn growth(&self) -> i64 {
+        self.added_bytes + self.deadline_bytes
     }
 }
 
@@ -478,7 +483,7 @@ impl<'a> Draft<'a> {
     ) -> T {
         let entry = self.entries.get_mut(key).expect("the key is loaded");
         let before = stored_bytes.or(entry.stored_bytes());
-        let sent_before = entry.sent_bytes();
+        let (sent_before, had_deadline) = (entry.sent_bytes(), entry.has_deadline());
         let was_changed = std::mem::take(&mut entry.state.is_changed);
         let result = change(entry);
         if entry.state.is_changed {
@@ -489,16 +494,11 @@ impl<'a> Draft<'a> {
             let stored = |size: Option<usize>| size.map_or(0, |size| (size + around) as i64);
             totals.added_bytes += stored(after) - stored(before);
             totals.added_keys += i64::from(after.is_some()) - i64::from(before.is_some());
+            totals.deadline_bytes += (i64::from(entry.has_deadline()) - i64::from(had_deadline))
+                * (key.as_bytes().len() + DEADLINE_BYTES) as i64;
             totals.changed_keys += usize::from(!was_changed);
             totals.changed_bytes += entry.sent_bytes() + around;
             totals.changed_bytes -= if was_changed { sent_before + around } else { 0 };
-            if let Some(bytes @ LONG_STRING_BYTES_MIN..) = after
-                && after != before
-                && entry.is_stored
-                && entry.collection.is_none()
-            {
-                totals.resized_bytes = totals.resized_bytes.saturating_add(bytes as u32);
-            }
             totals.changes += 1;
             entry.changed_at = totals.changes;
         } else {
@@ -716,23 +716,22 @@ impl<'a> Draft<'a> {
     /// Refuses the step if the store lacks the memory for it. `reply_bytes` of the step's reply will be stored, too. Returns the
     /// bytes that the run has added so far, or `None` if the step is allowed however full the node is.
     pub(crate) fn check_room(&self, reply_bytes: usize) -> Result<Option<u64>, Failure> {
-        let MemoryQuota { bytes, lent_bytes, overdraft_bytes, written_bytes, is_strained, memory_bytes_max } =
+        let MemoryQuota { bytes, lent_bytes, overdraft_bytes, written_bytes, process_bytes, memory_bytes_max, .. } =
             self.environment.room;
         let StepState { before, denies_oom, may_overdraw, drains, pushes, .. } = self.step;
         let full = || Err(api::Error::MemoryFull { bytes_max: memory_bytes_max }.into());
-        if self.is_step_storing() && self.totals.changed_bytes as u64 > written_bytes {
+        let (growth, free_bytes) =
+            (self.totals.growth(), if drains { self.environment.room.draining_bytes.into() } else { 0 });
+        if self.is_step_storing() && self.totals.changed_bytes as u64 > written_bytes
+            || growth > before.growth().max(0) + free_bytes && growth as u64 > process_bytes && !self.has_hold()
+        {
             return full();
         }
         let bytes = if pushes { bytes } else { bytes.saturating_add(lent_bytes) };
         let room = if may_overdraw || drains { overdraft_bytes } else { bytes };
         let added_bytes =
             self.totals.added_bytes + if self.has_step_changes() && !drains { reply_bytes as i64 } else { 0 };
-        let is_free =
-            !denies_oom || added_bytes <= before.added_bytes.max(0) + if drains { DRAINING_BYTES_FREE } else { 0 };
-        if is_strained && denies_oom && !may_overdraw && self.new_page_bytes(is_free) > bytes {
-            return full();
-        }
-        if is_free {
+        if !denies_oom || added_bytes <= before.added_bytes.max(0) + free_bytes {
             return Ok(None);
         }
         if added_bytes as u64 > room {
@@ -741,17 +740,10 @@ impl<'a> Draft<'a> {
         Ok(Some(self.totals.added_bytes.max(0).unsigned_abs()))
     }
 
-    /// About how much of the step's changes takes new pages, beyond what it adds. `is_free` says that it adds nothing.
+    /// Whether the run pops a job into a hold, or settles one.
     #[cold]
-    fn new_page_bytes(&self, is_free: bool) -> u64 {
-        let (StepState { before, drains, pushes, .. }, totals) = (&self.step, &self.totals);
-        // Jobs must still be able to move from list to list.
-        let shrinks =
-            is_free && !(*drains || *pushes) && totals.added_bytes.abs_diff(before.added_bytes) > RESIZED_BYTES_FREE;
-        match shrinks {
-            true => totals.changed_bytes.saturating_sub(before.changed_bytes) as u64,
-            false => totals.resized_bytes.saturating_sub(before.resized_bytes).into(),
-        }
+    fn has_hold(&self) -> bool {
+        self.entries.keys().any(|key| key.space() == KeySpace::Database(Database::HOLDS))
     }
 
     /// The state of `key` for `WATCH`.

@@ -199,21 +199,23 @@ pub struct MemoryQuota {
     /// The size of its changes, also if they add nothing: the replaced values stay in memory beside them for a while. Steps
     /// that a full node allows, such as deletes, may exceed it.
     pub written_bytes: u64,
-    /// Whether a process is near its real limit. Even a shorter value then needs room: it takes new pages, because other values
-    /// keep those of the old one.
-    pub is_strained: bool,
+    /// For all commands but pops, even those that a full node allows, such as `EXPIRE` or `RENAME`: what the processes have room for.
+    pub process_bytes: u64,
+    /// What a script that begins with a pop may add beyond all these, for a lock, a result or a member of another collection.
+    pub draining_bytes: u32,
     /// The node's limit, for the error.
     pub memory_bytes_max: u64,
 }
 
 impl MemoryQuota {
-    /// No limit.
+    /// No limit. Quotas with limits take their `draining_bytes` from this one.
     pub const ANY: Self = Self {
         bytes: u64::MAX,
         lent_bytes: 0,
         overdraft_bytes: u64::MAX,
         written_bytes: u64::MAX,
-        is_strained: false,
+        process_bytes: u64::MAX,
+        draining_bytes: 2048,
         memory_bytes_max: u64::MAX,
     };
 }

@@ -29,6 +29,8 @@ use super::redis::{RedisClients, Turns};
 use super::trace::Trace;
 use super::viewers::Viewer;
 
+/// The work of the defragmentation that a node does whenever it wakes, so that data moves at any point of a protocol.
+const DEFRAGMENTED_AT_ONCE: usize = 8;
 /// The name of all simulated clusters.
 pub const NAME: &str = "simulated";
 /// How much a clock may be too fast or too slow, in parts per million. Leases allow for no more.
@@ -602,6 +604,7 @@ impl World {
                 if let Some(bytes_max) = self.options.process_bytes.get(slot.index()) {
                     process.pages.measure(local, node, *bytes_max);
                 }
+                node.defragment(DEFRAGMENTED_AT_ONCE);
                 node.handle_timeout(local);
                 self.settle(slot);
             }

@@ -85,6 +85,11 @@ impl<E> Entries<E> {
         self.places.range::<Key, _>((start, Bound::Unbounded)).map(|(key, place)| (key, &self.all[*place].1))
     }
 
+    /// The keys, in no particular order.
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.all.iter().map(|(key, _)| key)
+    }
+
     /// All entries, in no particular order.
     pub(super) fn into_vec(self) -> Vec<(Key, E)> {
         self.all

@@ -151,26 +151,6 @@ fn incr_and_lmove_need_no_memory_on_a_full_node() {
 }
 
 #[test]
-fn a_strained_node_moves_jobs_but_takes_no_shorter_value() {
-    let mut store = crate::testing::Store::new();
-    store.check("set text abcdefghij -> OK \n rpush jobs a -> :1 \n rpush taken b -> :1");
-    store.environment.room = MemoryQuota { bytes: 0, overdraft_bytes: 0, is_strained: true, ..MemoryQuota::ANY };
-    let steps = ["SET text a", "SET text klmnopqrst", "LMOVE jobs taken LEFT LEFT"].map(step);
-    let outcome = store.execute(steps.into()).expect("it is short");
-    assert_eq!(outcome.replies.iter().map(code).collect::<Vec<_>>(), [Some(ErrorCode::OutOfMemory), None, None]);
-}
-
-#[test]
-fn a_strained_node_takes_no_long_string_of_another_size_whatever_else_is_freed() {
-    let mset = |a: usize, b: usize| step(&format!("MSET a {} b {}", "v".repeat(a), "v".repeat(b)));
-    let mut store = crate::testing::Store::new();
-    store.check(&format!("mset a {0} b {0} -> OK", "w".repeat(4000)));
-    store.environment.room = MemoryQuota { bytes: 0, overdraft_bytes: 0, is_strained: true, ..MemoryQuota::ANY };
-    let outcome = store.execute(vec![mset(3400, 4600), mset(4000, 4000)]).expect("it is short");
-    assert_eq!(outcome.replies.iter().map(code).collect::<Vec<_>>(), [Some(ErrorCode::OutOfMemory), None]);
-}
-
-#[test]
 fn a_step_with_too_many_keys_is_declined_before_later_steps_run() {
     let mut map = Map::new();
     let mset = |keys| step(&(0..keys).fold("MSET".to_owned(), |line, nth| format!("{line} k{nth} v")));

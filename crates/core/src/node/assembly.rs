@@ -308,6 +308,13 @@ impl Node {
         self.drain(now);
     }
 
+    /// One step of a defragmentation in each shard, in which every block moves.
+    pub fn defragment(&mut self, work: usize) {
+        for shard in &mut self.shards {
+            shard.defragment(&mut jumpgate_types::base::Mover::new(&|_| true, work));
+        }
+    }
+
     /// Handles an operator's request. The answer is a [`NodeOutput::Admin`].
     pub fn handle_admin(&mut self, now: Instant, ticket: u64, request: &AdminRequest) {
         self.control.handle_admin(now, ticket, request);

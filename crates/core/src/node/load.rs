@@ -75,7 +75,7 @@ pub struct FillingLoad {
     pub left_bytes: u64,
     /// How many of them get nothing now, because their nodes are short of memory.
     pub shut_out: u32,
-    /// The nodes that aren't filled with some partition, because they have no room for it.
+    /// The nodes that have no room for a partition that they should be filled with, or for the pop of a large job.
     pub unfit: SlotSet,
     /// The size of the largest table that this node has as a learner. A new fill replaces it.
     pub replaceable_bytes: u64,

@@ -70,6 +70,12 @@ impl Resident {
         Self { has_unread_replies, ..self }
     }
 
+    /// One node's part of the resident size, and of the limit.
+    #[must_use]
+    pub const fn of_one_node(self) -> (u64, u64) {
+        (self.bytes / self.nodes, self.bytes_max / self.nodes)
+    }
+
     const fn share(self, percent: u64) -> u64 {
         self.bytes_max / 100 * percent
     }
@@ -92,7 +98,7 @@ pub struct SpareMemory {
     pub unused_bytes: u64,
     /// How much its process may grow for a moment, until it is overfull.
     pub utmost_bytes: u64,
-    /// Whether the node lacks the room for writes or for a copy, so that its clients must give back what they have borrowed.
+    /// Whether the node lacks the room for writes, for a copy or for a pop, so that its clients must give back what they have borrowed.
     pub is_needed: bool,
 }
 
@@ -127,7 +133,7 @@ pub struct RoomReport {
     is_strained: bool,
     /// Whether unread replies take so much of the node's pool that it has no room for another long reply.
     has_unread_replies: bool,
-    /// The nodes that lack the room for a copy of a partition that it leads.
+    /// The nodes that lack the room for a copy of a partition that it leads, or for the pop of a large job there.
     unfit: SlotSet,
 }
 
@@ -240,8 +246,7 @@ impl Rooms {
 
     /// How long `bytes` for the node in `slot` take at the pace. This number of `senders` share that node's room.
     pub(super) fn cost(&self, slot: Slot, bytes: u64, senders: usize) -> Duration {
-        let Some(room) = self.0.get(slot.index()) else { return Duration::ZERO };
-        let share = u128::from(room.bytes.load(Ordering::Relaxed) / senders.max(1) as u64);
+        let share = u128::from(self.bytes(slot) / senders.max(1) as u64);
         Duration::from_nanos((ROOM_LASTS.as_nanos() * u128::from(bytes) / share.max(1)).min(COST_MAX.as_nanos()) as u64)
     }
 
@@ -370,7 +375,7 @@ impl RoomWatch {
         })
     }
 
-    /// The nodes that lack the room for a copy, according to this node and to the nodes that are `up`.
+    /// The nodes that lack the room for a copy or a pop, according to this node and to the nodes that are `up`.
     pub(super) fn unfit(&self, up: SlotSet) -> SlotSet {
         let reports = self.heard.iter().filter(|(node, _)| up.contains(node.slot));
         reports.fold(self.told.0.unfit, |all, (_, report)| all.union(report.unfit))

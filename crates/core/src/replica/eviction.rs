@@ -10,10 +10,10 @@
 use jumpgate_types::api::members::STAGING;
 use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::rule::{Rule, requires};
-use jumpgate_types::base::{EvictInDatabases, Instant, Level};
+use jumpgate_types::base::{EvictInDatabases, Instant, Level, Mover};
 
 use super::{Output, Replica};
-use crate::store::{Effect, LastUse, Stored};
+use crate::store::{Bookmark, Effect, LastUse, Stored};
 
 /// The leader answers reads from its own backup copy, so the primary doesn't see these uses. The leader passes a read
 /// on to the primary if the value's last known use is older than the idle time of evicted values, divided by this
@@ -136,6 +136,11 @@ impl Replica {
         }
         self.stream_and_commit(now, out);
         Some(bytes)
+    }
+
+    /// See [`Table::defragment`](crate::store::Table::defragment).
+    pub(crate) fn defragment(&mut self, start: Bookmark, mover: &mut Mover<'_>) -> Option<Bookmark> {
+        self.table.defragment(start, mover)
     }
 
     /// Notes that a client read `key`.

@@ -11,7 +11,7 @@ use std::ops::Bound;
 
 use jumpgate_collections::{Item, Row, RowChanges, RowHash, Rows, Stamp};
 use jumpgate_types::api::{CollectionId, Key};
-use jumpgate_types::base::Version;
+use jumpgate_types::base::{Mover, Version};
 
 use super::digest::{BUCKETS, Buckets, RecordHash, bucket_of};
 use super::walk::FETCHED_AT_ONCE;
@@ -129,6 +129,20 @@ impl Collections {
             newer.change(*id, collection.version_max, |place| place.clone_from(collection));
         }
         newer
+    }
+
+    /// Passes the blocks of the rows to `mover`, from a place in a collection on. Returns where to go on; `None` at the end.
+    pub(super) fn defragment(
+        &mut self,
+        start: Option<(CollectionId, usize)>,
+        mover: &mut Mover<'_>,
+    ) -> Option<(CollectionId, usize)> {
+        let first = start.map_or(Bound::Unbounded, |(id, _)| Bound::Included(id));
+        self.by_id.range_mut((first, Bound::Unbounded)).find_map(|(id, collection)| {
+            let place = start.filter(|(first, _)| first == id).map_or(0, |(_, place)| place);
+            let next = if mover.is_spent() { Some(place) } else { collection.rows.defragment(place, mover) };
+            Some((*id, next?))
+        })
     }
 
     /// Begins to compute the sums again.

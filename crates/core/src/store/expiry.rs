@@ -63,6 +63,11 @@ impl Expiry {
         self.0.iter_mut().for_each(|all| all.due.extend(std::mem::take(&mut all.polled)));
     }
 
+    /// The keys that weren't polled, for a defragmentation.
+    pub(super) fn due_mut(&mut self) -> Option<&mut BTreeSet<(Instant, Key)>> {
+        self.0.as_mut().map(|all| &mut all.due)
+    }
+
     /// The number of keys with a deadline.
     pub(super) fn len(&self) -> usize {
         self.0.as_ref().map_or(0, |all| all.due.len() + all.polled.len())

@@ -18,6 +18,7 @@ use std::hint::black_box;
 use std::ops::{Bound, Range};
 use std::slice;
 
+use jumpgate_types::base::Mover;
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -544,6 +545,27 @@ impl Index {
     /// All records, in order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Stored> {
         self.leaves().flat_map(|leaf| &leaf.records)
+    }
+
+    /// Passes its blocks to `mover`, from the leaf with the number `start` on. Returns the next leaf's number; `None` at the end.
+    pub(super) fn defragment(&mut self, start: usize, mover: &mut Mover<'_>) -> Option<usize> {
+        let (blocks, before) = match &mut self.root {
+            Root::One(block) => (slice::from_mut(block), 0),
+            Root::Several(blocks) => {
+                let at = blocks.leaves_before.partition_point(|before| *before <= start) - 1;
+                (&mut blocks.parent.children[at..], blocks.leaves_before[at])
+            }
+        };
+        let leaves = blocks.iter_mut().flat_map(|block| &mut block.children);
+        for (number, leaf) in (start..).zip(leaves.skip(start - before)) {
+            if mover.is_spent() {
+                return Some(number);
+            }
+            mover.visit_vec(&mut leaf.short_hashes);
+            mover.visit_vec(&mut leaf.records);
+            leaf.records.iter_mut().for_each(|stored| stored.defragment(mover));
+        }
+        None
     }
 
     /// Panics if the index contradicts itself.

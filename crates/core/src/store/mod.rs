@@ -25,6 +25,7 @@
 //! | `refill` | fills a table over an older copy |
 //! | `tombstones` | the keys that were deleted during a fill |
 //! | `garbage` | [`Garbage`]: dropped data that takes long to free |
+//! | `defragment` | moves records and rows out of sparse pages |
 //! | `digest` | [`Digest`]: checksums that copies compare |
 //! | `recent` | [`Recent`]: the dedup entries of writes with an idempotency key |
 //! | `gateway_writes` | the dedup entries whose keys a gateway made |
@@ -34,6 +35,7 @@
 
 mod chunk;
 mod collections;
+mod defragment;
 mod digest;
 mod effect;
 mod expiry;
@@ -57,12 +59,14 @@ mod walk;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub(crate) use defragment::Bookmark;
 pub use digest::{BUCKETS, BucketSet, Buckets, Digest, RecordHash};
 pub use effect::{Aged, Effect, IdempotentWrite, Remembered};
 pub use garbage::Garbage;
 pub use recent::Recent;
 pub use record::Record;
 pub use records::Census;
+pub(crate) use stored::DEADLINE_BYTES;
 pub use stored::{RECORD_OVERHEAD_BYTES, Stored};
 pub use stored_replies::{Recalled, StoredRun};
 pub use table::{Scrubbed, Table};

@@ -23,7 +23,7 @@ use std::ops::Range;
 
 use jumpgate_collections::{Head, RowsHead};
 use jumpgate_types::api::{CollectionId, ContentType, Database, Key, KeySpace, Value};
-use jumpgate_types::base::{Blob, Instant, Version, limits, touch};
+use jumpgate_types::base::{Blob, Instant, Mover, Version, limits, touch};
 
 use super::digest::RecordHash;
 use super::record::{Parts, Record};
@@ -52,7 +52,7 @@ const PIECE_BYTES: usize = 16;
 const PLACE_BYTES: usize = 24;
 /// A place in the expiry index: the deadline and a handle, in nodes that are two thirds full, and the allocation of the
 /// key.
-const DEADLINE_BYTES: usize = 80 + PIECE_BYTES;
+pub(crate) const DEADLINE_BYTES: usize = 80 + PIECE_BYTES;
 
 /// The accounted size of a small record without a deadline, beyond its key, its value and its content type unless that
 /// is a well-known one.
@@ -112,17 +112,12 @@ impl Stored {
         }
     }
 
-    /// Replaces the record by another one of the same key, in place if it packs to no more bytes. A new block would lie in other pages,
-    /// while the record's neighbours keep the old ones.
+    /// Replaces the record by another one of the same key, in place if both pack to the same size.
     pub(super) fn replace(&mut self, key: &Key, parts: Parts<'_>, hash: RecordHash) {
         if let Form::Packed(bytes) = &mut self.0
             && let Some(packing) = Packing::of(key.as_bytes(), parts, hash)
-            && packing.len() <= bytes.len()
+            && packing.len() == bytes.len()
         {
-            let mut block = std::mem::take(bytes).into_vec();
-            block.truncate(packing.len());
-            // The allocator decides whether the rest of the block is worth a move.
-            *bytes = block.into_boxed_slice();
             packing.write(bytes);
         } else {
             *self = Self::of_parts(key, parts, hash);
@@ -141,6 +136,27 @@ impl Stored {
         *header = header_of(parts.version, key_length, hash, flags)?;
         value.copy_from_slice(parts.value);
         Some(RecordHash(before >> FLAG_BITS))
+    }
+
+    /// Passes its blocks to `mover`.
+    pub(super) fn defragment(&mut self, mover: &mut Mover<'_>) {
+        match &mut self.0 {
+            Form::Packed(bytes) if mover.should_move(&**bytes) => *bytes = Box::from(&**bytes),
+            Form::Packed(_) => {}
+            Form::Shared(shared) => {
+                mover.visit_blob(&mut shared.record.value);
+                if let Some(key) = shared.key.moved(mover) {
+                    shared.key = key;
+                }
+                if mover.should_move(&**shared) {
+                    // A clone of the value would allocate a counter.
+                    let value = std::mem::take(&mut shared.record.value);
+                    let mut moved = Box::clone(shared);
+                    moved.record.value = value;
+                    *shared = moved;
+                }
+            }
+        }
     }
 
     /// The bytes of the key.

@@ -625,7 +625,7 @@ impl Table {
         std::iter::once(&self.main).chain(&self.databases)
     }
 
-    fn spaces_mut(&mut self) -> impl Iterator<Item = &mut Records> {
+    pub(super) fn spaces_mut(&mut self) -> impl Iterator<Item = &mut Records> {
         std::iter::once(&mut self.main).chain(&mut self.databases)
     }
 

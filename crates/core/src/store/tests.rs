@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jumpgate_types::api::{ContentType, Database, Key, KeySpace, RESERVED};
-use jumpgate_types::base::{Blob, Instant, Version};
+use jumpgate_types::base::{Blob, Instant, Mover, Version};
 
 use super::*;
 
@@ -64,6 +64,43 @@ fn applied_effects_update_the_records_and_the_accounted_bytes() {
     assert_eq!(contents(&table), [("b".to_owned(), 3)]);
     table.clear();
     assert_eq!((table.is_empty(), table.bytes()), (true, 0));
+}
+
+#[test]
+fn defragmenting_in_steps_moves_each_record_of_each_key_space_once() {
+    let mut table = Table::default();
+    for nth in 0..3000 {
+        let (name, value) = (format!("{}{nth}", ["k", "3:", "5:"][nth % 3]), vec![nth as u8; 10 + nth % 2 * 2000]);
+        let record = Record { value: value.into(), content_type: None, version: Version(1), expires_at: None };
+        table.insert_newer(&key(&name), record);
+    }
+    let addresses = |table: &Table| table.scan(&[], None).map(|it| it.value().as_ptr()).collect::<Vec<_>>();
+    let (digest, mut moves, mut place, mut steps) = (table.digest(), vec![0; 3000], Some(Bookmark::default()), 0);
+    while let Some(start) = place {
+        let before = addresses(&table);
+        (place, steps) = (table.defragment(start, &mut Mover::new(&|_| true, 2000)), steps + 1);
+        moves
+            .iter_mut()
+            .zip(addresses(&table).iter().zip(&before))
+            .for_each(|(it, (now, then))| *it += u8::from(now != then));
+    }
+    assert!(moves == [1; 3000] && steps > 20, "{steps} steps");
+    table.check_invariants();
+    assert!(table.digest() == digest && table.scan(&[], None).all(Stored::is_sound));
+}
+
+#[test]
+fn defragmenting_moves_the_long_keys_of_deadlines() {
+    let effects: Vec<Effect> = (0..200).map(|nth| put(&format!("{nth:040}"), nth + 1, Some(1000 + nth % 7))).collect();
+    let mut table = table_of(&effects);
+    let before: Vec<Key> = table.main.expiry.keys().cloned().collect();
+    let mut place = Some(Bookmark::default());
+    while let Some(start) = place {
+        place = table.defragment(start, &mut Mover::new(&|_| true, 50));
+    }
+    table.check_invariants();
+    let has_moved = |(now, then): (&Key, &Key)| now == then && now.as_bytes().as_ptr() != then.as_bytes().as_ptr();
+    assert!(table.main.expiry.keys().zip(&before).all(has_moved));
 }
 
 #[test]

@@ -7,8 +7,8 @@ use jumpgate_core::node::Submitted;
 use jumpgate_core::replica::Replica;
 use jumpgate_sim::{Cut, World, WorldOptions, is_whole};
 use jumpgate_types::api::{
-    Consistency, Error, Fingerprint, Idempotency, IdempotencyKey, Key, Operation, Precondition, PutMode, Request,
-    Response,
+    Change, Consistency, Error, Fingerprint, Idempotency, IdempotencyKey, Key, Operation, Precondition, PutMode,
+    Request, Response, Returns,
 };
 use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::base::{Blob, Level, PartitionId, PartitionRecord, Slot};
@@ -391,24 +391,103 @@ fn a_backup_near_its_real_limit_has_writes_refused_and_takes_them_again_after_de
     }
 }
 
-#[test]
-fn near_the_real_limit_a_value_keeps_its_size_or_goes() {
-    let mut world = in_containers(&[8, 8, 8], WorldOptions { partitions: 64, ..WorldOptions::default() });
-    let set = |world: &mut World, bytes: usize| reply(world, &format!("SET {{jobs}} {}", "x".repeat(bytes)));
-    assert_eq!([1000, 880].map(|bytes| set(&mut world, bytes)), [Reply::OK; 2]);
-    assert_eq!(reply(&mut world, "SET {jobs}count 100"), Reply::OK);
-    let is_near =
-        |world: &World| world.running().into_iter().filter(|slot| world.resident_percent(*slot) >= 85).count() >= 2;
-    for nth in 0..10_000 {
-        if !is_near(&world) {
-            is_done(&mut world, put(nth, RECORD_BYTES));
-        }
+/// How long 120 such commands take in turn, on nodes that are near their real limits. None may be refused.
+fn rewritten_near_the_limit(command: impl Fn(usize) -> String) -> Duration {
+    let mut world = formed(WorldOptions::default());
+    let fields: String = (0..120).map(|nth| format!(" {nth} v")).collect();
+    assert_eq!(reply(&mut world, &format!("HSET {{jobs}}hash{fields}")), Reply::number(120));
+    assert_eq!(reply(&mut world, &format!("SET {{jobs}} {}", "x".repeat(2000))), Reply::OK);
+    for _ in 0..3 {
+        world.running().into_iter().for_each(|slot| world.take_process_memory(slot, 919_000, 1_000_000));
+        world.run(Duration::from_secs(1));
     }
-    world.run(Duration::from_millis(200));
-    assert!(is_oom(&set(&mut world, 750)));
-    assert_eq!(set(&mut world, 880), Reply::OK);
-    assert_eq!(reply(&mut world, "DECR {jobs}count"), Reply::number(99));
-    assert_eq!(reply(&mut world, "DEL {jobs}"), Reply::number(1));
+    let begun = world.now;
+    for nth in 0..120 {
+        let answer = reply(&mut world, &command(nth));
+        assert!(!matches!(answer, Reply::Error(_)), "{answer:?}");
+    }
+    world.now.since(begun)
+}
+
+fn shorter_value(nth: usize) -> String {
+    format!("SET {{jobs}} {}", "x".repeat(1990 - 10 * nth))
+}
+
+#[test]
+fn near_the_real_limit_shorter_values_are_taken_at_the_pace() {
+    assert!(rewritten_near_the_limit(shorter_value) > Duration::from_secs(1));
+    let removal = rewritten_near_the_limit(|nth| format!("HDEL {{jobs}}hash {nth}"));
+    let unpaced = rewritten_near_the_limit(|nth| format!("DEL {{jobs}}{nth}"));
+    assert!(removal > unpaced + Duration::from_millis(50), "{removal:?} and {unpaced:?}");
+}
+
+fn take_all_room(world: &mut World) {
+    for _ in 0..3 {
+        world.running().into_iter().for_each(|slot| world.take_process_memory(slot, 930_000, 1_000_000));
+        world.run(Duration::from_secs(1));
+    }
+}
+
+/// Which of these commands are refused by nodes whose processes have no room.
+fn refused_without_room(commands: &[&'static str]) -> Vec<&'static str> {
+    let mut world = formed(WorldOptions::default());
+    for command in ["MSET {jobs}name v {jobs}lasting v", "SET {jobs}brief v EX 100", "RPUSH {jobs} a b"] {
+        assert!(!is_oom(&reply(&mut world, command)));
+    }
+    take_all_room(&mut world);
+    commands.iter().copied().filter(|command| is_oom(&reply(&mut world, command))).collect()
+}
+
+const GROWING: [&str; 3] = ["EXPIRE {jobs}lasting 9", "SET {jobs}lasting v EX 9", "RENAME {jobs}name {jobs}longer"];
+
+#[test]
+fn a_process_without_room_takes_no_new_expiry_and_no_longer_name() {
+    assert_eq!(refused_without_room(&GROWING), GROWING);
+    let others = ["EXPIRE {jobs}brief 200", "RENAME {jobs}name {jobs}n", "LPOP {jobs}", "DEL {jobs}lasting"];
+    assert_eq!(refused_without_room(&others), [""; 0]);
+}
+
+#[test]
+fn a_process_without_room_takes_no_new_expiry_over_http_either() {
+    let mut world = formed(WorldOptions::default());
+    let expire = |nth| {
+        let (change, precondition) = (Change::Ttl(Some(99_000)), Precondition::NONE);
+        Request::new(Operation::Change { key: key(nth), change, precondition, returns: Returns::Nothing }, 1500)
+    };
+    assert!(is_done(&mut world, put(0, 1)) && is_done(&mut world, put(1, 1)));
+    assert!(matches!(world.ask(N1, expire(0)), Some(Ok(_))));
+    take_all_room(&mut world);
+    assert!(matches!(world.ask(N1, expire(0)), Some(Ok(_))), "it has one already");
+    assert!(matches!(world.ask(N1, expire(1)), Some(Err(Error::MemoryFull { .. }))));
+}
+
+/// Whether each node wants its loan back: before a large pop finds no room at one of them, meanwhile, and long afterwards.
+fn recalls_for_a_pop() -> [Vec<bool>; 3] {
+    let mut world = formed(WorldOptions { memory_bytes: Some(64 << 20), ..WorldOptions::default() });
+    assert_eq!(reply(&mut world, &format!("RPUSH {{jobs}} {}", "x".repeat(1 << 20))), Reply::number(1));
+    let measure = |world: &mut World, bytes_at_n1: u64| {
+        for _ in 0..5 {
+            for slot in world.running() {
+                world.take_process_memory(slot, if slot == N1 { bytes_at_n1 } else { 1 << 20 }, 10 << 20);
+            }
+            world.run(Duration::from_millis(100));
+        }
+        let spare = |slot| world.node(slot).and_then(|node| node.control().spare_memory()).expect("it has measured");
+        world.running().into_iter().map(|slot| spare(slot).is_needed).collect::<Vec<_>>()
+    };
+    let before = measure(&mut world, 8 << 20);
+    let pop = Request { timeout_ms: 3000, ..world.run_of(&"{jobs}".parse().expect("a key"), "LPOP {jobs}") };
+    let Some((shard, Submitted::Later(id))) = world.submit(N1, pop) else { panic!("a write takes time") };
+    let meanwhile = measure(&mut world, 8 << 20);
+    assert!(!world.has_answer(N1, shard, id));
+    let after = (0..8).map(|_| measure(&mut world, 1 << 20)).last().expect("there are some");
+    assert!(matches!(world.take_answer(N1, shard, id), Some(Ok(Response::Run(_)))));
+    [before, meanwhile, after]
+}
+
+#[test]
+fn a_node_below_its_guard_takes_its_loan_back_for_a_large_pop() {
+    assert_eq!(recalls_for_a_pop(), [[false; 3], [true, false, false], [false; 3]]);
 }
 
 /// The reply to a large write that was refused before, and comes again right after all values were deleted.
@@ -624,6 +703,9 @@ fn each_broken_rule_of_real_limits_does_harm() {
             }
             Rule::OverwritesNeedRoom => huge_overwrite(14, true).is_ok_and(|reply| !is_oom(&reply)),
             Rule::OverwritesKeepPace => overwritten_at_once("SET", true) < PACED_MIN,
+            Rule::RewritesKeepPaceNearLimit => rewritten_near_the_limit(shorter_value) < Duration::from_secs(1),
+            Rule::AllGrowthNeedsRoom => refused_without_room(&GROWING).is_empty(),
+            Rule::PopsRecallLoans => !recalls_for_a_pop()[1][0],
             Rule::ForwardsNeedRoom => overwritten_at_once("SREM", false) < PACED_MIN,
             Rule::RunsAwaitFreedMemory => is_oom(&reply_after_deletes()),
             Rule::CopiesMustFit => without_room_for_a_copy().0.resident_percent(N1) >= 85,

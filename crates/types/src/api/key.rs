@@ -12,7 +12,7 @@ use bincode::{BorrowDecode, Decode, Encode};
 use thiserror::Error;
 
 use super::collection::{HEAD_TYPES, LONG_STRING_TYPE};
-use crate::base::{Blob, borrow_decode_bytes, decode_bytes, encode_bytes, limits};
+use crate::base::{Blob, Mover, borrow_decode_bytes, decode_bytes, encode_bytes, limits};
 
 /// A key: 1 to 1024 bytes of UTF-8, or [any bytes in a key space](Key::in_space). Clones are cheap. Keys order by their bytes.
 #[derive(Clone)]
@@ -105,6 +105,14 @@ impl Key {
         bytes[..prefix.len()].copy_from_slice(prefix);
         bytes[prefix.len()..length].copy_from_slice(name);
         Self(Form::Inline { length: length as u8, bytes })
+    }
+
+    /// The same key in a new block, if `mover` wants its block to move. Short keys have none.
+    pub fn moved(&self, mover: &mut Mover<'_>) -> Option<Self> {
+        match &self.0 {
+            Form::Inline { .. } => None,
+            Form::Shared(_, bytes) => mover.should_move(&**bytes).then(|| Self::of_valid(bytes)),
+        }
     }
 
     /// The first stored byte. Every key has one.

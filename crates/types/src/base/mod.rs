@@ -21,6 +21,7 @@
 //! | [`pem`] | certificates and keys in PEM |
 //! | `rng` | [`Rng`] |
 //! | `capacity` | [`shrink_if_sparse`], frees unused memory of queues |
+//! | `mover` | [`Mover`], moves blocks of memory out of sparse pages |
 //! | `options` | [`Options`] of all cores |
 //! | `database_limits` | [`DatabaseLimits`]: the memory and the eviction rule of each database |
 //! | `rule` | rules that simulations break on purpose |
@@ -34,6 +35,7 @@ mod hash_slot;
 mod ids;
 mod level;
 pub mod limits;
+mod mover;
 mod options;
 pub mod pem;
 mod priority;
@@ -57,6 +59,7 @@ pub use ids::{
     ShardId, Slot, Term, Version,
 };
 pub use level::{Level, Release, SupportedLevels};
+pub use mover::Mover;
 pub use options::{EvictInDatabases, FollowerMode, Options, Timing, WhenFull};
 pub use priority::Priority;
 pub use record::{InSyncChange, PartitionRecord, Reserve};

@@ -412,6 +412,12 @@ rules! {
     OverwritesNeedRoom,
     /// Large overwrites go faster than the pace, because they add no data.
     OverwritesKeepPace,
+    /// Near the real limit, small overwrites go faster than the pace, although values of another size take new pages.
+    RewritesKeepPaceNearLimit,
+    /// A node's clients keep the memory that they have borrowed, although the pop of a large job waits for it.
+    PopsRecallLoans,
+    /// Commands that a full node allows, such as `EXPIRE`, add data although its process has no room.
+    AllGrowthNeedsRoom,
     /// A node forwards large requests without regard to their receiver's room.
     ForwardsNeedRoom,
     /// A run is refused for the sake of memory that is already freed.
@@ -749,12 +755,15 @@ mod switch {
         ];
 
         /// `crates/sim/tests/clusters/memory.rs` notices these. They need processes that are near their real limits.
-        pub const OF_REAL_LIMITS: [Self; 9] = [
+        pub const OF_REAL_LIMITS: [Self; 12] = [
             Self::ResidentSizeCounts,
             Self::ResidentSizeEvictsNothing,
             Self::PrimariesKeepPace,
             Self::OverwritesNeedRoom,
             Self::OverwritesKeepPace,
+            Self::RewritesKeepPaceNearLimit,
+            Self::PopsRecallLoans,
+            Self::AllGrowthNeedsRoom,
             Self::ForwardsNeedRoom,
             Self::RunsAwaitFreedMemory,
             Self::CopiesMustFit,

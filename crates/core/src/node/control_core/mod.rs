@@ -272,7 +272,10 @@ impl ControlCore {
     pub fn spare_memory(&self) -> Option<SpareMemory> {
         let others =
             self.gossip().into_iter().flat_map(|gossip| self.view.up.iter().filter_map(|slot| gossip.entry(slot)));
-        let most_kib = others.map(|(entry, _)| entry.memory_kib).max().unwrap_or_default();
+        // The data of a process that has ended is counted with the nodes that have taken it over.
+        let current =
+            others.filter(|(it, _)| self.view.registered(it.slot) == Some(NodeId::new(it.slot, it.incarnation)));
+        let most_kib = current.map(|(entry, _)| entry.memory_kib).max().unwrap_or_default();
         self.room.spare(&self.view, self.load.load().memory_bytes, u64::from(most_kib) << 10)
     }
 

@@ -38,8 +38,8 @@ pub(super) struct Work {
     pub(super) extended_at: Option<Instant>,
     /// The size of the run's last draft, if that draft was a write with a long reply. Otherwise 0.
     pub(super) moved_bytes: u32,
-    /// Whether the run's last draft was a large write.
-    pub(super) is_large: bool,
+    /// What the run's last draft counts against the pace as data.
+    pub(super) paced_bytes: u32,
     pub(super) path: Path,
     /// How many times the request was forwarded.
     pub(super) hops: u8,
@@ -56,7 +56,7 @@ impl Work {
             deadline,
             extended_at: None,
             moved_bytes: 0,
-            is_large: false,
+            paced_bytes: 0,
             path,
             hops: 0,
             epoch_min: Epoch::ZERO,

@@ -23,10 +23,10 @@ use super::ShardCore;
 use super::context::Context;
 use super::eviction::{Payment, Progress, STEPS_BY_WRITE_MAX};
 use super::in_flight::{Work, keys_of};
-use super::pace::{self, UNPACED_BYTES_MAX};
+use super::pace::UNPACED_BYTES_MAX;
 use crate::node::load::FITS_PERCENT;
 use crate::replica::{Reads, Replica};
-use crate::store::{LastUse, RECORD_OVERHEAD_BYTES};
+use crate::store::{DEADLINE_BYTES, LastUse, RECORD_OVERHEAD_BYTES};
 
 /// A write evicts the bytes that it adds, plus a surcharge of as many again. The surcharge is at most this percentage
 /// of the memory, so that one large value doesn't empty the cache.
@@ -125,7 +125,7 @@ impl ShardCore {
         let operation = &work.request.operation;
         let bytes = stored_bytes(operation);
         if bytes == 0 {
-            return Admission::Now;
+            return self.admit_deadlines(now, index, work);
         }
         let bytes = bytes as u64;
         let holders = self.replicas[index].holders();
@@ -152,6 +152,21 @@ impl ShardCore {
             }
             false => Admission::Now,
         })
+    }
+
+    /// Like [`Self::admit`], for a write that stores no value. A full node lets values expire, but their deadlines need room in
+    /// the processes.
+    fn admit_deadlines(&mut self, now: Instant, index: usize, work: &Work) -> Admission {
+        let replica = &self.replicas[index];
+        let bytes = deadline_bytes(replica, &work.request.operation);
+        if bytes == 0 || work.request.once.is_some_and(|once| replica.remembers(&once)) {
+            return Admission::Now;
+        }
+        let holders = replica.holders();
+        if forbids(Rule::AllGrowthNeedsRoom, bytes > self.context.view.rooms.write_bytes_max(holders)) {
+            return Admission::Never;
+        }
+        self.at_pace(now, holders, bytes, |_| Admission::Now)
     }
 
     /// Whether `work` may be forwarded now to the node in `slot`, which can't refuse a request before all of it has arrived. If
@@ -211,12 +226,14 @@ impl ShardCore {
             lent_bytes: quota.lent_bytes.min(overdraft_bytes - bytes),
             overdraft_bytes,
             written_bytes: with_margin(most),
+            process_bytes: if is_enforced(Rule::AllGrowthNeedsRoom) { most } else { u64::MAX },
+            // Clients may fill a process for a moment, and queues drain meanwhile. But data that has filled it must not grow.
+            draining_bytes: if most == 0 && quota.overdraft_bytes == 0 { 0 } else { quota.draining_bytes },
             memory_bytes_max: if most <= quota.bytes {
                 self.context.memory_bytes_max()
             } else {
                 quota.memory_bytes_max
             },
-            ..quota
         }
     }
 
@@ -272,7 +289,6 @@ impl ShardCore {
             bytes,
             lent_bytes: self.holds.lent_bytes(index, &self.replicas).min(overdraft_bytes - bytes),
             overdraft_bytes,
-            is_strained,
             memory_bytes_max,
             ..MemoryQuota::ANY
         }
@@ -289,7 +305,7 @@ impl ShardCore {
         outcome: &Outcome,
         is_full: bool,
     ) -> Admission {
-        let (bytes, paced_bytes) = (outcome.added_bytes, pace::paced_bytes(outcome));
+        let (bytes, paced_bytes) = (outcome.added_bytes, u64::from(work.paced_bytes));
         if paced_bytes == 0 {
             return Admission::Now;
         }
@@ -420,6 +436,22 @@ fn replaced_bytes(replica: &Replica, operation: &Operation) -> u64 {
     };
     match operation {
         Operation::Put { key, value, .. } => of_value(key, value),
+        Operation::Change { key, change, .. } => of_change(key, change),
+        Operation::Batch(parts) => {
+            parts.iter().filter_map(|part| Some(of_change(&part.key, part.change.as_ref()?))).sum()
+        }
+        _ => 0,
+    }
+}
+
+/// How many bytes `operation` adds by giving an expiry to values in `replica` that have none.
+fn deadline_bytes(replica: &Replica, operation: &Operation) -> u64 {
+    let of_change = |key: &Key, change: &Change| {
+        let is_new = matches!(change, Change::Ttl(Some(_)))
+            && replica.table().read(key).is_some_and(|stored| stored.expires_at().is_none());
+        if is_new { (key.as_bytes().len() + DEADLINE_BYTES) as u64 } else { 0 }
+    };
+    match operation {
         Operation::Change { key, change, .. } => of_change(key, change),
         Operation::Batch(parts) => {
             parts.iter().filter_map(|part| Some(of_change(&part.key, part.change.as_ref()?))).sum()

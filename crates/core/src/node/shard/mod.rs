@@ -56,6 +56,7 @@
 //! | `database_memory` | [`DatabaseEvictions`] | keeps a database within a limit of its own |
 //! | `sizes` | [`Sizes`] | the sizes of partitions that other nodes hold, for the node's memory limit |
 //! | `pace` | [`Pace`] | slows down writes and fills for processes with little room |
+//! | `defragment` | [`Defragmentation`] | moves the data out of sparse pages |
 //! | `eviction`, `candidates` | [`Evictor`] | which shard evicts for a write, and which value |
 
 mod backup_snapshots;
@@ -64,6 +65,7 @@ mod census;
 mod context;
 mod cursors;
 mod database_memory;
+mod defragment;
 mod degraded;
 mod detours;
 mod eviction;
@@ -103,6 +105,7 @@ use census::Censuses;
 use context::Context;
 use cursors::Cursors;
 use database_memory::DatabaseEvictions;
+use defragment::Defragmentation;
 use detours::Detours;
 use eviction::Evictor;
 use feed_events::Feed;
@@ -256,6 +259,7 @@ pub struct ShardCore {
     kept_copies: KeptCopies,
     sizes: Sizes,
     pace: Pace,
+    defragmentation: Defragmentation,
     evictor: Evictor,
     database_evictions: DatabaseEvictions,
     /// When to look next for partitions that other nodes should lead.
@@ -299,6 +303,7 @@ impl ShardCore {
             kept_copies: KeptCopies::default(),
             sizes: Sizes::new(memory_bytes),
             pace: Pace::new(),
+            defragmentation: Defragmentation::default(),
             evictor: Evictor::new(seed ^ 0x0e71_c7ed),
             database_evictions: DatabaseEvictions::new(),
             give_back_at: Instant::FAR,
@@ -495,6 +500,7 @@ impl ShardCore {
         if now >= self.database_evictions.due_at() {
             self.go_on_shrinking_databases(now);
         }
+        self.pace.handle_timeout(now);
         if self.pace.take_writes_due(now) {
             self.waiting.retry_all();
         }
@@ -590,7 +596,8 @@ impl ShardCore {
     /// What the shard reports to the control core: keys, memory, fills, evictions and damage.
     #[must_use]
     pub fn load(&self) -> Load {
-        let mut filling = FillingLoad { sent_bytes: self.scans.sent_bytes(), ..FillingLoad::default() };
+        let mut filling =
+            FillingLoad { sent_bytes: self.scans.sent_bytes(), unfit: self.pace.cramped(), ..FillingLoad::default() };
         for replica in self.replicas.with_learners().iter().map(|index| &self.replicas[*index]) {
             for (done_bytes, left_bytes) in replica.fillings() {
                 filling.learners += 1;

@@ -9,11 +9,14 @@
 //!
 //! Large overwrites and large forwarded requests take memory only while they are under way. They keep to the pace as well, but
 //! get most of their cost back with their answer, unless room is short. So the pace mainly limits how many are under way.
+//!
+//! Near the real limit even small overwrites keep to the pace. A value of another size takes new pages, and the old ones are free only
+//! after a defragmentation.
 
 use std::time::Duration;
 
 use jumpgate_commands::run::Outcome;
-use jumpgate_types::api::{Error, Operation};
+use jumpgate_types::api::{Database, Error, KeySpace, Operation};
 use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{Instant, RequestId, Slot, SlotSet, limits};
 use jumpgate_types::redis::{Attempt, Reply};
@@ -24,6 +27,7 @@ use super::in_flight::{InFlightRequests, Origin, Work};
 use crate::node::View;
 use crate::node::room::COST_MAX;
 use crate::replica::Replica;
+use crate::store::RECORD_OVERHEAD_BYTES;
 
 /// How far large writes and fills may be ahead of the pace.
 const AHEAD: Duration = Duration::from_millis(50);
@@ -67,6 +71,8 @@ const PAUSE: Duration = Duration::from_millis(10);
 const ROOM_PAUSE: Duration = Duration::from_millis(150);
 /// Freed memory has returned after this time, so no run waits longer for room.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(2);
+/// A node that has lacked the room for a pop is asked for it this long. A worker that still wants the job asks again meanwhile.
+const CRAMPED_FOR: Duration = Duration::from_secs(2);
 /// How often a shard checks again whether a learner has room for a whole copy.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
@@ -80,6 +86,8 @@ pub(super) struct Pace {
     /// The earliest time for the next write for which room is tight.
     tight_reply_at: Instant,
     refunds: Vec<Refund>,
+    /// See [`Pace::cramped`], and until when that holds.
+    cramped: (SlotSet, Instant),
 }
 
 /// What a request will give back to the pace for the node in `slot`, once it is answered.
@@ -100,11 +108,25 @@ impl Pace {
             fills_at: Instant::FAR,
             tight_reply_at: Instant::ZERO,
             refunds: Vec::new(),
+            cramped: (SlotSet::EMPTY, Instant::FAR),
         }
     }
 
     pub(super) fn due_at(&self) -> Instant {
-        self.writes_at.min(self.fills_at)
+        self.writes_at.min(self.fills_at).min(self.cramped.1)
+    }
+
+    /// The nodes that have lately lacked the room for the pop of a large job. They take back what their clients have borrowed.
+    /// Otherwise such a node could stay just below its guard for ever, and the job in its queue.
+    pub(super) const fn cramped(&self) -> SlotSet {
+        self.cramped.0
+    }
+
+    /// Forgets the [cramped](Self::cramped) nodes when their time is over.
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        if take_if_due(&mut self.cramped.1, now) {
+            self.cramped.0 = SlotSet::EMPTY;
+        }
     }
 
     /// Whether the writes that wait for the pace should be retried now. A write that is still too early sets a new time.
@@ -126,7 +148,7 @@ impl Pace {
     /// run needn't be drafted again meanwhile.
     #[inline]
     pub(super) fn must_wait_again(&mut self, now: Instant, work: &Work, replica: &Replica, view: &View) -> bool {
-        work.is_large && self.is_ahead(now, replica.holders(), AHEAD, view)
+        u64::from(work.paced_bytes) > UNPACED_BYTES_MAX && self.is_ahead(now, replica.holders(), AHEAD, view)
     }
 
     fn is_ahead(&mut self, now: Instant, holders: SlotSet, ahead: Duration, view: &View) -> bool {
@@ -145,7 +167,12 @@ impl Pace {
         let askers = askers(work, view);
         let bytes = u64::from(work.moved_bytes);
         let nodes = replica.holders().union(askers);
-        let lacks_room = bytes > view.rooms.write_bytes_max(nodes) || view.rooms.has_unread_replies(askers);
+        let cramped: SlotSet =
+            nodes.iter().filter(|slot| bytes > view.rooms.write_bytes_max(SlotSet::EMPTY.with(*slot))).collect();
+        if forbids(Rule::PopsRecallLoans, bytes > MODEST_BYTES_MAX && !cramped.is_empty()) {
+            self.cramped = (self.cramped.0.union(cramped), now + CRAMPED_FOR);
+        }
+        let lacks_room = !cramped.is_empty() || view.rooms.has_unread_replies(askers);
         if bytes > MODEST_BYTES_MAX && lacks_room || is_tight(bytes, nodes, view) && !self.has_tight_slot(now, context)
         {
             self.writes_at = self.writes_at.min(now + TIGHT_SLOT / 8);
@@ -215,14 +242,6 @@ impl Pace {
             let lapses_at = view.rooms.paced_until(SlotSet::EMPTY.with(slot));
             Refund { request, slot, cost: whole.saturating_sub(staying), lapses_at }
         }));
-    }
-
-    /// Like [`Self::expect_refund`], for a run with this `outcome` that `replica` orders.
-    #[inline]
-    pub(super) fn expect_run_refund(&mut self, request: RequestId, replica: &Replica, outcome: &Outcome, view: &View) {
-        if outcome.written_bytes > UNPACED_BYTES_MAX {
-            self.expect_refund(request, replica.holders(), paced_bytes(outcome), outcome.added_bytes, view);
-        }
     }
 
     /// Pays the refunds of the requests that are no longer `in_flight`. Returns whether waiting writes should be retried.
@@ -320,11 +339,19 @@ fn take_if_due(at: &mut Instant, now: Instant) -> bool {
     is_due
 }
 
-/// The bytes of `outcome` that count against the pace as data.
+/// The bytes of `outcome` that count against the pace as data on `holders`.
 #[inline]
-pub(super) fn paced_bytes(outcome: &Outcome) -> u64 {
+pub(super) fn paced_bytes(outcome: &Outcome, holders: SlotSet, view: &View) -> u32 {
     let is_large = forbids(Rule::OverwritesKeepPace, outcome.written_bytes > UNPACED_BYTES_MAX);
-    outcome.added_bytes.max(if is_large { outcome.written_bytes } else { 0 })
+    let mut bytes = outcome.added_bytes.max(if is_large { outcome.written_bytes } else { 0 });
+    if forbids(Rule::RewritesKeepPaceNearLimit, view.rooms.is_any_strained(holders)) {
+        // Also a record that only loses members, or gets another name or an expiry, is stored anew. A hold lasts only a moment.
+        let lasting = outcome.changes.iter().filter(|(key, _)| key.space() != KeySpace::Database(Database::HOLDS));
+        let sizes = lasting.filter_map(|(key, state)| Some(key.as_bytes().len() + state.record.as_ref()?.value.len()));
+        let record_bytes = sizes.map(|bytes| (bytes + RECORD_OVERHEAD_BYTES) as u64).sum();
+        bytes = bytes.max(outcome.written_bytes).max(record_bytes);
+    }
+    bytes.try_into().unwrap_or(u32::MAX)
 }
 
 /// What `outcome` moves because of its reply, if it is a write with a long one, and otherwise 0. A transaction of many large `SET`s has

@@ -33,7 +33,7 @@ use super::field_expiry::removes_fields;
 use super::in_flight::{Work, blocking_step};
 use super::memory::Admission;
 use super::outbox::Outbox;
-use super::pace::{self, UNPACED_BYTES_MAX, moved_bytes};
+use super::pace::{self, moved_bytes};
 use super::turn_time::{CLOCK_FACTOR, COMMAND_TIME_MAX, Overruns, SHORT_SCRIPT_TIME, with_keys};
 use super::{ShardCore, ShardOutput};
 use crate::node::feed::Audience;
@@ -619,9 +619,11 @@ impl ShardCore {
         mut outcome: Outcome,
         is_full: bool,
     ) {
-        (work.moved_bytes, work.is_large) = (moved_bytes(&outcome), pace::paced_bytes(&outcome) > UNPACED_BYTES_MAX);
-        let is_long = outcome.bytes > limits::LONG_BYTES || !outcome.pieces.is_empty();
         let index = self.replicas.index_of(partition);
+        let holders = self.replicas[index].holders();
+        work.moved_bytes = moved_bytes(&outcome);
+        work.paced_bytes = pace::paced_bytes(&outcome, holders, &self.context.view);
+        let is_long = outcome.bytes > limits::LONG_BYTES || !outcome.pieces.is_empty();
         if is_long || self.replicas[index].is_behind_large_change() {
             self.outbox.extend_deadline(now, &mut work);
         }
@@ -671,7 +673,7 @@ impl ShardCore {
         self.waiters.note_run(now, partition, run, &outcome, &self.context, &mut self.outbox);
         self.hold_work.add(outcome.changes.len() + outcome.pieces.len());
         let request = self.begin_writing(now, &work);
-        self.pace.expect_run_refund(request, &self.replicas[index], &outcome, &self.context.view);
+        self.pace.expect_refund(request, holders, work.paced_bytes.into(), outcome.added_bytes, &self.context.view);
         let unix_micros = self.unix_micros(now);
         let finished = FinishedRun { request, attempt: *attempt, once, run, reads, outcome };
         self.with_replica(now, partition, |replica, out| replica.finish_run(now, unix_micros, finished, out));
