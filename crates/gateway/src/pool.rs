@@ -184,6 +184,11 @@ impl Pool {
         self.is_recalled.store(is_recalled, Ordering::Relaxed);
     }
 
+    /// See [`Self::set_recalled`].
+    pub(crate) fn is_recalled(&self) -> bool {
+        self.is_recalled.load(Ordering::Relaxed)
+    }
+
     /// How much connections must give back: all beyond their present share if the node needs it, and otherwise what requests
     /// or replies have lacked since the last call.
     pub(crate) fn take_recalled_bytes(&self) -> usize {
@@ -191,7 +196,7 @@ impl Pool {
         let lacked = self.lacked.swap(0, Ordering::Relaxed);
         // The pool's size keeps moving, so the exact amount might not be enough.
         let wanted = if lacked > 0 { lacked + self.bytes_max / 10 } else { 0 };
-        if self.is_recalled.load(Ordering::Relaxed) { excess } else { excess.min(wanted) }
+        if self.is_recalled() { excess } else { excess.min(wanted) }
     }
 
     /// The right of way; `None` while another client has it.

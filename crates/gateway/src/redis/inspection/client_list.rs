@@ -102,16 +102,19 @@ impl ClientList {
         client.is_killed.store(true, Ordering::Release);
     }
 
-    /// Closes the `count` connections that have been idle for the longest time. Blocked clients and subscribers come last.
+    /// Closes the `count` connections that have been idle for the longest time. Blocked clients and subscribers come last,
+    /// and only if it `is_urgent`.
     /// The [`BUSIEST_SPARED`] stay, because closing them would free little and stop applications. Returns how many there were.
-    pub(crate) fn kill_idlest(&self, count: usize) -> usize {
+    pub(crate) fn kill_idlest(&self, count: usize, is_urgent: bool) -> usize {
         let mut clients: Vec<_> = if count > 0 { lock(&self.0).values().cloned().collect() } else { Vec::new() };
         clients.sort_by_cached_key(|client| client.description().activity.last.map_or(client.begun, |(_, at)| at));
         clients.truncate(clients.len().saturating_sub(BUSIEST_SPARED));
-        clients.sort_by_cached_key(|client| {
+        let waits = |client: &Arc<Listed>| {
             let description = client.description();
             description.is_blocked || description.subscribes()
-        });
+        };
+        clients.retain(|client| is_urgent || !waits(client));
+        clients.sort_by_cached_key(waits);
         clients.truncate(count);
         clients.iter().for_each(|client| client.kill());
         clients.len()
@@ -358,7 +361,8 @@ mod tests {
         };
         let clients = Vec::from_iter((0..BUSIEST_SPARED as u64 + 3).map(add));
         let killed = || Vec::from_iter(clients.iter().filter(|client| client.is_killed()).map(|client| client.number));
-        assert_eq!((list.kill_idlest(1), killed()), (1, vec![1]));
-        assert_eq!((list.kill_idlest(1000), killed()), (3, vec![0, 1, 2]));
+        assert_eq!((list.kill_idlest(1, true), killed()), (1, vec![1]));
+        assert_eq!((list.kill_idlest(1000, false), killed()), (2, vec![1, 2]));
+        assert_eq!((list.kill_idlest(1000, true), killed()), (3, vec![0, 1, 2]));
     }
 }
