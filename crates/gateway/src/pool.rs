@@ -589,6 +589,7 @@ mod tests {
         let pool = Pool::new(40 * MIB);
         pool.set_loan(Loan { bytes: 120 * MIB, now_bytes: 0, lasting_bytes: 0 });
         assert_eq!(pool.charge(Purpose::Request).add(100 * MIB), Err(Refusal::InUse { bytes: 100 * MIB }));
+        assert_eq!(pool.take_recalled_bytes(), 0, "there are no connections");
         pool.set_loan(Loan { bytes: 120 * MIB, now_bytes: 120 * MIB, lasting_bytes: 40 * MIB });
         let _large = pool.reserve(Purpose::Request, 100 * MIB).expect("room");
         let connections: Vec<Charge> = std::iter::from_fn(|| pool.reserve(Purpose::Connection, MIB / 4).ok()).collect();

@@ -276,6 +276,14 @@ impl Pace {
     }
 }
 
+impl Work {
+    /// Notes what the `outcome` of its draft would cost on `holders`.
+    #[inline]
+    pub(super) fn note_draft(&mut self, outcome: &Outcome, holders: SlotSet, view: &View) {
+        (self.moved_bytes, self.paced_bytes) = (moved_bytes(outcome), paced_bytes(outcome, holders, view));
+    }
+}
+
 impl ShardCore {
     /// Lets a write wait whose long reply is held back. If too little of its time is left, it is refused instead, so that its
     /// client knows that nothing has happened.
@@ -341,7 +349,7 @@ fn take_if_due(at: &mut Instant, now: Instant) -> bool {
 
 /// The bytes of `outcome` that count against the pace as data on `holders`.
 #[inline]
-pub(super) fn paced_bytes(outcome: &Outcome, holders: SlotSet, view: &View) -> u32 {
+fn paced_bytes(outcome: &Outcome, holders: SlotSet, view: &View) -> u32 {
     let is_large = forbids(Rule::OverwritesKeepPace, outcome.written_bytes > UNPACED_BYTES_MAX);
     let mut bytes = outcome.added_bytes.max(if is_large { outcome.written_bytes } else { 0 });
     if forbids(Rule::RewritesKeepPaceNearLimit, view.rooms.is_any_strained(holders)) {
@@ -357,7 +365,7 @@ pub(super) fn paced_bytes(outcome: &Outcome, holders: SlotSet, view: &View) -> u
 /// What `outcome` moves because of its reply, if it is a write with a long one, and otherwise 0. A transaction of many large `SET`s has
 /// a long reply, too, but its values are paced as data.
 #[inline]
-pub(super) fn moved_bytes(outcome: &Outcome) -> u32 {
+fn moved_bytes(outcome: &Outcome) -> u32 {
     if outcome.bytes <= SHORT_REPLY_BYTES_MAX || outcome.changes.is_empty() && outcome.pieces.is_empty() {
         return 0;
     }

@@ -33,7 +33,7 @@ use super::field_expiry::removes_fields;
 use super::in_flight::{Work, blocking_step};
 use super::memory::Admission;
 use super::outbox::Outbox;
-use super::pace::{self, moved_bytes};
+use super::pace;
 use super::turn_time::{CLOCK_FACTOR, COMMAND_TIME_MAX, Overruns, SHORT_SCRIPT_TIME, with_keys};
 use super::{ShardCore, ShardOutput};
 use crate::node::feed::Audience;
@@ -621,8 +621,7 @@ impl ShardCore {
     ) {
         let index = self.replicas.index_of(partition);
         let holders = self.replicas[index].holders();
-        work.moved_bytes = moved_bytes(&outcome);
-        work.paced_bytes = pace::paced_bytes(&outcome, holders, &self.context.view);
+        work.note_draft(&outcome, holders, &self.context.view);
         let is_long = outcome.bytes > limits::LONG_BYTES || !outcome.pieces.is_empty();
         if is_long || self.replicas[index].is_behind_large_change() {
             self.outbox.extend_deadline(now, &mut work);
