@@ -25,6 +25,8 @@ pub(super) const NAME_CHARS_MAX: usize = 64;
 
 /// So many of the connections that were active last are never closed for their memory.
 const BUSIEST_SPARED: usize = 64;
+/// A client counts as blocked for this long after its wait.
+const WOKEN_SECONDS: u64 = 60;
 
 /// The connections by their numbers.
 #[derive(Default)]
@@ -54,6 +56,8 @@ pub(crate) struct Description {
     pub(crate) library: [String; 2],
     pub(crate) grant: Option<Grant>,
     pub(crate) is_blocked: bool,
+    /// When its last wait has ended.
+    pub(crate) woken_at: Option<Instant>,
     pub(crate) is_monitor: bool,
     pub(crate) is_tracking: bool,
     pub(crate) activity: Activity,
@@ -109,10 +113,7 @@ impl ClientList {
         let mut clients: Vec<_> = if count > 0 { lock(&self.0).values().cloned().collect() } else { Vec::new() };
         clients.sort_by_cached_key(|client| client.description().activity.last.map_or(client.begun, |(_, at)| at));
         clients.truncate(clients.len().saturating_sub(BUSIEST_SPARED));
-        let waits = |client: &Arc<Listed>| {
-            let description = client.description();
-            description.is_blocked || description.subscribes()
-        };
+        let waits = |client: &Arc<Listed>| client.description().waits();
         clients.retain(|client| is_urgent || !waits(client));
         clients.sort_by_cached_key(waits);
         clients.truncate(count);
@@ -266,6 +267,18 @@ impl Listed {
 }
 
 impl Description {
+    /// Notes the end of a blocking command.
+    pub(crate) fn unblock(&mut self) {
+        if std::mem::take(&mut self.is_blocked) {
+            self.woken_at = Some(Instant::now());
+        }
+    }
+
+    /// Whether the client waits for the server. One that was just woken may still be reading its reply, or working on its job.
+    fn waits(&self) -> bool {
+        self.is_blocked || self.subscribes() || self.woken_at.is_some_and(|at| at.elapsed().as_secs() < WOKEN_SECONDS)
+    }
+
     fn subscribes(&self) -> bool {
         self.activity.subscriptions != [0; 3]
     }
