@@ -55,7 +55,7 @@ pub use list::{End, List};
 pub use long_string::LongString;
 pub use page::Page;
 pub use row_changes::RowChanges;
-pub use rows::{Row, RowHash, Rows, Stamp};
+pub use rows::{Row, RowHash, Rows, RowsPlace, Stamp};
 pub use set::Set;
 #[cfg(any(test, feature = "sim"))]
 pub use sizes::with_tiny_trees;

@@ -21,6 +21,21 @@ use crate::tree::Tree;
 pub(crate) const SCORE_BYTES: usize = 8;
 /// How many bytes of a row's address are stored with its entry in the order by score.
 const TAG_BYTES: usize = 8;
+/// A sorted set's row shares a longer value with its entry in the order.
+const UNSHARED_BYTES_MAX: usize = 256;
+
+/// Where [`Rows::defragment`] goes on: a part, and a rank in it. The default is the beginning.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RowsPlace(Part, usize);
+
+/// The parts of the rows' memory, in the order of a defragmentation. Only a sorted set has the last two.
+#[derive(Clone, Copy, Debug, Default)]
+enum Part {
+    #[default]
+    Tree,
+    Order,
+    SharedValues,
+}
 
 /// The upper 56 bits of XXH3 of a row's address and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,7 +112,8 @@ impl<'a> Row<'a> {
 
     /// Its accounted size. A large member is shared with the order.
     fn bytes(&self, has_order: bool) -> usize {
-        let ordered = has_order.then(|| self.in_order()).map(|it| Entry { value: it.value.split_at(256).0, ..it });
+        let ordered =
+            has_order.then(|| self.in_order()).map(|it| Entry { value: it.value.split_at(UNSHARED_BYTES_MAX).0, ..it });
         Entry { key: self.address, note: self.note, value: self.value }.bytes() + ordered.map_or(0, |it| it.bytes())
     }
 }
@@ -190,35 +206,42 @@ impl Rows {
         self.tree.range(ranks).map(Row::of)
     }
 
-    /// Passes its blocks to `mover`, from the place `start` on, which is 0 at first. Returns where to go on; `None` at the end.
-    pub fn defragment(&mut self, start: usize, mover: &mut Mover<'_>) -> Option<usize> {
-        let length = self.len();
-        let mut reached = start;
-        if reached < length {
-            reached = self.tree.defragment(reached, mover);
-        }
-        // A sorted set has further places: its order, and then the large members, which both trees share.
-        let Some(order) = &mut self.order else { return (reached < length).then_some(reached) };
-        if (length..2 * length).contains(&reached) && !mover.is_spent() {
-            reached = length + order.defragment(reached - length, mover);
-        }
-        let has_large = self.value_bytes > 256 && !self.tree.is_shared();
-        let end = if has_large { 3 * length } else { 2 * length };
-        while (2 * length..end).contains(&reached) && !mover.is_spent() {
-            let first = reached - 2 * length;
-            let found = self.range(first..length).enumerate().find_map(|(nth, row)| {
-                mover.pass();
-                let should_move = row.value.len() > 256 && mover.should_move(row.value.bytes());
-                let copy = should_move.then(|| (row.address.to_vec(), Blob::from(row.value.bytes()), row.stamp()));
-                (should_move || mover.is_spent()).then_some((nth, copy))
-            });
-            let (nth, copy) = found?;
-            if let Some((address, value, stamp)) = copy {
-                self.put(&address, Item::from(&value), stamp);
+    /// Passes its blocks to `mover`, from `place` on. Returns where to go on; `None` at the end.
+    pub fn defragment(&mut self, RowsPlace(mut part, mut rank): RowsPlace, mover: &mut Mover<'_>) -> Option<RowsPlace> {
+        while !mover.is_spent() {
+            if rank >= self.len() {
+                (part, rank) = (self.part_after(part)?, 0);
             }
-            reached += nth + 1;
+            rank = match part {
+                Part::Tree => self.tree.defragment(rank, mover),
+                Part::Order => self.order.as_mut()?.defragment(rank, mover),
+                Part::SharedValues => self.move_shared_value(rank, mover),
+            };
         }
-        (reached < end).then_some(reached)
+        Some(RowsPlace(part, rank))
+    }
+
+    fn part_after(&self, part: Part) -> Option<Part> {
+        match part {
+            Part::Tree if self.order.is_some() => Some(Part::Order),
+            Part::Order if self.value_bytes > UNSHARED_BYTES_MAX && !self.tree.is_shared() => Some(Part::SharedValues),
+            _ => None,
+        }
+    }
+
+    /// Moves the next stray value that both trees share, from `rank` on. Returns the rank to go on at.
+    fn move_shared_value(&mut self, rank: usize, mover: &mut Mover<'_>) -> usize {
+        let found = self.range(rank..self.len()).enumerate().find_map(|(nth, row)| {
+            mover.skip();
+            let should_move = row.value.len() > UNSHARED_BYTES_MAX && mover.should_move(row.value.bytes());
+            let copy = should_move.then(|| (row.address.to_vec(), Blob::from(row.value.bytes()), row.stamp()));
+            (should_move || mover.is_spent()).then_some((nth, copy))
+        });
+        let Some((nth, copy)) = found else { return self.len() };
+        if let Some((address, value, stamp)) = copy {
+            self.put(&address, Item::from(&value), stamp);
+        }
+        rank + nth + 1
     }
 
     /// Stores a row, and returns the stamp of the row that it replaces.
@@ -230,7 +253,7 @@ impl Rows {
     pub(crate) fn put_ranked(&mut self, address: &[u8], value: Item<'_>, stamp: Stamp) -> (usize, Option<Stamp>) {
         let (rank, replaced) = self.forget(address);
         // The row and its entry in the order share a large value.
-        let shared = (self.order.is_some() && value.len() > 256).then(|| value.to_blob());
+        let shared = (self.order.is_some() && value.len() > UNSHARED_BYTES_MAX).then(|| value.to_blob());
         let entry = Entry { key: address, note: &stamp.to_note(), value: shared.as_ref().map_or(value, Item::from) };
         match replaced {
             Some(_) => self.tree.replace(rank, entry),

@@ -237,7 +237,7 @@ fn defragmenting_in_steps_moves_each_row_unless_a_clone_shares_it() {
             );
         }
         let pass = |rows: &mut Rows| {
-            let (before, mut place, mut steps) = (addresses(rows), Some(0), 0);
+            let (before, mut place, mut steps) = (addresses(rows), Some(crate::RowsPlace::default()), 0);
             let mut stayed = vec![true; before.len()];
             while let Some(start) = place {
                 (place, steps) = (rows.defragment(start, &mut Mover::new(&|_| true, work)), steps + 1);

@@ -316,7 +316,7 @@ impl Child {
     /// See [`Tree::defragment`].
     fn defragment(&mut self, rank: usize, mover: &mut Mover<'_>) -> usize {
         let (length, mut reached) = (self.len(), 0);
-        mover.pass();
+        mover.skip();
         let Some(node) = Arc::get_mut(&mut self.node).filter(|_| rank < length) else { return length };
         match node {
             Node::Leaf(leaf) => leaf.defragment(mover),

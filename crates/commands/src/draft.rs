@@ -36,12 +36,12 @@ use jumpgate_types::redis::{ErrorCode, EventClass, Failure, Publication, Reply, 
 use self::entries::Entries;
 use crate::edit::{Context, Edit, Record, State, StringEdit};
 use crate::level;
-use crate::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
+use crate::source::{DEADLINE_BYTES, DraftSource, Environment, Found, Halt, MemoryQuota, Query};
 
 /// The approximate overhead of a record in a table, besides its key, value and content type.
 pub(crate) const RECORD_BYTES: usize = 64;
-/// The same for its place in the index of deadlines, besides another copy of its key.
-const DEADLINE_BYTES: usize = 104;
+/// What a script that begins with a pop may add beyond its quota, for a lock, a result or a member of another collection.
+const DRAINING_BYTES: i64 = 2048;
 /// A table copies values up to this size for a read, and shares larger ones.
 const COPIED_BYTES_MAX: usize = 1024;
 /// The draft's memory for each key, besides name and value: a slot in a partly filled map, an undo record and a key event.
@@ -720,8 +720,8 @@ impl<'a> Draft<'a> {
             self.environment.room;
         let StepState { before, denies_oom, may_overdraw, drains, pushes, .. } = self.step;
         let full = || Err(api::Error::MemoryFull { bytes_max: memory_bytes_max }.into());
-        let (growth, free_bytes) =
-            (self.totals.growth(), if drains { self.environment.room.draining_bytes.into() } else { 0 });
+        let growth = self.totals.growth();
+        let free_bytes = if drains && self.environment.room.may_drain { DRAINING_BYTES } else { 0 };
         if self.is_step_storing() && self.totals.changed_bytes as u64 > written_bytes
             || growth > before.growth().max(0) + free_bytes && growth as u64 > process_bytes && !self.has_hold()
         {
@@ -743,7 +743,7 @@ impl<'a> Draft<'a> {
     /// Whether the run pops a job into a hold, or settles one.
     #[cold]
     fn has_hold(&self) -> bool {
-        self.entries.keys().any(|key| key.space() == KeySpace::Database(Database::HOLDS))
+        self.entries.keys().any(Key::is_hold)
     }
 
     /// The state of `key` for `WATCH`.

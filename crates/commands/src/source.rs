@@ -186,6 +186,9 @@ pub struct Environment {
     pub is_followed: bool,
 }
 
+/// What a deadline adds to a record's accounted size, besides a copy of its key: 8 bytes in the record, and a place in the expiry index.
+pub const DEADLINE_BYTES: usize = 104;
+
 /// How many bytes a run may add to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryQuota {
@@ -201,21 +204,21 @@ pub struct MemoryQuota {
     pub written_bytes: u64,
     /// For all commands but pops, even those that a full node allows, such as `EXPIRE` or `RENAME`: what the processes have room for.
     pub process_bytes: u64,
-    /// What a script that begins with a pop may add beyond all these, for a lock, a result or a member of another collection.
-    pub draining_bytes: u32,
+    /// Whether a script that begins with a pop may add a little beyond all these, to record its job.
+    pub may_drain: bool,
     /// The node's limit, for the error.
     pub memory_bytes_max: u64,
 }
 
 impl MemoryQuota {
-    /// No limit. Quotas with limits take their `draining_bytes` from this one.
+    /// No limit.
     pub const ANY: Self = Self {
         bytes: u64::MAX,
         lent_bytes: 0,
         overdraft_bytes: u64::MAX,
         written_bytes: u64::MAX,
         process_bytes: u64::MAX,
-        draining_bytes: 2048,
+        may_drain: true,
         memory_bytes_max: u64::MAX,
     };
 }

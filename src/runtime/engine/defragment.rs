@@ -14,7 +14,7 @@ use super::Engine;
 use crate::allocator::is_in_sparse_page;
 use crate::runtime::sweeps;
 
-/// The work of one step under a shard's lock: about a third of a millisecond.
+/// The work of one step under a shard's lock, for which its clients wait.
 const STEP_WORK: usize = 8192;
 /// The pause between steps. Then the steps may take as long as the worker's other tasks did if the process is near its limit,
 /// and otherwise a part of that.

@@ -309,6 +309,7 @@ impl Node {
     }
 
     /// One step of a defragmentation in each shard, in which every block moves.
+    #[cfg(any(test, feature = "sim"))]
     pub fn defragment(&mut self, work: usize) {
         for shard in &mut self.shards {
             shard.defragment(&mut jumpgate_types::base::Mover::new(&|_| true, work));

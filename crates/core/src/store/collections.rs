@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use jumpgate_collections::{Item, Row, RowChanges, RowHash, Rows, Stamp};
+use jumpgate_collections::{Item, Row, RowChanges, RowHash, Rows, RowsPlace, Stamp};
 use jumpgate_types::api::{CollectionId, Key};
 use jumpgate_types::base::{Mover, Version};
 
@@ -134,14 +134,13 @@ impl Collections {
     /// Passes the blocks of the rows to `mover`, from a place in a collection on. Returns where to go on; `None` at the end.
     pub(super) fn defragment(
         &mut self,
-        start: Option<(CollectionId, usize)>,
+        start: Option<(CollectionId, RowsPlace)>,
         mover: &mut Mover<'_>,
-    ) -> Option<(CollectionId, usize)> {
+    ) -> Option<(CollectionId, RowsPlace)> {
         let first = start.map_or(Bound::Unbounded, |(id, _)| Bound::Included(id));
         self.by_id.range_mut((first, Bound::Unbounded)).find_map(|(id, collection)| {
-            let place = start.filter(|(first, _)| first == id).map_or(0, |(_, place)| place);
-            let next = if mover.is_spent() { Some(place) } else { collection.rows.defragment(place, mover) };
-            Some((*id, next?))
+            let place = start.filter(|(first, _)| first == id).map(|(_, place)| place).unwrap_or_default();
+            Some((*id, collection.rows.defragment(place, mover)?))
         })
     }
 

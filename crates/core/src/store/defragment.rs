@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use jumpgate_collections::RowsPlace;
 use jumpgate_types::api::{CollectionId, Key};
 use jumpgate_types::base::{Instant, Mover};
 
@@ -26,7 +27,7 @@ enum Part {
     Records(usize),
     Deadlines(Option<(Instant, Key)>),
     ExpiringHashes(Option<(u64, Key)>),
-    Rows(Option<(CollectionId, usize)>),
+    Rows(Option<(CollectionId, RowsPlace)>),
 }
 
 impl Default for Part {
@@ -39,7 +40,7 @@ impl Table {
     /// Passes its blocks to `mover`, from `start` on. Returns where to go on; `None` at the end of the table.
     pub(crate) fn defragment(&mut self, mut start: Bookmark, mover: &mut Mover<'_>) -> Option<Bookmark> {
         for (space, records) in self.spaces_mut().enumerate().skip(start.space) {
-            mover.pass();
+            mover.skip();
             if let Some(part) = defragment(records, std::mem::take(&mut start.part), mover) {
                 return Some(Bookmark { space, part });
             }
@@ -81,7 +82,7 @@ fn move_keys<T: Copy + Ord>(
     let mut moved = Vec::new();
     let mut later = entries.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
     let reached = later.find(|(at, key)| {
-        mover.pass();
+        mover.skip();
         moved.extend(key.moved(mover).map(|key| (*at, key)));
         mover.is_spent()
     });

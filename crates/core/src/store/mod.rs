@@ -66,7 +66,6 @@ pub use garbage::Garbage;
 pub use recent::Recent;
 pub use record::Record;
 pub use records::Census;
-pub(crate) use stored::DEADLINE_BYTES;
 pub use stored::{RECORD_OVERHEAD_BYTES, Stored};
 pub use stored_replies::{Recalled, StoredRun};
 pub use table::{Scrubbed, Table};

@@ -52,7 +52,7 @@ const PIECE_BYTES: usize = 16;
 const PLACE_BYTES: usize = 24;
 /// A place in the expiry index: the deadline and a handle, in nodes that are two thirds full, and the allocation of the
 /// key.
-pub(crate) const DEADLINE_BYTES: usize = 80 + PIECE_BYTES;
+const EXPIRY_PLACE_BYTES: usize = 80 + PIECE_BYTES;
 
 /// The accounted size of a small record without a deadline, beyond its key, its value and its content type unless that
 /// is a well-known one.
@@ -358,7 +358,7 @@ impl Stored {
     /// The accounted size: about the memory that it takes, including its places in the indices.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let deadline = if self.expires_at().is_some() { self.key_bytes().len() + DEADLINE_BYTES } else { 0 };
+        let deadline = if self.expires_at().is_some() { self.key_bytes().len() + EXPIRY_PLACE_BYTES } else { 0 };
         let pieces = match &self.0 {
             Form::Packed(bytes) => bytes.len() + PIECE_BYTES,
             Form::Shared(shared) => {
@@ -599,7 +599,7 @@ mod tests {
         assert!(plain * 10 <= (16 + 128) * 16, "{plain} bytes are more than 1.6 times what is stored");
         assert_eq!(of(None, Some("application/json")).bytes(), plain, "a common type takes no room");
         assert_eq!(of(None, Some("x/y")).bytes(), plain + 4);
-        assert_eq!(of(Some(Instant(1)), None).bytes(), plain + 8 + 16 + DEADLINE_BYTES);
+        assert_eq!(of(Some(Instant(1)), None).bytes(), plain + 16 + jumpgate_commands::source::DEADLINE_BYTES);
     }
 
     /// A hash from another node may be wrong.

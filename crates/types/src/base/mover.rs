@@ -37,13 +37,13 @@ impl<'a> Mover<'a> {
     }
 
     /// Counts the work for something that has no block to move.
-    pub const fn pass(&mut self) {
+    pub const fn skip(&mut self) {
         self.work_left = self.work_left.saturating_sub(1);
     }
 
     /// Whether the caller should replace the block that holds `value` by a new one. If so, this counts the move.
     pub fn should_move<T: ?Sized>(&mut self, value: &T) -> bool {
-        self.pass();
+        self.skip();
         let bytes = size_of_val(value);
         let should_move = (1..=MOVED_BYTES_MAX).contains(&bytes) && (self.is_stray)(std::ptr::from_ref(value).cast());
         if should_move {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use jumpgate_backup::snapshot;
 use jumpgate_commands::internal::memory_use::ShardMemory;
 use jumpgate_commands::run::Outcome;
-use jumpgate_commands::source::MemoryQuota;
+use jumpgate_commands::source::{DEADLINE_BYTES, MemoryQuota};
 use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{Change, Consistency, Error, Key, KeySpace, Operation, Response, UPLOADS};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
@@ -26,7 +26,7 @@ use super::in_flight::{Work, keys_of};
 use super::pace::UNPACED_BYTES_MAX;
 use crate::node::load::FITS_PERCENT;
 use crate::replica::{Reads, Replica};
-use crate::store::{DEADLINE_BYTES, LastUse, RECORD_OVERHEAD_BYTES};
+use crate::store::{LastUse, RECORD_OVERHEAD_BYTES};
 
 /// A write evicts the bytes that it adds, plus a surcharge of as many again. The surcharge is at most this percentage
 /// of the memory, so that one large value doesn't empty the cache.
@@ -228,7 +228,7 @@ impl ShardCore {
             written_bytes: with_margin(most),
             process_bytes: if is_enforced(Rule::AllGrowthNeedsRoom) { most } else { u64::MAX },
             // Clients may fill a process for a moment, and queues drain meanwhile. But data that has filled it must not grow.
-            draining_bytes: if most == 0 && quota.overdraft_bytes == 0 { 0 } else { quota.draining_bytes },
+            may_drain: most > 0 || quota.overdraft_bytes > 0,
             memory_bytes_max: if most <= quota.bytes {
                 self.context.memory_bytes_max()
             } else {

@@ -16,7 +16,7 @@
 use std::time::Duration;
 
 use jumpgate_commands::run::Outcome;
-use jumpgate_types::api::{Database, Error, KeySpace, Operation};
+use jumpgate_types::api::{Error, Operation};
 use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{Instant, RequestId, Slot, SlotSet, limits};
 use jumpgate_types::redis::{Attempt, Reply};
@@ -167,16 +167,17 @@ impl Pace {
         let askers = askers(work, view);
         let bytes = u64::from(work.moved_bytes);
         let nodes = replica.holders().union(askers);
-        let cramped: SlotSet =
-            nodes.iter().filter(|slot| bytes > view.rooms.write_bytes_max(SlotSet::EMPTY.with(*slot))).collect();
-        if forbids(Rule::PopsRecallLoans, bytes > MODEST_BYTES_MAX && !cramped.is_empty()) {
-            self.cramped = (self.cramped.0.union(cramped), now + CRAMPED_FOR);
-        }
-        let lacks_room = !cramped.is_empty() || view.rooms.has_unread_replies(askers);
-        if bytes > MODEST_BYTES_MAX && lacks_room || is_tight(bytes, nodes, view) && !self.has_tight_slot(now, context)
-        {
-            self.writes_at = self.writes_at.min(now + TIGHT_SLOT / 8);
-            return true;
+        if bytes > MODEST_BYTES_MAX {
+            let is_cramped = |slot: &Slot| bytes > view.rooms.write_bytes_max(SlotSet::EMPTY.with(*slot));
+            let cramped: SlotSet = nodes.iter().filter(is_cramped).collect();
+            if forbids(Rule::PopsRecallLoans, !cramped.is_empty()) {
+                self.cramped = (self.cramped.0.union(cramped), now + CRAMPED_FOR);
+            }
+            let lacks_room = !cramped.is_empty() || view.rooms.has_unread_replies(askers);
+            if lacks_room || is_tight(bytes, nodes, view) && !self.has_tight_slot(now, context) {
+                self.writes_at = self.writes_at.min(now + TIGHT_SLOT / 8);
+                return true;
+            }
         }
         self.is_ahead(now, nodes, POPS_AHEAD, view)
     }
@@ -354,7 +355,7 @@ fn paced_bytes(outcome: &Outcome, holders: SlotSet, view: &View) -> u32 {
     let mut bytes = outcome.added_bytes.max(if is_large { outcome.written_bytes } else { 0 });
     if forbids(Rule::RewritesKeepPaceNearLimit, view.rooms.is_any_strained(holders)) {
         // Also a record that only loses members, or gets another name or an expiry, is stored anew. A hold lasts only a moment.
-        let lasting = outcome.changes.iter().filter(|(key, _)| key.space() != KeySpace::Database(Database::HOLDS));
+        let lasting = outcome.changes.iter().filter(|(key, _)| !key.is_hold());
         let sizes = lasting.filter_map(|(key, state)| Some(key.as_bytes().len() + state.record.as_ref()?.value.len()));
         let record_bytes = sizes.map(|bytes| (bytes + RECORD_OVERHEAD_BYTES) as u64).sum();
         bytes = bytes.max(outcome.written_bytes).max(record_bytes);
