@@ -334,7 +334,8 @@ impl Acceptor {
         loop {
             sleep(RECALLS_EVERY).await;
             let count = self.shared.pool.take_recalled_bytes().checked_div(connection_bytes(&self.shared.options));
-            let closed = self.redis.close_idlest(count.unwrap_or(0), self.shared.pool.is_recalled());
+            self.redis.clients().tick();
+            let closed = self.redis.clients().kill_idlest(count.unwrap_or(0), self.shared.pool.is_recalled());
             if closed > 0 {
                 tracing::warn!(
                     "this node has closed its {closed} idlest Redis connections, because it needs their memory for data or requests"

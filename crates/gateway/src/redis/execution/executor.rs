@@ -58,9 +58,8 @@ pub(crate) struct ServerState {
 }
 
 impl ServerState {
-    /// Closes the `count` idlest connections. Returns how many there were.
-    pub(crate) fn close_idlest(&self, count: usize, is_urgent: bool) -> usize {
-        self.clients.kill_idlest(count, is_urgent)
+    pub(crate) fn clients(&self) -> &ClientList {
+        &self.clients
     }
 
     pub(crate) fn new(pool: &Arc<Pool>) -> Self {
