@@ -11,9 +11,13 @@ use super::Engine;
 use super::outputs::Writes;
 use super::shard::hand_over;
 use crate::runtime::control_input::ControlInput;
+use crate::runtime::sweeps;
 
 /// Messages decoded and passed on together, few enough for the processor's cache.
 const MESSAGES_AT_ONCE: usize = 128;
+/// After a frame of at least this size, a process that lacks the room for so many more gives its freed memory back.
+const LONG_FRAME_BYTES: usize = 1 << 20;
+const LONG_FRAMES_AHEAD: usize = 8;
 
 thread_local! {
     /// Reused buffers that sort a frame's messages by shard. Most frames have one message, and allocating would take as
@@ -41,6 +45,10 @@ impl Engine {
         }
         SORTED.set(for_shards);
         self.transport.flush();
+        // A node can't refuse these frames, and on a busy machine they come faster than the sweeps return what they leave behind.
+        if frame.payload.len() >= LONG_FRAME_BYTES && !self.pool.may_exceed(LONG_FRAMES_AHEAD * frame.payload.len()) {
+            sweeps::purge();
+        }
     }
 
     /// A connection to or from the node in `slot` has broken.
