@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jumpgate_core::node::SpareMemory;
-use jumpgate_gateway::pool::{Loan, Pool, Purpose};
+use jumpgate_gateway::pool::{Loan, Pool};
 use jumpgate_types::base::Instant;
 
 /// The memory of the program, its threads and its tables of partitions.
@@ -36,16 +36,16 @@ impl Lender {
     pub(super) fn lend(&mut self, now: Instant, pool: &Pool, spare: SpareMemory) -> bool {
         // The estimate by the data is made for the worst case, and most processes have more room.
         // Connections are there at rest, too, but their memory is a part of the pool.
-        let connection_bytes = pool.used_bytes_for(Purpose::Connection) as u64;
+        let connection_bytes = pool.counted_connection_bytes() as u64;
         let measured = self.room_at_rest(now, spare.unused_bytes + connection_bytes, spare.beside_data_bytes);
         let whole = spare.beside_data_bytes.saturating_sub(PROGRAM_BYTES).max(measured - measured / UNLENT_PART);
         let beyond_fixed = |pool_bytes: u64| (pool_bytes.min(POOL_BYTES_MAX) as usize).saturating_sub(pool.bytes_max());
         let lasting_bytes = beyond_fixed(spare.after_death_bytes.saturating_sub(PROGRAM_BYTES));
-        let unused_bytes = beyond_fixed(spare.unused_bytes + pool.used_bytes() as u64);
+        let unused_bytes = beyond_fixed(spare.unused_bytes + pool.counted_bytes() as u64);
         // Otherwise a stream of large requests would keep out the copy of a dead node, or a large job, for as long as it lasts.
         let now_bytes = if spare.is_needed { unused_bytes.min(lasting_bytes) } else { unused_bytes };
         pool.set_loan(Loan { bytes: beyond_fixed(whole), now_bytes, lasting_bytes });
-        pool.set_ceiling(pool.used_bytes().saturating_add(spare.utmost_bytes.try_into().unwrap_or(usize::MAX)));
+        pool.set_ceiling(pool.counted_bytes().saturating_add(spare.utmost_bytes.try_into().unwrap_or(usize::MAX)));
         pool.set_recalled(spare.is_needed);
         let is_filling_fast = spare.unused_bytes + connection_bytes < measured / 2;
         self.wants_purge(now, spare.beside_data_bytes, pool.refusals()) || is_filling_fast

@@ -200,6 +200,27 @@ class CrowdedQueue(Served):
             self.trial.fail(f"the job hasn't come: {popped.error or 'BLPOP has timed out'}")
 
 
+class BlockedCrowd(Served):
+    """5,000 clients wait in BLPOP while their node fills with writes of 500 KB; an application stays, and takes a job of 4 MB"""
+
+    name = "blocked-crowd"
+
+    def start(self):
+        node, job, crowd = self.cluster.primary(), content(0, 4_000_000), self.crowd()
+        self.expect(node, "RPUSH", [("RPUSH", "large", job)])
+        with self.connect(node) as application:
+            for _ in range(min(5000, resource.getrlimit(resource.RLIMIT_NOFILE)[0] - 2000)):
+                crowd.join(node, self.cluster.standalone_port(node), b"BLPOP nothing 0\r\n")
+            batch = [("RPUSH", "ballast", *[content(0, 10_000)] * 50)]
+            while not (error := application.pipeline(batch)[0].error):
+                self.trial.hold(0.01)
+            if self.trial.note_error(self.name, error) is not Kind.FULL:
+                self.trial.fail(f"blocked clients keep out a write: {error}")
+            popped = application.pipeline([("BLPOP", "large", PATIENCE // 2)])[0]
+        if popped.error or not popped.value or popped.value[1].value != job:
+            self.trial.fail(f"the job hasn't come: {popped.error or 'BLPOP has timed out'}")
+
+
 class ReturningCopy(Served):
     """The primary of a database that fills it restarts, and gets its copy again"""
 
@@ -218,4 +239,5 @@ class ReturningCopy(Served):
         self.cluster.wait(node, "/readyz/copies")
 
 
-SERVED = [Pipelines, LongReplies, TooLongReply, BesideData, Transactions, Overwrites, Rewrites, Connections, CrowdedQueue, ReturningCopy]
+SERVED = [Pipelines, LongReplies, TooLongReply, BesideData, Transactions, Overwrites, Rewrites]
+SERVED += [Connections, CrowdedQueue, BlockedCrowd, ReturningCopy]

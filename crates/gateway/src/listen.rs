@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::service::{BoxFuture, Core};
-use crate::shared::connection::{Connection, Permit, connection_bytes, refuse, set_socket_options};
+use crate::shared::connection::{Connection, Permit, connection_bytes, connections_max, refuse, set_socket_options};
 use crate::shared::{Shared, collector};
 use crate::tcp_state::UNIX_PEER;
 use crate::workers::client_tasks::ClientTask;
@@ -333,12 +333,12 @@ impl Acceptor {
     async fn give_back_memory(&self) {
         loop {
             sleep(RECALLS_EVERY).await;
-            let count = self.shared.pool.take_recalled_bytes().checked_div(connection_bytes(&self.shared.options));
-            self.redis.clients().tick();
-            let closed = self.redis.clients().kill_idlest(count.unwrap_or(0), self.shared.pool.is_recalled());
+            let count = self.shared.pool.recalled_bytes().checked_div(connection_bytes(&self.shared.options));
+            // HTTP connections and subscriptions count, too, and Redis clients must not pay for all of those.
+            let closed = self.redis.close_idlest(count.unwrap_or(0), connections_max(&self.shared) / 2);
             if closed > 0 {
                 tracing::warn!(
-                    "this node has closed its {closed} idlest Redis connections, because it needs their memory for data or requests"
+                    "this node has closed its {closed} idlest Redis connections, because it needs their memory for data"
                 );
             }
         }

@@ -15,6 +15,8 @@
 //! - Large charges and overdrafts stay below the [ceiling](Pool::set_ceiling), which follows the process's real size.
 //! - Unread replies take at most half of the pool, and idle connections two fifths and most of the loan: see [`Purpose`].
 //! - When a loan is recalled, granted charges stay. Small requests still find room beside them.
+//! - Connections whose share has shrunk never keep out a request. Their excess counts only in the process's real size, and they
+//!   are closed when [that is needed](Pool::set_recalled).
 //! - Charges that wait to grow never wait for each other: see [`Charge::resize_by`].
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -49,8 +51,6 @@ pub struct Pool {
     lingering: AtomicUsize,
     /// See [`Pool::set_recalled`].
     is_recalled: AtomicBool,
-    /// The most that the whole pool has lacked for a request or a reply, since [`Pool::take_recalled_bytes`].
-    lacked: AtomicUsize,
     /// Whether a [`RightOfWay`] exists.
     has_given_way: AtomicBool,
     used: AtomicUsize,
@@ -138,7 +138,6 @@ impl Pool {
             ceiling: AtomicUsize::new(usize::MAX),
             lingering: AtomicUsize::new(0),
             is_recalled: AtomicBool::new(false),
-            lacked: AtomicUsize::new(0),
             has_given_way: AtomicBool::new(false),
             used: AtomicUsize::new(0),
             used_for: Default::default(),
@@ -167,11 +166,11 @@ impl Pool {
         self.lent_now.store(now_bytes.min(bytes), Ordering::Relaxed);
         self.lent_for_long.store(lasting_bytes.min(bytes), Ordering::Relaxed);
         let beside_charges =
-            self.small_requests_max.load(Ordering::Relaxed).min(self.used_bytes() + self.bytes_max / 5);
+            self.small_requests_max.load(Ordering::Relaxed).min(self.counted_bytes() + self.bytes_max / 5);
         self.small_requests_max.store(self.size().max(beside_charges), Ordering::Relaxed);
     }
 
-    /// Sets the sum of charges that the process has room for. That is below the fixed size if its heap is fragmented.
+    /// Sets how many [counted bytes](Self::counted_bytes) the process has room for. That is below the fixed size if its heap is fragmented.
     /// Large charges keep a third of the fixed size, as in a process that [is short](Self::set_short). Call it after each
     /// measurement.
     pub fn set_ceiling(&self, bytes: usize) {
@@ -184,19 +183,27 @@ impl Pool {
         self.is_recalled.store(is_recalled, Ordering::Relaxed);
     }
 
-    /// See [`Self::set_recalled`].
-    pub(crate) fn is_recalled(&self) -> bool {
-        self.is_recalled.load(Ordering::Relaxed)
+    /// How much connections must give back. A tenth of their share is included, so that clients in use can connect again.
+    pub(crate) fn recalled_bytes(&self) -> usize {
+        let (excess, is_recalled) = (self.excess_bytes(), self.is_recalled.load(Ordering::Relaxed));
+        if is_recalled && excess > 0 { excess + self.share(Purpose::Connection) / 10 } else { 0 }
     }
 
-    /// How much connections must give back: all beyond their present share if the node needs it, and otherwise what requests
-    /// or replies have lacked since the last call.
-    pub(crate) fn take_recalled_bytes(&self) -> usize {
-        let excess = self.used_bytes_for(Purpose::Connection).saturating_sub(self.share(Purpose::Connection));
-        let lacked = self.lacked.swap(0, Ordering::Relaxed);
-        // The pool's size keeps moving, so the exact amount might not be enough.
-        let wanted = if lacked > 0 { lacked + self.bytes_max / 10 } else { 0 };
-        if self.is_recalled() { excess } else { excess.min(wanted) }
+    /// What connections have beyond their present share.
+    fn excess_bytes(&self) -> usize {
+        self.used_bytes_for(Purpose::Connection).saturating_sub(self.share(Purpose::Connection))
+    }
+
+    /// The part of the charges that counts against the pool's size and ceiling: all but the excess of connections.
+    #[must_use]
+    pub fn counted_bytes(&self) -> usize {
+        self.used_bytes().saturating_sub(self.excess_bytes())
+    }
+
+    /// The part of the connections' charges that counts.
+    #[must_use]
+    pub fn counted_connection_bytes(&self) -> usize {
+        self.used_bytes_for(Purpose::Connection).min(self.share(Purpose::Connection))
     }
 
     /// The right of way; `None` while another client has it.
@@ -222,7 +229,7 @@ impl Pool {
         self.refusals.load(Ordering::Relaxed)
     }
 
-    /// Sets whether the process is near its real limit. Large charges then get only a third of the pool. If they got
+    /// Sets whether the process is near its real limit. Large charges then get only a third of the pool, beside the connections. If they got
     /// nothing, a queue of large jobs couldn't drain.
     pub fn set_short(&self, is_short: bool) {
         let mut changed_at = self.short_changed_at.lock().unwrap_or_else(PoisonError::into_inner);
@@ -308,9 +315,9 @@ impl Pool {
     /// Whether a new charge of `bytes` would be granted now.
     #[must_use]
     pub fn has_room(&self, purpose: Purpose, bytes: usize) -> bool {
-        let fits =
-            |used: &AtomicUsize, share| used.load(Ordering::Relaxed).saturating_add(bytes) <= self.limit(share, bytes);
-        fits(&self.used, self.total(purpose, bytes)) && fits(&self.used_for[purpose as usize], self.share(purpose))
+        let fits = |used: usize, share| used.saturating_add(bytes) <= self.limit(share, bytes);
+        fits(self.counted_bytes(), self.total(purpose, bytes))
+            && fits(self.used_bytes_for(purpose), self.share(purpose))
     }
 
     /// Whether `bytes` fit without using the fifth that is left to small charges. Meant for charges that are small, but
@@ -330,7 +337,7 @@ impl Pool {
     /// process has room for them.
     #[must_use]
     pub fn may_exceed(&self, bytes: usize) -> bool {
-        self.used_bytes() + bytes <= self.ceiling().min(self.size() + self.bytes_max) && !self.is_short()
+        self.counted_bytes() + bytes <= self.ceiling().min(self.size() + self.bytes_max) && !self.is_short()
     }
 
     /// Whether unread replies fill more than four fifths of the pool, so that further writes should wait. Replies to
@@ -394,7 +401,7 @@ impl Pool {
             share
         } else {
             let third = (self.bytes_max / 3).saturating_sub(self.lingering.load(Ordering::Relaxed));
-            without_fifth(share).min(self.ceiling().max(third))
+            without_fifth(share).min(self.ceiling().max(third + self.counted_connection_bytes()))
         }
     }
 
@@ -425,14 +432,14 @@ impl Charge {
             return Ok(());
         }
         let (pool, bytes) = (&*self.pool, self.bytes.saturating_add(more));
-        let take = |used: &AtomicUsize, share| {
-            let limit = pool.limit(share, bytes);
+        let take = |used: &AtomicUsize, share, uncounted| {
+            let limit = pool.limit(share, bytes).saturating_add(uncounted);
             let grow = |used: usize| used.checked_add(more).filter(|used| *used <= limit);
             used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).is_ok()
         };
         let of_purpose = &pool.used_for[self.purpose as usize];
-        if take(of_purpose, pool.share(self.purpose)) {
-            if take(&pool.used, pool.total(self.purpose, bytes)) {
+        if take(of_purpose, pool.share(self.purpose), 0) {
+            if take(&pool.used, pool.total(self.purpose, bytes), pool.excess_bytes()) {
                 self.bytes = bytes;
                 return Ok(());
             }
@@ -442,10 +449,6 @@ impl Charge {
                 return Ok(());
             }
             of_purpose.fetch_sub(more, Ordering::Relaxed);
-            if self.purpose != Purpose::Connection {
-                let limit = pool.limit(pool.total(self.purpose, bytes), bytes);
-                pool.lacked.fetch_max((pool.used_bytes() + more).saturating_sub(limit), Ordering::Relaxed);
-            }
         }
         pool.refusals.fetch_add(1, Ordering::Relaxed);
         let bytes_max = pool.charge_bytes_max(self.purpose);
@@ -472,9 +475,7 @@ impl Charge {
         while matches!(result, Err(Refusal::InUse { .. })) && Instant::now() + PAUSE < deadline {
             let others = pool.waiting.fetch_add(held, Ordering::Relaxed);
             let _waiting = Waiting { pool: &pool, bytes: held };
-            // Connections beyond their share will be closed.
-            let lasting = pool.used_bytes_for(Purpose::Connection).min(pool.share(Purpose::Connection));
-            let room = pool.limit(pool.size(), bytes).saturating_sub(lasting);
+            let room = pool.limit(pool.size(), bytes).saturating_sub(pool.counted_connection_bytes());
             if held > 0 && others + bytes > room {
                 break;
             }
@@ -589,7 +590,6 @@ mod tests {
         let pool = Pool::new(40 * MIB);
         pool.set_loan(Loan { bytes: 120 * MIB, now_bytes: 0, lasting_bytes: 0 });
         assert_eq!(pool.charge(Purpose::Request).add(100 * MIB), Err(Refusal::InUse { bytes: 100 * MIB }));
-        assert_eq!(pool.take_recalled_bytes(), 0, "there are no connections");
         pool.set_loan(Loan { bytes: 120 * MIB, now_bytes: 120 * MIB, lasting_bytes: 40 * MIB });
         let _large = pool.reserve(Purpose::Request, 100 * MIB).expect("room");
         let connections: Vec<Charge> = std::iter::from_fn(|| pool.reserve(Purpose::Connection, MIB / 4).ok()).collect();
@@ -598,25 +598,25 @@ mod tests {
         assert!(pool.reserve(Purpose::Request, pool.small_bytes()).is_ok());
         assert!(pool.reserve(Purpose::Connection, MIB / 4).is_err());
         assert!(!pool.has_room(Purpose::Request, MIB) && !pool.has_room(Purpose::Connection, 1));
-        assert_eq!(pool.take_recalled_bytes(), 0, "connections stay while the node has room");
+        assert_eq!(pool.recalled_bytes(), 0, "connections stay while the node has room");
         pool.set_recalled(true);
-        assert_eq!(pool.take_recalled_bytes(), 32 * MIB);
+        assert_eq!(pool.recalled_bytes(), 32 * MIB + 16 * MIB / 10);
     }
 
     #[test]
-    fn connections_beyond_their_share_give_way_to_a_request_that_finds_no_room() {
+    fn connections_beyond_their_share_keep_out_no_request() {
         let pool = Pool::new(40 * MIB);
         pool.set_loan(Loan { bytes: 40 * MIB, now_bytes: 40 * MIB, lasting_bytes: 40 * MIB });
         let _connections = [(); 192].map(|()| pool.reserve(Purpose::Connection, MIB / 4).expect("room"));
         pool.set_loan(Loan::default());
-        assert!(pool.reserve(Purpose::Request, 100 * MIB).is_err() && pool.take_recalled_bytes() == 0, "it never fits");
-        assert!(pool.reserve(Purpose::Request, MIB).is_err());
-        assert_eq!([(); 2].map(|()| pool.take_recalled_bytes()), [17 * MIB + 4 * MIB, 0]);
+        assert!(pool.has_room(Purpose::Request, 16 * MIB) && pool.reserve(Purpose::Request, 16 * MIB).is_ok());
+        assert!(pool.reserve(Purpose::Request, 17 * MIB).is_err() && pool.reserve(Purpose::Connection, 1).is_err());
     }
 
     #[test]
     fn a_node_near_its_limit_grants_few_large_charges() {
         let pool = Pool::new(39 * MIB);
+        let _connections = [(); 100].map(|()| pool.reserve(Purpose::Connection, 32 << 10).expect("room"));
         pool.set_short(true);
         let _one = pool.reserve(Purpose::Request, 13 * MIB).expect("room");
         assert!(pool.reserve(Purpose::Request, pool.small_bytes()).is_ok());

@@ -65,7 +65,7 @@ impl LongAnswer {
 
     /// Whether the answer is kept although the pool has refused it. The reply to a pop has the only copy of its job.
     pub(crate) fn may_overdraw(self, pool: &Pool) -> bool {
-        self.is_of_write && (self.bytes <= pool.small_bytes() || pool.used_bytes() + self.bytes <= pool.size())
+        self.is_of_write && (self.bytes <= pool.small_bytes() || pool.counted_bytes() + self.bytes <= pool.size())
     }
 
     /// The error that replaces a refused answer. A gateway repeats its request after these errors, except for a read

@@ -58,8 +58,9 @@ pub(crate) struct ServerState {
 }
 
 impl ServerState {
-    pub(crate) fn clients(&self) -> &ClientList {
-        &self.clients
+    /// See [`ClientList::kill_idlest`].
+    pub(crate) fn close_idlest(&self, count: usize, kept: usize) -> usize {
+        self.clients.kill_idlest(count, kept)
     }
 
     pub(crate) fn new(pool: &Arc<Pool>) -> Self {

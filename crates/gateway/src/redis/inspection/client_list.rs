@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Instant;
@@ -23,20 +23,9 @@ use crate::shared::client_report::{ClientGroup, ClientKind, shortened};
 /// How much of a client's name and of its library's name the dashboard shows.
 pub(super) const NAME_CHARS_MAX: usize = 64;
 
-/// So many of the connections that were active last are never closed for their memory.
-const BUSIEST_SPARED: usize = 64;
-/// A connection gives way to a request only after so many [ticks](ClientList::tick) of being idle.
-const IDLE_TICKS_MIN: u32 = 3;
-/// In [`Listed::idle_since`]: the connection isn't idle.
-const BUSY: u32 = u32::MAX;
-
-/// The open connections.
+/// The connections by their numbers.
 #[derive(Default)]
-pub(crate) struct ClientList {
-    by_number: Mutex<BTreeMap<u64, Arc<Listed>>>,
-    /// A coarse clock, which connections can read after each command for nothing.
-    ticks: AtomicU32,
-}
+pub(crate) struct ClientList(Mutex<BTreeMap<u64, Arc<Listed>>>);
 
 /// The entry of one connection.
 pub(crate) struct Listed {
@@ -50,8 +39,6 @@ pub(crate) struct Listed {
     is_killed: AtomicBool,
     /// When the first write among the current commands began, by the gateway's clock; [`base::Instant::FAR`] if there is none.
     writing_since: AtomicU64,
-    /// The [tick](ClientList::tick) in which its last reply has left, or [`BUSY`].
-    idle_since: AtomicU32,
     description: Mutex<Description>,
     pub(crate) invalidations: Invalidations,
 }
@@ -72,7 +59,7 @@ pub(crate) struct Description {
 /// What any command may change.
 #[derive(Default)]
 pub(crate) struct Activity {
-    /// The name of the last command, and when it came.
+    /// The name of the last command, and when it came or its wait ended.
     pub(crate) last: Option<(&'static str, Instant)>,
     pub(crate) space: KeySpace,
     pub(crate) protocol: Protocol,
@@ -104,47 +91,35 @@ enum Filter<'a> {
 
 impl ClientList {
     pub(crate) fn add(&self, client: &Arc<Listed>) {
-        lock(&self.by_number).insert(client.number, Arc::clone(client));
+        lock(&self.0).insert(client.number, Arc::clone(client));
     }
 
     pub(crate) fn remove(&self, client: &Listed) {
-        lock(&self.by_number).remove(&client.number);
+        lock(&self.0).remove(&client.number);
         client.is_killed.store(true, Ordering::Release);
     }
 
-    /// Advances the clock for idleness.
-    pub(crate) fn tick(&self) {
-        self.ticks.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Notes that `client` has no command under way and no unsent reply.
-    #[inline]
-    pub(crate) fn on_idle(&self, client: &Listed) {
-        client.idle_since.store(self.ticks.load(Ordering::Relaxed), Ordering::Relaxed);
-    }
-
-    /// Closes the `count` connections that have been idle longest, and returns how many there were. Those that are busy or only
-    /// just idle follow if it `is_urgent`, but for the [`BUSIEST_SPARED`]: closing these would free little and stop applications.
-    pub(crate) fn kill_idlest(&self, count: usize, is_urgent: bool) -> usize {
-        let clients = if count > 0 { self.find(&[]) } else { Vec::new() };
-        let mut ranked = Vec::from_iter(clients.iter().map(|client| (client.idleness(), client)));
-        ranked.sort_by_key(|(idleness, _)| *idleness);
-        ranked.truncate(count.min(ranked.len().saturating_sub(BUSIEST_SPARED)));
-        let now = self.ticks.load(Ordering::Relaxed);
-        ranked.retain(|((idle_since, _), _)| is_urgent || idle_since.saturating_add(IDLE_TICKS_MIN) <= now);
-        ranked.iter().for_each(|(_, client)| client.kill());
-        ranked.len()
+    /// Closes the `count` connections that have been idle longest; blocked clients and subscribers come last. The `kept` that were
+    /// active last stay in any case. Returns how many it has closed.
+    pub(crate) fn kill_idlest(&self, count: usize, kept: usize) -> usize {
+        let mut clients = if count > 0 { self.find(&[]) } else { Vec::new() };
+        clients.sort_by_cached_key(|client| client.description().activity.last.map_or(client.begun, |(_, at)| at));
+        clients.truncate(clients.len().saturating_sub(kept));
+        clients.sort_by_cached_key(|client| client.description().waits());
+        clients.truncate(count);
+        clients.iter().for_each(|client| client.kill());
+        clients.len()
     }
 
     /// When the oldest write began that a client still waits for.
     pub(crate) fn writing_since(&self) -> Option<base::Instant> {
-        let oldest = lock(&self.by_number).values().map(|client| client.writing_since.load(Ordering::Acquire)).min();
+        let oldest = lock(&self.0).values().map(|client| client.writing_since.load(Ordering::Acquire)).min();
         oldest.map(base::Instant).filter(|since| *since != base::Instant::FAR)
     }
 
     /// The connection with this id, if `caller` may see it.
     pub(crate) fn by_id(&self, id: u64, caller: &Grant) -> Option<Arc<Listed>> {
-        lock(&self.by_number).get(&id).cloned().filter(|client| client.is_visible_to(caller))
+        lock(&self.0).get(&id).cloned().filter(|client| client.is_visible_to(caller))
     }
 
     /// `CLIENT LIST`, with the arguments after these words. Names may tell of keys, so only an admin sees other tokens' clients.
@@ -189,7 +164,7 @@ impl ClientList {
 
     /// The number of connections to the local `port`.
     pub(crate) fn count_at(&self, port: u16) -> u64 {
-        lock(&self.by_number).values().filter(|client| client.local.port() == port).count() as u64
+        lock(&self.0).values().filter(|client| client.local.port() == port).count() as u64
     }
 
     /// `CLIENT KILL`, with the arguments after these words: an address, or pairs of conditions.
@@ -212,7 +187,7 @@ impl ClientList {
     }
 
     fn find(&self, filters: &[Filter<'_>]) -> Vec<Arc<Listed>> {
-        let mut clients: Vec<Arc<Listed>> = lock(&self.by_number).values().cloned().collect();
+        let mut clients: Vec<Arc<Listed>> = lock(&self.0).values().cloned().collect();
         clients.retain(|client| !client.is_killed() && filters.iter().all(|filter| filter.matches(client)));
         clients
     }
@@ -222,22 +197,7 @@ impl Listed {
     pub(crate) fn new(number: u64, peer: SocketAddr, local: SocketAddr, waker: Waker) -> Self {
         let (is_killed, description, invalidations) = Default::default();
         let (begun, writing_since) = (Instant::now(), AtomicU64::new(base::Instant::FAR.0));
-        let idle_since = AtomicU32::new(BUSY);
-        Self { number, peer, local, begun, waker, is_killed, writing_since, idle_since, description, invalidations }
-    }
-
-    /// Notes that the client has sent something. It is busy until [`ClientList::on_idle`].
-    #[inline]
-    pub(crate) fn on_received(&self) {
-        self.idle_since.store(BUSY, Ordering::Relaxed);
-    }
-
-    /// Sorts the idlest connections first, and busy ones by their last command. A client that waits for messages is busy.
-    fn idleness(&self) -> (u32, Instant) {
-        let description = self.description();
-        let listens = description.subscribes() || description.is_monitor;
-        let idle_since = if listens { BUSY } else { self.idle_since.load(Ordering::Relaxed) };
-        (idle_since, description.activity.last.map_or(self.begun, |(_, at)| at))
+        Self { number, peer, local, begun, waker, is_killed, writing_since, description, invalidations }
     }
 
     /// Notes an attempt to write. Only the connection's own task calls this.
@@ -297,6 +257,17 @@ impl Listed {
 }
 
 impl Description {
+    /// Notes that a blocking command has ended.
+    pub(crate) fn unblock(&mut self) {
+        if std::mem::take(&mut self.is_blocked) {
+            self.activity.last = self.activity.last.map(|(name, _)| (name, Instant::now()));
+        }
+    }
+
+    fn waits(&self) -> bool {
+        self.is_blocked || self.subscribes()
+    }
+
     fn subscribes(&self) -> bool {
         self.activity.subscriptions != [0; 3]
     }
@@ -381,27 +352,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_connections_that_stay_idle_give_way_to_requests_and_the_busiest_to_nothing() {
-        let (list, address, start) = (ClientList::default(), ([127, 0, 0, 1], 9).into(), Instant::now());
-        let add = |number: u64| {
+    fn idle_connections_are_closed_first_then_waiting_ones_and_the_latest_never() {
+        let (list, address) = (ClientList::default(), ([127, 0, 0, 1], 9).into());
+        let add = |(number, is_blocked): (u64, bool)| {
             let client = Arc::new(Listed::new(number, address, address, Waker::noop().clone()));
-            client.description().activity.last = Some(("get", start + Duration::from_secs(number)));
+            client.description().activity.last = Some(("get", Instant::now() - Duration::from_secs(9 - number)));
+            client.description().is_blocked = is_blocked;
             list.add(&client);
             client
         };
-        let clients = Vec::from_iter((0..BUSIEST_SPARED as u64 + 5).map(add));
+        let clients = [(0, true), (1, true), (2, false), (3, false), (4, false)].map(add);
         let killed = || Vec::from_iter(clients.iter().filter(|client| client.is_killed()).map(|client| client.number));
-        let [blocked, subscriber, woken, idle, idlest, ..] = &clients[..] else { unreachable!() };
-        subscriber.description().activity.subscriptions = [1, 0, 0];
-        [blocked, subscriber, idlest].into_iter().for_each(|client| list.on_idle(client));
-        blocked.on_received();
-        list.tick();
-        list.on_idle(idle);
-        (0..IDLE_TICKS_MIN).for_each(|_| list.tick());
-        list.on_idle(woken);
-        assert_eq!((list.kill_idlest(1, false), killed()), (1, vec![4]));
-        assert_eq!((list.kill_idlest(1000, false), killed()), (1, vec![3, 4]));
-        assert_eq!((list.kill_idlest(1, true), killed()), (1, vec![2, 3, 4]));
-        assert_eq!((list.kill_idlest(1000, true), killed()), (2, vec![0, 1, 2, 3, 4]));
+        clients[0].description().unblock();
+        assert_eq!((list.kill_idlest(1, 2), killed()), (1, vec![2]));
+        assert_eq!((list.kill_idlest(1000, 2), killed()), (2, vec![1, 2, 3]));
     }
 }

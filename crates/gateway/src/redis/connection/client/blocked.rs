@@ -78,7 +78,7 @@ impl Client {
         if waiter.has_waited() {
             self.waited += std::mem::take(&mut took);
         }
-        self.session.listed.description().is_blocked = false;
+        self.session.listed.description().unblock();
         if let Some((settlement, receipts)) =
             self.executor.end_waiter(ended, &self.shared, waiter).zip(self.receipts.as_mut())
         {

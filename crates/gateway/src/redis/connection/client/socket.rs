@@ -200,11 +200,7 @@ impl Client {
             // A task that has used up its tokio budget reads nothing, even if more has arrived.
             self.is_idle |=
                 self.buffer.is_empty() && self.skipping.is_none() && tokio::task::coop::has_budget_remaining();
-            if self.is_idle && self.outgoing.is_sent() {
-                self.executor.clients().on_idle(&self.session.listed);
-            }
         } else if std::mem::take(&mut self.is_idle) {
-            self.session.listed.on_received();
             (self.executor.arrival, self.executor.gave_up, self.is_refused) = (Arrival::now(), false, false);
             if self.may_go_on_until.take().is_none_or(|until| until < Instant::now()) {
                 self.executor.has_written = false;
