@@ -7,6 +7,7 @@ import subprocess
 import time
 
 from answers import Kind
+from crowd import http_request
 from load import MIB, Load, content
 from resp import Connection
 from trial import PATIENCE
@@ -174,6 +175,30 @@ class Connections(Served):
                 self.trial.fail(f"jumpgate status at the limit: {status.stderr.decode()}")
 
 
+class UsedConnections(Served):
+    """3,000 Redis clients send long pipelines and 1,500 HTTP clients long bodies, one after another, and all stay connected"""
+
+    name = "used-connections"
+
+    def start(self):
+        node, value = self.cluster.primary(), content(0, 100)
+        self.expect(node, "RPUSH", [("RPUSH", "pages", *[content(0, 10_000)] * 6)])
+        pipeline = [("LRANGE", "pages", 0, -1), *[("SET", "key", value)] * 60, *[("GET", "key")] * 60]
+        put = http_request("PUT", "/v1/kv/body", "Content-Length: 200000") + content(0, 200_000)
+        with contextlib.ExitStack() as clients:
+            for nth in range(min(4500, resource.getrlimit(resource.RLIMIT_NOFILE)[0] - 2000)):
+                self.trial.check()
+                if nth < 3000:
+                    replies = clients.enter_context(self.connect(node)).pipeline(pipeline)
+                    error = next((reply.error for reply in replies if reply.error), None)
+                else:
+                    client = clients.enter_context(self.connect(node, self.cluster.http_port(node))).socket
+                    client.sendall(put)
+                    error = None if (answer := client.recv(4096)).startswith(b"HTTP/1.1 20") else repr(answer[:40])
+                if error:
+                    return self.trial.fail(f"client {nth}: {error}")
+
+
 class CrowdedQueue(Served):
     """Idle clients and data bring a node close to its guard, and a worker then takes a job of 8 MB there"""
 
@@ -240,4 +265,4 @@ class ReturningCopy(Served):
 
 
 SERVED = [Pipelines, LongReplies, TooLongReply, BesideData, Transactions, Overwrites, Rewrites]
-SERVED += [Connections, CrowdedQueue, BlockedCrowd, ReturningCopy]
+SERVED += [Connections, UsedConnections, CrowdedQueue, BlockedCrowd, ReturningCopy]

@@ -31,6 +31,8 @@ use tokio::time::Instant;
 const SMALL_BYTES_MAX: usize = 2 << 20;
 /// At least this many small charges fit into the fifth of the pool that is left to them.
 const SMALL_CHARGES_MIN: usize = 32;
+/// Connections are many if they take more than this part of the fixed size.
+const FEW_CONNECTIONS_PART: usize = 20;
 /// How often a waiting task checks for free memory.
 pub(crate) const PAUSE: Duration = Duration::from_millis(5);
 
@@ -187,6 +189,12 @@ impl Pool {
     pub(crate) fn recalled_bytes(&self) -> usize {
         let (excess, is_recalled) = (self.excess_bytes(), self.is_recalled.load(Ordering::Relaxed));
         if is_recalled && excess > 0 { excess + self.share(Purpose::Connection) / 10 } else { 0 }
+    }
+
+    /// Whether connections must free their buffers between commands. A few may keep several times what they are charged, for speed.
+    #[inline]
+    pub(crate) fn has_many_connections(&self) -> bool {
+        self.used_bytes_for(Purpose::Connection) * FEW_CONNECTIONS_PART > self.bytes_max
     }
 
     /// What connections have beyond their present share.

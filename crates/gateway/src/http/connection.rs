@@ -19,6 +19,8 @@ pub(crate) struct HttpConnection {
     /// Whether the connection has shown a valid token.
     is_authenticated: AtomicBool,
     is_upgraded: AtomicBool,
+    /// Whether it must close after its answer, because the pool has no room for its buffer.
+    lacks_memory: AtomicBool,
     /// The number of open streams of server-sent events.
     streams: AtomicUsize,
     connection: Connection,
@@ -32,9 +34,20 @@ impl HttpConnection {
             is_spare,
             is_authenticated: AtomicBool::new(false),
             is_upgraded: AtomicBool::new(false),
+            lacks_memory: AtomicBool::new(false),
             streams: AtomicUsize::new(0),
             connection,
         }
+    }
+
+    /// Lets the next answer close the connection, which frees its memory.
+    pub(crate) fn close_after_answer(&self) {
+        self.lacks_memory.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the connection exceeds a limit, and so gets only one more answer.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.is_spare || self.lacks_memory.load(Ordering::Relaxed)
     }
 
     /// Checks the token of a request.

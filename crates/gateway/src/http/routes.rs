@@ -158,7 +158,7 @@ fn require_level(shared: &Shared, level: Level) -> Result<(), Problem> {
 /// Adds `Connection: close` if the node is about to stop or the connection exceeds the limit. A WebSocket handshake
 /// has set the header already.
 fn closing_if_last(connection: &HttpConnection, mut response: Response) -> Response {
-    if connection.is_spare || connection.shared.options.leaving.load(Ordering::Relaxed) {
+    if connection.is_closing() || connection.shared.options.leaving.load(Ordering::Relaxed) {
         response.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
     }
     response

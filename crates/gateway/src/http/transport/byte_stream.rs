@@ -20,6 +20,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::framing::{Phase, Scanner};
 use crate::http::connection::HttpConnection;
+use crate::pool::{Charge, Purpose};
 
 /// Bytes that make any request invalid.
 const ILLEGAL: &[u8] = b"\0\r\n\r\n";
@@ -29,6 +30,8 @@ const UNSUPPORTED_CODING_END: &[u8] = b"jumpgate-coded: true\r\nconnection: clos
 
 /// The headers and the body of a shorter answer are joined. The kernel takes one piece faster than two.
 const JOINED_BYTES_MAX: usize = 2 << 10;
+/// The first size of the parser's buffer. A read that fills the buffer doubles it, and the connection keeps it while it is idle.
+const FIRST_BUFFER_BYTES: usize = 8 << 10;
 
 pub(crate) struct ByteStream<S> {
     stream: S,
@@ -42,6 +45,8 @@ pub(crate) struct ByteStream<S> {
     /// The deadline for the client to read something.
     write_deadline: Option<Instant>,
     write_timer: Timer,
+    /// The memory by which the parser's buffer has grown.
+    buffer_charge: Charge,
 }
 
 impl<S> ByteStream<S> {
@@ -57,13 +62,33 @@ impl<S> ByteStream<S> {
             read_timer: Timer::default(),
             write_deadline: None,
             write_timer: Timer::default(),
+            buffer_charge: connection.shared.pool.charge(Purpose::Connection),
             connection,
+        }
+    }
+
+    /// Charges the buffer that the parser has after a long read of `bytes`.
+    #[cold]
+    fn charge_buffer(&mut self, bytes: usize) {
+        let options = &self.connection.shared.options;
+        let grown = (2 * bytes).min(options.head_bytes_max);
+        let more = grown.saturating_sub(self.buffer_charge.bytes());
+        if more == 0 || options.pool.is_none() {
+            return;
+        }
+        if self.buffer_charge.pool().has_room_to_spare(Purpose::Connection, more) {
+            self.buffer_charge.set(grown);
+        } else {
+            self.connection.close_after_answer();
         }
     }
 
     /// Scans new bytes, and cuts the stream if they are ambiguous.
     fn on_read(&mut self, buffer: &mut ReadBuf<'_>, before: usize) {
-        let phase_before = self.scanner.phase();
+        let (phase_before, bytes) = (self.scanner.phase(), buffer.filled().len() - before);
+        if bytes >= FIRST_BUFFER_BYTES {
+            self.charge_buffer(bytes);
+        }
         if let Err(ambiguous) = self.scanner.observe(&buffer.filled()[before..]) {
             buffer.set_filled(before + ambiguous.clean_bytes);
             self.cut =

@@ -92,7 +92,7 @@ where
             Err(problem) => {
                 let mut response = problem.into_response(request.method());
                 finalize(request.method(), &mut response);
-                if self.connection.is_spare {
+                if self.connection.is_closing() {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
                 body::discard(request);

@@ -130,6 +130,9 @@ impl Outgoing {
             (self.is_held_back, self.is_short, self.waits) = (false, false, None);
             self.charge.set(0);
             self.right_of_way = None;
+            if self.charge.pool().has_many_connections() {
+                [&mut self.output, &mut self.leaving].into_iter().for_each(Output::release);
+            }
             return Poll::Ready(Ok(()));
         }
     }

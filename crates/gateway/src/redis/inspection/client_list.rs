@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use jumpgate_commands::number;
 use jumpgate_types::api::{Database, KeySpace};
@@ -22,6 +22,9 @@ use crate::shared::client_report::{ClientGroup, ClientKind, shortened};
 
 /// How much of a client's name and of its library's name the dashboard shows.
 pub(super) const NAME_CHARS_MAX: usize = 64;
+
+/// A connection that has had a command within this time is in use.
+const IN_USE_FOR: Duration = Duration::from_secs(3);
 
 /// The connections by their numbers.
 #[derive(Default)]
@@ -99,13 +102,16 @@ impl ClientList {
         client.is_killed.store(true, Ordering::Release);
     }
 
-    /// Closes the `count` connections that have been idle longest; blocked clients and subscribers come last. The `kept` that were
+    /// Closes `count` connections: idle ones, then blocked clients and subscribers, then those in use. The `kept` that were
     /// active last stay in any case. Returns how many it has closed.
     pub(crate) fn kill_idlest(&self, count: usize, kept: usize) -> usize {
         let mut clients = if count > 0 { self.find(&[]) } else { Vec::new() };
-        clients.sort_by_cached_key(|client| client.description().activity.last.map_or(client.begun, |(_, at)| at));
+        clients.sort_by_cached_key(|client| client.active_at());
         clients.truncate(clients.len().saturating_sub(kept));
-        clients.sort_by_cached_key(|client| client.description().waits());
+        clients.sort_by_cached_key(|client| {
+            let is_in_use = client.active_at().elapsed() < IN_USE_FOR;
+            (is_in_use, client.description().waits())
+        });
         clients.truncate(count);
         clients.iter().for_each(|client| client.kill());
         clients.len()
@@ -215,6 +221,10 @@ impl Listed {
 
     pub(crate) fn description(&self) -> MutexGuard<'_, Description> {
         lock(&self.description)
+    }
+
+    fn active_at(&self) -> Instant {
+        self.description().activity.last.map_or(self.begun, |(_, at)| at)
     }
 
     fn is_visible_to(&self, caller: &Grant) -> bool {
@@ -347,8 +357,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]
@@ -361,10 +369,11 @@ mod tests {
             list.add(&client);
             client
         };
-        let clients = [(0, true), (1, true), (2, false), (3, false), (4, false)].map(add);
+        let clients = [(0, true), (1, true), (2, false), (8, false), (9, false)].map(add);
         let killed = || Vec::from_iter(clients.iter().filter(|client| client.is_killed()).map(|client| client.number));
         clients[0].description().unblock();
         assert_eq!((list.kill_idlest(1, 2), killed()), (1, vec![2]));
-        assert_eq!((list.kill_idlest(1000, 2), killed()), (2, vec![1, 2, 3]));
+        assert_eq!((list.kill_idlest(1, 2), killed()), (1, vec![1, 2]));
+        assert_eq!((list.kill_idlest(1000, 2), killed()), (1, vec![1, 2, 8]));
     }
 }

@@ -187,6 +187,14 @@ impl Entry {
 }
 
 impl Batch {
+    /// Frees the memory that no command uses.
+    pub(crate) fn release(&mut self) {
+        if self.pending.is_empty() {
+            self.pending.shrink_to_fit();
+            self.copies.shrink_to_fit();
+        }
+    }
+
     pub(crate) const fn len(&self) -> usize {
         self.count
     }

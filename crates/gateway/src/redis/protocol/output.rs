@@ -64,6 +64,13 @@ impl Output {
         self.large_bytes = 0;
     }
 
+    /// Frees all memory, unless an answer is in it.
+    pub(crate) fn release(&mut self) {
+        if self.is_empty() && self.large.is_empty() {
+            (self.bytes, self.large) = (Vec::new(), VecDeque::new());
+        }
+    }
+
     /// Takes back the line feed that ends the last answer, none of which has been sent.
     pub(crate) fn take_last_byte(&mut self) -> Option<u8> {
         let follows_large = self.large.back().is_none_or(|(at, _)| *at + 1 < self.bytes.len());

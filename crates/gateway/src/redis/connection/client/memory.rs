@@ -13,7 +13,8 @@ use tokio::time::Instant;
 use super::{Client, Goal};
 use crate::pool::{Purpose, Refusal};
 use crate::redis::execution::{CommandCharge, GROUP_PARTS_MAX};
-use crate::redis::protocol::{ARGUMENTS_MAX, OPTIONS_BYTES, ProtocolError};
+use crate::redis::inspection::Batch;
+use crate::redis::protocol::{ARGUMENTS_MAX, OPTIONS_BYTES, Parser, ProtocolError};
 
 /// The buffer of an idle connection.
 const IDLE_BYTES: usize = 4 << 10;
@@ -45,6 +46,20 @@ impl Client {
         if self.buffer.capacity() > IDLE_BYTES {
             self.buffer = BytesMut::with_capacity(IDLE_BYTES);
         }
+        if self.shared.pool.has_many_connections() {
+            self.release_spare_memory();
+        }
+    }
+
+    /// Frees what finished commands have left for the next ones.
+    #[cold]
+    fn release_spare_memory(&mut self) {
+        if self.skipping.is_none() {
+            self.parser = Parser::new(COMMAND_BYTES_MAX);
+        }
+        self.group = None;
+        self.session.watched.shrink_to_fit();
+        [&mut self.untimed, &mut self.untimed_queued].into_iter().for_each(Batch::release);
     }
 
     /// Makes the buffer large enough for a command of which a part has arrived.
