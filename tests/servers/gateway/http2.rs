@@ -13,6 +13,7 @@ use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use jumpgate_gateway::GatewayOptions;
 use jumpgate_gateway::files::CHUNK_BYTES;
+use jumpgate_gateway::pool::Pool;
 use jumpgate_testing::raw_http::{Served, soon};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -173,4 +174,19 @@ async fn half_a_value_is_none_though_its_stream_ends_without_an_error() {
     tokio::time::sleep(Duration::from_millis(20)).await;
     let writes = served.core.state().requests.iter().filter(|request| request.operation.is_write()).count();
     assert_eq!(writes, 0, "half a value was stored");
+}
+
+#[tokio::test]
+async fn connections_close_after_their_answers_once_too_many_buffers_have_grown() {
+    // The buffers may grow by 1 MiB, which is enough for about thirty such bodies.
+    let served = Served::start(GatewayOptions { pool: Some(Pool::new(4 << 20)), ..Default::default() }).await;
+    let body = vec![b'x'; 60_000];
+    let mut senders = Vec::new();
+    while senders.iter().all(|sender: &SendRequest<Content>| !sender.is_closed()) {
+        assert!(senders.len() < 70, "all stay open");
+        let mut sender = connect(&served, 1000).await;
+        assert!(ask(&mut sender, "PUT", "/v1/kv/a", whole(&body)).await.status().is_success());
+        senders.push(sender);
+    }
+    assert!(!senders[0].is_closed());
 }

@@ -1,12 +1,16 @@
 //! The state of one HTTP connection.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use super::cors::Origins;
+use crate::pool::{Charge, Pool, Purpose};
 use crate::shared::Shared;
 use crate::shared::connection::Connection;
 use crate::shared::guard::Login;
+
+/// What an HTTP/2 connection keeps for each of the streams that it has had at once.
+const KEPT_STREAM_BYTES: usize = 2 << 10;
 
 /// One HTTP connection. Its requests and feeds share this value, so the connection counts against the limit until the
 /// last of them ends.
@@ -19,35 +23,78 @@ pub(crate) struct HttpConnection {
     /// Whether the connection has shown a valid token.
     is_authenticated: AtomicBool,
     is_upgraded: AtomicBool,
-    /// Whether it must close after its answer, because the pool has no room for its buffer.
+    growth: Mutex<Growth>,
+    /// Whether it must close after its answers, because there is no room for its growth.
     lacks_memory: AtomicBool,
+    /// Its HTTP/2 requests that are under way, and the most that there were.
+    requests: AtomicUsize,
+    requests_peak: AtomicUsize,
     /// The number of open streams of server-sent events.
     streams: AtomicUsize,
     connection: Connection,
 }
 
+/// The memory by which a connection's buffers have grown. They never shrink.
+struct Growth {
+    /// From the allowance for all connections. That is apart from the pool, so that it takes no places of other clients.
+    allowed: Charge,
+    /// From the pool: what an HTTP/2 connection has beyond that, because its client may be slow to close.
+    beyond: Charge,
+}
+
 impl HttpConnection {
-    pub(crate) fn new(connection: Connection, origins: Arc<Origins>, is_spare: bool) -> Self {
+    /// Its buffers may grow within `allowance`.
+    pub(crate) fn new(connection: Connection, origins: Arc<Origins>, allowance: &Arc<Pool>, is_spare: bool) -> Self {
+        let (allowed, beyond) =
+            (allowance.charge(Purpose::Request), connection.shared.pool.charge(Purpose::Connection));
         Self {
             shared: Arc::clone(&connection.shared),
             origins,
             is_spare,
             is_authenticated: AtomicBool::new(false),
             is_upgraded: AtomicBool::new(false),
+            growth: Mutex::new(Growth { allowed, beyond }),
             lacks_memory: AtomicBool::new(false),
+            requests: AtomicUsize::new(0),
+            requests_peak: AtomicUsize::new(0),
             streams: AtomicUsize::new(0),
             connection,
         }
     }
 
-    /// Lets the next answer close the connection, which frees its memory.
-    pub(crate) fn close_after_answer(&self) {
-        self.lacks_memory.store(true, Ordering::Relaxed);
+    /// Charges `bytes` that the connection keeps from now on. If they don't fit, the connection closes after its answers.
+    #[cold]
+    pub(crate) fn on_growth(&self, bytes: usize) {
+        let Growth { allowed, beyond } = &mut *self.growth.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.shared.options.pool.is_some() && allowed.add(bytes).is_err() {
+            self.lacks_memory.store(true, Ordering::Relaxed);
+            if self.requests_peak.load(Ordering::Relaxed) > 0 {
+                beyond.set(beyond.bytes() + bytes);
+            }
+        }
+    }
+
+    /// Notes that an HTTP/2 request begins.
+    pub(crate) fn on_http2_request(&self) {
+        let count = self.requests.fetch_add(1, Ordering::Relaxed) + 1;
+        if self.requests_peak.fetch_max(count, Ordering::Relaxed) < count {
+            self.on_growth(KEPT_STREAM_BYTES);
+        }
+    }
+
+    /// Notes that such a request was answered or abandoned.
+    pub(crate) fn on_http2_request_ended(&self) {
+        self.requests.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// See [`Self::on_growth`].
+    pub(crate) fn lacks_memory(&self) -> bool {
+        self.lacks_memory.load(Ordering::Relaxed)
     }
 
     /// Whether the connection exceeds a limit, and so gets only one more answer.
     pub(crate) fn is_closing(&self) -> bool {
-        self.is_spare || self.lacks_memory.load(Ordering::Relaxed)
+        self.is_spare || self.lacks_memory()
     }
 
     /// Checks the token of a request.

@@ -20,7 +20,6 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::framing::{Phase, Scanner};
 use crate::http::connection::HttpConnection;
-use crate::pool::{Charge, Purpose};
 
 /// Bytes that make any request invalid.
 const ILLEGAL: &[u8] = b"\0\r\n\r\n";
@@ -45,8 +44,8 @@ pub(crate) struct ByteStream<S> {
     /// The deadline for the client to read something.
     write_deadline: Option<Instant>,
     write_timer: Timer,
-    /// The memory by which the parser's buffer has grown.
-    buffer_charge: Charge,
+    /// By how much the parser's buffer has grown.
+    grown_bytes: usize,
 }
 
 impl<S> ByteStream<S> {
@@ -62,7 +61,7 @@ impl<S> ByteStream<S> {
             read_timer: Timer::default(),
             write_deadline: None,
             write_timer: Timer::default(),
-            buffer_charge: connection.shared.pool.charge(Purpose::Connection),
+            grown_bytes: 0,
             connection,
         }
     }
@@ -70,16 +69,9 @@ impl<S> ByteStream<S> {
     /// Charges the buffer that the parser has after a long read of `bytes`.
     #[cold]
     fn charge_buffer(&mut self, bytes: usize) {
-        let options = &self.connection.shared.options;
-        let grown = (2 * bytes).min(options.head_bytes_max);
-        let more = grown.saturating_sub(self.buffer_charge.bytes());
-        if more == 0 || options.pool.is_none() {
-            return;
-        }
-        if self.buffer_charge.pool().has_room_to_spare(Purpose::Connection, more) {
-            self.buffer_charge.set(grown);
-        } else {
-            self.connection.close_after_answer();
+        let grown_bytes = (2 * bytes).min(self.connection.shared.options.head_bytes_max);
+        if grown_bytes > self.grown_bytes {
+            self.connection.on_growth(grown_bytes - std::mem::replace(&mut self.grown_bytes, grown_bytes));
         }
     }
 

@@ -18,7 +18,7 @@ use hyper::body::Incoming;
 use pin_project_lite::pin_project;
 use tracing::Level;
 use warp::http::header::HeaderValue;
-use warp::http::{HeaderMap, Request};
+use warp::http::{HeaderMap, Request, Version};
 use warp::reply::Response;
 
 use crate::http::connection::HttpConnection;
@@ -94,6 +94,7 @@ struct PendingRequest {
     allow_origin: Option<AllowOrigin>,
     begun: Instant,
     is_answered: bool,
+    is_http2: bool,
 }
 
 impl PendingRequest {
@@ -106,6 +107,10 @@ impl PendingRequest {
             // The request may be passed to the leader, under the same id.
             request.headers_mut().insert(REQUEST_ID, id.clone());
         }
+        let is_http2 = request.version() == Version::HTTP_2;
+        if is_http2 {
+            connection.on_http2_request();
+        }
         let is_for_nodes = matches!(route, Route::Cluster | Route::Health);
         Self {
             peer,
@@ -116,6 +121,7 @@ impl PendingRequest {
             allow_origin: is_for_nodes.then(|| connection.origins.allow_origin(request)).flatten(),
             begun: Instant::now(),
             is_answered: false,
+            is_http2,
             connection: Arc::clone(connection),
         }
     }
@@ -163,6 +169,9 @@ impl PendingRequest {
 
 impl Drop for PendingRequest {
     fn drop(&mut self) {
+        if self.is_http2 {
+            self.connection.on_http2_request_ended();
+        }
         if !self.is_answered {
             self.connection.shared.options.traffic.on_answer(self.route, self.verb, None, self.begun.elapsed());
         }

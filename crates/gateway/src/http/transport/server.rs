@@ -1,7 +1,9 @@
 //! Serves an accepted connection: TLS, then HTTP/1.1 or HTTP/2, until it ends or the gateway stops.
 
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -20,6 +22,7 @@ use crate::http::checks::hosts::Hosts;
 use crate::http::connection::HttpConnection;
 use crate::http::cors::Origins;
 use crate::http::routes::routes;
+use crate::pool::Pool;
 use crate::shared::connection::Connection;
 use crate::shared::{Shared, tls};
 
@@ -31,6 +34,9 @@ const STREAMS_MAX: u32 = 256;
 
 /// The most bytes that one HTTP/2 stream may queue while the socket is full.
 const STREAM_BUFFER_BYTES: usize = 64 << 10;
+
+/// The buffers of all connections may grow by this part of the pool's fixed size.
+const ALLOWANCE_PART: usize = 4;
 
 /// How long a spare connection accepts requests. It needs a timer, because over HTTP/2 no header can close a
 /// connection.
@@ -62,6 +68,8 @@ pub(crate) struct Server {
     builder: auto::Builder<StreamExecutor>,
     hosts: Arc<Hosts>,
     origins: Arc<Origins>,
+    /// The memory by which the buffers of connections may grow.
+    allowance: Arc<Pool>,
 }
 
 impl Server {
@@ -85,7 +93,8 @@ impl Server {
             .keep_alive_interval(options.ping_interval)
             .keep_alive_timeout(options.ping_interval);
         let origins = Origins::new(options.peers.iter().map(|peer| peer.advertised.as_str()));
-        Self { builder, hosts: Arc::new(Hosts::new(&options.hosts)), origins: Arc::new(origins) }
+        let allowance = Pool::new(shared.pool.bytes_max() / ALLOWANCE_PART);
+        Self { builder, hosts: Arc::new(Hosts::new(&options.hosts)), origins: Arc::new(origins), allowance }
     }
 
     /// Serves one connection. A spare connection exceeds the limit, and serves only health checks and metrics.
@@ -97,7 +106,8 @@ impl Server {
         is_spare: bool,
     ) {
         let shared = Arc::clone(&connection.shared);
-        let connection = Arc::new(HttpConnection::new(connection, Arc::clone(&self.origins), is_spare));
+        let connection =
+            Arc::new(HttpConnection::new(connection, Arc::clone(&self.origins), &self.allowance, is_spare));
         let accept_options = tls::AcceptOptions {
             first_byte_timeout: shared.options.header_timeout.min(tls::HANDSHAKE_TIMEOUT),
             has_alpn: true,
@@ -111,7 +121,7 @@ impl Server {
             Dispatch::new(Arc::clone(&connection), Arc::clone(&self.hosts), service),
         );
         let service = Sliced(service);
-        let wire = TokioIo::new(ByteStream::new(socket, connection));
+        let wire = TokioIo::new(ByteStream::new(socket, Arc::clone(&connection)));
         let served = self.builder.serve_connection_with_upgrades(wire, service);
         tokio::pin!(served);
         let signals = [(&shared.shutdown, Shutdown::Graceful), (&shared.abort, Shutdown::Immediate)];
@@ -126,11 +136,17 @@ impl Server {
             .collect();
         let (spare_time, mut is_ending) = (sleep(SPARE_FOR), false);
         tokio::pin!(spare_time);
+        // Only polling `served` can make this true, so it needs no waker.
+        let lacks_memory = || poll_fn(|_| if connection.lacks_memory() { Poll::Ready(()) } else { Poll::Pending });
         let result = loop {
             tokio::select! {
                 biased;
                 result = served.as_mut() => break result,
                 () = spare_time.as_mut(), if is_spare && !is_ending => {
+                    is_ending = true;
+                    served.as_mut().graceful_shutdown();
+                }
+                () = lacks_memory(), if !is_ending => {
                     is_ending = true;
                     served.as_mut().graceful_shutdown();
                 }
