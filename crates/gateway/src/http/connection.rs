@@ -68,7 +68,7 @@ impl HttpConnection {
         let Growth { allowed, beyond } = &mut *self.growth.lock().unwrap_or_else(PoisonError::into_inner);
         if self.shared.options.pool.is_some() && allowed.add(bytes).is_err() {
             self.lacks_memory.store(true, Ordering::Relaxed);
-            if self.requests_peak.load(Ordering::Relaxed) > 0 {
+            if self.is_http2() {
                 beyond.set(beyond.bytes() + bytes);
             }
         }
@@ -87,14 +87,18 @@ impl HttpConnection {
         self.requests.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// See [`Self::on_growth`].
-    pub(crate) fn lacks_memory(&self) -> bool {
-        self.lacks_memory.load(Ordering::Relaxed)
+    fn is_http2(&self) -> bool {
+        self.requests_peak.load(Ordering::Relaxed) > 0
+    }
+
+    /// Whether it must close for its [growth](Self::on_growth), and no header can say so.
+    pub(crate) fn needs_goaway(&self) -> bool {
+        self.lacks_memory.load(Ordering::Relaxed) && self.is_http2()
     }
 
     /// Whether the connection exceeds a limit, and so gets only one more answer.
     pub(crate) fn is_closing(&self) -> bool {
-        self.is_spare || self.lacks_memory()
+        self.is_spare || self.lacks_memory.load(Ordering::Relaxed)
     }
 
     /// Checks the token of a request.

@@ -137,7 +137,7 @@ impl Server {
         let (spare_time, mut is_ending) = (sleep(SPARE_FOR), false);
         tokio::pin!(spare_time);
         // Only polling `served` can make this true, so it needs no waker.
-        let lacks_memory = || poll_fn(|_| if connection.lacks_memory() { Poll::Ready(()) } else { Poll::Pending });
+        let needs_goaway = || poll_fn(|_| if connection.needs_goaway() { Poll::Ready(()) } else { Poll::Pending });
         let result = loop {
             tokio::select! {
                 biased;
@@ -146,7 +146,7 @@ impl Server {
                     is_ending = true;
                     served.as_mut().graceful_shutdown();
                 }
-                () = lacks_memory(), if !is_ending => {
+                () = needs_goaway(), if !is_ending => {
                     is_ending = true;
                     served.as_mut().graceful_shutdown();
                 }
