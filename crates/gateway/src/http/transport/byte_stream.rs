@@ -19,6 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::framing::{Phase, Scanner};
+use super::server::HEAD_BYTES_MIN;
 use crate::http::connection::HttpConnection;
 
 /// Bytes that make any request invalid.
@@ -29,8 +30,6 @@ const UNSUPPORTED_CODING_END: &[u8] = b"jumpgate-coded: true\r\nconnection: clos
 
 /// The headers and the body of a shorter answer are joined. The kernel takes one piece faster than two.
 const JOINED_BYTES_MAX: usize = 2 << 10;
-/// The first size of the parser's buffer. A read that fills the buffer doubles it, and the connection keeps it while it is idle.
-const FIRST_BUFFER_BYTES: usize = 8 << 10;
 
 pub(crate) struct ByteStream<S> {
     stream: S,
@@ -66,7 +65,7 @@ impl<S> ByteStream<S> {
         }
     }
 
-    /// Charges the buffer that the parser has after a long read of `bytes`.
+    /// Charges the parser's buffer after a long read of `bytes`. A read that fills the buffer doubles it, and it never shrinks.
     #[cold]
     fn charge_buffer(&mut self, bytes: usize) {
         let grown_bytes = (2 * bytes).min(self.connection.shared.options.head_bytes_max);
@@ -78,7 +77,7 @@ impl<S> ByteStream<S> {
     /// Scans new bytes, and cuts the stream if they are ambiguous.
     fn on_read(&mut self, buffer: &mut ReadBuf<'_>, before: usize) {
         let (phase_before, bytes) = (self.scanner.phase(), buffer.filled().len() - before);
-        if bytes >= FIRST_BUFFER_BYTES {
+        if bytes >= HEAD_BYTES_MIN {
             self.charge_buffer(bytes);
         }
         if let Err(ambiguous) = self.scanner.observe(&buffer.filled()[before..]) {

@@ -60,7 +60,7 @@ pub(crate) struct ServerState {
 impl ServerState {
     /// See [`ClientList::kill_idlest`].
     pub(crate) fn close_idlest(&self, count: usize, kept: usize) -> usize {
-        self.clients.kill_idlest(count, kept)
+        self.clients.kill_idlest(Instant::now().into_std(), count, kept)
     }
 
     pub(crate) fn new(pool: &Arc<Pool>) -> Self {

@@ -104,12 +104,12 @@ impl ClientList {
 
     /// Closes `count` connections: idle ones, then blocked clients and subscribers, then those in use. The `kept` that were
     /// active last stay in any case. Returns how many it has closed.
-    pub(crate) fn kill_idlest(&self, count: usize, kept: usize) -> usize {
+    pub(crate) fn kill_idlest(&self, now: Instant, count: usize, kept: usize) -> usize {
         let mut clients = if count > 0 { self.find(&[]) } else { Vec::new() };
         clients.sort_by_cached_key(|client| client.active_at());
         clients.truncate(clients.len().saturating_sub(kept));
         clients.sort_by_cached_key(|client| {
-            let is_in_use = client.active_at().elapsed() < IN_USE_FOR;
+            let is_in_use = now.duration_since(client.active_at()) < IN_USE_FOR;
             (is_in_use, client.description().waits())
         });
         clients.truncate(count);
@@ -361,10 +361,10 @@ mod tests {
 
     #[test]
     fn idle_connections_are_closed_first_then_waiting_ones_and_the_latest_never() {
-        let (list, address) = (ClientList::default(), ([127, 0, 0, 1], 9).into());
+        let (list, address, now) = (ClientList::default(), ([127, 0, 0, 1], 9).into(), Instant::now());
         let add = |(number, is_blocked): (u64, bool)| {
             let client = Arc::new(Listed::new(number, address, address, Waker::noop().clone()));
-            client.description().activity.last = Some(("get", Instant::now() - Duration::from_secs(9 - number)));
+            client.description().activity.last = Some(("get", now - Duration::from_secs(9 - number)));
             client.description().is_blocked = is_blocked;
             list.add(&client);
             client
@@ -372,8 +372,8 @@ mod tests {
         let clients = [(0, true), (1, true), (2, false), (8, false), (9, false)].map(add);
         let killed = || Vec::from_iter(clients.iter().filter(|client| client.is_killed()).map(|client| client.number));
         clients[0].description().unblock();
-        assert_eq!((list.kill_idlest(1, 2), killed()), (1, vec![2]));
-        assert_eq!((list.kill_idlest(1, 2), killed()), (1, vec![1, 2]));
-        assert_eq!((list.kill_idlest(1000, 2), killed()), (1, vec![1, 2, 8]));
+        assert_eq!((list.kill_idlest(now, 1, 2), killed()), (1, vec![2]));
+        assert_eq!((list.kill_idlest(now, 1, 2), killed()), (1, vec![1, 2]));
+        assert_eq!((list.kill_idlest(now, 1000, 2), killed()), (1, vec![1, 2, 8]));
     }
 }
