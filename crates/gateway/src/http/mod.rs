@@ -50,6 +50,7 @@ mod routes;
 mod transport;
 
 pub use handlers::queues::QUEUE_NAME_BYTES_MAX;
+pub(crate) use transport::byte_stream::HEAD_BYTES_MIN;
 #[cfg(fuzzing)]
 pub use transport::framing::is_unambiguous;
-pub(crate) use transport::server::{HEAD_BYTES_MIN, REFUSAL, Server};
+pub(crate) use transport::server::{REFUSAL, Server};

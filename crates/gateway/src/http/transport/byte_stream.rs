@@ -19,8 +19,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::framing::{Phase, Scanner};
-use super::server::HEAD_BYTES_MIN;
 use crate::http::connection::HttpConnection;
+
+/// The parser's smallest buffer.
+pub(crate) const HEAD_BYTES_MIN: usize = 8 << 10;
 
 /// Bytes that make any request invalid.
 const ILLEGAL: &[u8] = b"\0\r\n\r\n";

@@ -9,7 +9,7 @@
 //! dispatch        the checks, then the routes; `whole_body` notices HTTP/2 bodies that broke off
 //! ```
 
-mod byte_stream;
+pub(super) mod byte_stream;
 mod dispatch;
 pub(super) mod framing;
 mod observe;

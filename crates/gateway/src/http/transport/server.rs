@@ -26,9 +26,6 @@ use crate::pool::Pool;
 use crate::shared::connection::Connection;
 use crate::shared::{Shared, tls};
 
-/// The parser's smallest buffer.
-pub(crate) const HEAD_BYTES_MIN: usize = 8 << 10;
-
 /// Simultaneous requests on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 256;
 
