@@ -9,7 +9,7 @@ use std::ops::{Deref, Range};
 
 use jumpgate_types::base::{Blob, Mover};
 
-use crate::sizes::{LEAF_ITEMS_MAX, sizes};
+use crate::sizes::{LEAF_ITEMS_MAX, PACKED_BYTES_MAX, sizes};
 
 /// Borrowed bytes of a member, a field or a value.
 #[derive(Clone, Copy, Debug, Default)]
@@ -80,7 +80,7 @@ impl Entry<'_> {
     /// The entry's approximate memory, with its share of the leaf, of the inner nodes, and of the allocator's rounding.
     pub(crate) fn bytes(&self) -> usize {
         let bytes = 2 + self.key.len() + self.note.len() + self.value.len();
-        bytes + bytes.min(512) / 8 + if self.value.len() > 256 { 64 } else { 10 }
+        bytes + bytes.min(512) / 8 + if self.value.len() > PACKED_BYTES_MAX { 64 } else { 10 }
     }
 }
 

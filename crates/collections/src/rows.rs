@@ -15,14 +15,13 @@ use jumpgate_types::base::{Blob, Mover, Version};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::leaf::{Entry, Item};
+use crate::sizes::PACKED_BYTES_MAX;
 use crate::tree::Tree;
 
 /// The bytes of a score at the start of a sorted set's value.
 pub(crate) const SCORE_BYTES: usize = 8;
 /// How many bytes of a row's address are stored with its entry in the order by score.
 const TAG_BYTES: usize = 8;
-/// A sorted set's row shares a longer value with its entry in the order.
-const UNSHARED_BYTES_MAX: usize = 256;
 
 /// Where [`Rows::defragment`] goes on: a part, and a rank in it. The default is the beginning.
 #[derive(Clone, Copy, Debug, Default)]
@@ -113,7 +112,7 @@ impl<'a> Row<'a> {
     /// Its accounted size. A large member is shared with the order.
     fn bytes(&self, has_order: bool) -> usize {
         let ordered =
-            has_order.then(|| self.in_order()).map(|it| Entry { value: it.value.split_at(UNSHARED_BYTES_MAX).0, ..it });
+            has_order.then(|| self.in_order()).map(|it| Entry { value: it.value.split_at(PACKED_BYTES_MAX).0, ..it });
         Entry { key: self.address, note: self.note, value: self.value }.bytes() + ordered.map_or(0, |it| it.bytes())
     }
 }
@@ -224,7 +223,7 @@ impl Rows {
     fn part_after(&self, part: Part) -> Option<Part> {
         match part {
             Part::Tree if self.order.is_some() => Some(Part::Order),
-            Part::Order if self.value_bytes > UNSHARED_BYTES_MAX && !self.tree.is_shared() => Some(Part::SharedValues),
+            Part::Order if self.value_bytes > PACKED_BYTES_MAX && !self.tree.is_shared() => Some(Part::SharedValues),
             _ => None,
         }
     }
@@ -233,7 +232,7 @@ impl Rows {
     fn move_shared_value(&mut self, rank: usize, mover: &mut Mover<'_>) -> usize {
         let found = self.range(rank..self.len()).enumerate().find_map(|(nth, row)| {
             mover.skip();
-            let should_move = row.value.len() > UNSHARED_BYTES_MAX && mover.should_move(row.value.bytes());
+            let should_move = row.value.len() > PACKED_BYTES_MAX && mover.should_move(row.value.bytes());
             let copy = should_move.then(|| (row.address.to_vec(), Blob::from(row.value.bytes()), row.stamp()));
             (should_move || mover.is_spent()).then_some((nth, copy))
         });
@@ -253,7 +252,7 @@ impl Rows {
     pub(crate) fn put_ranked(&mut self, address: &[u8], value: Item<'_>, stamp: Stamp) -> (usize, Option<Stamp>) {
         let (rank, replaced) = self.forget(address);
         // The row and its entry in the order share a large value.
-        let shared = (self.order.is_some() && value.len() > UNSHARED_BYTES_MAX).then(|| value.to_blob());
+        let shared = (self.order.is_some() && value.len() > PACKED_BYTES_MAX).then(|| value.to_blob());
         let entry = Entry { key: address, note: &stamp.to_note(), value: shared.as_ref().map_or(value, Item::from) };
         match replaced {
             Some(_) => self.tree.replace(rank, entry),

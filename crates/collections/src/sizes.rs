@@ -3,6 +3,8 @@
 
 /// The most items in a leaf.
 pub(crate) const LEAF_ITEMS_MAX: usize = 32;
+/// The usual [`Sizes::packed_bytes_max`]. Accounted sizes always go by it, because all copies must agree on them.
+pub(crate) const PACKED_BYTES_MAX: usize = 256;
 
 pub(crate) struct Sizes {
     /// The most members inside a head. Every write replicates all of them.
@@ -28,7 +30,7 @@ const USUAL: Sizes = Sizes {
     leaf_items_max: LEAF_ITEMS_MAX,
     leaf_bytes_max: 4096,
     children_max: 16,
-    packed_bytes_max: 256,
+    packed_bytes_max: PACKED_BYTES_MAX,
     changed_rows_max: 512,
     whole_string_bytes_max: 64 << 10,
     piece_bytes: 4096,
