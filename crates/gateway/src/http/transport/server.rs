@@ -133,17 +133,17 @@ impl Server {
             .collect();
         let (spare_time, mut is_ending) = (sleep(SPARE_FOR), false);
         tokio::pin!(spare_time);
-        // Only polling `served` can make this true, so it needs no waker.
-        let needs_goaway = || poll_fn(|_| if connection.needs_goaway() { Poll::Ready(()) } else { Poll::Pending });
+        let mut must_end = poll_fn(|context| match connection.needs_goaway() {
+            // Only polling `served` can make this true, so it needs no waker.
+            true => Poll::Ready(()),
+            false if is_spare => spare_time.as_mut().poll(context),
+            false => Poll::Pending,
+        });
         let result = loop {
             tokio::select! {
                 biased;
                 result = served.as_mut() => break result,
-                () = spare_time.as_mut(), if is_spare && !is_ending => {
-                    is_ending = true;
-                    served.as_mut().graceful_shutdown();
-                }
-                () = needs_goaway(), if !is_ending => {
+                () = &mut must_end, if !is_ending => {
                     is_ending = true;
                     served.as_mut().graceful_shutdown();
                 }
