@@ -253,7 +253,7 @@ impl TurnMemory {
                 is_waiting = false;
             }
         }
-        let of_clients = pool.used_bytes().saturating_sub(seats.charged_bytes.load(Ordering::Relaxed));
+        let of_clients = pool.counted_bytes().saturating_sub(seats.charged_bytes.load(Ordering::Relaxed));
         // `is_held` also counts for a turn that lacks a seat: the turns that have the seats are likely to fail and be
         // sent again.
         let is_for_clients = seats.is_held() || lack != Lack::Seat && of_clients > pool.bytes_max() / HELD_PART;
@@ -311,7 +311,7 @@ impl Account {
 /// Whether other clients may give memory back to `pool`, or the process may still shrink. Up to `own_bytes` are charged for
 /// the turn's own commands.
 fn may_get_more_room(pool: &Pool, own_bytes: usize, now: Instant) -> bool {
-    pool.used_bytes().saturating_sub(own_bytes) >= pool.bytes_max() / EMPTY_PART
+    pool.counted_bytes().saturating_sub(own_bytes) >= pool.bytes_max() / EMPTY_PART
         || pool.short_since().is_some_and(|since| now < since + SETTLED_AFTER)
 }
 
