@@ -199,6 +199,26 @@ class UsedConnections(Served):
                     return self.trial.fail(f"client {nth}: {error}")
 
 
+class WaitingWorkers(Served):
+    """4,000 workers connect; then each stores 40 results and waits for a job, in one pipeline"""
+
+    name = "waiting-workers"
+
+    def start(self):
+        node, results = self.cluster.primary(), [("SET", "result", content(0, 1000))] * 40
+        count = min(4000, resource.getrlimit(resource.RLIMIT_NOFILE)[0] - 2000)
+        with contextlib.ExitStack() as stack:
+            workers = [stack.enter_context(self.connect(node)) for _ in range(count)]
+            for nth, worker in enumerate(workers):
+                self.trial.check()
+                worker.send([*results, ("BLPOP", "awaited", 0)])
+                if error := next(filter(None, [worker.read().error for _ in results]), None):
+                    return self.trial.fail(f"worker {nth}: {error}")
+            self.expect(node, "RPUSH", [("RPUSH", "awaited", *["job"] * count)])
+            if errors := [reply.error for worker in workers if (reply := worker.read()).error]:
+                self.trial.fail(f"a worker has got no job: {errors[0]}")
+
+
 class CrowdedQueue(Served):
     """Idle clients and data bring a node close to its guard, and a worker then takes a job of 8 MB there"""
 
@@ -265,4 +285,4 @@ class ReturningCopy(Served):
 
 
 SERVED = [Pipelines, LongReplies, TooLongReply, BesideData, Transactions, Overwrites, Rewrites]
-SERVED += [Connections, UsedConnections, CrowdedQueue, BlockedCrowd, ReturningCopy]
+SERVED += [Connections, UsedConnections, WaitingWorkers, CrowdedQueue, BlockedCrowd, ReturningCopy]

@@ -268,6 +268,7 @@ impl Client {
                 let (spec, command) = *alone;
                 self.run_timed_group(&mut group, 1).await?;
                 self.check_killed()?;
+                self.release_before(&command, &mut group);
                 if self.run_timed_command(spec, command).await? == KeepOpen::No {
                     return Ok(KeepOpen::No);
                 }

@@ -189,10 +189,16 @@ impl Entry {
 impl Batch {
     /// Frees the memory that no command uses.
     pub(crate) fn release(&mut self) {
-        if self.pending.is_empty() {
-            self.pending.shrink_to_fit();
-            self.copies.shrink_to_fit();
+        let mut kept = Vec::new();
+        for command in &mut self.pending {
+            if let PendingCommand::Raw(range) = command {
+                let start = kept.len();
+                kept.extend_from_slice(&self.copies[range.clone()]);
+                *range = start..kept.len();
+            }
         }
+        self.copies = kept;
+        self.pending.shrink_to_fit();
     }
 
     pub(crate) const fn len(&self) -> usize {
@@ -278,5 +284,20 @@ mod tests {
         let logged: Vec<_> = log.lock().newest_first.iter().map(|it| (it.id, it.words[1][0], it.micros)).collect();
         assert_eq!(logged, [(2, b'e', 30_000), (1, b'd', 10_000), (0, b'c', 10_000)]);
         assert!(batch.copies.is_empty());
+    }
+
+    #[test]
+    fn a_command_that_waits_keeps_no_copies_of_those_before_it() {
+        let address = ([127, 0, 0, 1], 9).into();
+        let (log, client) = (SlowLog::default(), Listed::new(1, address, address, Waker::noop().clone()));
+        let mut batch = Batch::default();
+        for command in [["get key\r\n"; 100].as_slice(), &["blpop jobs 0\r\n"]].concat() {
+            batch.push(command.as_bytes(), Args::new(b"", &[]));
+        }
+        batch.finish(100, Duration::ZERO, &log, &client);
+        batch.release();
+        assert!(batch.copies.capacity() < 100 && batch.pending.capacity() < 10);
+        batch.finish(1, Duration::from_secs(1), &log, &client);
+        assert_eq!(log.lock().newest_first[0].words, [b"blpop".as_slice(), b"jobs", b"0"]);
     }
 }

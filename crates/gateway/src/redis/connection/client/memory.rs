@@ -4,6 +4,8 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
+use jumpgate_commands::command::Command;
+use jumpgate_commands::connection::{LocalCommand, PersistenceCommand};
 use jumpgate_commands::table;
 use jumpgate_types::base::Blob;
 use jumpgate_types::base::limits::COMMAND_BYTES_MAX;
@@ -12,8 +14,7 @@ use tokio::time::Instant;
 
 use super::{Client, Goal};
 use crate::pool::{Purpose, Refusal};
-use crate::redis::execution::{CommandCharge, GROUP_PARTS_MAX};
-use crate::redis::inspection::Batch;
+use crate::redis::execution::{CommandCharge, GROUP_PARTS_MAX, Group};
 use crate::redis::protocol::{ARGUMENTS_MAX, OPTIONS_BYTES, Parser, ProtocolError};
 
 /// The buffer of an idle connection.
@@ -59,7 +60,24 @@ impl Client {
         }
         self.group = None;
         self.session.watched.shrink_to_fit();
-        [&mut self.untimed, &mut self.untimed_queued].into_iter().for_each(Batch::release);
+        self.untimed.release();
+        // The commands of an open transaction would be copied again after each read.
+        if self.untimed_queued.len() == 0 {
+            self.untimed_queued.release();
+        }
+    }
+
+    /// Frees what the commands before it have left, if `command` can wait for long. `group` must be done.
+    pub(super) fn release_before(&mut self, command: &Command, group: &mut Group) {
+        let can_wait = || match command {
+            Command::Data(command) => command.wants().is_some(),
+            Command::Local(command) => matches!(command, LocalCommand::Persistence(PersistenceCommand::WaitAof { .. })),
+            Command::Session(_) => false,
+        };
+        if self.shared.pool.has_many_connections() && can_wait() {
+            *group = Group::default();
+            self.release_spare_memory();
+        }
     }
 
     /// Makes the buffer large enough for a command of which a part has arrived.

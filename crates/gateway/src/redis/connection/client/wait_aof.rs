@@ -25,6 +25,7 @@ impl Client {
     ) -> io::Result<KeepOpen> {
         let (shared, begun) = (Arc::clone(&self.shared), Instant::now());
         self.executor.long_work.end();
+        self.shrink_buffer();
         let reply = loop {
             // In this order, so that the writes seem no older than they are.
             let waited = begun.elapsed();
