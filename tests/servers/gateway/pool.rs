@@ -260,3 +260,26 @@ async fn a_viewer_that_does_not_fit_is_told_to_come_again() {
     let mut client = served.connect().await;
     assert_eq!(next(&mut upgrade(&mut client, "/v1/feed").await).await["type"], "live");
 }
+
+#[tokio::test]
+async fn beyond_the_allowance_for_buffers_only_long_headers_close_a_connection() {
+    // The buffers may grow by 1 MiB, which is enough for 16 connections.
+    let pool = Pool::new(4 * MIB);
+    let served = Served::start(GatewayOptions { pool: Some(Arc::clone(&pool)), ..Default::default() }).await;
+    let (mut clients, body) = (Vec::new(), vec![b'x'; 60_000]);
+    for _ in 0..30 {
+        let mut client = served.connect().await;
+        let answer = client.ask("PUT /v1/kv/a", &body).await;
+        assert!(answer.status < 300 && answer.header("connection") != "close");
+        clients.push(client);
+    }
+    assert_eq!(served.get("/v1/kv/a").await.body, body);
+
+    let head = format!("GET /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nCookie: {}", "x".repeat(30_000));
+    let last = clients.last_mut().expect("there are clients");
+    last.send(head.as_bytes()).await;
+    until(|| pool.used_bytes_for(Purpose::Request) > 120_000).await;
+    last.send(b"\r\n\r\n").await;
+    let answer = last.answer(false).await.expect("an answer");
+    assert_eq!((answer.status, answer.header("connection")), (200, "close"));
+}

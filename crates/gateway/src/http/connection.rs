@@ -1,10 +1,10 @@
 //! The state of one HTTP connection.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::cors::Origins;
-use crate::pool::{Charge, Pool, Purpose};
+use crate::pool::{Charge, Pool, Purpose, Refusal};
 use crate::shared::Shared;
 use crate::shared::connection::Connection;
 use crate::shared::guard::Login;
@@ -40,20 +40,26 @@ struct Growth {
     allowed: Charge,
     /// From the pool: what an HTTP/2 connection has beyond that, because its client may be slow to close.
     beyond: Charge,
+    /// From the pool: the long headers of an HTTP/1.1 connection that has got nothing of the allowance.
+    head: Charge,
 }
 
 impl HttpConnection {
     /// Its buffers may grow within `allowance`.
     pub(crate) fn new(connection: Connection, origins: Arc<Origins>, allowance: &Arc<Pool>, is_spare: bool) -> Self {
-        let (allowed, beyond) =
-            (allowance.charge(Purpose::Request), connection.shared.pool.charge(Purpose::Connection));
+        let pool = &connection.shared.pool;
+        let growth = Growth {
+            allowed: allowance.charge(Purpose::Request),
+            beyond: pool.charge(Purpose::Connection),
+            head: pool.charge(Purpose::Request),
+        };
         Self {
             shared: Arc::clone(&connection.shared),
             origins,
             is_spare,
             is_authenticated: AtomicBool::new(false),
             is_upgraded: AtomicBool::new(false),
-            growth: Mutex::new(Growth { allowed, beyond }),
+            growth: Mutex::new(growth),
             lacks_memory: AtomicBool::new(false),
             requests: AtomicUsize::new(0),
             requests_peak: AtomicUsize::new(0),
@@ -62,23 +68,38 @@ impl HttpConnection {
         }
     }
 
-    /// Charges `bytes` that the connection keeps from now on. If they don't fit, the connection closes after its answers.
+    /// Asks for `bytes` that the connection keeps from now on. An HTTP/2 connection can't do without, so it always gets them. If
+    /// they don't fit, it closes after its answers.
     #[cold]
-    pub(crate) fn on_growth(&self, bytes: usize) {
-        let Growth { allowed, beyond } = &mut *self.growth.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.shared.options.pool.is_some() && allowed.add(bytes).is_err() {
-            self.lacks_memory.store(true, Ordering::Relaxed);
-            if self.is_http2() {
-                beyond.set(beyond.bytes() + bytes);
-            }
+    pub(crate) fn try_grow(&self, bytes: usize) -> bool {
+        let Growth { allowed, beyond, .. } = &mut *self.growth();
+        if self.shared.options.pool.is_none() || allowed.add(bytes).is_ok() {
+            return true;
         }
+        if self.is_http2() {
+            self.lacks_memory.store(true, Ordering::Relaxed);
+            beyond.set(beyond.bytes() + bytes);
+        }
+        self.is_http2()
+    }
+
+    /// Charges `bytes` for headers that have grown the buffer beyond the allowance. The connection closes after its answer.
+    #[cold]
+    pub(crate) fn charge_long_head(&self, bytes: usize) -> Result<(), Refusal> {
+        self.lacks_memory.store(true, Ordering::Relaxed);
+        let head = &mut self.growth().head;
+        head.add(bytes.saturating_sub(head.bytes()))
+    }
+
+    fn growth(&self) -> MutexGuard<'_, Growth> {
+        self.growth.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Notes that an HTTP/2 request begins.
     pub(crate) fn on_http2_request(&self) {
         let count = self.requests.fetch_add(1, Ordering::Relaxed) + 1;
         if self.requests_peak.fetch_max(count, Ordering::Relaxed) < count {
-            self.on_growth(KEPT_STREAM_BYTES);
+            self.try_grow(KEPT_STREAM_BYTES);
         }
     }
 
@@ -91,7 +112,7 @@ impl HttpConnection {
         self.requests_peak.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether it must close for its [growth](Self::on_growth), and no header can say so.
+    /// Whether it must close for its [growth](Self::try_grow), and no header can say so.
     pub(crate) fn needs_goaway(&self) -> bool {
         self.lacks_memory.load(Ordering::Relaxed) && self.is_http2()
     }

@@ -8,14 +8,17 @@
 //! Ambiguous framing (`framing`) is cut at the offending line. The parser gets a NUL byte and the end of the headers
 //! instead, answers 400, and closes. An unsupported transfer coding is also cut there. The headers then end with a
 //! marker, and `checks` answers 501.
+//!
+//! A read that fills the parser's buffer doubles it, and it never shrinks. So reads stay shorter than that buffer until the
+//! connection has got the memory for its growth.
 
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::framing::{Phase, Scanner};
@@ -23,6 +26,10 @@ use crate::http::connection::HttpConnection;
 
 /// The parser's smallest buffer.
 pub(crate) const HEAD_BYTES_MIN: usize = 8 << 10;
+/// The longest read that leaves the buffer at that size.
+const SHORT_READ_BYTES: usize = HEAD_BYTES_MIN - 1;
+/// Headers that are arriving are in the parser's buffer and in the scanner's, and both grow by doubling.
+const HEAD_COPIES: usize = 4;
 
 /// Bytes that make any request invalid.
 const ILLEGAL: &[u8] = b"\0\r\n\r\n";
@@ -45,8 +52,10 @@ pub(crate) struct ByteStream<S> {
     /// The deadline for the client to read something.
     write_deadline: Option<Instant>,
     write_timer: Timer,
-    /// By how much the parser's buffer has grown.
-    grown_bytes: usize,
+    /// Whether the parser's buffer may grow to its limit.
+    may_grow: bool,
+    /// The most that is in that buffer: the last read, and those before it that ended within headers.
+    buffered_bytes: usize,
 }
 
 impl<S> ByteStream<S> {
@@ -62,26 +71,30 @@ impl<S> ByteStream<S> {
             read_timer: Timer::default(),
             write_deadline: None,
             write_timer: Timer::default(),
-            grown_bytes: 0,
+            may_grow: false,
+            buffered_bytes: 0,
             connection,
         }
     }
 
-    /// Charges the parser's buffer after a long read of `bytes`. A read that fills the buffer doubles it, and it never shrinks.
-    #[cold]
-    fn charge_buffer(&mut self, bytes: usize) {
-        let grown_bytes = (2 * bytes).min(self.connection.shared.options.head_bytes_max);
-        if grown_bytes > self.grown_bytes {
-            self.connection.on_growth(grown_bytes - std::mem::replace(&mut self.grown_bytes, grown_bytes));
+    /// Finds memory for the parser's buffer after a read of `bytes`. Fails if long headers find none.
+    fn charge_buffer(&mut self, bytes: usize) -> io::Result<()> {
+        self.buffered_bytes = bytes + if self.scanner.phase() == Phase::Head { self.buffered_bytes } else { 0 };
+        if self.buffered_bytes < SHORT_READ_BYTES {
+            return Ok(());
         }
+        let bytes_max = self.connection.shared.options.head_bytes_max;
+        self.may_grow = self.connection.try_grow(bytes_max);
+        if !self.may_grow && self.buffered_bytes > HEAD_BYTES_MIN {
+            let charged = self.connection.charge_long_head(HEAD_COPIES * self.buffered_bytes.min(bytes_max));
+            charged.map_err(|_| io::Error::new(io::ErrorKind::OutOfMemory, "the memory for long headers is in use"))?;
+        }
+        Ok(())
     }
 
     /// Scans new bytes, and cuts the stream if they are ambiguous.
     fn on_read(&mut self, buffer: &mut ReadBuf<'_>, before: usize) {
-        let (phase_before, bytes) = (self.scanner.phase(), buffer.filled().len() - before);
-        if bytes >= HEAD_BYTES_MIN {
-            self.charge_buffer(bytes);
-        }
+        let phase_before = self.scanner.phase();
         if let Err(ambiguous) = self.scanner.observe(&buffer.filled()[before..]) {
             buffer.set_filled(before + ambiguous.clean_bytes);
             self.cut =
@@ -143,13 +156,16 @@ impl<S: AsyncRead + Unpin> AsyncRead for ByteStream<S> {
             self.cut = Some(give(rest, buffer));
             return Poll::Ready(Ok(()));
         }
-        let before = buffer.filled().len();
-        let result = Pin::new(&mut self.stream).poll_read(context, buffer);
         if self.connection.is_upgraded() {
-            return result;
+            return Pin::new(&mut self.stream).poll_read(context, buffer);
         }
+        let (before, bytes_max) = (buffer.filled().len(), if self.may_grow { usize::MAX } else { SHORT_READ_BYTES });
+        let result = pin!((&mut self.stream).take(bytes_max as u64)).poll_read(context, buffer);
         match result {
             Poll::Ready(Ok(())) => {
+                if !self.may_grow {
+                    self.charge_buffer(buffer.filled().len() - before)?;
+                }
                 self.on_read(buffer, before);
                 Poll::Ready(Ok(()))
             }
