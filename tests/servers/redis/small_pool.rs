@@ -135,3 +135,46 @@ async fn connections_beyond_their_share_of_the_pool_are_refused() {
     drop(others);
     assert_eq!(served.connect().await.ask("EXISTS a").await, ":0");
 }
+
+#[tokio::test]
+async fn a_transaction_counts_with_its_copies_for_the_slow_log_until_it_breaks() {
+    let (served, pool) = small_gateway().await;
+    let (mut client, write) = (served.connect().await, format!("SET jobs {}", "x".repeat(1000)));
+    assert_eq!(client.ask("MULTI").await, "OK");
+    for _ in 0..40 {
+        assert_eq!(client.ask(&write).await, "QUEUED");
+    }
+    assert!(pool.used_bytes_for(Purpose::Request) > 120_000);
+    assert!(client.ask("NOTHING").await.starts_with("!ERR unknown command"));
+    assert_eq!(client.ask(&write).await, "QUEUED");
+    until(async || pool.used_bytes_for(Purpose::Request) == 0).await;
+    assert!(client.ask("EXEC").await.starts_with("!EXECABORT"));
+}
+
+#[tokio::test]
+async fn only_a_wait_for_very_many_keys_needs_room() {
+    let (served, pool) = small_gateway().await;
+    let mut client = served.connect().await;
+    let pop = |count| format!("BLPOP{} 0.01", (0..count).map(|nth| format!(" {{jobs}}{nth}")).collect::<String>());
+    let nothing = client.ask(&pop(1)).await;
+    let others: Vec<_> = std::iter::from_fn(|| pool.reserve(Purpose::Connection, 4096).ok()).collect();
+    assert_eq!(client.ask(&pop(60)).await, nothing);
+    assert!(client.ask(&pop(200)).await.contains("the memory for waiting commands is in use"));
+    drop(others);
+    assert_eq!(client.ask(&pop(200)).await, nothing);
+}
+
+#[tokio::test]
+async fn commands_behind_a_blocked_one_count_and_are_executed_after_it() {
+    let (served, pool) = small_gateway().await;
+    let (mut client, mut other) = (served.connect().await, served.connect().await);
+    client.send("BLPOP jobs 0").await;
+    until(async || other.ask("INFO clients").await.contains("blocked_clients:1")).await;
+    client.send_raw(format!("SET a {}\r\n", "x".repeat(1000)).repeat(30).as_bytes()).await;
+    until(async || pool.used_bytes_for(Purpose::Request) > 60_000).await;
+    assert_eq!(other.ask("RPUSH jobs one").await, ":1");
+    assert!(client.answer().await.contains("one"));
+    for _ in 0..30 {
+        assert_eq!(client.answer().await, "OK");
+    }
+}

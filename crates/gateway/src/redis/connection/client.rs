@@ -51,7 +51,7 @@ use jumpgate_types::redis::Failure;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 
-use self::memory::{PART_BYTES, READ_BYTES};
+use self::memory::READ_BYTES;
 use self::socket::Goal;
 use super::outgoing::Outgoing;
 use super::receipts::Receipts;
@@ -334,7 +334,7 @@ impl Client {
         self.executor.gave_up |= self.is_refused && admission.may_write();
         self.track(&admission);
         let reply = match admission {
-            Admission::Queued(_, parts) => self.reserve_queued(length + parts * PART_BYTES),
+            Admission::Queued(_, parts) => self.reserve_queued(length, parts),
             Admission::Reply(spec, reply) => {
                 self.count_command(spec, CommandResult::Rejected, Duration::ZERO, 1);
                 reply

@@ -418,8 +418,7 @@ impl Session {
     /// Refuses a command, and with it the transaction.
     pub(super) fn refuse(&mut self, failure: Failure) -> Reply {
         if let Some(transaction) = &mut self.multi {
-            transaction.is_broken = true;
-            transaction.commands.clear();
+            (transaction.is_broken, transaction.commands, transaction.specs) = (true, Vec::new(), Vec::new());
         }
         failure.into()
     }

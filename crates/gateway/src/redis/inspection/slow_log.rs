@@ -201,6 +201,11 @@ impl Batch {
         self.pending.shrink_to_fit();
     }
 
+    /// The memory for a command of `length` bytes at the batch's end. It counts twice, because vectors double.
+    pub(crate) fn bytes_for(&self, length: usize) -> usize {
+        if self.count > PENDING_MAX { 0 } else { 2 * (size_of::<PendingCommand>() + length.min(COPIED_BYTES_MAX)) }
+    }
+
     pub(crate) const fn len(&self) -> usize {
         self.count
     }

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::super::receipts::Receipts;
 use super::super::session::no_token;
-use super::{Client, Goal, KeepOpen, READ_BYTES};
+use super::{Client, Goal, KeepOpen};
 use crate::redis::execution::{Registration, UnreadReplies, is_cut_off, no_quorum};
 use crate::service::Answer;
 use crate::shared::clock::now;
@@ -60,8 +60,9 @@ impl Client {
         self.shrink_buffer();
         let (spec, begun) = (Some(command.spec), now());
         self.receipts.iter_mut().for_each(|receipts| receipts.on_blocking_command(begun, &self.socket));
-        let mut waiter = match self.executor.new_waiter(begun, &self.shared, &command) {
-            Ok(waiter) => waiter,
+        let new_waiter = |charge| Ok((self.executor.new_waiter(begun, &self.shared, &command)?, charge));
+        let (mut waiter, _charge) = match self.reserve_waiting(&command).and_then(new_waiter) {
+            Ok(both) => both,
             Err(failure) => {
                 self.write_counted(spec, failure.into(), Verb::Other, Duration::ZERO).await?;
                 return Ok(KeepOpen::Yes);
@@ -222,9 +223,10 @@ impl Client {
         Ok(watched)
     }
 
-    /// Reads the commands that follow a blocking one, as far as they need no reserved memory.
+    /// Reads the commands that follow a blocking one, to notice when the client closes. A close behind commands that stay
+    /// unread shows in the socket's state, before the next try.
     pub(super) fn poll_read_ahead(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        if self.buffer.len() >= READ_BYTES {
+        if !self.may_read_ahead() {
             return Poll::Pending;
         }
         pin!(self.socket.read_buf(&mut self.buffer)).poll(context)

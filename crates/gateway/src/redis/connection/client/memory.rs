@@ -4,16 +4,17 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
-use jumpgate_commands::command::Command;
+use jumpgate_commands::command::{Command, DataCommand};
 use jumpgate_commands::connection::{LocalCommand, PersistenceCommand};
 use jumpgate_commands::table;
+use jumpgate_types::api::Key;
 use jumpgate_types::base::Blob;
 use jumpgate_types::base::limits::COMMAND_BYTES_MAX;
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Watch};
 use tokio::time::Instant;
 
 use super::{Client, Goal};
-use crate::pool::{Purpose, Refusal};
+use crate::pool::{Charge, Purpose, Refusal};
 use crate::redis::execution::{CommandCharge, GROUP_PARTS_MAX, Group};
 use crate::redis::protocol::{ARGUMENTS_MAX, OPTIONS_BYTES, Parser, ProtocolError};
 
@@ -33,6 +34,11 @@ const COPIES: usize = 2;
 pub(super) const PART_BYTES: usize = 192;
 /// The memory of an argument of a command that has one key.
 const ARGUMENT_BYTES: usize = 16;
+/// The memory of a key that a command waits for, beside the copies of its name.
+const AWAITED_KEY_BYTES: usize = 256;
+const AWAITED_KEY_COPIES: usize = 4;
+/// A waiting command with this charge, of about 64 keys, is never refused. Celery waits for four keys per queue.
+const ASSURED_WAITING_BYTES: usize = 16 << 10;
 /// The pause between attempts to reserve memory.
 pub(super) const MEMORY_PAUSE: Duration = Duration::from_millis(10);
 /// How long a transaction waits for room: enough for freed memory to return. It keeps its own meanwhile, so after a longer wait
@@ -152,6 +158,26 @@ impl Client {
         }
     }
 
+    /// Whether the buffer may take more of the commands behind one that waits. Otherwise they stay in the socket.
+    pub(super) fn may_read_ahead(&mut self) -> bool {
+        let length = self.buffer.len();
+        length < IDLE_BYTES || length < READ_BYTES && self.has_spare_memory() && self.try_reserve(length).is_ok()
+    }
+
+    /// Reserves memory for a blocking command with many or long keys. A usual one is a part of the connection.
+    pub(super) fn reserve_waiting(&self, command: &DataCommand) -> Result<Option<Charge>, Failure> {
+        let key_bytes = |key: &Key| AWAITED_KEY_BYTES + AWAITED_KEY_COPIES * key.as_bytes().len();
+        let Some(bytes) = command.keys.iter().map(key_bytes).sum::<usize>().checked_sub(IDLE_BYTES) else {
+            return Ok(None);
+        };
+        if bytes > ASSURED_WAITING_BYTES && !self.shared.pool.has_room_to_spare(Purpose::Connection, bytes) {
+            return Err(Failure::new(ErrorCode::Unavailable, "the memory for waiting commands is in use"));
+        }
+        let mut charge = self.shared.pool.charge(Purpose::Connection);
+        charge.set(bytes);
+        Ok(Some(charge))
+    }
+
     /// Asks the pool for a buffer of `bytes`. The short commands of a client without a token get no part of it.
     pub(super) fn try_reserve(&mut self, bytes: usize) -> Result<(), Refusal> {
         if self.session.is_authenticated() { self.reserved.resize(COPIES * bytes) } else { Ok(()) }
@@ -184,9 +210,17 @@ impl Client {
         Ok(is_complete)
     }
 
-    /// Reserves memory for a command of a transaction, and returns the answer.
-    pub(super) fn reserve_queued(&mut self, bytes: usize) -> Reply {
+    /// Reserves memory for a command of a transaction with `length` bytes and `parts`, and returns the answer.
+    pub(super) fn reserve_queued(&mut self, length: usize, parts: usize) -> Reply {
+        if !self.session.can_exec() {
+            // A broken transaction keeps no commands.
+            self.untimed_queued.clear();
+            self.release_queued();
+            return Reply::status("QUEUED");
+        }
+        let bytes = length + parts * PART_BYTES + self.untimed_queued.bytes_for(length);
         let Err(refusal) = self.queued.add(bytes) else { return Reply::status("QUEUED") };
+        self.untimed_queued.clear();
         self.release_queued();
         self.session.refuse(no_room_for_transaction(refusal))
     }
@@ -203,7 +237,8 @@ impl Client {
     async fn await_queue_room(&mut self, length: usize) {
         let (held, ends) = (self.queued.bytes(), Instant::now() + QUEUE_WAIT_MAX);
         // If the wait fails, so does `reserve_queued`.
-        let _ = self.queued.resize_by(held + length + self.parser.count() * PART_BYTES, ends).await;
+        let bytes = length + self.parser.count() * PART_BYTES + self.untimed_queued.bytes_for(length);
+        let _ = self.queued.resize_by(held + bytes, ends).await;
         self.queued.set(held);
     }
 
