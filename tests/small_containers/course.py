@@ -10,13 +10,14 @@ from fragmenting_loads import FRAGMENTING
 from load import MIB, content
 from served_loads import SERVED
 from trial import PATIENCE, Aborted, Trial
+from unfinished_loads import UNFINISHED
 from watchers import Application, Gauge
 
 DATA = [SmallKeys, Database, LargeValues, LargeJobs, Collections, Uploads]
 CLIENTS = [SlowReaders, BlockedClients, Subscribers, Scripts, SlowBodies]
 # A load has stages, each of which begins at the peak of the one before. Together, the clients meet full nodes, and the
 # idle connections come last because they might keep the others out.
-LOADS = {load.name: [[load]] for load in [*DATA, *FRAGMENTING, *CLIENTS, IdleConnections, *SERVED]}
+LOADS = {load.name: [[load]] for load in [*DATA, *FRAGMENTING, *CLIENTS, IdleConnections, *UNFINISHED, *SERVED]}
 LOADS["together"] = [DATA, CLIENTS, [IdleConnections]]
 LOADS["reversed"] = [[IdleConnections], CLIENTS, DATA]
 # `[cluster] replace_after`. With more than two copies, the survivors take those of a dead node only then.
