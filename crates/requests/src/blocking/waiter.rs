@@ -35,6 +35,8 @@ const RENEWAL_SHARE: Duration = Duration::from_millis(3);
 const RENEWAL_TICK: Duration = Duration::from_millis(100);
 /// After an error, a wait is sent again after this fraction of the time between renewals.
 const RETRIES_PER_RENEWAL: u32 = 50;
+/// A client for which the primary has no place isn't woken. It tries after this fraction of that time.
+const TRIES_PER_RENEWAL: u32 = 10;
 /// The time for a wait's way to the primary and back.
 const TRAVEL: Duration = Duration::from_millis(400);
 /// A command with a shorter timeout begins with a try. Otherwise it could end with nil although its key has members.
@@ -305,6 +307,10 @@ impl Waiter {
                 }
             }
             Ok(_) => self.state = State::Due,
+            Err(Error::Busy(_)) => {
+                self.state = State::Due;
+                return self.renewal / TRIES_PER_RENEWAL;
+            }
             Err(error) if retry::is_transient(&error) => return self.renewal / RETRIES_PER_RENEWAL,
             Err(error) => self.state = State::Done(Some(Failure::of_read(error).into())),
         }
@@ -341,5 +347,16 @@ mod tests {
             ms + request.timeout_ms - TRAVEL.as_millis() as u32
         };
         assert_eq!([200, 237, 299, 300].map(renewed_at), [1200, 1200, 1200, 1300]);
+    }
+
+    #[test]
+    fn a_client_without_a_place_at_the_primary_tries_after_a_pause() {
+        let call = Call::from(["brpop", "jobs", "0"].into_iter().collect::<Words>());
+        let command = DataCommand::of_call(&call, KeySpace::Main).expect("a command");
+        let (wants, id) = (command.wants().expect("it blocks"), TicketId { gateway: 1, number: 1 });
+        let mut waiter = Waiter::new(Instant::ZERO, &command, &wants, id, true).expect("it has a key");
+        (waiter.state, waiter.renewal) = (State::Waiting, RENEWED_EVERY);
+        assert_eq!(waiter.on_wait_answered(Err(Error::Busy(String::new()))), Duration::from_millis(100));
+        assert!(matches!(waiter.state, State::Due));
     }
 }

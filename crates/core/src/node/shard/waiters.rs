@@ -38,6 +38,11 @@ use crate::replica::{ReadView, Reads, Replica, RunClock};
 const ABSENT_FOR: Duration = Duration::from_millis(50);
 /// The most tickets in a shard. That is enough for several gateways with all their connections.
 const TICKETS_MAX: usize = 1 << 17;
+/// The memory of a ticket's place in one queue, and of the queues of one key.
+const PLACE_BYTES: usize = 128;
+const QUEUES_BYTES: usize = 1280;
+/// Queues may always take this much, so that workers drain a process that has no room.
+const ASSURED_BYTES: u64 = 4 << 20;
 
 /// The blocked clients of the partitions that this shard leads, and the waits that it has forwarded to other nodes.
 #[derive(Debug, Default)]
@@ -45,8 +50,11 @@ pub(super) struct Waiters {
     tickets: BTreeMap<TicketId, Waiter>,
     /// The [`Waiter::until`] of each ticket.
     deadlines: BTreeSet<(Instant, TicketId)>,
-    /// The tickets of each key, by what they demand of the key. Empty queues are removed.
-    queues: BTreeMap<Key, BTreeMap<Demand, Queue>>,
+    /// The tickets of each key, by what they demand of the key. Empty queues are removed. The box saves memory: a map
+    /// allocates eleven entries at once, and usually has one.
+    queues: BTreeMap<Key, BTreeMap<Demand, Box<Queue>>>,
+    /// The sum of the tickets' keys.
+    places: usize,
     /// Queues in which the primary may have to wake a client.
     stirred: BTreeSet<(Key, Demand)>,
     /// Deferred tries that may be executed, because no older woken ticket is ahead of them any more.
@@ -128,7 +136,7 @@ impl Waiters {
     }
 
     fn queue(&self, key: &Key, demand: &Demand) -> Option<&Queue> {
-        self.queues.get(key)?.get(demand)
+        self.queues.get(key)?.get(demand).map(Box::as_ref)
     }
 
     fn insert(&mut self, waiter: Waiter) {
@@ -137,6 +145,7 @@ impl Waiters {
             queue.claims += usize::from(waiter.woken_for.as_ref() == Some(key));
             if waiter.woken_for.is_some() { &mut queue.woken } else { &mut queue.parked }.insert(waiter.ticket);
         }
+        self.places += waiter.keys.len();
         self.deadlines.insert((waiter.until, waiter.ticket.id));
         self.tickets.insert(waiter.ticket.id, waiter);
     }
@@ -145,6 +154,8 @@ impl Waiters {
     /// that the ticket's time ran out without a try.
     fn remove(&mut self, id: TicketId, is_unused: bool) -> Option<Waiter> {
         let waiter = self.tickets.remove(&id)?;
+        self.places -= waiter.keys.len();
+        debug_assert!(self.has_tickets() || self.places == 0, "places are counted for tickets that are gone");
         self.deadlines.remove(&(waiter.until, id));
         for key in &waiter.keys {
             let Some(queues) = self.queues.get_mut(key) else { continue };
@@ -171,6 +182,14 @@ impl Waiters {
         Some(waiter)
     }
 
+    /// Whether another ticket fits. The queues may take as much memory as the process has left beside them: the clients of all
+    /// nodes wait here, and no pool counts them.
+    fn has_room(&self, context: &Context) -> bool {
+        let bytes = self.places * PLACE_BYTES + self.queues.len() * QUEUES_BYTES;
+        let room = context.view.rooms.bytes(context.view.me.slot);
+        self.tickets.len() < TICKETS_MAX && bytes as u64 <= room.max(ASSURED_BYTES)
+    }
+
     /// A ticket that is in no queue yet. `None` if the shard has too many, or the client's command doesn't block.
     fn new_waiter(
         &self,
@@ -180,7 +199,7 @@ impl Waiters {
         until: Instant,
         context: &Context,
     ) -> Option<Waiter> {
-        let (keys, demand) = demand_of(client, space).filter(|_| self.tickets.len() < TICKETS_MAX)?;
+        let (keys, demand) = demand_of(client, space).filter(|_| self.has_room(context))?;
         let BlockedClient { ticket, node, .. } = *client;
         let epoch = context.view.record(partition)?.epoch;
         Some(Waiter { ticket, partition, epoch, node, keys, demand, run: None, wait: None, woken_for: None, until })
@@ -340,6 +359,7 @@ impl Waiters {
     /// Wakes a ticket because of `key`, and tells its gateway to send a try.
     fn wake(&mut self, now: Instant, id: TicketId, key: &Key, outbox: &mut Outbox) {
         let Some(mut waiter) = self.tickets.remove(&id) else { return };
+        self.places -= waiter.keys.len();
         self.deadlines.remove(&(waiter.until, id));
         for key in &waiter.keys {
             let queue = self.queues.get_mut(key).and_then(|queues| queues.get_mut(&waiter.demand));
