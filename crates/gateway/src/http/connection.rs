@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::cors::Origins;
-use crate::pool::{Charge, Pool, Purpose, Refusal};
+use crate::pool::{Charge, Pool, Purpose};
 use crate::shared::Shared;
 use crate::shared::connection::Connection;
 use crate::shared::guard::Login;
@@ -26,6 +26,7 @@ pub(crate) struct HttpConnection {
     growth: Mutex<Growth>,
     /// Whether it must close after its answers, because there is no room for its growth.
     lacks_memory: AtomicBool,
+    is_out_of_memory: AtomicBool,
     /// Its HTTP/2 requests that are under way, and the most that there were.
     requests: AtomicUsize,
     requests_peak: AtomicUsize,
@@ -38,29 +39,23 @@ pub(crate) struct HttpConnection {
 struct Growth {
     /// From the allowance for all connections. That is apart from the pool, so that it takes no places of other clients.
     allowed: Charge,
-    /// From the pool: what an HTTP/2 connection has beyond that, because its client may be slow to close.
+    /// From the pool: what it has beyond that, until it has closed.
     beyond: Charge,
-    /// From the pool: the long headers of an HTTP/1.1 connection that has got nothing of the allowance.
-    head: Charge,
 }
 
 impl HttpConnection {
     /// Its buffers may grow within `allowance`.
     pub(crate) fn new(connection: Connection, origins: Arc<Origins>, allowance: &Arc<Pool>, is_spare: bool) -> Self {
-        let pool = &connection.shared.pool;
-        let growth = Growth {
-            allowed: allowance.charge(Purpose::Request),
-            beyond: pool.charge(Purpose::Connection),
-            head: pool.charge(Purpose::Request),
-        };
+        let [allowed, beyond] = [allowance, &connection.shared.pool].map(|pool| pool.charge(Purpose::Request));
         Self {
             shared: Arc::clone(&connection.shared),
             origins,
             is_spare,
             is_authenticated: AtomicBool::new(false),
             is_upgraded: AtomicBool::new(false),
-            growth: Mutex::new(growth),
+            growth: Mutex::new(Growth { allowed, beyond }),
             lacks_memory: AtomicBool::new(false),
+            is_out_of_memory: AtomicBool::new(false),
             requests: AtomicUsize::new(0),
             requests_peak: AtomicUsize::new(0),
             streams: AtomicUsize::new(0),
@@ -68,27 +63,23 @@ impl HttpConnection {
         }
     }
 
-    /// Asks for `bytes` that the connection keeps from now on. An HTTP/2 connection can't do without, so it always gets them. If
-    /// they don't fit, it closes after its answers.
+    /// Asks the allowance for `bytes` that the connection keeps from now on.
     #[cold]
     pub(crate) fn try_grow(&self, bytes: usize) -> bool {
-        let Growth { allowed, beyond, .. } = &mut *self.growth();
-        if self.shared.options.pool.is_none() || allowed.add(bytes).is_ok() {
-            return true;
-        }
-        if self.is_http2() {
-            self.lacks_memory.store(true, Ordering::Relaxed);
-            beyond.set(beyond.bytes() + bytes);
-        }
-        self.is_http2()
+        self.shared.options.pool.is_none() || self.growth().allowed.add(bytes).is_ok()
     }
 
-    /// Charges `bytes` for headers that have grown the buffer beyond the allowance. The connection closes after its answer.
-    #[cold]
-    pub(crate) fn charge_long_head(&self, bytes: usize) -> Result<(), Refusal> {
+    /// Charges `bytes` beyond the allowance. The connection closes after its answers, or at once if the pool has no room.
+    pub(crate) fn grow_anyway(&self, bytes: usize) {
         self.lacks_memory.store(true, Ordering::Relaxed);
-        let head = &mut self.growth().head;
-        head.add(bytes.saturating_sub(head.bytes()))
+        if self.growth().beyond.add(bytes).is_err() {
+            self.is_out_of_memory.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether it must close at once.
+    pub(crate) fn is_out_of_memory(&self) -> bool {
+        self.is_out_of_memory.load(Ordering::Relaxed)
     }
 
     fn growth(&self) -> MutexGuard<'_, Growth> {
@@ -98,8 +89,8 @@ impl HttpConnection {
     /// Notes that an HTTP/2 request begins.
     pub(crate) fn on_http2_request(&self) {
         let count = self.requests.fetch_add(1, Ordering::Relaxed) + 1;
-        if self.requests_peak.fetch_max(count, Ordering::Relaxed) < count {
-            self.try_grow(KEPT_STREAM_BYTES);
+        if self.requests_peak.fetch_max(count, Ordering::Relaxed) < count && !self.try_grow(KEPT_STREAM_BYTES) {
+            self.grow_anyway(KEPT_STREAM_BYTES);
         }
     }
 
@@ -112,7 +103,7 @@ impl HttpConnection {
         self.requests_peak.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether it must close for its [growth](Self::try_grow), and no header can say so.
+    /// Whether it must close for its [growth](Self::grow_anyway), and no header can say so.
     pub(crate) fn needs_goaway(&self) -> bool {
         self.lacks_memory.load(Ordering::Relaxed) && self.is_http2()
     }

@@ -54,8 +54,8 @@ pub(crate) struct ByteStream<S> {
     write_timer: Timer,
     /// Whether the parser's buffer may grow to its limit.
     may_grow: bool,
-    /// The most that is in that buffer: the last read, and those before it that ended within headers.
-    buffered_bytes: usize,
+    /// The size of the long headers that have grown it nonetheless.
+    charged_head_bytes: usize,
 }
 
 impl<S> ByteStream<S> {
@@ -72,24 +72,25 @@ impl<S> ByteStream<S> {
             write_deadline: None,
             write_timer: Timer::default(),
             may_grow: false,
-            buffered_bytes: 0,
+            charged_head_bytes: 0,
             connection,
         }
     }
 
-    /// Finds memory for the parser's buffer after a read of `bytes`. Fails if long headers find none.
-    fn charge_buffer(&mut self, bytes: usize) -> io::Result<()> {
-        self.buffered_bytes = bytes + if self.scanner.phase() == Phase::Head { self.buffered_bytes } else { 0 };
-        if self.buffered_bytes < SHORT_READ_BYTES {
-            return Ok(());
+    /// Finds memory for the parser's buffer, after a read that was cut short or has brought long headers.
+    #[cold]
+    fn charge_buffer(&mut self) {
+        let (bytes_max, head_bytes) = (self.connection.shared.options.head_bytes_max, self.scanner.longest_head());
+        if self.connection.try_grow(bytes_max) {
+            self.may_grow = true;
+        } else if self.scanner.is_http2() {
+            // Its buffers grow with the frames, however short the reads are.
+            self.may_grow = true;
+            self.connection.grow_anyway(bytes_max);
+        } else if head_bytes > self.charged_head_bytes.max(HEAD_BYTES_MIN) {
+            let more = head_bytes - std::mem::replace(&mut self.charged_head_bytes, head_bytes);
+            self.connection.grow_anyway(HEAD_COPIES * more);
         }
-        let bytes_max = self.connection.shared.options.head_bytes_max;
-        self.may_grow = self.connection.try_grow(bytes_max);
-        if !self.may_grow && self.buffered_bytes > HEAD_BYTES_MIN {
-            let charged = self.connection.charge_long_head(HEAD_COPIES * self.buffered_bytes.min(bytes_max));
-            charged.map_err(|_| io::Error::new(io::ErrorKind::OutOfMemory, "the memory for long headers is in use"))?;
-        }
-        Ok(())
     }
 
     /// Scans new bytes, and cuts the stream if they are ambiguous.
@@ -163,10 +164,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for ByteStream<S> {
         let result = pin!((&mut self.stream).take(bytes_max as u64)).poll_read(context, buffer);
         match result {
             Poll::Ready(Ok(())) => {
-                if !self.may_grow {
-                    self.charge_buffer(buffer.filled().len() - before)?;
-                }
+                let bytes = buffer.filled().len() - before;
                 self.on_read(buffer, before);
+                if !self.may_grow && bytes.max(self.scanner.longest_head()) >= SHORT_READ_BYTES {
+                    self.charge_buffer();
+                }
                 Poll::Ready(Ok(()))
             }
             // Event streams have no time limit.

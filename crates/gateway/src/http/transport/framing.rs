@@ -23,6 +23,9 @@ pub(crate) struct Scanner {
     line_bytes_max: usize,
     /// What the current headers say about the body.
     framing: Framing,
+    /// The size of the current request line and headers so far, and the largest that there was.
+    head_bytes: usize,
+    head_bytes_peak: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +83,24 @@ impl Scanner {
     /// A scanner with a maximum line length.
     pub(crate) const fn new(line_bytes_max: usize) -> Self {
         let framing = Framing { length: None, chunked: false };
-        Self { state: State::Start { first: true }, partial: Vec::new(), line_bytes_max, framing }
+        Self {
+            state: State::Start { first: true },
+            partial: Vec::new(),
+            line_bytes_max,
+            framing,
+            head_bytes: 0,
+            head_bytes_peak: 0,
+        }
+    }
+
+    /// The size of the longest request line with its headers, complete or not.
+    pub(crate) const fn longest_head(&self) -> usize {
+        self.head_bytes_peak
+    }
+
+    /// Whether the connection has begun with the preface of HTTP/2.
+    pub(crate) fn is_http2(&self) -> bool {
+        self.state == State::Through
     }
 
     /// The position after the scanned bytes.
@@ -122,7 +142,10 @@ impl Scanner {
                         clean_bytes: at,
                         is_unsupported_coding: is_whole && fault == Fault::Coding,
                     };
-                    self.take_line(rest).map_err(fault)?
+                    let taken = self.take_line(rest).map_err(fault)?;
+                    self.head_bytes_peak = self.head_bytes_peak.max(self.head_bytes + taken);
+                    self.head_bytes = if self.phase() == Phase::Head { self.head_bytes + taken } else { 0 };
+                    taken
                 }
             };
         }
@@ -298,6 +321,17 @@ mod tests {
         {
             let stream = format!("PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}");
             assert_eq!(scan(&stream), None, "{chunks:?} was let through");
+        }
+    }
+
+    #[test]
+    fn the_longest_head_counts_neither_bodies_nor_other_requests() {
+        let head = "PUT /a HTTP/1.1\r\nContent-Length: 500\r\n\r\n";
+        let stream = format!("{head}{}", "x".repeat(500)).repeat(3);
+        for piece_bytes in [1, 24, 400, stream.len()] {
+            let mut scanner = Scanner::new(1000);
+            stream.as_bytes().chunks(piece_bytes).for_each(|piece| assert_eq!(scanner.observe(piece), Ok(())));
+            assert_eq!(scanner.longest_head(), head.len());
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -131,26 +132,27 @@ impl Server {
             })
             .into_iter()
             .collect();
-        let (spare_time, mut is_ending) = (sleep(SPARE_FOR), false);
-        tokio::pin!(spare_time);
-        let mut must_end = poll_fn(|context| match connection.needs_goaway() {
-            // Only polling `served` can make this true, so it needs no waker.
-            true => Poll::Ready(()),
-            false if is_spare => spare_time.as_mut().poll(context),
-            false => Poll::Pending,
+        let (mut spare_time, mut is_ending) = (pin!(sleep(SPARE_FOR)), false);
+        // Only polling `served` changes the connection's memory, so that needs no waker.
+        let mut own_shutdown = poll_fn(|context| {
+            if connection.is_out_of_memory() {
+                return Poll::Ready(Shutdown::Immediate);
+            }
+            let ends =
+                !is_ending && (connection.needs_goaway() || is_spare && spare_time.as_mut().poll(context).is_ready());
+            is_ending |= ends;
+            if ends { Poll::Ready(Shutdown::Graceful) } else { Poll::Pending }
         });
         let result = loop {
-            tokio::select! {
+            let shutdown = tokio::select! {
                 biased;
                 result = served.as_mut() => break result,
-                () = &mut must_end, if !is_ending => {
-                    is_ending = true;
-                    served.as_mut().graceful_shutdown();
-                }
-                Some(shutdown) = shutdowns.next() => match shutdown {
-                    Shutdown::Graceful => served.as_mut().graceful_shutdown(),
-                    Shutdown::Immediate => return,
-                },
+                shutdown = &mut own_shutdown => shutdown,
+                Some(shutdown) = shutdowns.next() => shutdown,
+            };
+            match shutdown {
+                Shutdown::Graceful => served.as_mut().graceful_shutdown(),
+                Shutdown::Immediate => return,
             }
         };
         if let Err(error) = result {
