@@ -157,10 +157,12 @@ async fn only_a_wait_for_very_many_keys_needs_room() {
     let mut client = served.connect().await;
     let pop = |count| format!("BLPOP{} 0.01", (0..count).map(|nth| format!(" {{jobs}}{nth}")).collect::<String>());
     let nothing = client.ask(&pop(1)).await;
-    let others: Vec<_> = std::iter::from_fn(|| pool.reserve(Purpose::Connection, 4096).ok()).collect();
+    let idle: Vec<_> = std::iter::from_fn(|| pool.reserve(Purpose::Connection, 4096).ok()).collect();
+    assert_eq!(client.ask(&pop(200)).await, nothing, "idle connections don't keep it out");
+    let others: Vec<_> = std::iter::from_fn(|| pool.reserve(Purpose::Request, MIB / 8).ok()).collect();
     assert_eq!(client.ask(&pop(60)).await, nothing);
     assert!(client.ask(&pop(200)).await.contains("the memory for waiting commands is in use"));
-    drop(others);
+    drop((idle, others));
     assert_eq!(client.ask(&pop(200)).await, nothing);
 }
 

@@ -19,6 +19,8 @@ use crate::redis::protocol::Output;
 /// Answers are sent before the following ones are ready once they have so many bytes, or this fraction of the pool.
 const BURST_BYTES_MAX: usize = 256 << 10;
 const BURST_PART_MAX: usize = 1024;
+/// The same while much is unread. A burst is never refused, and thousands of lagging subscribers would each keep one.
+const CROWDED_BURST_BYTES: usize = 4 << 10;
 /// The most bytes of answers that may wait for one client.
 const BYTES_MAX: usize = 64 << 20;
 /// The client must accept this many bytes within the write time-out.
@@ -82,7 +84,9 @@ impl Outgoing {
 
     /// Whether the answers should be sent before more are written.
     pub(super) fn is_due(&self) -> bool {
-        self.len() >= self.burst_bytes
+        let (bytes, pool) = (self.len(), self.charge.pool());
+        let is_crowded = || pool.used_bytes_for(Purpose::Unread) > pool.bytes_max() / 2;
+        bytes >= self.burst_bytes || bytes >= CROWDED_BURST_BYTES && is_crowded()
     }
 
     /// The number of bytes in memory.

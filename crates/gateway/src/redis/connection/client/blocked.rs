@@ -227,6 +227,7 @@ impl Client {
     /// unread shows in the socket's state, before the next try.
     pub(super) fn poll_read_ahead(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if !self.may_read_ahead() {
+            self.reserve_unread_record()?;
             return Poll::Pending;
         }
         pin!(self.socket.read_buf(&mut self.buffer)).poll(context)

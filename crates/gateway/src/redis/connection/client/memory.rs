@@ -7,11 +7,11 @@ use bytes::{Buf as _, BytesMut};
 use jumpgate_commands::command::{Command, DataCommand};
 use jumpgate_commands::connection::{LocalCommand, PersistenceCommand};
 use jumpgate_commands::table;
-use jumpgate_types::api::Key;
 use jumpgate_types::base::Blob;
 use jumpgate_types::base::limits::COMMAND_BYTES_MAX;
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Watch};
 use tokio::time::Instant;
+use tokio_util::either::Either;
 
 use super::{Client, Goal};
 use crate::pool::{Charge, Purpose, Refusal};
@@ -36,9 +36,12 @@ pub(super) const PART_BYTES: usize = 192;
 const ARGUMENT_BYTES: usize = 16;
 /// The memory of a key that a command waits for, beside the copies of its name.
 const AWAITED_KEY_BYTES: usize = 256;
-const AWAITED_KEY_COPIES: usize = 4;
+/// How often the words of a waiting command are in memory.
+const WAITING_COPIES: usize = 4;
 /// A waiting command with this charge, of about 64 keys, is never refused. Celery waits for four keys per queue.
 const ASSURED_WAITING_BYTES: usize = 16 << 10;
+/// The largest record of TLS. It is in memory twice, encrypted and plain.
+const TLS_RECORD_BYTES: usize = 18 << 10;
 /// The pause between attempts to reserve memory.
 pub(super) const MEMORY_PAUSE: Duration = Duration::from_millis(10);
 /// How long a transaction waits for room: enough for freed memory to return. It keeps its own meanwhile, so after a longer wait
@@ -164,16 +167,26 @@ impl Client {
         length < IDLE_BYTES || length < READ_BYTES && self.has_spare_memory() && self.try_reserve(length).is_ok()
     }
 
-    /// Reserves memory for a blocking command with many or long keys. A usual one is a part of the connection.
+    /// Reserves memory for the rest of a TLS record, which is in this process although the connection reads no more.
+    pub(super) fn reserve_unread_record(&mut self) -> io::Result<()> {
+        if let Either::Right(_) = self.socket {
+            let reserved = self.try_reserve(self.buffer.len() + TLS_RECORD_BYTES);
+            reserved.map_err(|_| io::Error::new(io::ErrorKind::OutOfMemory, "the memory for commands is in use"))?;
+        }
+        Ok(())
+    }
+
+    /// Reserves memory for a blocking command with many or long words. A usual one is a part of the connection.
     pub(super) fn reserve_waiting(&self, command: &DataCommand) -> Result<Option<Charge>, Failure> {
-        let key_bytes = |key: &Key| AWAITED_KEY_BYTES + AWAITED_KEY_COPIES * key.as_bytes().len();
-        let Some(bytes) = command.keys.iter().map(key_bytes).sum::<usize>().checked_sub(IDLE_BYTES) else {
-            return Ok(None);
-        };
-        if bytes > ASSURED_WAITING_BYTES && !self.shared.pool.has_room_to_spare(Purpose::Connection, bytes) {
+        let word_bytes: usize = command.args().iter_from(1).map(<[u8]>::len).sum();
+        let bytes = command.keys.len() * AWAITED_KEY_BYTES + WAITING_COPIES * word_bytes;
+        let Some(bytes) = bytes.checked_sub(IDLE_BYTES) else { return Ok(None) };
+        let (pool, is_assured) = (&self.shared.pool, bytes <= ASSURED_WAITING_BYTES);
+        // The pushes that would end the wait must still find room.
+        if !is_assured && !pool.has_room_to_spare(Purpose::Request, bytes) {
             return Err(Failure::new(ErrorCode::Unavailable, "the memory for waiting commands is in use"));
         }
-        let mut charge = self.shared.pool.charge(Purpose::Connection);
+        let mut charge = pool.charge(if is_assured { Purpose::Connection } else { Purpose::Request });
         charge.set(bytes);
         Ok(Some(charge))
     }
