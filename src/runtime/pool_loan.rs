@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jumpgate_core::node::SpareMemory;
-use jumpgate_gateway::pool::{Loan, Pool};
+use jumpgate_gateway::pool::{Loan, Pool, Purpose};
 use jumpgate_types::base::Instant;
 
 /// The memory of the program, its threads and its tables of partitions.
@@ -40,7 +40,11 @@ impl Lender {
         let measured = self.room_at_rest(now, spare.unused_bytes + connection_bytes, spare.beside_data_bytes);
         let whole = spare.beside_data_bytes.saturating_sub(PROGRAM_BYTES).max(measured - measured / UNLENT_PART);
         let beyond_fixed = |pool_bytes: u64| (pool_bytes.min(POOL_BYTES_MAX) as usize).saturating_sub(pool.bytes_max());
-        let lasting_bytes = beyond_fixed(spare.after_death_bytes.saturating_sub(PROGRAM_BYTES));
+        let mut lasting_bytes = beyond_fixed(spare.after_death_bytes.saturating_sub(PROGRAM_BYTES));
+        if spare.utmost_bytes == 0 {
+            // Connections may hold more than they are charged. Closing some is better than being killed with all.
+            lasting_bytes = lasting_bytes.min(pool.used_bytes_for(Purpose::Connection) / 2);
+        }
         let unused_bytes = beyond_fixed(spare.unused_bytes + pool.counted_bytes() as u64);
         // Otherwise a stream of large requests would keep out the copy of a dead node, or a large job, for as long as it lasts.
         let now_bytes = if spare.is_needed { unused_bytes.min(lasting_bytes) } else { unused_bytes };

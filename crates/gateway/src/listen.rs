@@ -45,7 +45,7 @@ const SPARES_MAX: usize = 32;
 /// Connections to the Sentinel port for which the pool has no room. Through them clients find another node.
 const SENTINEL_SPARES_MAX: usize = 256;
 /// How often a node checks whether connections must give memory back.
-const RECALLS_EVERY: Duration = Duration::from_secs(1);
+const RECALLS_EVERY: Duration = Duration::from_millis(100);
 /// How often refused connections are logged.
 const REFUSALS_LOGGED_EVERY: Duration = Duration::from_secs(60);
 /// Refused connections that wait for their clients to close. Further ones are closed at once, which may reset them before their
