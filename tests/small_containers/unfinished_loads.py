@@ -5,25 +5,37 @@ import resource
 
 from crowd import http_request
 from load import Load, content
+from resp import Connection
 
 WRITE = b"SET result %s\r\n" % (b"x" * 1000)
 
 
 class Unfinished(Load):
-    request, is_http = b"", False
+    request, is_http, is_slow = b"", False, False
+
+    def request_of(self, _nth):
+        return self.request
+
+    def nodes(self):
+        return [self.cluster.primary()]
+
+    def press(self):
+        """Runs when all have sent their requests."""
 
     def start(self):
-        node, crowd = self.cluster.primary(), self.crowd()
-        port = (self.cluster.http_port if self.is_http else self.cluster.standalone_port)(node)
+        nodes, crowd = self.nodes(), self.crowd()
+        port = self.cluster.http_port if self.is_http else self.cluster.standalone_port
         # The other clients of the drill need descriptors, too.
-        for _ in range(min(5000, resource.getrlimit(resource.RLIMIT_NOFILE)[0] - 2000)):
-            crowd.join(node, port, b"")
+        for nth in range(min(5000, resource.getrlimit(resource.RLIMIT_NOFILE)[0] - 2000)):
+            node = nodes[nth % len(nodes)]
+            crowd.join(node, port(node), b"", self.is_slow)
         for nth, member in enumerate(crowd.members):
             # At this pace the node takes each request as it comes, and sees no single burst.
             if nth % 100 == 0:
                 self.trial.hold(0.02)
             with contextlib.suppress(ConnectionError, BlockingIOError):
-                member.socket.send(self.request)
+                member.socket.send(self.request_of(nth))
+        self.press()
         self.trial.hold(2)
         crowd.close()
 
@@ -46,6 +58,30 @@ class AwaitedKeys(Unfinished):
     name, request = "awaited-keys", b"BLPOP %s 0\r\n" % b" ".join(b"queue:%d" % nth for nth in range(250))
 
 
+class OwnKeys(Unfinished):
+    """5,000 clients of the nodes that aren't the primary wait for 40 queues of their own each"""
+
+    name = "own-keys"
+
+    def nodes(self):
+        return sorted(set(self.cluster.nodes) - {self.cluster.primary()})
+
+    def request_of(self, nth):
+        return b"BLPOP %s 0\r\n" % b" ".join(b"queue:%d:%d" % (nth, key) for key in range(40))
+
+
+class LaggingCrowd(Unfinished):
+    """5,000 subscribers read nothing of 60 messages of 5 KB"""
+
+    name, request, is_slow = "lagging-crowd", b"SUBSCRIBE news\r\n", True
+
+    def press(self):
+        with contextlib.closing(Connection(self.cluster.standalone_port(self.cluster.primary()))) as publisher:
+            for nth in range(60):
+                publisher.ask("PUBLISH", "news", content(nth, 5000))
+                self.trial.hold(0.05)
+
+
 class HalfBodies(Unfinished):
     """5,000 HTTP clients send 50 KB of a body of 60 KB"""
 
@@ -60,4 +96,20 @@ class HalfHeaders(Unfinished):
     request = http_request("GET", "/v1/kv/key", "Cookie: " + "x" * 30_000)[:-4]
 
 
-UNFINISHED = [OpenTransactions, BehindBlocked, AwaitedKeys, HalfBodies, HalfHeaders]
+def frame(kind, flags, stream, payload):
+    """A frame of HTTP/2."""
+    return len(payload).to_bytes(3, "big") + bytes([kind, flags]) + stream.to_bytes(4, "big") + payload
+
+
+class HalfStreams(Unfinished):
+    """5,000 HTTP/2 clients send 48 KB of a body, and not its end"""
+
+    name, is_http = "half-streams", True
+    DATA, HEADERS, SETTINGS, END_HEADERS = 0, 1, 4, 4
+    FIELDS = {b":method": b"PUT", b":scheme": b"http", b":authority": b"127.0.0.1", b":path": b"/v1/kv/body"}
+    LITERALS = b"".join(bytes([0, len(name), *name, len(value), *value]) for name, value in FIELDS.items())
+    request = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(SETTINGS, 0, 0, b"") + frame(HEADERS, END_HEADERS, 1, LITERALS)
+    request += frame(DATA, 0, 1, content(0, 16_000)) * 3
+
+
+UNFINISHED = [OpenTransactions, BehindBlocked, AwaitedKeys, OwnKeys, LaggingCrowd, HalfBodies, HalfHeaders, HalfStreams]
