@@ -37,6 +37,8 @@ const RENEWAL_TICK: Duration = Duration::from_millis(100);
 const RETRIES_PER_RENEWAL: u32 = 50;
 /// A client for which the primary has no place isn't woken. It tries after this fraction of that time.
 const TRIES_PER_RENEWAL: u32 = 10;
+/// Such a client makes its last try this long before its time is over.
+const LAST_TRY_BEFORE: Duration = Duration::from_millis(50);
 /// The time for a wait's way to the primary and back.
 const TRAVEL: Duration = Duration::from_millis(400);
 /// A command with a shorter timeout begins with a try. Otherwise it could end with nil although its key has members.
@@ -226,7 +228,7 @@ impl Waiter {
         answer: Result<Response, Error>,
         numbering: &mut impl Numbering,
     ) -> Duration {
-        let State::Trying(lane) = &mut self.state else { return self.on_wait_answered(answer) };
+        let State::Trying(lane) = &mut self.state else { return self.on_wait_answered(now, answer) };
         let error = answer.as_ref().err();
         self.is_in_doubt |= !self.is_read && error.is_some_and(|error| error.outcome() == Outcome::Unknown);
         let is_first = self.tries == 1 && !self.is_admitted;
@@ -296,7 +298,7 @@ impl Waiter {
         self.request(step, gateway.client, time + TRAVEL)
     }
 
-    fn on_wait_answered(&mut self, answer: Result<Response, Error>) -> Duration {
+    fn on_wait_answered(&mut self, now: Instant, answer: Result<Response, Error>) -> Duration {
         match answer {
             Ok(Response::Run(run)) => {
                 if let Some(Reply::Number(since)) = run.replies.get(1) {
@@ -309,12 +311,22 @@ impl Waiter {
             Ok(_) => self.state = State::Due,
             Err(Error::Busy(_)) => {
                 self.state = State::Due;
-                return self.renewal / TRIES_PER_RENEWAL;
+                return self.pause_without_place(now);
             }
             Err(error) if retry::is_transient(&error) => return self.renewal / RETRIES_PER_RENEWAL,
             Err(error) => self.state = State::Done(Some(Failure::of_read(error).into())),
         }
         Duration::ZERO
+    }
+
+    /// How long a client that the primary won't wake pauses before its next try. It tries at least at its beginning and its end.
+    fn pause_without_place(&self, now: Instant) -> Duration {
+        let (pause, left) = (self.renewal / TRIES_PER_RENEWAL, self.deadline.since(now));
+        match self.has_tried() {
+            false => Duration::ZERO,
+            true if left > LAST_TRY_BEFORE => pause.min(left - LAST_TRY_BEFORE),
+            true => pause,
+        }
     }
 
     /// A request for a step that changes nothing.
@@ -350,13 +362,18 @@ mod tests {
     }
 
     #[test]
-    fn a_client_without_a_place_at_the_primary_tries_after_a_pause() {
-        let call = Call::from(["brpop", "jobs", "0"].into_iter().collect::<Words>());
+    fn a_client_without_a_place_tries_at_once_then_after_pauses_and_before_its_end() {
+        let call = Call::from(["brpop", "jobs", "1"].into_iter().collect::<Words>());
         let command = DataCommand::of_call(&call, KeySpace::Main).expect("a command");
         let (wants, id) = (command.wants().expect("it blocks"), TicketId { gateway: 1, number: 1 });
         let mut waiter = Waiter::new(Instant::ZERO, &command, &wants, id, true).expect("it has a key");
-        (waiter.state, waiter.renewal) = (State::Waiting, RENEWED_EVERY);
-        assert_eq!(waiter.on_wait_answered(Err(Error::Busy(String::new()))), Duration::from_millis(100));
-        assert!(matches!(waiter.state, State::Due));
+        let pauses = [(0, 0), (1, 10), (2, 930), (3, 951)].map(|(tries, ms)| {
+            (waiter.state, waiter.renewal, waiter.tries) = (State::Waiting, RENEWED_EVERY, tries);
+            let now = Instant::ZERO + Duration::from_millis(ms);
+            let pause = waiter.on_wait_answered(now, Err(Error::Busy(String::new())));
+            assert!(matches!(waiter.state, State::Due));
+            pause.as_millis()
+        });
+        assert_eq!(pauses, [0, 100, 20, 100]);
     }
 }
