@@ -11,7 +11,7 @@ WRITE = b"SET result %s\r\n" % (b"x" * 1000)
 
 
 class Unfinished(Load):
-    request, is_http, is_slow = b"", False, False
+    request, is_http, is_slow, is_burst = b"", False, False, False
 
     def request_of(self, _nth):
         return self.request
@@ -31,7 +31,7 @@ class Unfinished(Load):
             crowd.join(node, port(node), b"", self.is_slow)
         for nth, member in enumerate(crowd.members):
             # At this pace the node takes each request as it comes, and sees no single burst.
-            if nth % 100 == 0:
+            if nth % 100 == 0 and not self.is_burst:
                 self.trial.hold(0.02)
             with contextlib.suppress(ConnectionError, BlockingIOError):
                 member.socket.send(self.request_of(nth))
@@ -89,6 +89,13 @@ class HalfBodies(Unfinished):
     request = http_request("PUT", "/v1/kv/body", "Content-Length: 60000") + content(0, 50_000)
 
 
+class BurstOfBodies(Unfinished):
+    """5,000 HTTP clients send a body of 60 KB at once, and read no answer"""
+
+    name, is_http, is_burst = "burst-of-bodies", True, True
+    request = http_request("PUT", "/v1/kv/body", "Content-Length: 60000") + content(0, 60_000)
+
+
 class HalfHeaders(Unfinished):
     """5,000 HTTP clients send a cookie of 30 KB, and not the end of the headers"""
 
@@ -112,4 +119,5 @@ class HalfStreams(Unfinished):
     request += frame(DATA, 0, 1, content(0, 16_000)) * 3
 
 
-UNFINISHED = [OpenTransactions, BehindBlocked, AwaitedKeys, OwnKeys, LaggingCrowd, HalfBodies, HalfHeaders, HalfStreams]
+UNFINISHED = [OpenTransactions, BehindBlocked, AwaitedKeys, OwnKeys, LaggingCrowd]
+UNFINISHED += [HalfBodies, BurstOfBodies, HalfHeaders, HalfStreams]

@@ -197,6 +197,15 @@ impl Pool {
         self.used_bytes_for(Purpose::Connection) * FEW_CONNECTIONS_PART > self.bytes_max
     }
 
+    /// Whether connections take more than their part of the fixed size.
+    pub(crate) fn lends_to_connections(&self) -> bool {
+        self.used_bytes_for(Purpose::Connection) > self.fixed_connection_bytes()
+    }
+
+    const fn fixed_connection_bytes(&self) -> usize {
+        self.bytes_max / 5 * 2
+    }
+
     /// What connections have beyond their present share.
     fn excess_bytes(&self) -> usize {
         self.used_bytes_for(Purpose::Connection).saturating_sub(self.share(Purpose::Connection))
@@ -387,7 +396,9 @@ impl Pool {
         match purpose {
             Purpose::Request | Purpose::Passage => whole.max(self.small_requests_max.load(Ordering::Relaxed)),
             Purpose::Unread => whole / 2,
-            Purpose::Connection => self.bytes_max / 5 * 2 + without_fifth(self.lent_for_long.load(Ordering::Relaxed)),
+            Purpose::Connection => {
+                self.fixed_connection_bytes() + without_fifth(self.lent_for_long.load(Ordering::Relaxed))
+            }
         }
     }
 

@@ -190,7 +190,7 @@ where
     B: Buf,
 {
     let response = response_of(shared, call, reply).await;
-    body.discard(&shared.pool);
+    body.discard();
     response
 }
 

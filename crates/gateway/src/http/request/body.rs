@@ -38,8 +38,6 @@ const SHARED_CHUNK_BYTES_MIN: usize = 32 << 10;
 const LINGER_BYTES_MAX: usize = 64 << 20;
 /// How long discarding a body may take.
 const LINGER: Duration = Duration::from_secs(5);
-/// What a connection holds meanwhile, beyond its own charge.
-const LINGER_CHARGE_BYTES: usize = 32 << 10;
 
 /// An unread request body.
 pub(crate) struct Body<S> {
@@ -192,19 +190,13 @@ where
     }
 
     /// Discards the rest of the body after an early answer. Closing the connection with unread bytes would reset it,
-    /// and the client would never see the answer. A client that waits for "100 Continue" sends nothing. Only a crowd that has filled
-    /// the pool is reset.
-    pub(crate) fn discard(self, pool: &Arc<Pool>) {
+    /// and the client would never see the answer. A client that waits for "100 Continue" sends nothing.
+    pub(crate) fn discard(self) {
         if !self.unread || self.expects_continue {
-            return;
-        }
-        let charge = pool.reserve(Purpose::Unread, LINGER_CHARGE_BYTES);
-        if charge.is_err() && pool.has_many_connections() {
             return;
         }
         let mut stream = self.stream;
         tokio::spawn(async move {
-            let _charge = charge;
             let deadline = Instant::now() + LINGER;
             let mut thrown_away = 0;
             while let Ok(Some(Ok(chunk))) = timeout_at(deadline, stream.next()).await {
@@ -218,9 +210,9 @@ where
 }
 
 /// The same as [`Body::discard`], for a request that no route has seen.
-pub(crate) fn discard(request: Request<Incoming>, pool: &Arc<Pool>) {
+pub(crate) fn discard(request: Request<Incoming>) {
     let (head, body) = request.into_parts();
-    Body::new(body.into_data_stream(), &head.headers).discard(pool);
+    Body::new(body.into_data_stream(), &head.headers).discard();
 }
 
 /// The kind of a body, and its maximum size.

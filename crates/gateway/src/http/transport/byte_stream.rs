@@ -28,8 +28,8 @@ use crate::http::connection::HttpConnection;
 pub(crate) const HEAD_BYTES_MIN: usize = 8 << 10;
 /// The longest read that leaves the buffer at that size.
 const SHORT_READ_BYTES: usize = HEAD_BYTES_MIN - 1;
-/// Headers that are arriving are in the parser's buffer and in the scanner's, and both grow by doubling.
-const HEAD_COPIES: usize = 4;
+/// A long request takes several buffers: its headers and chunks keep the parser's, the scanner has one, and they grow by doubling.
+const BUFFER_COPIES: usize = 4;
 
 /// Bytes that make any request invalid.
 const ILLEGAL: &[u8] = b"\0\r\n\r\n";
@@ -54,8 +54,8 @@ pub(crate) struct ByteStream<S> {
     write_timer: Timer,
     /// Whether the parser's buffer may grow to its limit.
     may_grow: bool,
-    /// The size of the long headers that have grown it nonetheless.
-    charged_head_bytes: usize,
+    /// What the connection was charged because it has grown nonetheless.
+    charged_bytes: usize,
 }
 
 impl<S> ByteStream<S> {
@@ -72,7 +72,7 @@ impl<S> ByteStream<S> {
             write_deadline: None,
             write_timer: Timer::default(),
             may_grow: false,
-            charged_head_bytes: 0,
+            charged_bytes: 0,
             connection,
         }
     }
@@ -80,16 +80,17 @@ impl<S> ByteStream<S> {
     /// Finds memory for the parser's buffer, after a read that was cut short or has brought long headers.
     #[cold]
     fn charge_buffer(&mut self) {
-        let (bytes_max, head_bytes) = (self.connection.shared.options.head_bytes_max, self.scanner.longest_head());
-        if self.connection.try_grow(bytes_max) {
+        let (shared, head_bytes) = (&self.connection.shared, self.scanner.longest_head());
+        if self.connection.try_grow(shared.options.head_bytes_max) {
             self.may_grow = true;
         } else if self.scanner.is_http2() {
             // Its buffers grow with the frames, however short the reads are.
             self.may_grow = true;
-            self.connection.grow_anyway(bytes_max);
-        } else if head_bytes > self.charged_head_bytes.max(HEAD_BYTES_MIN) {
-            let more = head_bytes - std::mem::replace(&mut self.charged_head_bytes, head_bytes);
-            self.connection.grow_anyway(HEAD_COPIES * more);
+            self.connection.grow_anyway(shared.options.head_bytes_max);
+        } else if head_bytes > HEAD_BYTES_MIN || shared.pool.lends_to_connections() {
+            // Short reads add a little, too. That matters only for a crowd.
+            let bytes = BUFFER_COPIES * head_bytes.max(HEAD_BYTES_MIN);
+            self.connection.grow_anyway(bytes - std::mem::replace(&mut self.charged_bytes, bytes));
         }
     }
 

@@ -95,7 +95,7 @@ where
                 if self.connection.is_closing() {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
-                body::discard(request, &self.connection.shared.pool);
+                body::discard(request);
                 Either::Left(Box::pin(ready(Ok(response))))
             }
         }
