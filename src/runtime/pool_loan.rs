@@ -17,6 +17,9 @@ const UNLENT_PART: u64 = 6;
 /// Deletes that raise the spare memory by this part are freed within about this time.
 const FREED_PART: u64 = 8;
 const FREED_WITHIN: Duration = Duration::from_millis(300);
+/// Freed memory leaves at once while the process uses more than this part of its room at rest. The largest write takes a third
+/// of that room on a backup that has forwarded it, so what the forwarding has left behind can't keep that write out.
+const BUSY_PART: u64 = 4;
 
 /// What the loan depends on, beside the last measurement.
 #[derive(Debug, Default)]
@@ -51,8 +54,8 @@ impl Lender {
         pool.set_loan(Loan { bytes: beyond_fixed(whole), now_bytes, lasting_bytes });
         pool.set_ceiling(pool.counted_bytes().saturating_add(spare.utmost_bytes.try_into().unwrap_or(usize::MAX)));
         pool.set_recalled(spare.is_needed);
-        let is_filling_fast = spare.unused_bytes + connection_bytes < measured / 2;
-        self.wants_purge(now, spare.beside_data_bytes, pool.refusals()) || is_filling_fast
+        let is_busy = spare.unused_bytes + connection_bytes < measured - measured / BUSY_PART;
+        self.wants_purge(now, spare.beside_data_bytes, pool.refusals()) || is_busy
     }
 
     /// What the process would have unused without its requests, by recent measurements and the change of its data since.

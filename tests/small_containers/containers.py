@@ -47,10 +47,18 @@ class Containers(Cluster):
             elif (status := self.nodes[node].poll()) is not None and node != self.absent:
                 yield f"n{node} has ended with status {status}"
 
+    def locate(self):
+        return json.loads(self.wait(self.present()[0], "/v1/db/0/locate/any"))
+
     def primary(self):
         """Of database 0."""
-        located = json.loads(self.wait(self.present()[0], "/v1/db/0/locate/any"))
+        located = self.locate()
         return int((located["primary"] or located["owners"][0])[1:])
+
+    def is_primary_in_place(self):
+        """A node that has returned becomes the primary again a moment after it has its copies."""
+        located = self.locate()
+        return located["primary"] == located["owners"][0]
 
     def lengths(self, queues, is_main=False):
         """Tells jobs that wait from jobs that are lost."""

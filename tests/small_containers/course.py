@@ -79,6 +79,7 @@ class Course:
             self.application.start()
             # This connects the gauge while there is room for it.
             self.gauge.data_bytes()
+            self.trial.wait_until(self.cluster.is_primary_in_place, "the primary to take its place")
             victim = self.cluster.primary()
             for load in loads:
                 load.prepare()

@@ -119,7 +119,7 @@ class Transactions(Served):
 
 
 class Overwrites(Served):
-    """A MULTI with 60 MB of SETs, repeated on the same keys; three nodes must take the first"""
+    """A MULTI with 60 MB of SETs, repeated on the same keys; each of three nodes must take it for new keys"""
 
     name = "overwrites"
 
@@ -127,8 +127,9 @@ class Overwrites(Served):
         node, count = self.cluster.primary(), 6000
         commands = [("MULTI",), *(("SET", f"key{nth}", content(nth, 10_000)) for nth in range(count)), ("EXEC",)]
         # With five nodes, the primary has two messages for its backups.
-        if self.cluster.size == 3:
-            self.expect(node, "MULTI with SETs", commands)
+        for each in self.cluster.present() if self.cluster.size == 3 else []:
+            self.expect(node, "DEL", [("DEL", *(f"key{nth}" for nth in range(count)))])
+            self.expect(each, "MULTI with SETs", commands)
         for _ in range(3):
             with self.connect(node) as connection:
                 if error := next((it.error for it in connection.pipeline(commands) if it.error), None):
