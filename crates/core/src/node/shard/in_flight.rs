@@ -40,11 +40,25 @@ pub(super) struct Work {
     pub(super) moved_bytes: u32,
     /// What the run's last draft counts against the pace as data.
     pub(super) paced_bytes: u32,
+    pub(super) room_wait: RoomWait,
     pub(super) path: Path,
     /// How many times the request was forwarded.
     pub(super) hops: u8,
     /// The partition's epoch in the sender's view. The request waits while this node knows only an older one.
     pub(super) epoch_min: Epoch,
+}
+
+/// The wait of a run that was too large for the room of a process.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RoomWait {
+    /// When it first lacked room.
+    pub(super) since: Instant,
+    /// It isn't drafted again before this time.
+    pub(super) paused_until: Instant,
+}
+
+impl RoomWait {
+    const NONE: Self = Self { since: Instant::FAR, paused_until: Instant::ZERO };
 }
 
 impl Work {
@@ -57,6 +71,7 @@ impl Work {
             extended_at: None,
             moved_bytes: 0,
             paced_bytes: 0,
+            room_wait: RoomWait::NONE,
             path,
             hops: 0,
             epoch_min: Epoch::ZERO,

@@ -23,7 +23,7 @@ use jumpgate_types::redis::{Attempt, Reply};
 
 use super::ShardCore;
 use super::context::Context;
-use super::in_flight::{InFlightRequests, Origin, Work};
+use super::in_flight::{InFlightRequests, Origin, RoomWait, Work};
 use crate::node::View;
 use crate::node::room::COST_MAX;
 use crate::replica::Replica;
@@ -67,7 +67,8 @@ const LONG_REPLY_NEEDS: Duration = Duration::from_millis(750);
 const UNCOUNTED_BYTES_MAX: u64 = 16 << 10;
 /// The least pause of a write or fill that waits for the pace, so that many of them go on together.
 const PAUSE: Duration = Duration::from_millis(10);
-/// The pause of a run that was too large for a process's room: long enough for a new report of that room.
+/// The pause of a run that was too large for a process's room: long enough for a new report of that room. An earlier draft
+/// would get a report that still counts the last one.
 const ROOM_PAUSE: Duration = Duration::from_millis(150);
 /// Freed memory has returned after this time, so no run waits longer for room.
 const ROOM_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -144,11 +145,22 @@ impl Pace {
         self.is_ahead(now, holders, if bytes <= SMALL_BYTES_MAX { SMALL_AHEAD } else { AHEAD }, view)
     }
 
-    /// Whether `work` is known as a large write to `replica`, and is ahead of the pace. If so, a retry is scheduled, and the
-    /// run needn't be drafted again meanwhile.
+    /// Whether `work` pauses for room, or is known as a large write to `replica` and is ahead of the pace. If so, a retry is
+    /// scheduled, and the run needn't be drafted again meanwhile.
     #[inline]
     pub(super) fn must_wait_again(&mut self, now: Instant, work: &Work, replica: &Replica, view: &View) -> bool {
-        u64::from(work.paced_bytes) > UNPACED_BYTES_MAX && self.is_ahead(now, replica.holders(), AHEAD, view)
+        self.is_paused(now, work)
+            || u64::from(work.paced_bytes) > UNPACED_BYTES_MAX && self.is_ahead(now, replica.holders(), AHEAD, view)
+    }
+
+    /// Whether `work` pauses for room. If so, a retry is scheduled.
+    #[inline]
+    pub(super) fn is_paused(&mut self, now: Instant, work: &Work) -> bool {
+        let is_paused = now < work.room_wait.paused_until;
+        if is_paused {
+            self.writes_at = self.writes_at.min(work.room_wait.paused_until);
+        }
+        is_paused
     }
 
     fn is_ahead(&mut self, now: Instant, holders: SlotSet, ahead: Duration, view: &View) -> bool {
@@ -180,17 +192,6 @@ impl Pace {
             }
         }
         self.is_ahead(now, nodes, POPS_AHEAD, view)
-    }
-
-    /// Whether `work`, whose draft was `begun` at that time, has the time for a pause and another draft. If so, a retry is
-    /// scheduled.
-    pub(super) fn may_await_room(&mut self, now: Instant, begun: Instant, work: &Work) -> bool {
-        let unused = Duration::from_millis(work.request.timeout_ms.into()).saturating_sub(ROOM_WAIT_MAX);
-        let has_time = now + 2 * (ROOM_PAUSE + now.since(begun)) + unused < work.deadline;
-        if has_time {
-            self.writes_at = self.writes_at.min(now + ROOM_PAUSE);
-        }
-        has_time
     }
 
     /// Whether it is the first half of this node's [`TIGHT_SLOT`], and the shard hasn't used it yet. If the nodes' clocks
@@ -298,6 +299,15 @@ impl ShardCore {
     }
 }
 
+/// The wait of `work`, whose draft was `begun` at that time and has lacked room. It has no pause if the time is too short for that
+/// and another draft.
+pub(super) fn next_room_wait(now: Instant, begun: Instant, work: &Work) -> RoomWait {
+    // Not since the request began: a long one takes a second to arrive, and only then is the memory for that freed.
+    let since = work.room_wait.since.min(now);
+    let has_time = now + 2 * (ROOM_PAUSE + now.since(begun)) < work.deadline.min(since + ROOM_WAIT_MAX);
+    RoomWait { since, paused_until: if has_time { now + ROOM_PAUSE } else { now } }
+}
+
 /// Whether `work`, whose draft was `begun` at that time, has too little time left for its gateway to drop the long reply and
 /// fetch it again.
 pub(super) fn is_late_for_its_reply(begun: Instant, work: &Work, view: &View) -> bool {
@@ -379,8 +389,10 @@ fn moved_bytes(outcome: &Outcome) -> u32 {
 #[cfg(test)]
 mod tests {
     use jumpgate_commands::edit::State;
+    use jumpgate_types::api::Request;
 
     use super::*;
+    use crate::node::Path;
 
     #[test]
     fn a_pop_moves_all_of_its_outcome_and_a_transaction_not_its_values() {
@@ -391,5 +403,31 @@ mod tests {
         assert_eq!(moved(Reply::OK, 50 << 20), 0);
         assert_eq!(moved(Reply::text("j".repeat(8 << 20)), 16 << 20), 16 << 20);
         assert!(moved(Reply::List(vec![Reply::OK; 5000]), 50 << 20) < 2 << 20);
+    }
+
+    fn at(ms: u64) -> Instant {
+        Instant::ZERO + Duration::from_millis(ms)
+    }
+
+    /// A request of this timeout, whose first draft has lacked room at 1,000 ms.
+    fn lacking_room(timeout_ms: u32) -> Work {
+        let request = Request::new(Operation::Batch(Vec::new()), timeout_ms);
+        let work = Work::new(Origin::Client(RequestId(1)), request, at(timeout_ms.into()), Path::Direct);
+        Work { room_wait: next_room_wait(at(1000), at(600), &work), ..work }
+    }
+
+    #[test]
+    fn a_run_that_lacks_room_keeps_its_pause_when_other_writes_are_retried() {
+        let (mut pace, work) = (Pace { writes_at: at(1010), ..Pace::new() }, lacking_room(10_000));
+        assert!(pace.take_writes_due(at(1010)) && pace.is_paused(at(1010), &work));
+        assert_eq!(pace.due_at(), at(1150));
+        assert!(!pace.is_paused(at(1150), &work));
+    }
+
+    #[test]
+    fn a_run_waits_for_room_from_its_first_lack_on_and_within_its_timeout() {
+        let pauses = |work: &Work, ms| next_room_wait(at(ms), at(ms), work).paused_until > at(ms);
+        assert_eq!([2600, 2700].map(|ms| pauses(&lacking_room(10_000), ms)), [true, false]);
+        assert_eq!([1100, 1200].map(|ms| pauses(&lacking_room(1500), ms)), [true, false]);
     }
 }
