@@ -1,14 +1,16 @@
 //! Long messages at both ends of a link. Each is encoded and decoded on a thread of its own, and travels in
-//! [fragments](jumpgate_types::codec::fragments) between the other messages.
+//! [fragments](jumpgate_types::codec::fragments) between the other messages. The encoder stays only a few fragments ahead of the
+//! writer. Otherwise a primary would have a whole copy of a large change for each backup, also for one that is stalled.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, SyncSender, TryRecvError};
 
 use jumpgate_gateway::pool::{Charge, Pool, Purpose};
 use jumpgate_types::base::PartitionId;
 use jumpgate_types::base::limits::LONG_MESSAGE_BYTES_MAX;
-use jumpgate_types::codec::fragments::Reassembler;
-use jumpgate_types::codec::{CodecError, Envelope, Frame, Payload};
+use jumpgate_types::codec::fragments::{Fragment, Reassembler};
+use jumpgate_types::codec::{CodecError, Envelope, Frame};
 use tokio::sync::Semaphore;
 
 use super::chunk::{Chunk, PushError};
@@ -16,6 +18,8 @@ use super::connection_limits::FrameSink;
 
 /// The limit for the bytes in one queue. An empty queue accepts one message of any size.
 const QUEUED_BYTES_MAX: usize = 256 << 20;
+/// The encoded fragments of one message that may wait for the writer.
+const FRAGMENTS_AHEAD_MAX: usize = 4;
 /// The messages that one connection decodes at once take at most `1 / DECODING_PART_MAX` of the pool. A single message
 /// may take more.
 const DECODING_PART_MAX: usize = 8;
@@ -24,55 +28,50 @@ const DECODING_PART_MAX: usize = 8;
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
     messages: VecDeque<Queued>,
-    numbered: u64,
 }
 
 #[derive(Debug)]
 struct Queued {
-    number: u64,
     envelope: Envelope,
     partition: Option<PartitionId>,
     bytes: usize,
-    /// The fragments that the writer hasn't taken yet. Empty while the message is being encoded.
-    fragments: VecDeque<Payload>,
+    /// From the encoder, which stops when this is dropped.
+    fragments: Receiver<Fragment>,
 }
 
 impl Outgoing {
-    /// Reserves a place in the queue for a message, and returns its number. A partition may have only one message
+    /// Reserves a place in the queue for a message, and returns where its fragments go. A partition may have only one message
     /// queued, so that repeats don't pile up.
     pub(super) fn reserve(
         &mut self,
         envelope: &Envelope,
         partition: Option<PartitionId>,
         bytes: usize,
-    ) -> Result<u64, PushError> {
+    ) -> Result<SyncSender<Fragment>, PushError> {
         let is_repeat = partition.is_some() && self.messages.iter().any(|queued| queued.partition == partition);
         if is_repeat || !self.messages.is_empty() && self.bytes() + bytes > QUEUED_BYTES_MAX {
             return Err(PushError::Full { bytes_max: QUEUED_BYTES_MAX });
         }
-        self.numbered += 1;
-        let (number, fragments) = (self.numbered, VecDeque::new());
-        self.messages.push_back(Queued { number, envelope: *envelope, partition, bytes, fragments });
-        Ok(number)
+        let (sender, fragments) = mpsc::sync_channel(FRAGMENTS_AHEAD_MAX);
+        self.messages.push_back(Queued { envelope: *envelope, partition, bytes, fragments });
+        Ok(sender)
     }
 
-    /// Stores the encoded fragments of message `number`. If there are none, the message is removed.
-    pub(super) fn fill(&mut self, number: u64, fragments: Vec<Payload>) {
-        if fragments.is_empty() {
-            self.messages.retain(|queued| queued.number != number);
-        } else if let Some(queued) = self.messages.iter_mut().find(|queued| queued.number == number) {
-            queued.fragments = fragments.into();
-        }
-    }
-
-    /// Takes the next fragment.
+    /// Takes the next fragment, if it is encoded. A message whose encoder has given up is removed.
     pub(super) fn take(&mut self) -> Option<Chunk> {
-        let Queued { envelope, fragments, .. } = self.messages.front_mut()?;
-        let (envelope, payload, is_last) = (*envelope, fragments.pop_front()?, fragments.is_empty());
-        if is_last {
-            self.messages.pop_front();
+        loop {
+            let Queued { envelope, fragments, .. } = self.messages.front()?;
+            match (*envelope, fragments.try_recv()) {
+                (envelope, Ok(Fragment { payload, is_last })) => {
+                    if is_last {
+                        self.messages.pop_front();
+                    }
+                    return Some(Chunk { envelope, payload, messages: u64::from(is_last) });
+                }
+                (_, Err(TryRecvError::Empty)) => return None,
+                (_, Err(TryRecvError::Disconnected)) => _ = self.messages.pop_front(),
+            }
         }
-        Some(Chunk { envelope, payload, messages: u64::from(is_last) })
     }
 
     /// Discards messages unless `keep` accepts their envelope. Returns their number.

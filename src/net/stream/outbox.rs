@@ -1,6 +1,7 @@
 //! The queue of messages for one peer.
 
 use std::collections::VecDeque;
+use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -8,7 +9,7 @@ use bincode::Encode;
 use jumpgate_core::node::LongMessage;
 use jumpgate_gateway::pool::{Charge, Pool, Purpose};
 use jumpgate_types::base::Priority;
-use jumpgate_types::codec::{CodecError, Envelope, Payload, fragments, frame};
+use jumpgate_types::codec::{Envelope, Payload, fragments, frame};
 use tokio::sync::Notify;
 use tracing::error;
 
@@ -199,20 +200,25 @@ impl Outbox {
         let reserved = locked.long[queue as usize].reserve(envelope, partition, bytes);
         locked.update_charge();
         drop(locked);
-        let number = reserved.inspect_err(|_| self.counters.messages_refused.add(1))?;
-        let fill = move |outbox: &Self, fragments| {
-            outbox.lock().long[queue as usize].fill(number, fragments);
-            outbox.filled[1].notify_one();
-        };
-        let outbox = Arc::clone(self);
+        let sender = reserved.inspect_err(|_| self.counters.messages_refused.add(1))?;
+        // The encoder may wait for a stalled peer, and must not keep the queue alive meanwhile.
+        let outbox = Arc::downgrade(self);
         let encode = move || {
-            let fragments = fragments::split(queue, &message);
-            let log = |error: &CodecError| error!(%peer, "a message can't be sent, which is a bug: {error}");
-            fill(&outbox, fragments.inspect_err(log).unwrap_or_default());
+            let wake_writer = || outbox.upgrade().iter().for_each(|outbox| outbox.filled[1].notify_one());
+            let encoded = fragments::split_into(queue, &message, |fragment| {
+                let sent = sender.send(fragment);
+                wake_writer();
+                if sent.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            });
+            if let Err(error) = encoded {
+                error!(%peer, "a message can't be sent, which is a bug: {error}");
+                drop(sender);
+                wake_writer();
+            }
         };
         if let Err(error) = std::thread::Builder::new().name("long message".to_owned()).spawn(encode) {
             error!(%peer, "a long message is lost, because no thread can be started: {error}");
-            fill(self, Vec::new());
+            self.filled[1].notify_one();
         }
         Ok(())
     }
@@ -408,7 +414,12 @@ impl Queue {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::AtomicUsize;
+
+    use bincode::enc::Encoder;
+    use bincode::error::EncodeError;
     use jumpgate_types::base::{Blob, ClusterId, Generation, Incarnation, NodeId, PartitionId, Slot};
+    use jumpgate_types::codec::CodecError;
     use jumpgate_types::codec::fragments::LongQueue;
 
     use super::*;
@@ -543,18 +554,44 @@ mod tests {
         assert_eq!(outbox.discard(|_| false), 1, "of either priority");
     }
 
+    /// Each encoder has a weak reference until it ends.
+    fn await_encoders(outbox: &Arc<Outbox>) {
+        while Arc::weak_count(outbox) > 0 {
+            std::thread::yield_now();
+        }
+    }
+
     #[tokio::test]
-    async fn long_messages_hold_nothing_up_and_their_repeats_are_refused() {
+    async fn a_long_message_is_encoded_only_as_fast_as_it_leaves() {
+        struct Counted(Arc<AtomicUsize>);
+        impl Encode for Counted {
+            fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+                self.0.fetch_add(1, Ordering::Relaxed);
+                vec![0_u8; 256 << 10].encode(encoder)
+            }
+        }
+        let (outbox, count) = (Arc::new(outbox(64 << 20)), Arc::default());
+        let parts: Vec<Counted> = (0..100).map(|_| Counted(Arc::clone(&count))).collect();
+        let long = LongMessage { queue: LongQueue::Replication, partition: None, bytes: 25 << 20 };
+        outbox.push_long(long, &envelope(1), parts).expect("there is room");
+        outbox.filled(Priorities::Bulk).await;
+        assert_eq!((take(&outbox).len(), outbox.discard(|_| false)), (1, 1));
+        await_encoders(&outbox);
+        // Each part is counted once for the message's length.
+        assert!((101..110).contains(&count.load(Ordering::Relaxed)), "{count:?}");
+    }
+
+    #[test]
+    fn long_messages_hold_nothing_up_and_their_repeats_are_refused() {
         let outbox = Arc::new(outbox(64 << 20));
         let push_long = |queue, partition: Option<u16>, bytes| {
             let long = LongMessage { queue, partition: partition.map(PartitionId), bytes };
             outbox.push_long(long, &envelope(1), Blob::from(vec![0; 600 << 10])).is_ok()
         };
         assert!(push_long(LongQueue::Requests, None, 500 << 20), "an empty queue takes any one message");
-        outbox.filled(Priorities::Bulk).await;
         assert!(!push_long(LongQueue::Requests, None, 5 << 20));
         assert!(push_long(LongQueue::Replication, Some(7), 5 << 20));
-        outbox.filled(Priorities::Bulk).await;
+        await_encoders(&outbox);
         for is_last in [0, 0, 1] {
             assert!(!push_long(LongQueue::Replication, Some(7), 5 << 20));
             push(&outbox, 1, &7_u8).expect("there is room");

@@ -48,8 +48,13 @@ pub fn encode_into<T: Encode>(value: &T, out: &mut Vec<u8>) -> Result<(), CodecE
 /// # Errors
 /// [`CodecError::TooLarge`] if it is longer than a frame.
 pub fn encoded_bytes<T: Encode>(value: &T) -> Result<usize, CodecError> {
+    encoded_bytes_within(value, limits::FRAME_BYTES_MAX)
+}
+
+/// The length of the encoding of `value`, if that is at most `bytes_max`.
+pub(super) fn encoded_bytes_within<T: Encode>(value: &T, bytes_max: usize) -> Result<usize, CodecError> {
     let mut bytes = 0;
-    encode_with(value, Counter { bytes: &mut bytes }, limits::FRAME_BYTES_MAX)?;
+    encode_with(value, Counter { bytes: &mut bytes, bytes_max }, bytes_max)?;
     Ok(bytes)
 }
 
@@ -85,15 +90,16 @@ impl Writer for CappedWriter<'_> {
     }
 }
 
-/// Counts written bytes up to the length of a frame.
+/// Counts written bytes up to a limit.
 struct Counter<'a> {
     bytes: &'a mut usize,
+    bytes_max: usize,
 }
 
 impl Writer for Counter<'_> {
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
         *self.bytes += bytes.len();
-        if *self.bytes > limits::FRAME_BYTES_MAX { Err(EncodeError::UnexpectedEnd) } else { Ok(()) }
+        if *self.bytes > self.bytes_max { Err(EncodeError::UnexpectedEnd) } else { Ok(()) }
     }
 }
 

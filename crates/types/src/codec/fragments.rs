@@ -13,11 +13,13 @@
 //! The fragments of a queue come in order, with any other frames between them. If a connection ends within a message,
 //! the message is lost, and the next connection skips its remaining fragments.
 
+use std::ops::ControlFlow;
+
 use bincode::Encode;
 use bincode::enc::write::Writer;
 use bincode::error::EncodeError;
 
-use super::bounded::encode_with;
+use super::bounded::{encode_with, encoded_bytes_within};
 use super::fields::{FieldReader, put};
 use super::payload::LENGTH_BYTES;
 use super::{CodecError, Frame, Payload};
@@ -44,45 +46,86 @@ pub enum LongQueue {
 /// # Errors
 /// [`CodecError::TooLarge`] if it has more than [`LONG_MESSAGE_BYTES_MAX`] bytes.
 pub fn split<T: Encode>(queue: LongQueue, message: &T) -> Result<Vec<Payload>, CodecError> {
-    let mut splitter = Splitter::default();
-    encode_with(message, &mut splitter, LONG_MESSAGE_BYTES_MAX)?;
-    let finish = |(nth, mut fragment): (usize, Vec<u8>)| {
-        let mut header = MARKER.to_vec();
-        put(&mut header, [queue as u8]);
-        put(&mut header, (splitter.bytes as u32).to_le_bytes());
-        put(&mut header, ((nth * (FRAGMENT_BYTES - HEADER_BYTES)) as u32).to_le_bytes());
-        fragment[..HEADER_BYTES].copy_from_slice(&header);
-        Payload::from(fragment)
-    };
-    Ok(splitter.fragments.into_iter().enumerate().map(finish).collect())
+    let mut fragments = Vec::new();
+    split_into(queue, message, |fragment| {
+        fragments.push(fragment.payload);
+        ControlFlow::Continue(())
+    })?;
+    Ok(fragments)
 }
 
-/// Writes fragments whose headers are still empty.
-#[derive(Default)]
-struct Splitter {
-    fragments: Vec<Vec<u8>>,
-    bytes: usize,
+/// A part of a long message.
+#[derive(Debug)]
+pub struct Fragment {
+    /// The payload of its frame.
+    pub payload: Payload,
+    /// Whether it completes the message.
+    pub is_last: bool,
 }
 
-impl Writer for Splitter {
+/// Like [`split`], but passes each fragment to `sink` as soon as it is full, until `sink` breaks off. So the whole encoding needn't be
+/// in memory.
+///
+/// # Errors
+/// Like [`split`], before the first fragment.
+pub fn split_into<T: Encode>(
+    queue: LongQueue,
+    message: &T,
+    sink: impl FnMut(Fragment) -> ControlFlow<()>,
+) -> Result<(), CodecError> {
+    let whole = encoded_bytes_within(message, LONG_MESSAGE_BYTES_MAX)?;
+    let mut splitter = Splitter { queue, whole, written: 0, fragment: Vec::new(), sink, is_broken_off: false };
+    match encode_with(message, &mut splitter, whole) {
+        _ if splitter.is_broken_off => Ok(()),
+        Ok(()) if splitter.written < whole => Err(CodecError::Unencodable),
+        result => result,
+    }
+}
+
+/// Writes the fragments of a message of `whole` bytes.
+struct Splitter<F> {
+    queue: LongQueue,
+    whole: usize,
+    written: usize,
+    /// Empty between two fragments.
+    fragment: Vec<u8>,
+    sink: F,
+    is_broken_off: bool,
+}
+
+impl<F> Splitter<F> {
+    fn begin_fragment(&mut self) {
+        self.fragment.reserve_exact(FRAGMENT_BYTES);
+        put(&mut self.fragment, MARKER);
+        put(&mut self.fragment, [self.queue as u8]);
+        put(&mut self.fragment, (self.whole as u32).to_le_bytes());
+        put(&mut self.fragment, (self.written as u32).to_le_bytes());
+    }
+}
+
+impl<F: FnMut(Fragment) -> ControlFlow<()>> Writer for Splitter<F> {
     fn write(&mut self, mut bytes: &[u8]) -> Result<(), EncodeError> {
-        self.bytes += bytes.len();
-        if self.bytes > LONG_MESSAGE_BYTES_MAX {
+        if self.written + bytes.len() > self.whole {
             return Err(EncodeError::UnexpectedEnd);
         }
-        loop {
-            if let Some(last) = self.fragments.last_mut() {
-                let fitting;
-                (fitting, bytes) = bytes.split_at(bytes.len().min(FRAGMENT_BYTES - last.len()));
-                last.extend_from_slice(fitting);
+        while !bytes.is_empty() {
+            if self.fragment.is_empty() {
+                self.begin_fragment();
             }
-            if bytes.is_empty() {
-                return Ok(());
+            let fitting;
+            (fitting, bytes) = bytes.split_at(bytes.len().min(FRAGMENT_BYTES - self.fragment.len()));
+            self.fragment.extend_from_slice(fitting);
+            self.written += fitting.len();
+            let is_last = self.written == self.whole;
+            if is_last || self.fragment.len() == FRAGMENT_BYTES {
+                let payload = std::mem::take(&mut self.fragment).into();
+                self.is_broken_off = (self.sink)(Fragment { payload, is_last }).is_break();
+                if self.is_broken_off {
+                    return Err(EncodeError::UnexpectedEnd);
+                }
             }
-            let mut next = Vec::with_capacity(FRAGMENT_BYTES);
-            put(&mut next, [0; HEADER_BYTES]);
-            self.fragments.push(next);
         }
+        Ok(())
     }
 }
 
