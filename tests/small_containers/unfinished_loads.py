@@ -4,7 +4,7 @@ import contextlib
 import resource
 
 from crowd import http_request
-from load import Load, content
+from load import MIB, Load, content
 from resp import Connection
 
 WRITE = b"SET result %s\r\n" % (b"x" * 1000)
@@ -80,6 +80,10 @@ class LaggingCrowd(Unfinished):
             for nth in range(60):
                 publisher.ask("PUBLISH", "news", content(nth, 5000))
                 self.trial.hold(0.05)
+        # Cgroups v2 count the sum against the limit.
+        usage = self.cluster.groups[self.cluster.primary()].take_usage()
+        if usage.anonymous + usage.sockets > self.cluster.limit:
+            self.trial.fail(f"the node has {usage.anonymous // MIB} MiB, and its sockets have {usage.sockets // MIB} MiB")
 
 
 class HalfBodies(Unfinished):

@@ -283,7 +283,7 @@ impl Acceptor {
     }
 
     fn on_stream(&self, stream: TcpStream, peer: SocketAddr, protocol: Protocol) {
-        if let Err(error) = set_socket_options(&stream) {
+        if let Err(error) = set_socket_options(&stream, &self.shared.pool) {
             tracing::debug!(%peer, %error, "a connection's socket can't be tuned");
         }
         let (permits, spares, refusal) = match protocol {

@@ -105,7 +105,7 @@ struct State {
 
 impl Session {
     pub(super) fn new(server: Arc<Server>, stream: TcpStream, peer: SocketAddr) -> io::Result<Self> {
-        set_socket_options(&stream)?;
+        set_socket_options(&stream, &server.pool)?;
         // Clients send ABOR as urgent data, which would otherwise be missing from the line.
         socket2::SockRef::from(&stream).set_out_of_band_inline(true)?;
         let state = State { facts: USUAL_FACTS.to_vec(), ..State::default() };
@@ -703,7 +703,7 @@ impl Session {
         // A shutdown doesn't wait for a client that hasn't connected yet.
         let stream = self.server.shutdown.run_until_cancelled(passive.client()).await;
         let (stream, pause_max) = (stream.ok_or_else(|| Reply::new(425, STOPS))??, self.server.options.pause_max);
-        set_socket_options(&stream).map_err(|error| Reply::new(425, error.to_string()))?;
+        set_socket_options(&stream, &self.server.pool).map_err(|error| Reply::new(425, error.to_string()))?;
         let permit = Arc::clone(&self.server.transfers).try_acquire_owned();
         let permit = permit.map_err(|_| Reply::new(450, "too many transfers are under way"))?;
         self.send(&Reply::new(150, about)).await.map_err(|error| Reply::new(426, error.to_string()))?;

@@ -21,6 +21,9 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// don't read would then use up the kernel's memory for TCP, and cut the nodes off from each other.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
+/// The same for each of many connections, because cgroups v2 count these buffers against the container's limit.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_OF_MANY_MAX: u32 = 4 << 10;
 
 /// The resident memory of an idle connection, with its task and its buffers; and what TLS adds.
 const CONNECTION_BYTES: usize = 20 << 10;
@@ -88,10 +91,14 @@ pub(crate) async fn refuse(mut stream: TcpStream, refusal: &[u8]) {
 }
 
 /// Sets the options that every client's socket has.
-pub(crate) fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+pub(crate) fn set_socket_options(stream: &TcpStream, pool: &Pool) -> io::Result<()> {
     // An answer is one write. It must not wait for the acknowledgement of an earlier one.
     stream.set_nodelay(true)?;
     #[cfg(target_os = "linux")]
-    socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
+    {
+        let bytes = if pool.has_many_connections() { UNSENT_BYTES_OF_MANY_MAX } else { UNSENT_BYTES_MAX };
+        socket2::SockRef::from(stream).set_tcp_notsent_lowat(bytes)?;
+    }
     Ok(())
 }

@@ -192,6 +192,9 @@ impl Client {
                 self.receipts.iter_mut().for_each(|receipts| receipts.on_reset());
             }
             self.settle_receipts().await;
+            if served.is_err() {
+                self.discard_unsent_messages();
+            }
             served
         });
         async move { long_work.drive(serving).await.unwrap_or(Ok(())) }

@@ -183,6 +183,14 @@ impl Client {
         self.buffer.is_empty() && self.skipping.is_none() && !is_decrypted && peeked.is_err()
     }
 
+    /// Lets the connection of a subscriber among many end with a reset. After a plain close the kernel would keep its unsent
+    /// messages for minutes, and cgroups v2 would count them against the container's limit.
+    pub(super) fn discard_unsent_messages(&self) {
+        if self.subscriber.is_some() && self.shared.pool.has_many_connections() {
+            let _ = stream_of(&self.socket).set_zero_linger();
+        }
+    }
+
     pub(super) fn check_killed(&self) -> io::Result<()> {
         if self.session.listed.is_killed() {
             return Err(io::Error::other(
