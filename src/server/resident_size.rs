@@ -17,11 +17,19 @@ use crate::runtime::ResidentGauge;
 /// How often the cgroup's statistics are read. A read may take milliseconds, so it has a thread of its own.
 const CGROUP_EVERY: Duration = Duration::from_millis(200);
 
+/// What the kernel charges to the cgroup beside the process's own pages, as of the last read.
+#[derive(Default)]
+struct Beside {
+    bytes: AtomicU64,
+    /// The part that is the buffers of sockets.
+    socket_bytes: AtomicU64,
+}
+
 /// A gauge for one of `nodes` in this process; `None` if `/proc` tells nothing.
 pub(super) fn gauge(limit: &MemoryLimit, nodes: usize) -> Option<ResidentGauge> {
     // The file stays open, because a node may run out of descriptors.
     let status = File::open("/proc/self/status").ok()?;
-    let (beside, bytes_max) = (Arc::new(AtomicU64::new(0)), limit.bytes);
+    let (beside, bytes_max) = (Arc::new(Beside::default()), limit.bytes);
     if let Some(cgroup) = limit.cgroup().cloned() {
         watch_cgroup(cgroup, &beside);
     }
@@ -31,24 +39,26 @@ pub(super) fn gauge(limit: &MemoryLimit, nodes: usize) -> Option<ResidentGauge> 
         let own = own_bytes(&String::from_utf8_lossy(&text[..length]))?;
         #[cfg(feature = "mimalloc")]
         crate::allocator::set_trimming(own > bytes_max / 2);
-        Some(Resident::new(own + beside.load(Ordering::Relaxed), bytes_max, nodes))
+        let resident = Resident::new(own + beside.bytes.load(Ordering::Relaxed), bytes_max, nodes);
+        Some(resident.with_socket_bytes(beside.socket_bytes.load(Ordering::Relaxed)))
     }))
 }
 
-/// Keeps `bytes` up to date until it is dropped.
-fn watch_cgroup(cgroup: Cgroup, bytes: &Arc<AtomicU64>) {
-    let bytes = Arc::downgrade(bytes);
+/// Keeps `beside` up to date until it is dropped.
+fn watch_cgroup(cgroup: Cgroup, beside: &Arc<Beside>) {
+    let beside = Arc::downgrade(beside);
     let started = std::thread::Builder::new().name("cgroup".to_owned()).spawn(move || {
         let own =
             || std::fs::read_to_string("/proc/self/status").ok().and_then(|it| own_bytes(&it)).unwrap_or(u64::MAX);
         let mut others_before = 0;
-        while let Some(bytes) = bytes.upgrade() {
+        while let Some(beside) = beside.upgrade() {
             let (before, stat) = (own(), cgroup.read("memory.stat"));
             let others = others_bytes(&stat, before.max(own()));
             // The kernel's statistics lag, so memory that this process has just freed looks like that of another.
             let lasting = others.min(std::mem::replace(&mut others_before, others));
-            bytes.store(beside_bytes(&stat) + lasting, Ordering::Relaxed);
-            drop(bytes);
+            beside.bytes.store(beside_bytes(&stat) + lasting, Ordering::Relaxed);
+            beside.socket_bytes.store(socket_bytes(&stat), Ordering::Relaxed);
+            drop(beside);
             std::thread::sleep(CGROUP_EVERY);
         }
     });
@@ -62,10 +72,15 @@ fn own_bytes(status: &str) -> Option<u64> {
     Some((number_after(status, "RssAnon:")? + number_after(status, "VmPTE:").unwrap_or(0)) << 10)
 }
 
-/// The group's files on tmpfs, and its socket buffers. Cgroups v1 don't charge the latter.
+/// The group's files on tmpfs, and its socket buffers.
 fn beside_bytes(stat: &str) -> u64 {
     let files = number_after(stat, "total_shmem").or_else(|| number_after(stat, "shmem"));
-    files.unwrap_or(0) + number_after(stat, "sock").unwrap_or(0)
+    files.unwrap_or(0) + socket_bytes(stat)
+}
+
+/// Cgroups v1 don't charge these.
+fn socket_bytes(stat: &str) -> u64 {
+    number_after(stat, "sock").unwrap_or(0)
 }
 
 /// What cgroups v2 charge for the group's other processes, and for the kernel's own structures. This process has `own` bytes.

@@ -37,6 +37,9 @@ const RESIDENT_PERCENT: u64 = 125;
 const EMPTY_BYTES: u64 = 12 << 20;
 /// After the death of one of three nodes, a survivor holds this much of what it held, in percent.
 const AFTER_DEATH_PERCENT: u64 = 150;
+/// Connections give memory back once the buffers of their sockets take this part of the limit. Clients fill those buffers without
+/// asking, and faster than a node that is already full could react.
+const SOCKETS_PART_MAX: u64 = 4;
 /// The pace lets a node's room last at least this long: several times as long as it takes to measure a resident size
 /// and to report it.
 const ROOM_LASTS: Duration = Duration::from_millis(500);
@@ -53,6 +56,7 @@ pub struct Resident {
     bytes: u64,
     bytes_max: u64,
     nodes: u64,
+    socket_bytes: u64,
     has_unread_replies: bool,
 }
 
@@ -61,7 +65,13 @@ impl Resident {
     /// share its room.
     #[must_use]
     pub fn new(bytes: u64, bytes_max: u64, nodes: usize) -> Self {
-        Self { bytes, bytes_max, nodes: nodes.max(1) as u64, has_unread_replies: false }
+        Self { bytes, bytes_max, nodes: nodes.max(1) as u64, socket_bytes: 0, has_unread_replies: false }
+    }
+
+    /// Says how much of its size is the kernel's buffers for its sockets.
+    #[must_use]
+    pub const fn with_socket_bytes(self, socket_bytes: u64) -> Self {
+        Self { socket_bytes, ..self }
     }
 
     /// Says whether replies that its clients haven't read take most of its pool.
@@ -92,13 +102,14 @@ impl Resident {
 pub struct SpareMemory {
     /// Beside the data that the node holds.
     pub beside_data_bytes: u64,
-    /// Beside the data that it may have to hold after a death. Only this is for uses that last, such as connections.
+    /// Beside its sockets' buffers and the data that it may have to hold after a death. Only this is for uses that last, such as connections.
     pub after_death_bytes: u64,
     /// How much its process may grow at the moment. Freed memory returns only after some seconds.
     pub unused_bytes: u64,
     /// How much its process may grow for a moment, until it is overfull.
     pub utmost_bytes: u64,
-    /// Whether the node lacks the room for writes, for a copy or for a pop, so that its clients must give back what they have borrowed.
+    /// Whether the node lacks the room for writes, for a copy or for a pop, or its sockets take too much. Its clients must then give
+    /// back what they have borrowed.
     pub is_needed: bool,
 }
 
@@ -110,10 +121,11 @@ impl SpareMemory {
         };
         Self {
             beside_data_bytes: beside(data_bytes),
-            after_death_bytes: beside(most_data_bytes.max(data_bytes) / 100 * AFTER_DEATH_PERCENT),
+            after_death_bytes: beside(most_data_bytes.max(data_bytes) / 100 * AFTER_DEATH_PERCENT)
+                .saturating_sub(resident.socket_bytes / resident.nodes),
             unused_bytes: resident.room_below(STRAINED_PERCENT),
             utmost_bytes: resident.room_below(NO_ROOM_PERCENT),
-            is_needed,
+            is_needed: is_needed || resident.socket_bytes > resident.bytes_max / SOCKETS_PART_MAX,
         }
     }
 }
@@ -401,6 +413,13 @@ mod tests {
         }
         let (full, overfull) = (Fullness::Full, Fullness::Overfull);
         assert_eq!(told, [(850, full), (920, overfull), (889, full), (819, Fullness::Ample)]);
+    }
+
+    #[test]
+    fn what_sockets_take_is_not_lent_and_a_quarter_recalls_the_loan() {
+        let spare = |bytes| SpareMemory::new(Resident::new(500, 1000, 1).with_socket_bytes(bytes), 0, 0, false);
+        let lent = [0, 250, 251].map(spare).map(|spare| (spare.after_death_bytes, spare.is_needed));
+        assert_eq!(lent, [(850, false), (600, false), (599, true)]);
     }
 
     #[test]
