@@ -24,9 +24,10 @@ pub(crate) struct HttpConnection {
     is_authenticated: AtomicBool,
     is_upgraded: AtomicBool,
     growth: Mutex<Growth>,
-    /// Whether it must close after its answers, because there is no room for its growth.
-    lacks_memory: AtomicBool,
-    is_out_of_memory: AtomicBool,
+    /// Whether its buffers exceed the allowance. It then closes after its answers.
+    has_outgrown_allowance: AtomicBool,
+    /// Whether the pool, too, has no room for them.
+    must_close_at_once: AtomicBool,
     /// Its HTTP/2 requests that are under way, and the most that there were.
     requests: AtomicUsize,
     requests_peak: AtomicUsize,
@@ -54,8 +55,8 @@ impl HttpConnection {
             is_authenticated: AtomicBool::new(false),
             is_upgraded: AtomicBool::new(false),
             growth: Mutex::new(Growth { allowed, beyond }),
-            lacks_memory: AtomicBool::new(false),
-            is_out_of_memory: AtomicBool::new(false),
+            has_outgrown_allowance: AtomicBool::new(false),
+            must_close_at_once: AtomicBool::new(false),
             requests: AtomicUsize::new(0),
             requests_peak: AtomicUsize::new(0),
             streams: AtomicUsize::new(0),
@@ -71,15 +72,15 @@ impl HttpConnection {
 
     /// Charges `bytes` beyond the allowance. The connection closes after its answers, or at once if the pool has no room.
     pub(crate) fn grow_anyway(&self, bytes: usize) {
-        self.lacks_memory.store(true, Ordering::Relaxed);
+        self.has_outgrown_allowance.store(true, Ordering::Relaxed);
         if self.growth().beyond.add(bytes).is_err() {
-            self.is_out_of_memory.store(true, Ordering::Relaxed);
+            self.must_close_at_once.store(true, Ordering::Relaxed);
         }
     }
 
     /// Whether it must close at once.
-    pub(crate) fn is_out_of_memory(&self) -> bool {
-        self.is_out_of_memory.load(Ordering::Relaxed)
+    pub(crate) fn must_close_at_once(&self) -> bool {
+        self.must_close_at_once.load(Ordering::Relaxed)
     }
 
     fn growth(&self) -> MutexGuard<'_, Growth> {
@@ -105,12 +106,12 @@ impl HttpConnection {
 
     /// Whether it must close for its [growth](Self::grow_anyway), and no header can say so.
     pub(crate) fn needs_goaway(&self) -> bool {
-        self.lacks_memory.load(Ordering::Relaxed) && self.is_http2()
+        self.has_outgrown_allowance.load(Ordering::Relaxed) && self.is_http2()
     }
 
     /// Whether the connection exceeds a limit, and so gets only one more answer.
     pub(crate) fn is_closing(&self) -> bool {
-        self.is_spare || self.lacks_memory.load(Ordering::Relaxed)
+        self.is_spare || self.has_outgrown_allowance.load(Ordering::Relaxed)
     }
 
     /// Checks the token of a request.

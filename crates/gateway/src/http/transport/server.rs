@@ -135,7 +135,7 @@ impl Server {
         let (mut spare_time, mut is_ending) = (pin!(sleep(SPARE_FOR)), false);
         // Only polling `served` changes the connection's memory, so that needs no waker.
         let mut own_shutdown = poll_fn(|context| {
-            if connection.is_out_of_memory() {
+            if connection.must_close_at_once() {
                 return Poll::Ready(Shutdown::Immediate);
             }
             let ends =

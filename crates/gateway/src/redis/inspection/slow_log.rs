@@ -210,6 +210,10 @@ impl Batch {
         self.count
     }
 
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
     /// Adds the command that has arrived as `bytes`.
     #[inline]
     pub(crate) fn push(&mut self, bytes: &[u8], args: Args<'_>) {

@@ -31,7 +31,7 @@ const SPARE_PART_MAX: usize = 8;
 /// A command takes its bytes once in the buffer, and again as values or as a message to its primary.
 const COPIES: usize = 2;
 /// The memory of a parsed command, or of one of its keys, with its answer.
-pub(super) const PART_BYTES: usize = 192;
+const PART_BYTES: usize = 192;
 /// The memory of an argument of a command that has one key.
 const ARGUMENT_BYTES: usize = 16;
 /// The memory of a key that a command waits for, beside the copies of its name.
@@ -71,7 +71,7 @@ impl Client {
         self.session.watched.shrink_to_fit();
         self.untimed.release();
         // The commands of an open transaction would be copied again after each read.
-        if self.untimed_queued.len() == 0 {
+        if self.untimed_queued.is_empty() {
             self.untimed_queued.release();
         }
     }
@@ -225,17 +225,20 @@ impl Client {
 
     /// Reserves memory for a command of a transaction with `length` bytes and `parts`, and returns the answer.
     pub(super) fn reserve_queued(&mut self, length: usize, parts: usize) -> Reply {
-        if !self.session.can_exec() {
-            // A broken transaction keeps no commands.
-            self.untimed_queued.clear();
-            self.release_queued();
-            return Reply::status("QUEUED");
+        let mut reply = Reply::status("QUEUED");
+        if self.session.can_exec() {
+            let Err(refusal) = self.queued.add(self.queued_bytes(length, parts)) else { return reply };
+            reply = self.session.refuse(no_room_for_transaction(refusal));
         }
-        let bytes = length + parts * PART_BYTES + self.untimed_queued.bytes_for(length);
-        let Err(refusal) = self.queued.add(bytes) else { return Reply::status("QUEUED") };
+        // A broken transaction keeps no commands.
         self.untimed_queued.clear();
         self.release_queued();
-        self.session.refuse(no_room_for_transaction(refusal))
+        reply
+    }
+
+    /// The memory of a further command of the transaction, with its copy for the slow log.
+    fn queued_bytes(&self, length: usize, parts: usize) -> usize {
+        length + parts * PART_BYTES + self.untimed_queued.bytes_for(length)
     }
 
     /// Finds a thread and memory for the next command, of `length` bytes, if that command or its transaction is long.
@@ -250,7 +253,7 @@ impl Client {
     async fn await_queue_room(&mut self, length: usize) {
         let (held, ends) = (self.queued.bytes(), Instant::now() + QUEUE_WAIT_MAX);
         // If the wait fails, so does `reserve_queued`.
-        let bytes = length + self.parser.count() * PART_BYTES + self.untimed_queued.bytes_for(length);
+        let bytes = self.queued_bytes(length, self.parser.count());
         let _ = self.queued.resize_by(held + bytes, ends).await;
         self.queued.set(held);
     }
