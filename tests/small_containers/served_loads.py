@@ -136,6 +136,25 @@ class Overwrites(Served):
                     self.trial.note_error(self.name, error)
 
 
+class StalledBackups(Served):
+    """Transactions of 50 MB, and deletes of their keys, while one backup after another stalls; they may be refused"""
+
+    name = "stalled-backups"
+
+    def start(self):
+        node, keys = self.cluster.primary(), [f"key{nth}" for nth in range(5000)]
+        queued = [("MULTI",), *(("SET", key, content(nth, 10_000)) for nth, key in enumerate(keys))]
+        with concurrent.futures.ThreadPoolExecutor() as threads, self.connect(node) as connection:
+            for nth in range(6):
+                replies = connection.pipeline([("DEL", *keys), *queued])
+                located = self.cluster.locate()
+                backups = [int(name[1:]) for name in located["owners"] if name != f"n{node}"]
+                threads.submit(self.cluster.pause, backups[nth % len(backups)], 1 + nth % 3)
+                if error := next(filter(None, [it.error for it in [*replies, connection.ask("EXEC")]]), None):
+                    self.trial.note_error(self.name, error)
+                self.trial.hold(nth % 2 * 2)
+
+
 class Rewrites(Served):
     """Four scripts that write 60 MB, each right after those keys were deleted"""
 
@@ -285,5 +304,5 @@ class ReturningCopy(Served):
         self.cluster.wait(node, "/readyz/copies")
 
 
-SERVED = [Pipelines, LongReplies, TooLongReply, BesideData, Transactions, Overwrites, Rewrites]
+SERVED = [Pipelines, LongReplies, TooLongReply, BesideData, Transactions, Overwrites, StalledBackups, Rewrites]
 SERVED += [Connections, UsedConnections, WaitingWorkers, CrowdedQueue, BlockedCrowd, ReturningCopy]
