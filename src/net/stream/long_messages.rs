@@ -9,7 +9,7 @@ use std::sync::mpsc::{self, Receiver, SyncSender, TryRecvError};
 use jumpgate_gateway::pool::{Charge, Pool, Purpose};
 use jumpgate_types::base::PartitionId;
 use jumpgate_types::base::limits::LONG_MESSAGE_BYTES_MAX;
-use jumpgate_types::codec::fragments::{Fragment, Reassembler};
+use jumpgate_types::codec::fragments::{self, Fragment, LongQueue, Reassembler};
 use jumpgate_types::codec::{CodecError, Envelope, Frame};
 use tokio::sync::Semaphore;
 
@@ -24,10 +24,12 @@ const FRAGMENTS_AHEAD_MAX: usize = 4;
 /// may take more.
 const DECODING_PART_MAX: usize = 8;
 
-/// The long messages of one [`LongQueue`](jumpgate_types::codec::fragments::LongQueue), in the order in which they leave.
+/// The long messages of one [`LongQueue`], in the order in which they leave.
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
     messages: VecDeque<Queued>,
+    /// The envelope of a message of which only a part has left, and no more will. Its receiver would keep that part.
+    cancelled: Option<Envelope>,
 }
 
 #[derive(Debug)]
@@ -35,6 +37,8 @@ struct Queued {
     envelope: Envelope,
     partition: Option<PartitionId>,
     bytes: usize,
+    /// Whether the writer has taken a fragment.
+    has_begun: bool,
     /// From the encoder, which stops when this is dropped.
     fragments: Receiver<Fragment>,
 }
@@ -53,29 +57,40 @@ impl Outgoing {
             return Err(PushError::Full { bytes_max: QUEUED_BYTES_MAX });
         }
         let (sender, fragments) = mpsc::sync_channel(FRAGMENTS_AHEAD_MAX);
-        self.messages.push_back(Queued { envelope: *envelope, partition, bytes, fragments });
+        self.messages.push_back(Queued { envelope: *envelope, partition, bytes, has_begun: false, fragments });
         Ok(sender)
     }
 
-    /// Takes the next fragment, if it is encoded. A message whose encoder has given up is removed.
-    pub(super) fn take(&mut self) -> Option<Chunk> {
+    /// Takes the next fragment of this `queue`, if it is encoded. A message whose encoder has given up is removed.
+    pub(super) fn take(&mut self, queue: LongQueue) -> Option<Chunk> {
         loop {
-            let Queued { envelope, fragments, .. } = self.messages.front()?;
-            match (*envelope, fragments.try_recv()) {
-                (envelope, Ok(Fragment { payload, is_last })) => {
+            if let Some(envelope) = self.cancelled.take() {
+                return Some(Chunk { envelope, payload: fragments::cancellation(queue), messages: 0 });
+            }
+            let first = self.messages.front_mut()?;
+            match first.fragments.try_recv() {
+                Ok(Fragment { payload, is_last }) => {
+                    first.has_begun = true;
+                    let envelope = first.envelope;
                     if is_last {
                         self.messages.pop_front();
                     }
                     return Some(Chunk { envelope, payload, messages: u64::from(is_last) });
                 }
-                (_, Err(TryRecvError::Empty)) => return None,
-                (_, Err(TryRecvError::Disconnected)) => _ = self.messages.pop_front(),
+                Err(TryRecvError::Empty) => return None,
+                Err(TryRecvError::Disconnected) => {
+                    self.cancelled = first.has_begun.then_some(first.envelope);
+                    self.messages.pop_front();
+                }
             }
         }
     }
 
     /// Discards messages unless `keep` accepts their envelope. Returns their number.
     pub(super) fn discard(&mut self, keep: impl Fn(&Envelope) -> bool) -> u64 {
+        if let Some(first) = self.messages.front().filter(|first| first.has_begun && !keep(&first.envelope)) {
+            self.cancelled = Some(first.envelope);
+        }
         let before = self.messages.len();
         self.messages.retain(|queued| keep(&queued.envelope));
         (before - self.messages.len()) as u64

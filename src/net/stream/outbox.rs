@@ -9,7 +9,8 @@ use bincode::Encode;
 use jumpgate_core::node::LongMessage;
 use jumpgate_gateway::pool::{Charge, Pool, Purpose};
 use jumpgate_types::base::Priority;
-use jumpgate_types::codec::{Envelope, Payload, fragments, frame};
+use jumpgate_types::codec::fragments::{self, LongQueue};
+use jumpgate_types::codec::{Envelope, Payload, frame};
 use tokio::sync::Notify;
 use tracing::error;
 
@@ -384,9 +385,11 @@ impl Queue {
     }
 
     fn take_fragments(&mut self, batch: &mut VecDeque<Chunk>) {
-        for fragment in self.long.iter_mut().filter_map(Outgoing::take) {
-            self.bytes += fragment.payload.len();
-            batch.push_back(fragment);
+        for queue in [LongQueue::Replication, LongQueue::Requests] {
+            if let Some(fragment) = self.long[queue as usize].take(queue) {
+                self.bytes += fragment.payload.len();
+                batch.push_back(fragment);
+            }
         }
     }
 
@@ -419,8 +422,8 @@ mod tests {
     use bincode::enc::Encoder;
     use bincode::error::EncodeError;
     use jumpgate_types::base::{Blob, ClusterId, Generation, Incarnation, NodeId, PartitionId, Slot};
-    use jumpgate_types::codec::CodecError;
-    use jumpgate_types::codec::fragments::LongQueue;
+    use jumpgate_types::codec::fragments::Reassembler;
+    use jumpgate_types::codec::{CodecError, Frame};
 
     use super::*;
 
@@ -579,6 +582,24 @@ mod tests {
         await_encoders(&outbox);
         // Each part is counted once for the message's length.
         assert!((101..110).contains(&count.load(Ordering::Relaxed)), "{count:?}");
+    }
+
+    #[test]
+    fn the_receiver_drops_its_part_of_a_discarded_message() {
+        let (outbox, mut receiver) = (Arc::new(outbox(64 << 20)), Reassembler::default());
+        let long = LongMessage { queue: LongQueue::Requests, partition: None, bytes: 5 << 20 };
+        outbox.push_long(long, &envelope(1), Blob::from(vec![0; 600 << 10])).expect("there is room");
+        await_encoders(&outbox);
+        let mut deliver = || {
+            for Chunk { envelope, payload, .. } in take(&outbox) {
+                assert_eq!(receiver.add(&Frame { envelope, payload: payload.to_vec().into() }), Ok(None));
+            }
+            receiver.bytes()
+        };
+        assert!(deliver() > 0);
+        // The peer is declared down, and returns.
+        assert_eq!([outbox.discard(|_| false), outbox.discard(|_| false)], [1, 0]);
+        assert_eq!(deliver(), 0);
     }
 
     #[test]

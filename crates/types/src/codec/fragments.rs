@@ -11,7 +11,8 @@
 //! | 13 | n | bytes of the message |
 //!
 //! The fragments of a queue come in order, with any other frames between them. If a connection ends within a message,
-//! the message is lost, and the next connection skips its remaining fragments.
+//! the message is lost, and the next connection skips its remaining fragments. Any fragment that doesn't continue its queue's
+//! message ends that message, too.
 
 use std::ops::ControlFlow;
 
@@ -82,6 +83,21 @@ pub fn split_into<T: Encode>(
     }
 }
 
+/// The payload of a frame that makes its receiver drop the incomplete message of `queue`.
+#[must_use]
+pub fn cancellation(queue: LongQueue) -> Payload {
+    let mut fragment = Vec::new();
+    put_header(&mut fragment, queue, 1, 1);
+    fragment.into()
+}
+
+fn put_header(fragment: &mut Vec<u8>, queue: LongQueue, whole: usize, offset: usize) {
+    put(fragment, MARKER);
+    put(fragment, [queue as u8]);
+    put(fragment, (whole as u32).to_le_bytes());
+    put(fragment, (offset as u32).to_le_bytes());
+}
+
 /// Writes the fragments of a message of `whole` bytes.
 struct Splitter<F> {
     queue: LongQueue,
@@ -96,10 +112,7 @@ struct Splitter<F> {
 impl<F> Splitter<F> {
     fn begin_fragment(&mut self) {
         self.fragment.reserve_exact(FRAGMENT_BYTES);
-        put(&mut self.fragment, MARKER);
-        put(&mut self.fragment, [self.queue as u8]);
-        put(&mut self.fragment, (self.whole as u32).to_le_bytes());
-        put(&mut self.fragment, (self.written as u32).to_le_bytes());
+        put_header(&mut self.fragment, self.queue, self.whole, self.written);
     }
 }
 
