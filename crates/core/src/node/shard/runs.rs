@@ -648,9 +648,8 @@ impl ShardCore {
         let is_held_back = !is_withheld
             && (pace::is_late_for_its_reply(reads.clock.now, &work, &self.context.view)
                 || self.pace.must_hold_back(now, &work, &self.replicas[index], &self.context));
-        if self.lacked_only_room(index, run, &outcome.replies, is_full) {
-            work.room_wait = pace::next_room_wait(now, reads.clock.now, &work);
-        }
+        let lacked_room = self.lacked_only_room(index, run, &outcome.replies, is_full);
+        work.room_wait = if lacked_room { pace::next_room_wait(now, reads.clock.now, &work) } else { work.room_wait };
         let admission = match self.pace.is_paused(now, &work) || is_withheld || is_held_back {
             true => Admission::Soon,
             false => self.admit_run(now, index, &work, &reads, &outcome, is_full),
