@@ -95,6 +95,10 @@ def report(course, is_verbose):
         print(f"\n{course.name}:", *lines, sep="\n")
 
 
+def report_failure(course):
+    print(f"FAILED {course.name}, with logs in {course.cluster.work}:", *course.trial.failures, sep="\n  ", flush=True)
+
+
 def run_loads(options, groups, logs, courses):
     sizes = [(title, ".0f") for title in ("anonymous", "total", "sockets", "data")]
     columns = [*sizes, ("share", ".0%"), ("left", ".0f"), ("refusals", ","), ("down", "d"), ("seconds", ".0f")]
@@ -113,6 +117,8 @@ def run_loads(options, groups, logs, courses):
                 course.trial.fail(f"a living node was declared down, {course.downs} times")
             add_row(table, course)
             if course.trial.failures:
+                # At once, because the whole drill takes long and may be interrupted.
+                report_failure(course)
                 cluster.stop()
                 cluster = None
     finally:
@@ -147,7 +153,7 @@ def main():
     if failed := [course for course in courses if course.trial.failures]:
         print()
         for course in failed:
-            print(f"FAILED {course.name}, with logs in {course.cluster.work}:", *course.trial.failures, sep="\n  ")
+            report_failure(course)
         return 1
     shutil.rmtree(logs)
     print("\nAll loads have passed.")

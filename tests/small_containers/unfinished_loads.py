@@ -3,6 +3,7 @@
 import contextlib
 import resource
 
+from callers import Redis
 from crowd import http_request
 from load import MIB, Load, content
 from resp import Connection
@@ -22,6 +23,9 @@ class Unfinished(Load):
     def press(self):
         """Runs when all have sent their requests."""
 
+    def finish(self, crowd):
+        """Runs before the clients leave."""
+
     def start(self):
         nodes, crowd = self.nodes(), self.crowd()
         port = self.cluster.http_port if self.is_http else self.cluster.standalone_port
@@ -37,6 +41,7 @@ class Unfinished(Load):
                 member.socket.send(self.request_of(nth))
         self.press()
         self.trial.hold(2)
+        self.finish(crowd)
         crowd.close()
 
 
@@ -52,13 +57,30 @@ class BehindBlocked(Unfinished):
     name, request = "behind-blocked", b"BLPOP nothing 0\r\n" + WRITE * 60
 
 
-class AwaitedKeys(Unfinished):
+class Waiting(Unfinished):
+    """In the end each client gets a job, unless it was refused."""
+
+    def queue_of(self, nth):
+        raise NotImplementedError
+
+    def finish(self, crowd):
+        redis = Redis(self.trial, "setup")
+        for nth in range(len(crowd.members)):
+            redis.insist("RPUSH", self.queue_of(nth), "job")
+        redis.close()
+        crowd.read()
+
+
+class AwaitedKeys(Waiting):
     """5,000 clients wait for 250 queues each"""
 
     name, request = "awaited-keys", b"BLPOP %s 0\r\n" % b" ".join(b"queue:%d" % nth for nth in range(250))
 
+    def queue_of(self, nth):
+        return f"queue:{nth % 250}"
 
-class OwnKeys(Unfinished):
+
+class OwnKeys(Waiting):
     """5,000 clients of the nodes that aren't the primary wait for 40 queues of their own each"""
 
     name = "own-keys"
@@ -68,6 +90,9 @@ class OwnKeys(Unfinished):
 
     def request_of(self, nth):
         return b"BLPOP %s 0\r\n" % b" ".join(b"queue:%d:%d" % (nth, key) for key in range(40))
+
+    def queue_of(self, nth):
+        return f"queue:{nth}:{nth % 40}"
 
 
 class LaggingCrowd(Unfinished):
