@@ -189,7 +189,7 @@ class IdleConnections(Load):
             if nth % 3:
                 self.idle.join(node, self.cluster.standalone_port(node), b"PING\r\n")
             else:
-                self.idle.join(node, self.cluster.http_port(node), http_request("GET", "/v1/limits"))
+                self.idle.join(node, self.cluster.http_port(node), http_request("GET", "/v1/db/0/locate/any"))
 
     def wait_for_peak(self):
         self.idle.read(then_close=False)

@@ -169,7 +169,7 @@ class Rewrites(Served):
 
 
 class Connections(Served):
-    """5,000 clients at one node, then as many as it takes; operators and Sentinel clients still get in"""
+    """6,000 clients at one node, then as many as it takes; a large SET works, and operators and Sentinel clients get in"""
 
     name = "connections"
 
@@ -181,12 +181,14 @@ class Connections(Served):
         if most + 1000 > resource.getrlimit(resource.RLIMIT_NOFILE)[0]:
             return
         with contextlib.ExitStack() as clients:
-            count = 0
+            count, first = 1, clients.enter_context(self.connect(node))
             with contextlib.suppress(OSError):
                 while not clients.enter_context(self.connect(node)).pipeline([("PING",)])[0].error:
                     count += 1
-            if count < max(5000, 0.95 * most):
+            if count < max(6000, 0.95 * most):
                 self.trial.fail(f"n{node} has taken {count} clients, and its maxclients is {most}")
+            if error := first.pipeline([("SET", "large", content(0, 2 * MIB))])[0].error:
+                self.trial.fail(f"a large SET at the limit: {error}")
             with self.connect(node, self.cluster.sentinel_port(node)) as sentinel:
                 if error := sentinel.pipeline([("PING",)])[0].error:
                     self.trial.fail(f"the Sentinel port at the limit: {error}")

@@ -11,9 +11,10 @@
 //! - Granted charges never add up to more than the pool, with three exceptions. Connections always get a tenth. So do small
 //!   requests, if [forced](Charge::set) charges for unread replies have filled the pool. And one long answer at
 //!   a time may [exceed the pool](Pool::reserve_passage).
-//! - Large charges leave a fifth of the pool to small ones. So locks, jobs and rate limits go on beside large commands.
+//! - Large charges leave a fifth of the pool to small ones. So locks, jobs and rate limits go on beside large commands. What
+//!   connections have borrowed doesn't count for that fifth, so large commands go on beside many connections.
 //! - Large charges and overdrafts stay below the [ceiling](Pool::set_ceiling), which follows the process's real size.
-//! - Unread replies take at most half of the pool, and idle connections two fifths and most of the loan: see [`Purpose`].
+//! - Unread replies take at most half of the pool, and idle connections two fifths and the lasting loan: see [`Purpose`].
 //! - When a loan is recalled, granted charges stay. Small requests still find room beside them.
 //! - Connections whose share has shrunk never keep out a request. Their excess counts only in the process's real size, and they
 //!   are closed when [that is needed](Pool::set_recalled).
@@ -97,8 +98,7 @@ pub enum Purpose {
     Request,
     /// Replies, downloads, messages and events that clients haven't read yet. They may take half of the pool.
     Unread,
-    /// The buffers and subscriptions of connections. They may take two fifths of the fixed size, and four fifths of the
-    /// lasting loan.
+    /// The buffers and subscriptions of connections. They may take two fifths of the fixed size, and the lasting loan.
     Connection,
     /// A long answer during its short way to a gateway. See [`Pool::reserve_passage`].
     Passage,
@@ -332,9 +332,9 @@ impl Pool {
     /// Whether a new charge of `bytes` would be granted now.
     #[must_use]
     pub fn has_room(&self, purpose: Purpose, bytes: usize) -> bool {
-        let fits = |used: usize, share| used.saturating_add(bytes) <= self.limit(share, bytes);
-        fits(self.counted_bytes(), self.total(purpose, bytes))
-            && fits(self.used_bytes_for(purpose), self.share(purpose))
+        let fits = |used: usize, limit| used.saturating_add(bytes) <= limit;
+        fits(self.counted_bytes(), self.total_limit(self.total(purpose, bytes), bytes))
+            && fits(self.used_bytes_for(purpose), self.share_limit(purpose, bytes))
     }
 
     /// Whether `bytes` fit without using the fifth that is left to small charges. Meant for charges that are small, but
@@ -396,9 +396,7 @@ impl Pool {
         match purpose {
             Purpose::Request | Purpose::Passage => whole.max(self.small_requests_max.load(Ordering::Relaxed)),
             Purpose::Unread => whole / 2,
-            Purpose::Connection => {
-                self.fixed_connection_bytes() + without_fifth(self.lent_for_long.load(Ordering::Relaxed))
-            }
+            Purpose::Connection => self.fixed_connection_bytes() + self.lent_for_long.load(Ordering::Relaxed),
         }
     }
 
@@ -414,14 +412,25 @@ impl Pool {
         }
     }
 
-    /// How far a charge of `charge_bytes` may fill `share`.
-    fn limit(&self, share: usize, charge_bytes: usize) -> usize {
+    /// How far a charge of `charge_bytes` may fill the share of its `purpose`.
+    fn share_limit(&self, purpose: Purpose, charge_bytes: usize) -> usize {
+        let share = self.share(purpose);
+        if charge_bytes <= self.small_bytes() { share } else { without_fifth(share).min(self.large_bytes_max()) }
+    }
+
+    /// How far a charge of `charge_bytes` may fill a pool of `total` bytes.
+    fn total_limit(&self, total: usize, charge_bytes: usize) -> usize {
         if charge_bytes <= self.small_bytes() {
-            share
-        } else {
-            let third = (self.bytes_max / 3).saturating_sub(self.lingering.load(Ordering::Relaxed));
-            without_fifth(share).min(self.ceiling().max(third + self.counted_connection_bytes()))
+            return total;
         }
+        let borrowed = self.counted_connection_bytes().saturating_sub(self.fixed_connection_bytes());
+        (total - total.saturating_sub(borrowed) / 5).min(self.large_bytes_max())
+    }
+
+    /// How far large charges may fill the pool, by the room of the process.
+    fn large_bytes_max(&self) -> usize {
+        let third = (self.bytes_max / 3).saturating_sub(self.lingering.load(Ordering::Relaxed));
+        self.ceiling().max(third + self.counted_connection_bytes())
     }
 
     fn ceiling(&self) -> usize {
@@ -451,14 +460,14 @@ impl Charge {
             return Ok(());
         }
         let (pool, bytes) = (&*self.pool, self.bytes.saturating_add(more));
-        let take = |used: &AtomicUsize, share, uncounted| {
-            let limit = pool.limit(share, bytes).saturating_add(uncounted);
+        let take = |used: &AtomicUsize, limit: usize| {
             let grow = |used: usize| used.checked_add(more).filter(|used| *used <= limit);
             used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).is_ok()
         };
         let of_purpose = &pool.used_for[self.purpose as usize];
-        if take(of_purpose, pool.share(self.purpose), 0) {
-            if take(&pool.used, pool.total(self.purpose, bytes), pool.excess_bytes()) {
+        if take(of_purpose, pool.share_limit(self.purpose, bytes)) {
+            let limit = pool.total_limit(pool.total(self.purpose, bytes), bytes);
+            if take(&pool.used, limit.saturating_add(pool.excess_bytes())) {
                 self.bytes = bytes;
                 return Ok(());
             }
@@ -494,7 +503,7 @@ impl Charge {
         while matches!(result, Err(Refusal::InUse { .. })) && Instant::now() + PAUSE < deadline {
             let others = pool.waiting.fetch_add(held, Ordering::Relaxed);
             let _waiting = Waiting { pool: &pool, bytes: held };
-            let room = pool.limit(pool.size(), bytes).saturating_sub(pool.counted_connection_bytes());
+            let room = pool.total_limit(pool.size(), bytes).saturating_sub(pool.counted_connection_bytes());
             if held > 0 && others + bytes > room {
                 break;
             }
@@ -609,7 +618,7 @@ mod tests {
         let pool = Pool::new(40 * MIB);
         pool.set_loan(Loan { bytes: 120 * MIB, now_bytes: 0, lasting_bytes: 0 });
         assert_eq!(pool.charge(Purpose::Request).add(100 * MIB), Err(Refusal::InUse { bytes: 100 * MIB }));
-        pool.set_loan(Loan { bytes: 120 * MIB, now_bytes: 120 * MIB, lasting_bytes: 40 * MIB });
+        pool.set_loan(Loan { bytes: 120 * MIB, now_bytes: 120 * MIB, lasting_bytes: 32 * MIB });
         let _large = pool.reserve(Purpose::Request, 100 * MIB).expect("room");
         let connections: Vec<Charge> = std::iter::from_fn(|| pool.reserve(Purpose::Connection, MIB / 4).ok()).collect();
         assert_eq!(connections.len() / 4, 16 + 32);
@@ -620,6 +629,19 @@ mod tests {
         assert_eq!(pool.recalled_bytes(), 0, "connections stay while the node has room");
         pool.set_recalled(true);
         assert_eq!(pool.recalled_bytes(), 32 * MIB + 16 * MIB / 10);
+    }
+
+    #[test]
+    fn connections_borrow_all_that_lasts_and_leave_room_for_large_and_small_requests() {
+        let pool = Pool::new(40 * MIB);
+        pool.set_loan(Loan { bytes: 120 * MIB, now_bytes: 120 * MIB, lasting_bytes: 120 * MIB });
+        let connections: Vec<Charge> = std::iter::from_fn(|| pool.reserve(Purpose::Connection, MIB / 4).ok()).collect();
+        assert_eq!(connections.len() / 4, 16 + 120);
+        assert!(pool.has_room(Purpose::Request, 16 * MIB) && !pool.has_room(Purpose::Request, 17 * MIB));
+        let _large = pool.reserve(Purpose::Request, 16 * MIB).expect("room");
+        let smalls: Vec<Charge> =
+            std::iter::from_fn(|| pool.reserve(Purpose::Request, pool.small_bytes()).ok()).collect();
+        assert_eq!(smalls.len(), SMALL_CHARGES_MIN);
     }
 
     #[test]
