@@ -22,7 +22,7 @@ use jumpgate_commands::packed::Packing;
 use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
 use jumpgate_types::api::cause::Cause;
-use jumpgate_types::api::{Error, Key, KeySpace, Operation, Response};
+use jumpgate_types::api::{Error, Idempotency, Key, KeySpace, Operation, Response};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Epoch, Instant, Level, Options, PartitionId, RequestId, limits};
 use jumpgate_types::redis::{Attempt, Failure, Run, RunReplies, Step};
@@ -608,8 +608,8 @@ impl ShardCore {
         is_answered
     }
 
-    /// Hands a finished draft to the replica, which orders its changes and answers after the commit. If there is no
-    /// memory for the changes, the draft is dropped, and the run is executed again later.
+    /// Decides whether a finished draft is ordered. If there is no memory for its changes, the draft is dropped, and the run
+    /// is executed again later.
     fn finish_run(
         &mut self,
         now: Instant,
@@ -620,8 +620,7 @@ impl ShardCore {
         is_full: bool,
     ) {
         let index = self.replicas.index_of(partition);
-        let holders = self.replicas[index].holders();
-        work.note_draft(&outcome, holders, &self.context.view);
+        work.note_draft(&outcome, self.replicas[index].holders(), &self.context.view);
         let is_long = outcome.bytes > limits::LONG_BYTES || !outcome.pieces.is_empty();
         if is_long || self.replicas[index].is_behind_large_change() {
             self.outbox.extend_deadline(now, &mut work);
@@ -648,8 +647,9 @@ impl ShardCore {
         let is_held_back = !is_withheld
             && (pace::is_late_for_its_reply(reads.clock.now, &work, &self.context.view)
                 || self.pace.must_hold_back(now, &work, &self.replicas[index], &self.context));
-        let lacked_room = self.lacked_only_room(index, run, &outcome.replies, is_full);
-        work.room_wait = if lacked_room { pace::next_room_wait(now, reads.clock.now, &work) } else { work.room_wait };
+        if self.lacked_only_room(index, run, &outcome.replies, is_full) {
+            work.room_wait = pace::next_room_wait(now, reads.clock.now, &work);
+        }
         let admission = match self.pace.is_paused(now, &work) || is_withheld || is_held_back {
             true => Admission::Soon,
             false => self.admit_run(now, index, &work, &reads, &outcome, is_full),
@@ -667,11 +667,28 @@ impl ShardCore {
                 _ => self.wait(work),
             };
         }
-        self.pace.spend_for_reply(now, &work, &self.replicas[index], &self.context.view);
+        self.order_run(now, partition, &work, once, reads, outcome);
+    }
+
+    /// Hands an admitted draft to the replica, which orders its changes and answers after the commit.
+    #[inline]
+    fn order_run(
+        &mut self,
+        now: Instant,
+        partition: PartitionId,
+        work: &Work,
+        once: Option<Idempotency>,
+        reads: Reads,
+        outcome: Outcome,
+    ) {
+        let Operation::Run(attempt, run) = &work.request.operation else { return };
+        let index = self.replicas.index_of(partition);
+        let holders = self.replicas[index].holders();
+        self.pace.spend_for_reply(now, work, &self.replicas[index], &self.context.view);
         self.note_loans(index, &outcome);
         self.waiters.note_run(now, partition, run, &outcome, &self.context, &mut self.outbox);
         self.hold_work.add(outcome.changes.len() + outcome.pieces.len());
-        let request = self.begin_writing(now, &work);
+        let request = self.begin_writing(now, work);
         self.pace.expect_refund(request, holders, work.paced_bytes.into(), outcome.added_bytes, &self.context.view);
         let unix_micros = self.unix_micros(now);
         let finished = FinishedRun { request, attempt: *attempt, once, run, reads, outcome };
