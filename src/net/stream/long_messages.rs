@@ -78,22 +78,26 @@ impl Outgoing {
                     return Some(Chunk { envelope, payload, messages: u64::from(is_last) });
                 }
                 Err(TryRecvError::Empty) => return None,
-                Err(TryRecvError::Disconnected) => {
-                    self.cancelled = first.has_begun.then_some(first.envelope);
-                    self.messages.pop_front();
-                }
+                Err(TryRecvError::Disconnected) => self.cancel_first(),
             }
         }
     }
 
     /// Discards messages unless `keep` accepts their envelope. Returns their number.
     pub(super) fn discard(&mut self, keep: impl Fn(&Envelope) -> bool) -> u64 {
-        if let Some(first) = self.messages.front().filter(|first| first.has_begun && !keep(&first.envelope)) {
-            self.cancelled = Some(first.envelope);
-        }
         let before = self.messages.len();
+        if self.messages.front().is_some_and(|first| !keep(&first.envelope)) {
+            self.cancel_first();
+        }
         self.messages.retain(|queued| keep(&queued.envelope));
         (before - self.messages.len()) as u64
+    }
+
+    /// Removes the first message, the only one that can have begun to leave.
+    fn cancel_first(&mut self) {
+        if let Some(first) = self.messages.pop_front().filter(|first| first.has_begun) {
+            self.cancelled = Some(first.envelope);
+        }
     }
 
     /// The full size of the queued messages, including fragments that were already sent.

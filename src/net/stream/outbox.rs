@@ -391,6 +391,8 @@ impl Queue {
                 batch.push_back(fragment);
             }
         }
+        // A message whose encoder has given up leaves no chunk whose release would do this.
+        self.update_charge();
     }
 
     fn open_chunk(&mut self, priority: Priority, envelope: &Envelope) {
