@@ -20,9 +20,10 @@ const CGROUP_EVERY: Duration = Duration::from_millis(200);
 /// What the kernel charges to the cgroup beside the process's own pages, as of the last read.
 #[derive(Default)]
 struct Beside {
-    bytes: AtomicU64,
-    /// The part that is the buffers of sockets.
+    /// The buffers of sockets.
     socket_bytes: AtomicU64,
+    /// Files on tmpfs, other processes, and the kernel's own structures.
+    rest_bytes: AtomicU64,
 }
 
 /// A gauge for one of `nodes` in this process; `None` if `/proc` tells nothing.
@@ -39,8 +40,8 @@ pub(super) fn gauge(limit: &MemoryLimit, nodes: usize) -> Option<ResidentGauge> 
         let own = own_bytes(&String::from_utf8_lossy(&text[..length]))?;
         #[cfg(feature = "mimalloc")]
         crate::allocator::set_trimming(own > bytes_max / 2);
-        let resident = Resident::new(own + beside.bytes.load(Ordering::Relaxed), bytes_max, nodes);
-        Some(resident.with_socket_bytes(beside.socket_bytes.load(Ordering::Relaxed)))
+        let [sockets, rest] = [&beside.socket_bytes, &beside.rest_bytes].map(|bytes| bytes.load(Ordering::Relaxed));
+        Some(Resident::new(own + sockets + rest, bytes_max, nodes).with_socket_bytes(sockets))
     }))
 }
 
@@ -56,7 +57,7 @@ fn watch_cgroup(cgroup: Cgroup, beside: &Arc<Beside>) {
             let others = others_bytes(&stat, before.max(own()));
             // The kernel's statistics lag, so memory that this process has just freed looks like that of another.
             let lasting = others.min(std::mem::replace(&mut others_before, others));
-            beside.bytes.store(beside_bytes(&stat) + lasting, Ordering::Relaxed);
+            beside.rest_bytes.store(tmpfs_bytes(&stat) + lasting, Ordering::Relaxed);
             beside.socket_bytes.store(socket_bytes(&stat), Ordering::Relaxed);
             drop(beside);
             std::thread::sleep(CGROUP_EVERY);
@@ -72,10 +73,9 @@ fn own_bytes(status: &str) -> Option<u64> {
     Some((number_after(status, "RssAnon:")? + number_after(status, "VmPTE:").unwrap_or(0)) << 10)
 }
 
-/// The group's files on tmpfs, and its socket buffers.
-fn beside_bytes(stat: &str) -> u64 {
-    let files = number_after(stat, "total_shmem").or_else(|| number_after(stat, "shmem"));
-    files.unwrap_or(0) + socket_bytes(stat)
+/// The group's files on tmpfs.
+fn tmpfs_bytes(stat: &str) -> u64 {
+    number_after(stat, "total_shmem").or_else(|| number_after(stat, "shmem")).unwrap_or(0)
 }
 
 /// Cgroups v1 don't charge these.
@@ -99,8 +99,9 @@ mod tests {
             own_bytes("VmRSS:\t 900 kB\nRssAnon:\t 500 kB\nRssFile:\t 400 kB\nVmPTE:\t 12 kB\n"),
             Some(512 << 10)
         );
-        assert_eq!(beside_bytes("anon 1000\nfile 7000\nsock 30\nshmem 400\nshmem_thp 0\n"), 430);
-        assert_eq!(beside_bytes("cache 7000\nshmem 100\ntotal_cache 9000\ntotal_shmem 400\n"), 400);
+        let stat = "anon 1000\nfile 7000\nsock 30\nshmem 400\nshmem_thp 0\n";
+        assert_eq!((tmpfs_bytes(stat), socket_bytes(stat)), (400, 30));
+        assert_eq!(tmpfs_bytes("cache 7000\nshmem 100\ntotal_cache 9000\ntotal_shmem 400\n"), 400);
         let stat = "anon 1000\nanon_thp 512\nfile 7000\npagetables 20\nslab_reclaimable 900\nslab_unreclaimable 50\n";
         assert_eq!([620, 2000].map(|own| others_bytes(stat, own)), [450, 0]);
     }
