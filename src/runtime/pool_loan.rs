@@ -46,7 +46,7 @@ impl Lender {
         let mut lasting_bytes = beyond_fixed(spare.after_death_bytes.saturating_sub(PROGRAM_BYTES));
         if spare.utmost_bytes == 0 {
             // Connections may hold more than they are charged. Closing some is better than being killed with all.
-            lasting_bytes = lasting_bytes.min(pool.used_bytes_for(Purpose::Connection) / 2);
+            lasting_bytes = lasting_bytes.min(pool.used_bytes_for(Purpose::Connection) / 5 * 2);
         }
         let unused_bytes = beyond_fixed(spare.unused_bytes + pool.counted_bytes() as u64);
         // Otherwise a stream of large requests would keep out the copy of a dead node, or a large job, for as long as it lasts.
@@ -92,6 +92,21 @@ mod tests {
         let measured = [(0, 70, 80), (1, 30, 80), (3, 20, 50), (5, 10, 50), (6, 10, 50), (7, 90, 50)];
         let rooms = measured.map(|(now, unused, beside_data)| lender.room_at_rest(at(now), unused, beside_data));
         assert_eq!(rooms, [70, 70, 40, 40, 20, 90]);
+    }
+
+    #[test]
+    fn an_overfull_process_closes_connections_although_their_loan_would_last() {
+        const MIB: usize = 1 << 20;
+        let (pool, mut lender, mut spare) = (Pool::new(40 * MIB), Lender::default(), SpareMemory::default());
+        (spare.beside_data_bytes, spare.after_death_bytes, spare.is_needed) = (208 << 20, 208 << 20, true);
+        let mut connections = pool.charge(Purpose::Connection);
+        connections.set(100 * MIB);
+        let staying_mib = [1, 0].map(|utmost_bytes| {
+            spare.utmost_bytes = utmost_bytes;
+            lender.lend(at(0), &pool, spare);
+            pool.counted_connection_bytes() / MIB
+        });
+        assert_eq!(staying_mib, [100, 16 + 40]);
     }
 
     #[test]

@@ -97,7 +97,7 @@ impl Resident {
 }
 
 /// The memory that a node's data leaves to the program and its clients, before the node is full.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SpareMemory {
     /// Beside the data that the node holds.
@@ -237,7 +237,7 @@ impl Rooms {
     }
 
     /// The most bytes that this node, in `slot`, may write in one run with so many `copies`, beside `held_bytes` of data and
-    /// commands. It has the draft and a message for each backup. These grow faster than its resident size is measured.
+    /// commands. The draft grows faster than the resident size is measured, and the pool is charged for a message to each backup.
     pub(super) fn written_bytes_max(&self, slot: Slot, held_bytes: u64, copies: usize) -> u64 {
         match self.0.get(slot.index()).map_or(0, |room| room.empty_bytes.load(Ordering::Relaxed)) {
             0 => u64::MAX,
