@@ -55,6 +55,10 @@ class Containers(Cluster):
         located = self.locate()
         return int((located["primary"] or located["owners"][0])[1:])
 
+    def backup(self):
+        """Of database 0, while its primary is in place."""
+        return int(self.locate()["owners"][1][1:])
+
     def is_primary_in_place(self):
         """A node that has returned becomes the primary again a moment after it has its copies."""
         located = self.locate()

@@ -28,8 +28,10 @@ LATEST_WRITES_SHARE, EMPTY_BYTES = 0.4 / 8, 4 * MIB
 
 
 class Course:
-    def __init__(self, cluster, name, has_kill):
-        self.cluster, self.name, self.has_kill, self.trial = cluster, name, has_kill, Trial(cluster)
+    def __init__(self, cluster, name, victim_role):
+        """`victim_role` says which of the database's nodes is killed: "primary", "backup" or None."""
+        self.cluster, self.name, self.trial = cluster, name, Trial(cluster)
+        self.victim_role, self.has_kill = victim_role, victim_role is not None
         self.data_bytes = self.left_bytes = self.downs = None
         # The seconds of each phase that has begun. The last one is where a failure ended the load.
         self.phases = {}
@@ -80,7 +82,7 @@ class Course:
             # This connects the gauge while there is room for it.
             self.gauge.data_bytes()
             self.trial.wait_until(self.cluster.is_primary_in_place, "the primary to take its place")
-            victim = self.cluster.primary()
+            victim = self.cluster.backup() if self.victim_role == "backup" else self.cluster.primary()
             for load in loads:
                 load.prepare()
         with self.phase("load"):

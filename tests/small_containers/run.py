@@ -68,6 +68,7 @@ def parse_options():
     add("--loads", nargs="+", choices=LOADS, default=list(LOADS), metavar="LOAD", help="all by default")
     add("--kill", action="store_true", help="kill the database's primary at the peak of the last load, and start it later")
     add("--kill-in-each", action="store_true", help="do so in every load")
+    add("--victim", choices=("primary", "backup"), default="primary", help="whom to kill; the primary by default")
     add("--memory", metavar="SIZE", help="set `[limits] memory`, for comparisons")
     add("--none-down", action="store_true", help="fail if another node is declared down; needs a quiet machine")
     add("--logs", type=pathlib.Path, metavar="FOLDER", help="where to make the folder of logs, which stays after a failure")
@@ -107,7 +108,8 @@ def run_loads(options, groups, logs, courses):
     try:
         for nth, name in enumerate(options.loads, 1):
             cluster = cluster or Containers(options.program, logs / f"{nth}-{name}", groups, options.limit, options.memory)
-            course = Course(cluster, name, options.kill_in_each or options.kill and nth == len(options.loads))
+            has_kill = options.kill_in_each or options.kill and nth == len(options.loads)
+            course = Course(cluster, name, options.victim if has_kill else None)
             for node in cluster.nodes:
                 with open(cluster.work / f"n{node}.log", "a") as log:
                     print(f"== the drill begins the load {name}", file=log)

@@ -1,4 +1,4 @@
-"""Loads that need much of a container, and that nodes with little data must serve without one refusal."""
+"""Loads that need much of a container, and that nodes with little data must serve without a refusal, unless a load says otherwise."""
 
 import concurrent.futures
 import contextlib
@@ -126,7 +126,7 @@ class Overwrites(Served):
     def start(self):
         node, count = self.cluster.primary(), 6000
         commands = [("MULTI",), *(("SET", f"key{nth}", content(nth, 10_000)) for nth in range(count)), ("EXEC",)]
-        # With five nodes, the primary has two messages for its backups.
+        # With five nodes, the primary reserves room for two messages, and takes only 50 MB.
         for each in self.cluster.present() if self.cluster.size == 3 else []:
             self.expect(node, "DEL", [("DEL", *(f"key{nth}" for nth in range(count)))])
             self.expect(each, "MULTI with SETs", commands)
