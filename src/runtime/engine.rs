@@ -63,7 +63,7 @@ const POOL_BYTES: usize = 2 << 30;
 pub type EventSink = Arc<dyn Fn(&ControlEvent, &Options) + Send + Sync>;
 
 /// Measures the process against its real limit. The pulse thread calls it, so it must not wait.
-pub(crate) type ResidentGauge = Box<dyn Fn() -> Option<Resident> + Send + Sync>;
+pub(crate) type ResidentGauge = Box<dyn Fn(&Pool) -> Option<Resident> + Send + Sync>;
 
 /// The process around a node.
 pub trait Host: Send + Sync {
@@ -282,7 +282,7 @@ impl Engine {
     }
 
     pub(super) fn resident(&self) -> Option<Resident> {
-        self.resident_gauge.get()?()
+        self.resident_gauge.get()?(self.pool())
     }
 
     /// Gives the control core an input, unless its thread has ended.

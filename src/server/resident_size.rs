@@ -9,13 +9,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use jumpgate_core::node::Resident;
+use jumpgate_gateway::pool::{Pool, Purpose};
 use tracing::warn;
 
-use super::machine_memory::{Cgroup, MemoryLimit, number_after};
+use super::machine_memory::{Cgroup, CgroupVersion, MemoryLimit, number_after};
 use crate::runtime::ResidentGauge;
 
 /// How often the cgroup's statistics are read. A read may take milliseconds, so it has a thread of its own.
 const CGROUP_EVERY: Duration = Duration::from_millis(200);
+/// The kernel's structures for a connection take 4 KiB, which is this part of its charge in the pool. Cgroups v1 count them against
+/// the limit, but report them only together with caches that the kernel would drop.
+const KERNEL_PART_OF_CONNECTION: u64 = 5;
 
 /// What the kernel charges to the cgroup beside the process's own pages, as of the last read.
 #[derive(Default)]
@@ -34,14 +38,17 @@ pub(super) fn gauge(limit: &MemoryLimit, nodes: usize) -> Option<ResidentGauge> 
     if let Some(cgroup) = limit.cgroup().cloned() {
         watch_cgroup(cgroup, &beside);
     }
-    Some(Box::new(move || {
+    let is_v1 = limit.cgroup().is_some_and(|cgroup| cgroup.version == CgroupVersion::V1);
+    Some(Box::new(move |pool: &Pool| {
         let mut text = [0; 8192];
         let length = status.read_at(&mut text, 0).ok()?;
         let own = own_bytes(&String::from_utf8_lossy(&text[..length]))?;
         #[cfg(feature = "mimalloc")]
         crate::allocator::set_trimming(own > bytes_max / 2);
         let [sockets, rest] = [&beside.socket_bytes, &beside.rest_bytes].map(|bytes| bytes.load(Ordering::Relaxed));
-        Some(Resident::new(own + sockets + rest, bytes_max, nodes).with_socket_bytes(sockets))
+        let connections =
+            if is_v1 { pool.used_bytes_for(Purpose::Connection) as u64 / KERNEL_PART_OF_CONNECTION } else { 0 };
+        Some(Resident::new(own + sockets + rest + connections, bytes_max, nodes).with_socket_bytes(sockets))
     }))
 }
 
