@@ -328,14 +328,21 @@ impl Acceptor {
         }
     }
 
-    /// Closes the idlest Redis connections whenever the node needs the memory that they have borrowed. Idle HTTP connections
-    /// end by themselves.
+    /// Closes connections whenever the node needs the memory that they have borrowed. HTTP and Redis clients each keep half of
+    /// the limit, so that neither pays for the other's connections, or for subscriptions.
     async fn give_back_memory(&self) {
         loop {
             sleep(RECALLS_EVERY).await;
             let count = self.shared.pool.recalled_bytes().checked_div(connection_bytes(&self.shared.options));
-            // HTTP connections and subscriptions count, too, and Redis clients must not pay for all of those.
-            let closed = self.redis.close_idlest(count.unwrap_or(0), connections_max(&self.shared) / 2);
+            let Some(count @ 1..) = count else { continue };
+            let kept = connections_max(&self.shared) / 2;
+            let ended = self.http.end_connections_if_over(kept);
+            if ended > 0 {
+                tracing::warn!(
+                    "this node closes its {ended} HTTP connections after their answers, because it needs their memory for data"
+                );
+            }
+            let closed = self.redis.close_idlest(count.saturating_sub(ended), kept);
             if closed > 0 {
                 tracing::warn!(
                     "this node has closed its {closed} idlest Redis connections, because it needs their memory for data"

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use jumpgate_gateway::GatewayOptions;
 use jumpgate_gateway::files::CHUNK_BYTES;
-use jumpgate_gateway::pool::{Charge, Pool, Purpose};
+use jumpgate_gateway::pool::{Charge, Loan, Pool, Purpose};
 use jumpgate_testing::mock_core;
 use jumpgate_testing::raw_http::{Client, Served, soon};
 use jumpgate_types::api::json::to_base64;
@@ -282,4 +282,30 @@ async fn beyond_the_allowance_for_buffers_only_long_headers_close_a_connection()
     last.send(b"\r\n\r\n").await;
     let answer = last.answer(false).await.expect("an answer");
     assert_eq!((answer.status, answer.header("connection")), (200, "close"));
+}
+
+#[tokio::test]
+async fn a_recalled_loan_closes_idle_connections_and_lets_a_request_finish() {
+    // Without its loan this pool has room for 81 connections.
+    let pool = Pool::new(4 * MIB);
+    pool.set_loan(Loan { bytes: MIB, now_bytes: MIB, lasting_bytes: MIB });
+    let served = Served::start(GatewayOptions { pool: Some(Arc::clone(&pool)), ..Default::default() }).await;
+    let mut idle = Vec::new();
+    for _ in 0..100 {
+        let mut client = served.connect().await;
+        assert_eq!(client.ask("GET /v1/kv/a", b"").await.status, 404);
+        idle.push(client);
+    }
+    let mut busy = served.connect().await;
+    busy.send(b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n").await;
+    soon(busy.stream.read_exact(&mut [0; b"HTTP/1.1 100 Continue\r\n\r\n".len()])).await.expect("it may go on");
+
+    pool.set_loan(Loan::default());
+    pool.set_recalled(true);
+    for client in &mut idle {
+        assert_eq!(soon(client.stream.read(&mut [0])).await.expect("a plain close"), 0);
+    }
+    busy.send(b"ok").await;
+    assert_eq!(busy.answer(false).await.expect("an answer").status, 201);
+    assert_eq!(served.get("/v1/kv/a").await.body, b"ok");
 }

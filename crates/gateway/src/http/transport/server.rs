@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::byte_stream::ByteStream;
@@ -68,6 +69,8 @@ pub(crate) struct Server {
     origins: Arc<Origins>,
     /// The memory by which the buffers of connections may grow.
     allowance: Arc<Pool>,
+    /// Each connection within the limit has a receiver, until it is [told to end](Self::end_connections_if_over).
+    recall: watch::Sender<()>,
 }
 
 impl Server {
@@ -92,7 +95,15 @@ impl Server {
             .keep_alive_timeout(options.ping_interval);
         let origins = Origins::new(options.peers.iter().map(|peer| peer.advertised.as_str()));
         let allowance = Pool::new(shared.pool.bytes_max() / ALLOWANCE_PART);
-        Self { builder, hosts: Arc::new(Hosts::new(&options.hosts)), origins: Arc::new(origins), allowance }
+        let (hosts, recall) = (Arc::new(Hosts::new(&options.hosts)), watch::Sender::new(()));
+        Self { builder, hosts, origins: Arc::new(origins), allowance, recall }
+    }
+
+    /// If there are more than `count` connections, lets each end after its current requests, and returns their number. None is
+    /// chosen to stay, because an HTTP client connects again when it has another request.
+    pub(crate) fn end_connections_if_over(&self, count: usize) -> usize {
+        let open = self.recall.receiver_count();
+        if open > count && self.recall.send(()).is_ok() { open } else { 0 }
     }
 
     /// Serves one connection. A spare connection exceeds the limit, and serves only health checks and metrics.
@@ -125,13 +136,10 @@ impl Server {
         let signals = [(&shared.shutdown, Shutdown::Graceful), (&shared.abort, Shutdown::Immediate)];
         // Polling a cancellation token takes a lock that all connections share. `FuturesUnordered` polls a token only
         // after it was cancelled.
-        let mut shutdowns: FuturesUnordered<_> = signals
-            .map(|(token, shutdown)| async move {
-                token.cancelled().await;
-                shutdown
-            })
-            .into_iter()
-            .collect();
+        let signals = signals.map(|(token, shutdown)| token.cancelled().map(|()| shutdown).left_future());
+        // A spare connection has borrowed no memory.
+        let recalled = (!is_spare).then(|| recalled(self.recall.subscribe()).right_future());
+        let mut shutdowns: FuturesUnordered<_> = signals.into_iter().chain(recalled).collect();
         let (mut spare_time, mut is_ending) = (pin!(sleep(SPARE_FOR)), false);
         // Only polling `served` changes the connection's memory, so that needs no waker.
         let mut own_shutdown = poll_fn(|context| {
@@ -160,6 +168,11 @@ impl Server {
             tracing::debug!(%peer, error, "a connection ended in an error");
         }
     }
+}
+
+async fn recalled(mut recall: watch::Receiver<()>) -> Shutdown {
+    let _ = recall.changed().await;
+    Shutdown::Graceful
 }
 
 #[cfg(test)]
