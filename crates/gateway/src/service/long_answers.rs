@@ -53,8 +53,8 @@ impl LongAnswer {
         }
     }
 
-    /// Charges the answer until it is queued for another node, with room for its encoding. The answer to a write is
-    /// never refused, because its partition stores it anyway.
+    /// Charges the answer until it is queued for another node. It counts twice, because its receiver needs that much to decode
+    /// it, and can't refuse it before. The answer to a write is never refused, because its partition stores it anyway.
     ///
     /// # Errors
     /// The error to answer instead, if the pool has no room.
