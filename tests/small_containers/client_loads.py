@@ -179,6 +179,9 @@ class IdleConnections(Load):
     name = "idle-connections"
     COUNT = 6000
 
+    def prepare(self):
+        self.await_gossip()
+
     def start(self):
         node, self.idle = self.cluster.primary() % self.cluster.size + 1, self.crowd()
         # The other loads need descriptors, too.

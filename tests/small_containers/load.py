@@ -19,6 +19,8 @@ class Load:
     """Its steps are called in this order. It presses on the nodes from `start` until `release`."""
 
     name = ""
+    # For a load that takes nearly all that 256 MiB can give. Nodes that were once full have about 20 MiB less, and may refuse it.
+    needs_new_nodes = False
 
     def __init__(self, trial):
         self.trial, self.cluster = trial, trial.cluster
@@ -27,6 +29,10 @@ class Load:
     def crowd(self, who=None):
         self.crowds.append(Crowd(self.trial, who or self.name))
         return self.crowds[-1]
+
+    def await_gossip(self):
+        """A node's limit for connections follows the other nodes' data by gossip, which may still tell of the last load."""
+        self.trial.hold(2)
 
     def prepare(self):
         """Does what needs a cluster that isn't full yet."""

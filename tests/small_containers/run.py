@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Fills nodes that run in small memory cgroups, without swap and without a setting for their memory.
 
-The loads run in turn on one cluster, with FLUSHALL between them. After a failure the next load gets a new cluster.
+The loads run in turn on one cluster, with FLUSHALL between them. Two loads get a new cluster, and so does the one after a failure.
 A load fails if:
 
   - a node ends, for example because the kernel kills it;
@@ -107,6 +107,9 @@ def run_loads(options, groups, logs, courses):
     table, cluster = Table("load", *columns, "result", caption=caption), None
     try:
         for nth, name in enumerate(options.loads, 1):
+            if cluster and LOADS[name][0][0].needs_new_nodes:
+                cluster.stop()
+                cluster = None
             cluster = cluster or Containers(options.program, logs / f"{nth}-{name}", groups, options.limit, options.memory)
             has_kill = options.kill_in_each or options.kill and nth == len(options.loads)
             course = Course(cluster, name, options.victim if has_kill else None)

@@ -11,6 +11,7 @@ from crowd import http_request
 from load import MIB, Load, content
 from resp import Connection
 from trial import PATIENCE
+from unfinished_loads import HalfHeaders
 
 # Less than the time for which a command waits for memory that is in use.
 AT_ONCE = 4
@@ -35,6 +36,13 @@ class Served(Load):
             self.trial.fail(f"{what} at n{node}: {errors[0]}")
         return replies
 
+    def fill(self, job_bytes):
+        """Pushes jobs into the database until one is refused."""
+        with self.connect(self.cluster.primary()) as connection:
+            jobs = [content(0, job_bytes)] * (MIB // 16 // job_bytes)
+            while not any(reply.error.startswith("OOM") for reply in connection.pipeline([("RPUSH", "full", *jobs)] * 16)):
+                self.trial.check()
+
 
 class Pipelines(Served):
     """8 clients at once send 60,000 GETs each, with 30 MB of replies, before they read"""
@@ -52,7 +60,7 @@ class Pipelines(Served):
 class LongReplies(Served):
     """HGETALL of 28 MB and XRANGE of 40 MB, at each node"""
 
-    name = "long-replies"
+    name, needs_new_nodes = "long-replies", True
 
     def start(self):
         self.expect(self.cluster.primary(), "HSET", [("HSET", "hash", nth, content(nth, 1000)) for nth in range(28_000)])
@@ -88,7 +96,7 @@ class TooLongReply(Served):
 class BesideData(Served):
     """Beside 100 MB of data: MGET of 24 MB, and MSET and SREM of 12 MB, at each node"""
 
-    name = "beside-data"
+    name, needs_new_nodes = "beside-data", True
 
     def start(self):
         keys = [f"key{nth}" for nth in range(100_000)]
@@ -174,8 +182,7 @@ class Connections(Served):
     name = "connections"
 
     def start(self):
-        # The limit follows the other nodes' data by gossip, which may still tell of the last load.
-        self.trial.hold(2)
+        self.await_gossip()
         node = self.cluster.primary() % self.cluster.size + 1
         most = int(self.expect(node, "CONFIG GET", [("CONFIG", "GET", "maxclients")])[0].value[1].value)
         if most + 1000 > resource.getrlimit(resource.RLIMIT_NOFILE)[0]:
@@ -288,6 +295,45 @@ class BlockedCrowd(Served):
             self.trial.fail(f"the job hasn't come: {popped.error or 'BLPOP has timed out'}")
 
 
+class HttpCrowd(Served):
+    """Idle HTTP clients of one node, and then data until the nodes are full"""
+
+    def crowd_and_fill(self, node, count):
+        self.await_gossip()
+        idle = self.crowd()
+        for _ in range(min(count, resource.getrlimit(resource.RLIMIT_NOFILE)[0] - 2000)):
+            idle.join(node, self.cluster.http_port(node), http_request("GET", "/v1/db/0/locate/any"))
+        idle.read(then_close=False)
+        self.fill(1000)
+        return idle
+
+
+class FullHttpCrowd(HttpCrowd):
+    """5,000 HTTP clients stay while their node fills, and then all send 30 KB of headers"""
+
+    name = "full-http-crowd"
+
+    def start(self):
+        self.crowd_and_fill(self.cluster.primary(), 5000).send(HalfHeaders.request)
+        self.trial.hold(2)
+
+
+class CrowdedCopy(HttpCrowd):
+    """6,000 idle HTTP clients have the memory of the node that must take the copy of a full database"""
+
+    name = "crowded-copy"
+
+    def start(self):
+        owners = [int(name[1:]) for name in self.cluster.locate()["owners"]]
+        for node in set(self.cluster.nodes) - {*owners} if self.cluster.size == 3 else []:
+            self.crowd_and_fill(node, 6000)
+            self.trial.victim = owners[0]
+            self.cluster.kill(owners[0])
+            self.trial.hold(2)
+            self.trial.wait_until(lambda: not self.cluster.reduced(), "the copy", patience=PATIENCE // 2)
+            self.cluster.bring_back()
+
+
 class ReturningCopy(Served):
     """The primary of a database that fills it restarts, and gets its copy again"""
 
@@ -295,10 +341,7 @@ class ReturningCopy(Served):
 
     def start(self):
         node = self.cluster.primary()
-        with self.connect(node) as connection:
-            batch = [("RPUSH", "full", content(nth, MIB // 16)) for nth in range(16)]
-            while not any(reply.error.startswith("OOM") for reply in connection.pipeline(batch)):
-                self.trial.check()
+        self.fill(MIB // 16)
         self.trial.victim = node
         self.cluster.kill(node)
         self.trial.hold(2)
@@ -307,4 +350,4 @@ class ReturningCopy(Served):
 
 
 SERVED = [Pipelines, LongReplies, TooLongReply, BesideData, Transactions, Overwrites, StalledBackups, Rewrites]
-SERVED += [Connections, UsedConnections, WaitingWorkers, CrowdedQueue, BlockedCrowd, ReturningCopy]
+SERVED += [Connections, UsedConnections, WaitingWorkers, CrowdedQueue, BlockedCrowd, FullHttpCrowd, CrowdedCopy, ReturningCopy]
