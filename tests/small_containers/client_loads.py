@@ -108,9 +108,9 @@ class BlockedClients(Load):
         self.trial.wait_until(is_done, "RENAME to be served")
 
     def wait_for_peak(self):
-        self.workers.read(self.JOB_BYTES)
+        self.workers.read(self.JOB_BYTES, may_be_cut=self.trial.is_crowded)
         # Slow readers may hold the memory for these replies until they are disconnected.
-        self.readers.read(LARGE_BYTES, patience=PATIENCE + WRITE_TIMEOUT)
+        self.readers.read(LARGE_BYTES, may_be_cut=self.trial.is_crowded, patience=PATIENCE + WRITE_TIMEOUT)
         self.redis.close()
 
 
@@ -184,6 +184,7 @@ class IdleConnections(Load):
 
     def start(self):
         node, self.idle = self.cluster.primary() % self.cluster.size + 1, self.crowd()
+        self.trial.is_crowded = True
         # The other loads need descriptors, too.
         count = min(self.COUNT, resource.getrlimit(resource.RLIMIT_NOFILE)[0] - 2000)
         if count < self.COUNT:

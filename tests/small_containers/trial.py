@@ -23,6 +23,8 @@ class Trial:
         self.proofs = []
         # The node that was killed during this load, also after its return.
         self.victim = None
+        # Whether idle clients have borrowed memory. A node that needs it back may close blocked clients, too.
+        self.is_crowded = False
         self.is_aborted = False
         self.lock = threading.Lock()
 
