@@ -47,17 +47,17 @@ class Containers(Cluster):
             elif (status := self.nodes[node].poll()) is not None and node != self.absent:
                 yield f"n{node} has ended with status {status}"
 
-    def locate(self):
-        return json.loads(self.wait(self.present()[0], "/v1/db/0/locate/any"))
+    def locate(self, database=0):
+        return json.loads(self.wait(self.present()[0], f"/v1/db/{database}/locate/any"))
+
+    def owners(self, database=0):
+        """The first is the primary, while that is in place."""
+        return [int(name[1:]) for name in self.locate(database)["owners"]]
 
     def primary(self):
         """Of database 0."""
         located = self.locate()
         return int((located["primary"] or located["owners"][0])[1:])
-
-    def backup(self):
-        """Of database 0, while its primary is in place."""
-        return int(self.locate()["owners"][1][1:])
 
     def is_primary_in_place(self):
         """A node that has returned becomes the primary again a moment after it has its copies."""

@@ -82,7 +82,7 @@ class Course:
             # This connects the gauge while there is room for it.
             self.gauge.data_bytes()
             self.trial.wait_until(self.cluster.is_primary_in_place, "the primary to take its place")
-            victim = self.cluster.backup() if self.victim_role == "backup" else self.cluster.primary()
+            victim = self.cluster.owners()[1] if self.victim_role == "backup" else self.cluster.primary()
             for load in loads:
                 load.prepare()
         with self.phase("load"):

@@ -36,9 +36,10 @@ class Served(Load):
             self.trial.fail(f"{what} at n{node}: {errors[0]}")
         return replies
 
-    def fill(self, job_bytes):
+    def fill(self, job_bytes, database=0):
         """Pushes jobs into the database until one is refused."""
         with self.connect(self.cluster.primary()) as connection:
+            connection.ask("SELECT", database)
             jobs = [content(0, job_bytes)] * (MIB // 16 // job_bytes)
             while not any(reply.error.startswith("OOM") for reply in connection.pipeline([("RPUSH", "full", *jobs)] * 16)):
                 self.trial.check()
@@ -110,6 +111,34 @@ class BesideData(Served):
                 self.expect(node, command[0], [command])
 
 
+class FullReceiver(Served):
+    """Four clients read 20 and 38 MB each through a backup that waiting clients and another database fill; they may be refused"""
+
+    name = "full-receiver"
+
+    def start(self):
+        (primary, backup, *_), crowd = self.cluster.owners(), self.crowd()
+        for _ in range(76):
+            self.expect(primary, "RPUSH", [("RPUSH", "long", *[content(0, 10_000)] * 50)])
+        self.await_gossip()
+        with contextlib.ExitStack() as stack, concurrent.futures.ThreadPoolExecutor(4) as threads:
+            readers = [stack.enter_context(self.connect(backup)) for _ in range(4)]
+            for nth in range(2000):
+                crowd.join(backup, self.cluster.standalone_port(backup), b"BLPOP nothing%d 0\r\n" % nth)
+            owners = {database: self.cluster.owners(database) for database in range(1, 16)}
+            self.fill(1000, next(it for it in owners if backup in owners[it] and primary not in owners[it]))
+            for count in (2000, 3800):
+                list(threads.map(self.read, readers, [count] * len(readers)))
+
+    def read(self, reader, count):
+        try:
+            if error := reader.ask("LRANGE", "long", 0, count - 1).error:
+                self.trial.note_error(self.name, error)
+        except ConnectionError:
+            # The node needs the memory of its connections, or the gauge tells of its death.
+            self.trial.note(self.name, Kind.CUT, "disconnected")
+
+
 class Transactions(Served):
     """MULTI with 100,000 GETs, and five times with 50 MB of SETs, each right after its keys were deleted"""
 
@@ -155,8 +184,7 @@ class StalledBackups(Served):
         with concurrent.futures.ThreadPoolExecutor() as threads, self.connect(node) as connection:
             for nth in range(6):
                 replies = connection.pipeline([("DEL", *keys), *queued])
-                located = self.cluster.locate()
-                backups = [int(name[1:]) for name in located["owners"] if name != f"n{node}"]
+                backups = [owner for owner in self.cluster.owners() if owner != node]
                 threads.submit(self.cluster.pause, backups[nth % len(backups)], 1 + nth % 3)
                 if error := next(filter(None, [it.error for it in [*replies, connection.ask("EXEC")]]), None):
                     self.trial.note_error(self.name, error)
@@ -324,7 +352,7 @@ class CrowdedCopy(HttpCrowd):
     name = "crowded-copy"
 
     def start(self):
-        owners = [int(name[1:]) for name in self.cluster.locate()["owners"]]
+        owners = self.cluster.owners()
         for node in set(self.cluster.nodes) - {*owners} if self.cluster.size == 3 else []:
             self.crowd_and_fill(node, 6000)
             self.trial.victim = owners[0]
@@ -350,4 +378,5 @@ class ReturningCopy(Served):
 
 
 SERVED = [Pipelines, LongReplies, TooLongReply, BesideData, Transactions, Overwrites, StalledBackups, Rewrites]
-SERVED += [Connections, UsedConnections, WaitingWorkers, CrowdedQueue, BlockedCrowd, FullHttpCrowd, CrowdedCopy, ReturningCopy]
+SERVED += [Connections, UsedConnections, WaitingWorkers, CrowdedQueue, BlockedCrowd, FullHttpCrowd, CrowdedCopy]
+SERVED += [FullReceiver, ReturningCopy]

@@ -20,9 +20,12 @@ use super::connection_limits::FrameSink;
 const QUEUED_BYTES_MAX: usize = 256 << 20;
 /// The encoded fragments of one message that may wait for the writer.
 const FRAGMENTS_AHEAD_MAX: usize = 4;
-/// The messages that one connection decodes at once take at most `1 / DECODING_PART_MAX` of the pool. A single message
-/// may take more.
+/// The messages that are decoded at once take at most `1 / DECODING_PART_MAX` of the pool. A single message may take more.
 const DECODING_PART_MAX: usize = 8;
+const DECODING_PERMITS: usize = 1024;
+
+/// Each permit stands for an equal share of those bytes. All connections share them, because they share the process's memory.
+static DECODING: Semaphore = Semaphore::const_new(DECODING_PERMITS);
 
 /// The long messages of one [`LongQueue`], in the order in which they leave.
 #[derive(Debug, Default)]
@@ -112,18 +115,19 @@ pub(super) struct Incoming {
     /// The charge for messages that are still arriving. The pool can't refuse it, because the connection also carries
     /// replication.
     arriving: Option<Charge>,
-    /// One permit for each KiB that may be decoded at once.
-    decoding: Arc<Semaphore>,
-    decoding_kib_max: usize,
+    /// What one permit of [`DECODING`] stands for.
+    permit_bytes: usize,
 }
 
 impl Incoming {
     pub(super) fn new(pool: Option<&Arc<Pool>>) -> Self {
         let of_pool = pool.map_or(usize::MAX, |pool| pool.bytes_max() / DECODING_PART_MAX);
-        let decoding_kib_max = (LONG_MESSAGE_BYTES_MAX.min(of_pool) >> 10).max(1);
-        let (arriving, decoding) =
-            (pool.map(|pool| pool.charge(Purpose::Request)), Arc::new(Semaphore::new(decoding_kib_max)));
-        Self { reassembler: Reassembler::default(), arriving, decoding, decoding_kib_max }
+        let permit_bytes = (LONG_MESSAGE_BYTES_MAX.min(of_pool) / DECODING_PERMITS).max(1);
+        Self {
+            reassembler: Reassembler::default(),
+            arriving: pool.map(|pool| pool.charge(Purpose::Request)),
+            permit_bytes,
+        }
     }
 
     pub(super) fn is_within_message(&self) -> bool {
@@ -138,8 +142,8 @@ impl Incoming {
         let Some(whole) = whole else { return Ok(()) };
         let mut charge = sink.pool().map(|pool| pool.charge(Purpose::Request));
         charge.iter_mut().for_each(|charge| charge.set(whole.payload.len()));
-        let kib = (whole.payload.len() >> 10).min(self.decoding_kib_max);
-        let permit = Arc::clone(&self.decoding).acquire_many_owned(kib as u32).await;
+        let permits = whole.payload.len().div_ceil(self.permit_bytes).min(DECODING_PERMITS);
+        let permit = DECODING.acquire_many(permits as u32).await;
         let sink = Arc::clone(sink);
         tokio::task::spawn_blocking(move || {
             sink.handle_frame(whole);

@@ -204,7 +204,7 @@ impl Engine {
     fn carry_one(&self, state: &mut ShardState, output: ShardOutput, view: &View, deferred: &mut Deferred) {
         match output {
             ShardOutput::Peer { to, mut message, until } => {
-                let charged = self.charge_answer(state, to, &mut message);
+                let charged = self.charge_answer(state, view, to, &mut message);
                 let envelope = Envelope { cluster: view.cluster, generation: view.generation, from: view.me, to };
                 deferred.has_queued = true;
                 if !self.count_dropped(self.transport.queue(&envelope, &message)) {
@@ -252,17 +252,22 @@ impl Engine {
         }
     }
 
-    /// If `message` is a long answer, charges it to the pool. If the pool has no room, the answer becomes an error.
+    /// If `message` is a long answer, charges it to the pool. If the pool or the receiver has no room, the answer becomes an error.
     fn charge_answer(
         &self,
         state: &mut ShardState,
+        view: &View,
         to: NodeId,
         message: &mut PeerMessage,
     ) -> Option<(RequestId, Charge)> {
         let PeerMessage::Answer(id, AnswerMessage::Forwarded(result)) = message else { return None };
         let long = LongAnswer::of(result.as_ref().ok()?)?;
         let earlier = state.unsent.remove(&(to, *id)).map(|(charge, _)| charge);
-        match earlier.map_or_else(|| long.charge_for_peer(&self.pool), Ok) {
+        let admit = || {
+            let charge = long.charge_for_peer(&self.pool)?;
+            long.check_receiver(|bytes| view.rooms.admit_answer(self.now(), to.slot, bytes)).map(|()| charge)
+        };
+        match earlier.map_or_else(admit, Ok) {
             Ok(charge) => Some((*id, charge)),
             Err(error) => {
                 *result = Err(error);

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bincode::{Decode, Encode};
 use jumpgate_types::base::rule::{Rule, is_enforced};
-use jumpgate_types::base::{Instant, NodeId, Slot, SlotSet};
+use jumpgate_types::base::{Instant, NodeId, Slot, SlotSet, limits};
 
 use super::load::Load;
 use super::memory_limit::DataLimit;
@@ -45,6 +45,12 @@ const SOCKETS_PART_MAX: u64 = 4;
 const ROOM_LASTS: Duration = Duration::from_millis(500);
 /// The longest delay that one write can cause for later ones. By then its receiver has reported its new room.
 pub(super) const COST_MAX: Duration = Duration::from_millis(250);
+/// An answer of up to this part of its receiver's room is sent at once, because several of them fit.
+const MODEST_ANSWER_PART: u64 = 6;
+/// The longest answer, in percent of its receiver's room. The receiver needs twice its size to decode it, while the next one arrives.
+const ANSWER_PERCENT_MAX: u64 = 40;
+/// No answer with a single value is too long. What a full node has left above its room is enough for it.
+const ASSURED_ANSWER_BYTES: u64 = limits::VALUE_BYTES_MAX as u64 + (1 << 20);
 /// A report is repeated after this time, because datagrams get lost.
 const TOLD_EVERY: Duration = Duration::from_secs(1);
 /// A size that has changed by more than one part in this many is reported at once.
@@ -186,6 +192,8 @@ struct Room {
     empty_bytes: AtomicU64,
     /// The time, in nanoseconds, at which everything sent to the node would have been sent if the pace had been kept.
     paced_until: AtomicU64,
+    /// The time, in nanoseconds, by which the node has reported its room after this node's last long answer.
+    answered_until: AtomicU64,
 }
 
 impl Rooms {
@@ -243,6 +251,18 @@ impl Rooms {
             0 => u64::MAX,
             bytes => bytes.saturating_sub(held_bytes) / copies.max(1) as u64,
         }
+    }
+
+    /// Whether the answer to a read, of `bytes`, may be sent now to the node in `slot`. That node can't refuse an answer before it
+    /// has decoded it. So one that takes much of its room goes alone, and the next waits for a new report.
+    pub fn admit_answer(&self, now: Instant, slot: Slot, bytes: usize) -> bool {
+        let Some(room) = self.0.get(slot.index()).filter(|_| bytes > limits::LONG_BYTES) else { return true };
+        let (bytes, room_bytes) = (bytes as u64, room.bytes.load(Ordering::Relaxed));
+        let bytes_max = (room_bytes / 100 * ANSWER_PERCENT_MAX).max(ASSURED_ANSWER_BYTES);
+        let take_turn = |until: u64| (until <= now.0).then(|| (now + COST_MAX).0);
+        bytes <= room_bytes / MODEST_ANSWER_PART
+            || bytes <= bytes_max
+                && room.answered_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_turn).is_ok()
     }
 
     /// The size of the largest copy that the node in `slot` takes. `is_needed` says whether `min_copies` needs it.
@@ -437,6 +457,18 @@ mod tests {
         assert_eq!(rooms.written_bytes_max(Slot(0), 60, 2), u64::MAX, "no limit is known");
         rooms.0[0].empty_bytes.store(222, Ordering::Relaxed);
         assert_eq!([2, 3].map(|copies| rooms.written_bytes_max(Slot(0), 60, copies)), [81, 54]);
+    }
+
+    #[test]
+    fn long_answers_go_one_by_one_and_only_to_a_node_with_room() {
+        let rooms = Rooms::new(1);
+        let admit = |(ms, room_mib, mib): (u64, u64, usize)| {
+            rooms.set(Slot(0), &RoomReport { bytes: room_mib << 20, ..RoomReport::UNLIMITED });
+            rooms.admit_answer(Instant::ZERO + Duration::from_millis(ms), Slot(0), mib << 20)
+        };
+        assert_eq!([(0, 100, 41), (0, 100, 39), (249, 100, 39), (250, 100, 39)].map(admit), [false, true, false, true]);
+        assert_eq!([(250, 100, 16), (250, 100, 17), (250, 0, 4)].map(admit), [true, false, true]);
+        assert_eq!([(500, 0, 20), (500, 0, 16), (500, 0, 5)].map(admit), [false, true, false]);
     }
 
     #[test]

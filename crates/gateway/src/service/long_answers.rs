@@ -63,6 +63,18 @@ impl LongAnswer {
         pool.reserve_passage(bytes).map_err(|refusal| self.error(refusal))
     }
 
+    /// Asks whether the node that would get the answer `has_room` for its bytes. For a write, its primary has asked before.
+    ///
+    /// # Errors
+    /// The error to answer instead, if that node has no room.
+    pub fn check_receiver(self, has_room: impl FnOnce(usize) -> bool) -> Result<(), Error> {
+        if self.is_of_write || has_room(self.bytes) {
+            Ok(())
+        } else {
+            Err(self.error(Refusal::InUse { bytes: self.bytes }))
+        }
+    }
+
     /// Whether the answer is kept although the pool has refused it. The reply to a pop has the only copy of its job.
     pub(crate) fn may_overdraw(self, pool: &Pool) -> bool {
         self.is_of_write && (self.bytes <= pool.small_bytes() || pool.counted_bytes() + self.bytes <= pool.size())
