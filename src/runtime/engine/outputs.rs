@@ -261,11 +261,13 @@ impl Engine {
         message: &mut PeerMessage,
     ) -> Option<(RequestId, Charge)> {
         let PeerMessage::Answer(id, AnswerMessage::Forwarded(result)) = message else { return None };
-        let long = LongAnswer::of(result.as_ref().ok()?)?;
+        let response = result.as_ref().ok()?;
+        let long = LongAnswer::of(response)?;
         let earlier = state.unsent.remove(&(to, *id)).map(|(charge, _)| charge);
         let admit = || {
             let charge = long.charge_for_peer(&self.pool)?;
-            long.check_receiver(|bytes| view.rooms.admit_answer(self.now(), to.slot, bytes)).map(|()| charge)
+            let has_room = |bytes, is_one_value| view.rooms.admit_answer(self.now(), to.slot, bytes, is_one_value);
+            long.check_receiver(response, has_room).map(|()| charge)
         };
         match earlier.map_or_else(admit, Ok) {
             Ok(charge) => Some((*id, charge)),

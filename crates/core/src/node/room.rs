@@ -49,7 +49,8 @@ pub(super) const COST_MAX: Duration = Duration::from_millis(250);
 const MODEST_ANSWER_PART: u64 = 6;
 /// The longest answer, in percent of its receiver's room. The receiver needs twice its size to decode it, while the next one arrives.
 const ANSWER_PERCENT_MAX: u64 = 40;
-/// No answer with a single value is too long. What a full node has left above its room is enough for it.
+/// No answer with a single value is too long, because it stays in the buffer in which it arrives. Any other is copied, and may
+/// be half as long. A full node has enough left for such answers from two primaries.
 const ASSURED_ANSWER_BYTES: u64 = limits::VALUE_BYTES_MAX as u64 + (1 << 20);
 /// A report is repeated after this time, because datagrams get lost.
 const TOLD_EVERY: Duration = Duration::from_secs(1);
@@ -255,10 +256,11 @@ impl Rooms {
 
     /// Whether the answer to a read, of `bytes`, may be sent now to the node in `slot`. That node can't refuse an answer before it
     /// has decoded it. So one that takes much of its room goes alone, and the next waits for a new report.
-    pub fn admit_answer(&self, now: Instant, slot: Slot, bytes: usize) -> bool {
+    pub fn admit_answer(&self, now: Instant, slot: Slot, bytes: usize, is_one_value: bool) -> bool {
         let Some(room) = self.0.get(slot.index()).filter(|_| bytes > limits::LONG_BYTES) else { return true };
         let (bytes, room_bytes) = (bytes as u64, room.bytes.load(Ordering::Relaxed));
-        let bytes_max = (room_bytes / 100 * ANSWER_PERCENT_MAX).max(ASSURED_ANSWER_BYTES);
+        let assured_bytes = if is_one_value { ASSURED_ANSWER_BYTES } else { ASSURED_ANSWER_BYTES / 2 };
+        let bytes_max = (room_bytes / 100 * ANSWER_PERCENT_MAX).max(assured_bytes);
         let take_turn = |until: u64| (until <= now.0).then(|| (now + COST_MAX).0);
         bytes <= room_bytes / MODEST_ANSWER_PART
             || bytes <= bytes_max
@@ -464,11 +466,13 @@ mod tests {
         let rooms = Rooms::new(1);
         let admit = |(ms, room_mib, mib): (u64, u64, usize)| {
             rooms.set(Slot(0), &RoomReport { bytes: room_mib << 20, ..RoomReport::UNLIMITED });
-            rooms.admit_answer(Instant::ZERO + Duration::from_millis(ms), Slot(0), mib << 20)
+            rooms.admit_answer(Instant::ZERO + Duration::from_millis(ms), Slot(0), mib << 20, true)
         };
         assert_eq!([(0, 100, 41), (0, 100, 39), (249, 100, 39), (250, 100, 39)].map(admit), [false, true, false, true]);
         assert_eq!([(250, 100, 16), (250, 100, 17), (250, 0, 4)].map(admit), [true, false, true]);
         assert_eq!([(500, 0, 20), (500, 0, 16), (500, 0, 5)].map(admit), [false, true, false]);
+        let later = Instant::ZERO + Duration::from_secs(1);
+        assert_eq!([9, 8].map(|mib| rooms.admit_answer(later, Slot(0), mib << 20, false)), [false, true]);
     }
 
     #[test]

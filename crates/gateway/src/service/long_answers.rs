@@ -63,16 +63,18 @@ impl LongAnswer {
         pool.reserve_passage(bytes).map_err(|refusal| self.error(refusal))
     }
 
-    /// Asks whether the node that would get the answer `has_room` for its bytes. For a write, its primary has asked before.
+    /// Asks whether the node that would get this `response` `has_room` for it, by its size and by whether most of it is one value.
+    /// For a write, its primary has asked before.
     ///
     /// # Errors
     /// The error to answer instead, if that node has no room.
-    pub fn check_receiver(self, has_room: impl FnOnce(usize) -> bool) -> Result<(), Error> {
-        if self.is_of_write || has_room(self.bytes) {
-            Ok(())
-        } else {
-            Err(self.error(Refusal::InUse { bytes: self.bytes }))
+    pub fn check_receiver(self, response: &Response, has_room: impl FnOnce(usize, bool) -> bool) -> Result<(), Error> {
+        let is_most = |reply: &Reply| matches!(reply, Reply::Text(text) if text.len() > self.bytes / 2);
+        let is_one_value = if let Response::Run(run) = response { run.replies.iter().any(is_most) } else { true };
+        if self.is_of_write || has_room(self.bytes, is_one_value) {
+            return Ok(());
         }
+        Err(self.error(Refusal::InUse { bytes: self.bytes }))
     }
 
     /// Whether the answer is kept although the pool has refused it. The reply to a pop has the only copy of its job.
