@@ -112,31 +112,42 @@ class BesideData(Served):
 
 
 class FullReceiver(Served):
-    """Four clients read 20 and 38 MB each through a backup that waiting clients and another database fill; they may be refused"""
+    """Four clients read 38 MB each through a backup that waiting clients and another database fill; they may be refused"""
 
     name = "full-receiver"
+    # The jobs of 10 KB in each list, the number of its primaries, and the waiting clients.
+    JOBS, PRIMARIES, WAITING = 3800, 1, 2000
 
     def start(self):
-        (primary, backup, *_), crowd = self.cluster.owners(), self.crowd()
-        for _ in range(76):
-            self.expect(primary, "RPUSH", [("RPUSH", "long", *[content(0, 10_000)] * 50)])
+        owners, crowd = {database: self.cluster.owners(database) for database in range(16)}, self.crowd()
+        primary, backup, *_ = owners[0]
+        filled = next(it for it in owners if backup in owners[it] and primary not in owners[it])
+        read = [0, next(it for it in owners if backup not in owners[it] and primary != owners[it][0])][: self.PRIMARIES]
+        for database in read:
+            pushes = [("RPUSH", "long", *[content(0, 10_000)] * 50)] * (self.JOBS // 50)
+            self.expect(primary, "RPUSH", [("SELECT", database), *pushes])
         self.await_gossip()
         with contextlib.ExitStack() as stack, concurrent.futures.ThreadPoolExecutor(4) as threads:
             readers = [stack.enter_context(self.connect(backup)) for _ in range(4)]
-            for nth in range(2000):
+            for nth in range(self.WAITING):
                 crowd.join(backup, self.cluster.standalone_port(backup), b"BLPOP nothing%d 0\r\n" % nth)
-            owners = {database: self.cluster.owners(database) for database in range(1, 16)}
-            self.fill(1000, next(it for it in owners if backup in owners[it] and primary not in owners[it]))
-            for count in (2000, 3800):
-                list(threads.map(self.read, readers, [count] * len(readers)))
+            self.fill(1000, filled)
+            list(threads.map(self.read, readers, read * len(readers)))
 
-    def read(self, reader, count):
+    def read(self, reader, database):
         try:
-            if error := reader.ask("LRANGE", "long", 0, count - 1).error:
+            if error := reader.pipeline([("SELECT", database), ("LRANGE", "long", 0, -1)])[1].error:
                 self.trial.note_error(self.name, error)
         except ConnectionError:
             # The node needs the memory of its connections, or the gauge tells of its death.
             self.trial.note(self.name, Kind.CUT, "disconnected")
+
+
+class TwoSenders(FullReceiver):
+    """The same with lists of 16 MB at two primaries"""
+
+    name = "two-senders"
+    JOBS, PRIMARIES, WAITING = 1600, 2, 3500
 
 
 class Transactions(Served):
@@ -379,4 +390,4 @@ class ReturningCopy(Served):
 
 SERVED = [Pipelines, LongReplies, TooLongReply, BesideData, Transactions, Overwrites, StalledBackups, Rewrites]
 SERVED += [Connections, UsedConnections, WaitingWorkers, CrowdedQueue, BlockedCrowd, FullHttpCrowd, CrowdedCopy]
-SERVED += [FullReceiver, ReturningCopy]
+SERVED += [FullReceiver, TwoSenders, ReturningCopy]
