@@ -144,7 +144,7 @@ impl Engine {
     ) -> Arc<Self> {
         let options = Arc::new(options);
         let view = Arc::new(View { me: options.me, ..View::default() });
-        let locked = |shard| LockedShard::new(ShardId(shard), &options, clock.now());
+        let locked = |shard| LockedShard::new(ShardId(shard), &options, &pool, clock.now());
         let shards = (0..options.shards).map(locked).collect();
         Arc::new_cyclic(|engine| Self {
             turns: Turns::new(engine.clone()),

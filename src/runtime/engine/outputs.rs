@@ -193,6 +193,10 @@ impl Engine {
     /// Passes on a shard's outputs. Messages to peers are queued under the shard's lock, to keep their order.
     #[inline]
     fn carry(&self, hold: &mut Hold<'_>, writes: Writes, deferred: &mut Deferred) {
+        let reply_bytes = hold.state.shard.waiting_reply_bytes();
+        if reply_bytes != hold.state.waiting_replies.bytes() {
+            hold.state.waiting_replies.set(reply_bytes);
+        }
         while let Some(output) = match writes {
             Writes::Send => hold.state.shard.poll_output(),
             Writes::Gather => hold.state.shard.poll_output_and_gather(),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::task::AtomicWaker;
 use jumpgate_core::node::message::PeerMessage;
 use jumpgate_core::node::{Load, Path, ShardCore, Submitted};
-use jumpgate_gateway::pool::{Charge, Pool};
+use jumpgate_gateway::pool::{Charge, Pool, Purpose};
 use jumpgate_gateway::service::{Answer, Completion, LongAnswer};
 use jumpgate_types::api::{ClusterCensus, Error, FeedPart, Request, Response};
 use jumpgate_types::base::{Instant, NodeId, Options, RequestId, ShardId};
@@ -49,6 +49,8 @@ pub(super) struct ShardState {
     pub(super) counting: FxHashMap<RequestId, oneshot::Sender<ClusterCensus>>,
     /// Long answers that the shard keeps because a peer's outbox was full: their charges, and when they are dropped.
     pub(super) unsent: FxHashMap<(NodeId, RequestId), (Charge, Instant)>,
+    /// The charge for [`ShardCore::waiting_reply_bytes`].
+    pub(super) waiting_replies: Charge,
     /// The deadline of the shard's timer.
     pub(super) wake_at: Instant,
     /// No timer runs before this time, which is one tick after timers last ran.
@@ -57,7 +59,7 @@ pub(super) struct ShardState {
 
 impl LockedShard {
     /// An empty shard.
-    pub(super) fn new(shard: ShardId, options: &Arc<Options>, now: Instant) -> Self {
+    pub(super) fn new(shard: ShardId, options: &Arc<Options>, pool: &Arc<Pool>, now: Instant) -> Self {
         Self {
             core: Mutex::new(ShardState {
                 shard: ShardCore::new(shard, Arc::clone(options)),
@@ -65,6 +67,7 @@ impl LockedShard {
                 resuming: FxHashMap::default(),
                 counting: FxHashMap::default(),
                 unsent: FxHashMap::default(),
+                waiting_replies: pool.charge(Purpose::Request),
                 wake_at: Instant::FAR,
                 rests_until: Instant::ZERO,
             }),

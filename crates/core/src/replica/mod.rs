@@ -269,6 +269,7 @@ struct Counters {
     role: ReplicaRole,
     serves: bool,
     withholds_writes: bool,
+    has_too_many_replies: bool,
 }
 
 /// One copy of one partition.
@@ -651,6 +652,7 @@ impl Replica {
             role: self.role,
             serves: self.is_serving(),
             withholds_writes: self.withholds_writes(),
+            has_too_many_replies: self.has_too_many_replies(),
         }
     }
 
@@ -676,6 +678,7 @@ impl Replica {
             scan_bytes: (before.scan_bytes, now.scan_bytes),
             serves_more: now.serves && !before.serves
                 || before.withholds_writes && !now.withholds_writes
+                || before.has_too_many_replies && !now.has_too_many_replies
                 || now.rotten < before.rotten,
             became_backup: now.role == ReplicaRole::Backup && before.role != ReplicaRole::Backup,
             has_rotten: (now.rotten != before.rotten).then_some(now.rotten > 0),

@@ -44,6 +44,9 @@ use super::watches::Deletes;
 use super::{Output, Replica, ReplicaOptions, ReplicaRole};
 use crate::store::{Effect, Table};
 
+/// See [`Replica::has_too_many_replies`].
+const WAITING_REPLY_BYTES_MAX: usize = 1 << 20;
+
 /// What only the primary of an epoch has. The parts that other files use keep their own fields private.
 ///
 /// Invariant ([`Primary::check_invariants`]): `members` are the other copies, sorted by slot.
@@ -527,6 +530,24 @@ impl Replica {
             Some(primary) if is_pending => primary.answers.push(seq, request, Answer::Refused(result)),
             _ => out.push(Output::Reply { request, result }),
         }
+    }
+
+    /// The size of the replies to reads that wait for the commit of a write that they have seen.
+    #[must_use]
+    pub fn waiting_reply_bytes(&self) -> usize {
+        self.primary.as_ref().map_or(0, |primary| primary.answers.read_bytes())
+    }
+
+    /// Whether runs must wait until some of [those replies](Self::waiting_reply_bytes) are sent. Otherwise the readers of one large
+    /// key would fill the process while a backup stalls.
+    pub(super) fn has_too_many_replies(&self) -> bool {
+        forbids(Rule::WaitingRepliesAreBounded, self.waiting_reply_bytes() > WAITING_REPLY_BYTES_MAX)
+    }
+
+    /// Whether a run that needs the uncommitted effects must wait for a commit before it is drafted.
+    #[must_use]
+    pub fn holds_back_runs(&self) -> bool {
+        self.has_packed_run() || self.has_too_many_replies()
     }
 
     /// The version for the next write: the clock's time, or the highest known version plus one if that is higher.

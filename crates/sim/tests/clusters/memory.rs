@@ -670,6 +670,40 @@ fn a_large_pop_that_begins_too_late_for_its_reply_leaves_its_job() {
     assert!(reply(&mut world, "LPOP {jobs}").bytes() > 600 << 10);
 }
 
+/// Lets 16 clients read 400 KiB that a stalled backup hasn't acknowledged. Returns the size of the replies that the primary keeps
+/// meanwhile.
+fn replies_behind_a_stalled_backup() -> usize {
+    let (mut world, name) = (formed(WorldOptions::default()), "{jobs}".parse::<Key>().expect("a key"));
+    assert_eq!(reply(&mut world, &format!("RPUSH {{jobs}} {}", "x".repeat(400 << 10))), Reply::number(1));
+    world.run(Duration::from_secs(1));
+    let primary = primary_of(&world, &name);
+    let in_sync = world.node(N1).expect("it runs").view().record(world.partition_of(&name)).expect("a record").in_sync;
+    world.pause(in_sync.iter().find(|slot| *slot != primary).expect("a backup"), Duration::from_millis(30));
+    let mut submit = |line| {
+        let request = world.run_of(&name, line);
+        let Some((shard, Submitted::Later(id))) = world.submit(primary, request) else { panic!("it needs a commit") };
+        (shard, id)
+    };
+    submit("RPUSH {jobs} last");
+    let reads = ["LRANGE {jobs} 0 -1"; 16].map(submit);
+    world.run(Duration::from_millis(20));
+    let waiting_bytes = |world: &World| world.node(primary).expect("it runs").shards()[0].waiting_reply_bytes();
+    let kept_bytes = waiting_bytes(&world);
+    // The commit wakes the readers, long before a sweep would.
+    world.run(Duration::from_millis(20));
+    for (shard, id) in reads {
+        let Some(Ok(Response::Run(run))) = world.take_answer(primary, shard, id) else { panic!("a read is left") };
+        assert!(matches!(&run.replies[0], Reply::List(jobs) if jobs.len() == 2));
+    }
+    assert_eq!(waiting_bytes(&world), 0);
+    kept_bytes
+}
+
+#[test]
+fn few_long_replies_wait_for_a_commit_and_the_other_readers_follow() {
+    assert_eq!(replies_behind_a_stalled_backup() / (400 << 10), 3);
+}
+
 /// Kills a node with a partition of 4 MiB, which only the small n1 can replace. Returns the keys, too.
 fn without_room_for_a_copy() -> (World, Vec<usize>) {
     let mut world = in_containers(&[4, 32, 32], WorldOptions::default());
@@ -708,6 +742,7 @@ fn each_broken_rule_of_real_limits_does_harm() {
             Rule::PopsRecallLoans => !recalls_for_a_pop()[1][0],
             Rule::ForwardsNeedRoom => overwritten_at_once("SREM", false) < PACED_MIN,
             Rule::RunsAwaitFreedMemory => is_oom(&reply_after_deletes()),
+            Rule::WaitingRepliesAreBounded => replies_behind_a_stalled_backup() > 2 << 20,
             Rule::CopiesMustFit => without_room_for_a_copy().0.resident_percent(N1) >= 85,
             Rule::DataElsewhereCounts => !filled_to_its_budget(3, 0, 0).1,
             other => unreachable!("{other:?} has no test"),

@@ -422,6 +422,8 @@ rules! {
     ForwardsNeedRoom,
     /// A run is refused for the sake of memory that is already freed.
     RunsAwaitFreedMemory,
+    /// While a backup stalls, a primary keeps a long reply for each reader of an uncommitted write.
+    WaitingRepliesAreBounded,
     /// A node is filled with a part of a copy that it has no room for.
     CopiesMustFit,
     /// A node uses its whole budget, and has no room left for the copies of a dead node.
@@ -755,7 +757,7 @@ mod switch {
         ];
 
         /// `crates/sim/tests/clusters/memory.rs` notices these. They need processes that are near their real limits.
-        pub const OF_REAL_LIMITS: [Self; 12] = [
+        pub const OF_REAL_LIMITS: [Self; 13] = [
             Self::ResidentSizeCounts,
             Self::ResidentSizeEvictsNothing,
             Self::PrimariesKeepPace,
@@ -766,6 +768,7 @@ mod switch {
             Self::AllGrowthNeedsRoom,
             Self::ForwardsNeedRoom,
             Self::RunsAwaitFreedMemory,
+            Self::WaitingRepliesAreBounded,
             Self::CopiesMustFit,
             Self::DataElsewhereCounts,
         ];

@@ -630,6 +630,12 @@ impl ShardCore {
         self.replicas.table_bytes() + self.rings.bytes()
     }
 
+    /// The size of the replies to reads that wait for a commit. They are no data, so the caller charges them to its clients.
+    #[must_use]
+    pub const fn waiting_reply_bytes(&self) -> usize {
+        self.replicas.waiting_reply_bytes()
+    }
+
     /// The replica of `partition`; `None` if the partition isn't this shard's, or no cluster is known.
     #[must_use]
     pub fn replica(&self, partition: PartitionId) -> Option<&Replica> {

@@ -73,6 +73,7 @@ impl ShardCore {
         replica.set_scan_permit(ScanPermit { shut_out, ..self.scans.permit(now, index, replica.scans_under_way()) });
         replica.set_level(self.context.view.level);
         replica.collect_garbage();
+        let reply_bytes = replica.waiting_reply_bytes();
         let changes = replica.change(|replica| {
             act(replica, &mut out);
             if let Some(since) = replica.primary_since() {
@@ -85,6 +86,7 @@ impl ShardCore {
         if let Some(garbage) = replica.take_garbage() {
             self.outbox.push(ShardOutput::Garbage(garbage));
         }
+        self.replicas.count_waiting_replies(index, reply_bytes);
         self.on_replica_changes(now, index, &changes);
         for output in out.drain(..) {
             self.on_replica_output(now, partition, output);

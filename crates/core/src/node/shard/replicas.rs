@@ -40,6 +40,8 @@ pub(super) struct Replicas {
     /// The sums over all tables.
     table_keys: u64,
     table_bytes: u64,
+    /// The sum of [`Replica::waiting_reply_bytes`].
+    waiting_reply_bytes: usize,
     /// How many deletes of expired keys this shard has committed as a primary.
     expired_keys: u64,
     /// An empty buffer for a replica's outputs, so that a call allocates none.
@@ -64,6 +66,7 @@ impl Replicas {
             unflushed_since: Instant::ZERO,
             table_keys: 0,
             table_bytes: 0,
+            waiting_reply_bytes: 0,
             expired_keys: 0,
             buffer: Vec::new(),
         }
@@ -92,6 +95,7 @@ impl Replicas {
         self.stale_due_at = Instant::FAR;
         self.table_keys = 0;
         self.table_bytes = 0;
+        self.waiting_reply_bytes = 0;
     }
 
     // ---- access ------------------------------------------------------------------------------------------------
@@ -153,6 +157,15 @@ impl Replicas {
         self.table_bytes = self.table_bytes.wrapping_add_signed(changes.bytes);
     }
 
+    /// Counts the replies that wait at the replica at `index`, which had `before_bytes` of them.
+    pub(super) fn count_waiting_replies(&mut self, index: usize, before_bytes: usize) {
+        self.waiting_reply_bytes = self.waiting_reply_bytes + self.all[index].waiting_reply_bytes() - before_bytes;
+    }
+
+    pub(super) const fn waiting_reply_bytes(&self) -> usize {
+        self.waiting_reply_bytes
+    }
+
     /// Counts the expired keys whose deletes the replica at `index` has applied, if it is their primary.
     pub(super) fn count_expired(&mut self, index: usize, keys: u64) {
         if keys > 0 && self.all[index].is_primary() {
@@ -177,6 +190,7 @@ impl Replicas {
         let sizes = self.all.iter().map(Replica::status).map(|status| (status.records as u64, status.bytes as u64));
         let actual = sizes.fold((0, 0), |sum, (keys, bytes)| (sum.0 + keys, sum.1 + bytes));
         assert_eq!((self.table_keys, self.table_bytes), actual, "the tables hold other than what was counted");
+        assert_eq!(self.waiting_reply_bytes, self.all.iter().map(Replica::waiting_reply_bytes).sum::<usize>());
     }
 
     // ---- records -----------------------------------------------------------------------------------------------

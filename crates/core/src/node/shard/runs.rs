@@ -358,7 +358,7 @@ impl ShardCore {
             work = unqueued;
         }
         let replica = &self.replicas[index];
-        if replica.has_packed_run() || self.pace.must_wait_again(now, &work, replica, &self.context.view) {
+        if replica.holds_back_runs() || self.pace.must_wait_again(now, &work, replica, &self.context.view) {
             return self.wait(work);
         }
         if self.maybe_answer_repeat(now, partition, &run, &work) {

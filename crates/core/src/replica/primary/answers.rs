@@ -4,13 +4,17 @@ use std::collections::VecDeque;
 
 use jumpgate_types::api::{Done, Error, Response, Value};
 use jumpgate_types::base::{PartitionId, RequestId, Seq, Version};
-use jumpgate_types::redis::RunReplies;
+use jumpgate_types::redis::{Reply, RunReplies};
 
 use crate::replica::Output;
 
 /// The answers that a primary holds back, in the order of the effects that they depend on.
 #[derive(Clone, Debug, Default)]
-pub(super) struct WaitingAnswers(VecDeque<Waiting>);
+pub(super) struct WaitingAnswers {
+    queue: VecDeque<Waiting>,
+    /// The sum of [`Answer::read_bytes`].
+    read_bytes: usize,
+}
 
 /// An answer to a client that depends on an uncommitted effect.
 #[derive(Clone, Debug)]
@@ -41,18 +45,31 @@ pub(in crate::replica) enum Answer {
     Refused(Result<Response, Error>),
 }
 
+impl Answer {
+    /// The size of the replies of a run that has only read. Those of a write are stored, and count as data.
+    fn read_bytes(&self) -> usize {
+        if let Self::Refused(Ok(Response::Run(run))) = self { run.replies.iter().map(Reply::bytes).sum() } else { 0 }
+    }
+}
+
 impl WaitingAnswers {
+    pub(super) const fn read_bytes(&self) -> usize {
+        self.read_bytes
+    }
+
     /// Holds `answer` back until the effect `seq` is committed.
     pub(super) fn push(&mut self, seq: Seq, request: RequestId, answer: Answer) {
-        self.0.push_back(Waiting { seq, request, answer });
+        self.read_bytes += answer.read_bytes();
+        self.queue.push_back(Waiting { seq, request, answer });
     }
 
     /// Sends the answers that depend on no effect after `point`. `copies` is the number of copies that have these
     /// effects.
     pub(super) fn send_through(&mut self, point: Seq, copies: u8, out: &mut Vec<Output>) {
-        while self.0.front().is_some_and(|waiting| waiting.seq <= point)
-            && let Some(waiting) = self.0.pop_front()
+        while self.queue.front().is_some_and(|waiting| waiting.seq <= point)
+            && let Some(waiting) = self.queue.pop_front()
         {
+            self.read_bytes -= waiting.answer.read_bytes();
             let result = match waiting.answer {
                 Answer::Written { version, created } => Ok(Response::Written { version, created, copies }),
                 Answer::Deleted { version } => Ok(Response::Deleted { version, copies }),
@@ -68,7 +85,7 @@ impl WaitingAnswers {
     /// Fails all answers, because the primary steps down. Its successor may still commit the writes, so their outcome
     /// is unknown.
     pub(super) fn fail_all(self, partition: PartitionId, out: &mut Vec<Output>) {
-        for waiting in self.0 {
+        for waiting in self.queue {
             let error = match waiting.answer {
                 Answer::Written { .. }
                 | Answer::Deleted { .. }
@@ -89,6 +106,6 @@ impl WaitingAnswers {
 
     /// Panics if the answers are out of order.
     pub(super) fn check_invariants(&self) {
-        assert!(self.0.iter().is_sorted_by_key(|waiting| waiting.seq), "answers wait out of order");
+        assert!(self.queue.iter().is_sorted_by_key(|waiting| waiting.seq), "answers wait out of order");
     }
 }
