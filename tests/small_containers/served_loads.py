@@ -202,6 +202,46 @@ class StalledBackups(Served):
                 self.trial.hold(nth % 2 * 2)
 
 
+class StalledReads(Served):
+    """Sixteen clients read strings of 16 MiB, or 400 read lists of 1 MB, right after a write that a stalled backup holds up"""
+
+    name = "stalled-reads"
+
+    def start(self):
+        node, backup, *_ = self.cluster.owners()
+        databases = [it for it in range(16) if self.cluster.owners(it)[:2] == [node, backup]][:3]
+        for database in databases:
+            self.expect(node, "APPEND", [("SELECT", database), *[("APPEND", "string", content(0, MIB))] * 16])
+        self.expect(node, "RPUSH", [("RPUSH", "list", *["job"] * 25_000)])
+        self.expect(node, "RPUSH", [("RPUSH", "ballast", *[content(0, 10_000)] * 50)] * (200 - 32 * len(databases)))
+        strings, lists = [("SETRANGE", "string", 0, "x"), ("GET", "string")], [("LSET", "list", 0, "x"), ("LRANGE", "list", 0, -1)]
+        for commands, where in [(strings, [0] * 16), (strings, databases * 5), (lists, [0] * 400)] * 2:
+            self.trial.wait_until(lambda: self.cluster.is_primary_in_place() and not self.cluster.reduced(), "the backup")
+            self.read_behind(node, backup, *commands, where)
+
+    def read_behind(self, node, backup, write, read, databases):
+        with contextlib.ExitStack() as stack, concurrent.futures.ThreadPoolExecutor(len(databases) + 1) as threads:
+            writers, readers = ([stack.enter_context(self.connect(node)) for _ in it] for it in ({*databases}, databases))
+            for connection, database in zip(writers + readers, [*{*databases}, *databases]):
+                connection.ask("SELECT", database)
+            threads.submit(self.cluster.pause, backup, 1)
+            for connections, command in ((writers, write), (readers, read)):
+                time.sleep(0.01)
+                for connection in connections:
+                    connection.send([command])
+            list(threads.map(self.drain, readers))
+
+    def drain(self, reader):
+        """Parsing these replies would take Python a minute."""
+        reader.send([("ECHO", "the end")])
+        if (last := reader.socket.recv(MIB)).startswith(b"-"):
+            self.trial.note_error(self.name, last[1:].partition(b"\r")[0].decode())
+        while last and not last.endswith(b"the end\r\n"):
+            last = (more := reader.socket.recv(MIB)) and last[-16:] + more
+        if not last:
+            self.trial.fail("a reader was disconnected")
+
+
 class Rewrites(Served):
     """Four scripts that write 60 MB, each right after those keys were deleted"""
 
@@ -390,4 +430,4 @@ class ReturningCopy(Served):
 
 SERVED = [Pipelines, LongReplies, TooLongReply, BesideData, Transactions, Overwrites, StalledBackups, Rewrites]
 SERVED += [Connections, UsedConnections, WaitingWorkers, CrowdedQueue, BlockedCrowd, FullHttpCrowd, CrowdedCopy]
-SERVED += [FullReceiver, TwoSenders, ReturningCopy]
+SERVED += [StalledReads, FullReceiver, TwoSenders, ReturningCopy]
