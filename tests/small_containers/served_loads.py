@@ -398,7 +398,7 @@ class FullHttpCrowd(HttpCrowd):
 
 
 class CrowdedCopy(HttpCrowd):
-    """6,000 idle HTTP clients have the memory of the node that must take the copy of a full database"""
+    """6,000 idle HTTP clients have the memory of the node that must take the copy of a full database; only with three nodes"""
 
     name = "crowded-copy"
 
