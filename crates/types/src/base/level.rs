@@ -23,8 +23,10 @@ impl Level {
     pub const FOURTH: Self = Self(4);
     /// The level of release 0.5.0.
     pub const FIFTH: Self = Self(5);
+    /// The level of release 0.6.0.
+    pub const SIXTH: Self = Self(6);
     /// The highest level that this program knows.
-    pub const NEWEST: Self = Self::FIFTH;
+    pub const NEWEST: Self = Self::SIXTH;
 
     /// What this level adds, for users.
     #[must_use]
@@ -59,6 +61,9 @@ impl Level {
                 "with journals, a majority of the nodes goes on by itself after any fault. In return silent nodes keep their \
                  votes: five nodes no longer outlast three deaths, one after the other, without `jumpgate node remove`. \
                  `[cluster] restart_quorum = \"all\"` keeps the earlier rule",
+            ],
+            Self::SIXTH => &[
+                "with journals, a partition without a current copy waits alone, and returns by itself with a node that has one",
             ],
             _ => &[],
         }
@@ -102,6 +107,8 @@ impl Release {
     pub const THIRD: Self = Self { major: 0, minor: 3, patch: 0 };
     /// The release that brought level 4.
     pub const FOURTH: Self = Self { major: 0, minor: 4, patch: 0 };
+    /// The release that brought level 5.
+    pub const FIFTH: Self = Self { major: 0, minor: 5, patch: 0 };
     /// The release of this program.
     pub const THIS: Self = Self {
         major: number(env!("CARGO_PKG_VERSION_MAJOR")),
@@ -148,6 +155,7 @@ impl SupportedLevels {
             Level::SECOND => Release::SECOND,
             Level::THIRD => Release::THIRD,
             Level::FOURTH => Release::FOURTH,
+            Level::FIFTH => Release::FIFTH,
             _ => Release::THIS,
         };
         Self { newest, release, cluster }
@@ -165,7 +173,7 @@ mod tests {
     fn a_release_is_the_version_of_the_package() {
         assert_eq!(Release::THIS.to_string(), env!("CARGO_PKG_VERSION"));
         assert!(
-            [Release::FIRST, Release::SECOND, Release::THIRD, Release::FOURTH, Release::THIS]
+            [Release::FIRST, Release::SECOND, Release::THIRD, Release::FOURTH, Release::FIFTH, Release::THIS]
                 .is_sorted_by(|a, b| a < b)
         );
     }
