@@ -1,0 +1,405 @@
+"""The cases. Each begins with a whole cluster whose data is on the disks.
+
+A case's docstring appears in --help. A sleep is always a part of the fault.
+"""
+
+import functools
+import re
+import shutil
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple
+
+from harness.tools import Failure
+
+from ledger import LARGE, SMALL, Ledger, value_of
+from machines import DATABASES, Machines
+from network import dropped_input
+from waiting import Missed, eventually, expect
+
+
+def all_but(databases: list[int]) -> list[int]:
+    return [db for db in DATABASES if db not in databases]
+
+
+def left_with_n2(machines: Machines) -> list[int]:
+    """The databases whose only current copy is n2's. The case needs some."""
+    databases = machines.held_only_by(2, seen_by=3)
+    if not databases:
+        raise Missed("no database depended on n2 alone")
+    return databases
+
+
+def outdate_n1(machines: Machines, ledger: Ledger) -> None:
+    """Kills n1, and makes writes that its journal lacks. Returns while n3 is being filled."""
+    machines.crash(1)
+    time.sleep(0.2)
+    with ThreadPoolExecutor(len(DATABASES)) as pool:
+        list(pool.map(lambda db: ledger.increment_each(3, [db, db]), DATABASES))
+
+
+def crash_n2_while_n1_is_filled(machines: Machines, ledger: Ledger) -> None:
+    """n1 has its vote again by then, so the cluster keeps its majority."""
+    before = machines.status(3)["nodes"][0]["incarnation"]
+    machines.crash(1)
+    machines.boot(1)
+
+    def check_vote() -> None:
+        n1 = machines.status(3)["nodes"][0]
+        expect(n1["incarnation"] != before and n1["voter"], "n1 hasn't got its vote back")
+
+    eventually(check_vote, pause=0.02)
+    ledger.increment_each(3, left_with_n2(machines))
+    machines.crash(2)
+
+
+def stranded_databases(machines: Machines) -> list[int]:
+    """Waits until n2's death is handled. Returns the databases that have no primary then."""
+
+    def find() -> list[int]:
+        locations = [machines.get_json(3, f"/v1/db/{db}/locate/any") for db in DATABASES]
+        expect(all(location["primary"] != "n2" for location in locations), "n2 still leads databases")
+        return [db for db in DATABASES if set(locations[db]["in_sync"]) <= {"n2"}]
+
+    databases = eventually(find)
+    if not databases:
+        raise Missed("no database depended on n2 alone")
+    return databases
+
+
+def expect_refusals(ledger: Ledger, waiting: list[int]) -> None:
+    """A copy may have become complete just as n2 died. That one may serve, but must lack nothing."""
+    serving = ledger.serving(3, waiting)
+    try:
+        ledger.check(3, serving)
+    except Failure as error:
+        raise Failure(f"older copies go on unasked: {error}") from error
+    if serving == waiting:
+        raise Missed("all copies became complete just as n2 died")
+
+
+def expect_advice(machines: Machines) -> None:
+    """`status` counts what waits, and names n2 and the command."""
+
+    def check() -> None:
+        counts = machines.status(3)["partitions"]
+        expect(counts["lost"] + counts["unavailable"], f"the status counts no waiting partition: {counts}")
+        lines = machines.tool(3, "status").splitlines()
+        has_advice = any("jumpgate recover" in line and re.search(r"\bn2\b", line) for line in lines)
+        expect(has_advice, "no line of `status` names n2 and `jumpgate recover`")
+
+    eventually(check, pause=1)
+
+
+def recover(machines: Machines, ledger: Ledger, node: int) -> None:
+    """After one `recover` all partitions serve, at least with the keys from before the faults."""
+    output = machines.tool(node, "recover", "--yes")
+    expect("nothing to do" not in output, f"databases don't serve, but `recover` says: {output.strip()}")
+    machines.wait_until_all_serve(node)
+    ledger.check_keys(node)
+
+
+def crash_and_pause(machines: Machines, ledger: Ledger) -> None:
+    """n1 crashes, and restarts while n2 stands still: no write is lost."""
+    outdate_n1(machines, ledger)
+    with ledger.traffic(3), machines.paused(2):
+        left_with_n2(machines)
+        machines.boot(1)
+        time.sleep(4)
+        machines.let_go_on(1)
+    machines.wait_until_all_serve(3)
+    for node in machines.nodes:
+        ledger.check(node)
+
+
+def waitaof(machines: Machines, ledger: Ledger) -> None:
+    """One of five dies, then all, and two start late: what WAITAOF confirmed stays."""
+    outdated, *late = sorted(machines.holders(1)[0])[:3]
+    everyone = list(machines.nodes)
+    machines.crash(outdated)
+    ledger.increment_each(late[0])
+    ledger.confirm(late[0])
+    if machines.holders(late[0])[0] != set(late):
+        raise Missed("the copies of database 0 have moved")
+    machines.crash(*machines.nodes)
+    machines.boot(*(node for node in everyone if node not in late))
+    machines.let_go_on(outdated)
+    machines.boot(*late)
+    machines.wait_until_all_serve(outdated)
+    ledger.check(outdated)
+    # The writes must still be in files, too.
+    machines.crash(*everyone)
+    machines.boot(*everyone)
+    machines.wait_until_all_serve(outdated)
+    ledger.check(outdated)
+
+
+def two_restarts(machines: Machines, ledger: Ledger) -> None:
+    """n2 restarts while the restarted n1 is being filled: all databases return."""
+    crash_n2_while_n1_is_filled(machines, ledger)
+    stranded = left_with_n2(machines)
+    machines.boot(2)
+    machines.wait(2, "/readyz")
+    machines.wait_until_all_serve(3)
+    # A killed process may take its last writes with it.
+    ledger.check_keys(3, stranded)
+    ledger.check(3, all_but(stranded))
+
+
+def holder_stays_dead(machines: Machines, ledger: Ledger) -> None:
+    """n2 dies for good while n1 is being filled: one `recover` restores its databases."""
+    crash_n2_while_n1_is_filled(machines, ledger)
+    stranded = stranded_databases(machines)
+    ledger.check(3, all_but(stranded))
+    expect_refusals(ledger, stranded)
+    recover(machines, ledger, 3)
+    ledger.check(3, all_but(stranded))
+
+
+def status_explains(machines: Machines, ledger: Ledger) -> None:
+    """`status` lists the databases that wait, and says for whom; they return with it."""
+    crash_n2_while_n1_is_filled(machines, ledger)
+    stranded = stranded_databases(machines)
+    expect_refusals(ledger, stranded)
+
+    def check_table() -> None:
+        table = machines.tool(3, "status").partition(" DATABASE ")[2]
+        absent = [db for db in DATABASES if not re.search(rf"^ +{db} ", table, re.MULTILINE)]
+        expect(not absent, f"the table of `status` lacks the databases {absent}; {stranded} wait")
+
+    eventually(check_table, pause=1)
+    expect_advice(machines)
+    machines.boot(2)
+    machines.wait_until_all_serve(3)
+    ledger.check_keys(3)
+
+
+def removed_node(machines: Machines, ledger: Ledger) -> None:
+    """`recover` works although a removed node is still in cluster.toml."""
+    machines.tool(1, "node", "remove", "n3", "--wait", "--yes")
+    machines.crash(3)
+    ledger.increment_each(1)
+    ledger.settle()
+    machines.crash(1, 2, 4, 5)
+    machines.boot(1, 2)
+
+    def check_awaited() -> None:
+        awaited = set(machines.status(1).get("kept", {}).get("waits_for", []))
+        expect(awaited - {"n3"} == {"n4", "n5"}, f"n1 waits for {sorted(awaited)}, not for n4 and n5")
+
+    eventually(check_awaited)
+    # A node counts as missing only after some silence. A plan changes nothing, so it may be repeated.
+    eventually(lambda: machines.tool(1, "recover", "--dry-run"), pause=1)
+    recover(machines, ledger, 1)
+    # With three copies on four nodes, any two have everything.
+    ledger.check(1)
+
+
+def half_connected(machines: Machines, ledger: Ledger) -> None:
+    """All restart, and n3's firewall drops its input: n1 and n2 go on."""
+    ledger.increment_each(1)
+    ledger.settle()
+    machines.crash(1, 2, 3)
+    with dropped_input(machines.peer_ports(3)):
+        machines.boot(3, 1, 2)
+        for node in (1, 2):
+            machines.wait_until_all_serve(node)
+            ledger.increment_each(node)
+            ledger.check(node)
+    machines.wait_until_all_serve(3)
+    ledger.check(3)
+
+
+def half_down(machines: Machines, ledger: Ledger) -> None:
+    """Two of four die, and the others restart: all is readable, marked as degraded."""
+    values = {f"/v1/kv/key-{number}": f"value {number}".encode() for number in range(60)}
+
+    def put(path: str) -> None:
+        response = machines.request(1, "PUT", path, values[path])
+        expect(response.status < 300, f"PUT {path} has got {response}")
+
+    def check_reads(node: int, situation: str) -> None:
+        with ThreadPoolExecutor(len(values)) as pool:
+            answers = pool.map(lambda path: machines.request(node, "GET", path), values)
+        responses = dict(zip(values, answers, strict=True))
+        wrong = [response for path, response in responses.items() if response != (200, values[path], True)]
+        if wrong:
+            share = f"{len(values) - len(wrong)} of {len(values)}"
+            raise Failure(f"{situation}, n{node} answers {share} reads rightly and as degraded: {wrong[0]!s:.300}")
+
+    for path in values:
+        eventually(functools.partial(put, path))
+    values.update({f"/v1/db/{db}/kv/0": value_of(db, 0) for db in DATABASES})
+    ledger.settle()
+    machines.crash(3, 4)
+    for restarted, situation in (([], "without a restart"), ([1], "n1 restarted"), ([1, 2], "both restarted")):
+        machines.crash(*restarted)
+        machines.boot(*restarted)
+        for node in (1, 2):
+            eventually(functools.partial(check_reads, node, situation), pause=0.5)
+    expect(machines.request(1, "PUT", "/v1/kv/new", b"new").status >= 500, "half of the nodes take a write")
+    machines.boot(3, 4)
+    machines.wait_until_all_serve(1)
+    ledger.check(1)
+
+
+def old_snapshot(machines: Machines, ledger: Ledger) -> None:
+    """An old volume outvotes a late node: its file is set aside, and called newer."""
+    marker = b"written after the snapshot"
+    snapshot = machines.work / "snapshot"
+    # n2 is away from the snapshot on, so it can't tell that n1's volume is old.
+    with machines.paused(1):
+        machines.crash(2)
+        shutil.copytree(machines.folder(1), snapshot)
+    # The snapshot gets older than the 3 s by which a disk may lag.
+    time.sleep(5)
+    ledger.insist(3, 0, ["SET", "marker", marker])
+    ledger.confirm(3)
+    machines.crash(1, 3)
+    shutil.rmtree(machines.folder(1))
+    snapshot.rename(machines.folder(1))
+    machines.boot(1, 2)
+    machines.wait_until_all_serve(1)
+    machines.boot(3)
+
+    def check_file() -> None:
+        is_kept = any(marker in file.read_bytes() for file in machines.folder(3).glob("*.aside*"))
+        expect(is_kept, "n3 has set no file aside that has the newer write")
+
+    def check_status(node: int) -> None:
+        output = machines.tool(node, "status")
+        advice = [line for line in output.splitlines() if "delete-set-aside" in line]
+        expect(not advice, f"`status` advises deleting the newer file: {advice}")
+        expect("newer" in output, f"`status` at n{node} doesn't say that n3's file is newer")
+
+    eventually(check_file)
+    for node in (3, 1):
+        eventually(functools.partial(check_status, node), pause=1)
+    ledger.settle()
+    check_file()
+
+
+def two_fail_apart(machines: Machines, ledger: Ledger) -> None:
+    """n1 fails, then n2 for good: its databases wait for `recover`, the others serve."""
+    outdate_n1(machines, ledger)
+    machines.crash(2)
+    stranded = left_with_n2(machines)
+    machines.boot(1)
+    machines.wait(1, "/readyz")
+    ledger.check(3, all_but(stranded))
+    expect_refusals(ledger, stranded)
+    expect_advice(machines)
+    recover(machines, ledger, 3)
+    ledger.check(3, all_but(stranded))
+
+
+def all_fail_apart(machines: Machines, ledger: Ledger, seconds: float, confirms: bool = False) -> None:
+    """Whether any partition has to wait depends on how far the failover and the filling get."""
+    before = machines.holders(2)
+    confirmed_until = 0.0
+    with ledger.traffic(2):
+        machines.crash(1)
+        time.sleep(seconds)
+        if confirms:
+            confirmed_until = time.time()
+            ledger.confirm(2, more_disks=0)
+        machines.crash(3)
+        time.sleep(seconds)
+        after = machines.holders(2)
+        machines.crash(2)
+    machines.boot(1, 3)
+    machines.wait(3, "/readyz")
+    ledger.check_keys(3, [db for db in DATABASES if 3 in before[db] & after[db]])
+    serving = ledger.serving(3, DATABASES)
+    ledger.check(3, serving, until=max(confirmed_until, complete_until(machines)))
+
+    def is_recovery_advised() -> bool:
+        status = machines.status(3)
+        counts = status["partitions"]
+        is_advised = any("jumpgate recover" in line for line in status.get("advice", []))
+        expect(is_advised or not counts["lost"] + counts["unavailable"], f"partitions wait without advice: {counts}")
+        return is_advised
+
+    if eventually(is_recovery_advised):
+        expect_advice(machines)
+        recover(machines, ledger, 3)
+    ledger.check_keys(3)
+
+
+def all_fail_quickly(machines: Machines, ledger: Ledger) -> None:
+    """All fail 0.1 s apart, the last for good: at most one `recover` is needed."""
+    all_fail_apart(machines, ledger, 0.1)
+
+
+def all_fail_in_a_fill(machines: Machines, ledger: Ledger) -> None:
+    """The same, about 1 s apart, and what WAITAOF confirmed meanwhile isn't given up unasked."""
+    all_fail_apart(machines, ledger, 0.5, confirms=True)
+
+
+def all_fail_slowly(machines: Machines, ledger: Ledger) -> None:
+    """The same, 2 s apart."""
+    all_fail_apart(machines, ledger, 2)
+
+
+def complete_until(machines: Machines) -> float:
+    """The Unix time up to which the cluster calls its data complete."""
+
+    def read() -> float:
+        loss = machines.status(3).get("journal", {}).get("loss_at_start") or {}
+        expect(loss.get("complete_until_ms"), "`journal.loss_at_start` of /v1/cluster names no time")
+        return float(loss["complete_until_ms"]) / 1000
+
+    return eventually(read)
+
+
+def accepted_loss(machines: Machines, ledger: Ledger) -> None:
+    """With `accept_loss_up_to`, a small loss needs no operator, and is reported."""
+    began = time.monotonic()
+    outdate_n1(machines, ledger)
+    machines.crash(2)
+    if time.monotonic() - began > 1.5:
+        raise Missed("the faults were so far apart that over 3 s may count as lost")
+    stranded = left_with_n2(machines)
+    machines.boot(1)
+    machines.wait(1, "/readyz")
+    machines.wait_until_all_serve(3)
+    ledger.check(3, all_but(stranded))
+    ledger.check_keys(3, stranded)
+    eventually(lambda: ledger.check(3, stranded, until=complete_until(machines)), pause=1)
+
+
+def refused_loss(machines: Machines, ledger: Ledger) -> None:
+    """A loss beyond `accept_loss_up_to` still waits for `recover`."""
+    two_fail_apart(machines, ledger)
+
+
+class Case(NamedTuple):
+    play: Callable[[Machines, Ledger], None]
+    nodes: int = 3
+    keys: int = LARGE
+    setting: str = ""
+    needs_firewall: bool = False
+
+    @property
+    def name(self) -> str:
+        return self.play.__name__.replace("_", "-")
+
+
+CASES = [
+    Case(crash_and_pause),
+    Case(waitaof, nodes=5),
+    Case(two_restarts),
+    Case(holder_stays_dead),
+    Case(status_explains),
+    Case(removed_node, nodes=5, keys=SMALL),
+    Case(half_connected, keys=SMALL, needs_firewall=True),
+    Case(half_down, nodes=4, keys=SMALL),
+    Case(old_snapshot, keys=SMALL),
+    Case(two_fail_apart),
+    Case(all_fail_quickly),
+    Case(all_fail_in_a_fill),
+    Case(all_fail_slowly),
+    Case(accepted_loss, setting='accept_loss_up_to = "3s"'),
+    Case(refused_loss, setting='accept_loss_up_to = "10ms"'),
+]
