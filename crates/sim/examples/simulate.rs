@@ -16,6 +16,7 @@
 //! | `--restarts` | another scenario: nodes that keep their data are stopped, killed and started at any instant |
 //! | `--power-cuts` | another scenario: nodes with journals lose their power at any instant, and their disks fail |
 //! | `--majorities` | another scenario: a majority with journals has to go on while the others are absent, and members change |
+//! | `--overlaps` | another scenario: nodes with journals crash, pause, lose disks and links independently, while copies are filled |
 //! | `--backups` | a backup reads one partition after the other |
 //! | `--outages` | the network fails for 2 to 90 s, while Redis clients wait |
 //! | `--journals` | all nodes write journals, which are checked whenever one dies |
@@ -27,7 +28,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use jumpgate_sim::{Majorities, Outcome, PowerCuts, Restarts, Scenario, WorldOptions};
+use jumpgate_sim::{Majorities, Outcome, Overlaps, PowerCuts, Restarts, Scenario, WorldOptions};
 use serde::{Deserialize, Serialize};
 
 /// As in the program itself. A seed allocates a lot, and this saves a twentieth of its time.
@@ -50,6 +51,7 @@ struct Arguments {
     restarts: bool,
     power_cuts: bool,
     majorities: bool,
+    overlaps: bool,
     journals: bool,
     backups: bool,
     outages: bool,
@@ -62,6 +64,11 @@ impl Arguments {
         }
         if self.majorities {
             let mut scenario = Majorities::of(nodes);
+            scenario.world.verbose = verbose;
+            return scenario.run(seed);
+        }
+        if self.overlaps {
+            let mut scenario = Overlaps::of(nodes);
             scenario.world.verbose = verbose;
             return scenario.run(seed);
         }
@@ -86,6 +93,7 @@ impl Arguments {
             (self.restarts, " --restarts"),
             (self.power_cuts, " --power-cuts"),
             (self.majorities, " --majorities"),
+            (self.overlaps, " --overlaps"),
             (self.journals, " --journals"),
             (self.backups, " --backups"),
             (self.outages, " --outages"),
@@ -265,6 +273,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
         restarts: false,
         power_cuts: false,
         majorities: false,
+        overlaps: false,
         journals: false,
         backups: false,
         outages: false,
@@ -283,6 +292,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             "--restarts" => arguments.restarts = true,
             "--power-cuts" => arguments.power_cuts = true,
             "--majorities" => arguments.majorities = true,
+            "--overlaps" => arguments.overlaps = true,
             "--journals" => arguments.journals = true,
             "--backups" => arguments.backups = true,
             "--outages" => arguments.outages = true,

@@ -6,7 +6,7 @@ use std::io::{self, Cursor, ErrorKind, Read};
 use std::time::Duration;
 
 use jumpgate_core::journal::{self, Listing};
-use jumpgate_types::base::{Instant, Rng};
+use jumpgate_types::base::{Instant, PartitionId, Rng};
 
 /// What reaches the disk whole or not at all. It is small, because simulated files are.
 const SECTOR_BYTES: usize = 64;
@@ -41,6 +41,8 @@ pub(super) struct Disk {
     pub(super) full: Option<(usize, Instant)>,
     /// How many files were set aside.
     pub(super) set_aside: u64,
+    /// Groups of files that have writes which the cluster has gone on without, and the partition of those writes.
+    pub(super) traces: Vec<(PartitionId, Vec<u64>)>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -90,6 +92,11 @@ impl Disk {
             }
             *synced = Some(bytes.len());
         }
+    }
+
+    /// Whether the file `number` exists, set aside or not.
+    pub(super) fn has_file(&self, number: u64) -> bool {
+        self.files.contains_key(&number)
     }
 
     /// How many of its deletions aren't synced.

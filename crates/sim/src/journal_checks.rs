@@ -1,4 +1,4 @@
-//! Checks the data of a cluster that was founded from journals.
+//! Checks the copies with which partitions continue from journals. `recovery_checks` judges the writes that they lack.
 //!
 //! The checks replay each committed effect on a table of their own, and remember the table's digest after each whole
 //! write. So they don't depend on the journal's own logic.
@@ -6,8 +6,8 @@
 //! | rule | check of each restored copy |
 //! |---|---|
 //! | a partition is at one point of its history | the copy has a remembered digest |
-//! | no write is missing before the time that the cluster reports as complete | the first missing write was committed after that time, and after the time that any status has named |
-//! | only seconds are lost without an operator | the cluster ran for no longer than that after the first missing write |
+//! | no write is missing before the time that the cluster reports as complete | the first missing write was committed after that time |
+//! | only seconds are lost without an operator | the missing writes were committed within that time |
 //! | nothing is lost that a survivor has | the copy is at least as far as those of survivors that the founders can reach |
 //! | no version repeats | new effects have higher versions than all of earlier clusters |
 //! | the outage counts for expiry | each expiry time is about where it was |
@@ -17,16 +17,18 @@ use std::ops::Range;
 use std::time::Duration;
 
 use jumpgate_core::control::Origin;
-use jumpgate_core::journal::LOST_MS_MAX;
 use jumpgate_core::replica::{Replica, ReplicaRole};
 use jumpgate_core::store::{Digest, Effect, Table};
 use jumpgate_types::base::{ClusterId, Epoch, Instant, PartitionId, Seq, Slot, Version};
 
 use super::checks::replica;
+use super::process::Process;
+use super::recovery_checks::WriteLedger;
 use super::world::World;
 
-/// What a cut may lose with healthy disks.
+/// What the manual says that a power cut may lose, with healthy disks and with lagging ones.
 const USUAL_LOSS_MS: u64 = 2000;
+const LAGGING_LOSS_MS: u64 = 5000;
 /// A longer pause between two commits isn't time for which the cluster has run.
 const PAUSE_MS_MAX: u64 = 200;
 /// How far a deadline may move: copies get their effects late, also by a pause.
@@ -43,11 +45,8 @@ pub(super) struct Histories {
     founded_ms: BTreeMap<ClusterId, u64>,
     /// The deadlines of values, by their versions.
     deadlines: BTreeMap<(PartitionId, Version), u64>,
-    /// A status has said that all before this time of day is on a disk.
-    pub(super) promised_ms: u64,
-    /// Whether that promise holds even if a minority of the nodes stays away: each copy has been on all its disks.
-    pub(super) is_promise_on_all_disks: bool,
-    /// Whether files were harmed in this round. A survivor's status still counts on them.
+    pub(super) writes: WriteLedger,
+    /// Whether files were harmed in this round.
     pub(super) has_harmed_files: bool,
     /// Whether a disk was full in this round.
     pub(super) has_full_disk: bool,
@@ -67,6 +66,8 @@ struct History {
     seq: Seq,
     /// The effects that the last write still lacks.
     left: u16,
+    /// [`Histories::run_ms`] at the last commit.
+    run_ms: u64,
     states: Vec<State>,
     /// The times of day from the first write that the last founding has lost, to that founding.
     lost: Option<Range<u64>>,
@@ -82,12 +83,24 @@ struct History {
 #[derive(Clone, Copy, Debug)]
 struct State {
     digest: Digest,
-    /// When the next write was committed: the time of day, and [`Histories::run_ms`].
-    ended: Option<(u64, u64)>,
+    /// The number of the write that has led to it.
+    write: Option<u64>,
+    /// When the next write was committed.
+    ended: Option<CommitTime>,
+}
+
+/// When a write was committed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CommitTime {
+    unix_ms: u64,
+    /// See [`Histories::run_ms`].
+    run_ms: u64,
+    /// The write's number in the [`WriteLedger`].
+    number: u64,
 }
 
 impl History {
-    fn note_state(&mut self, at: (u64, u64)) {
+    fn note_state(&mut self, at: CommitTime) {
         let digest = self.table.digest();
         if self.states.last().is_none_or(|last| last.digest != digest) {
             self.states
@@ -95,11 +108,11 @@ impl History {
                 .rev()
                 .take_while(|state| state.ended.is_none())
                 .for_each(|state| state.ended = Some(at));
-            self.states.push(State { digest, ended: None });
+            self.states.push(State { digest, write: Some(at.number), ended: None });
         }
     }
 
-    fn take_table_of(&mut self, copy: &Replica, at: (u64, u64)) {
+    fn take_table_of(&mut self, copy: &Replica, at: CommitTime) {
         let status = copy.status();
         (self.table, self.epoch, self.seq, self.left) = (copy.table().clone(), status.epoch, status.applied.seq, 0);
         self.note_state(at);
@@ -117,8 +130,38 @@ impl Histories {
         self.partitions.get(&partition).map(|history| history.cluster)
     }
 
+    /// The number of the first write that a table of `partition` with this `digest` lacks; `None` if the digest is unknown.
+    pub(super) fn first_lacking(&self, partition: PartitionId, digest: Digest) -> Option<u64> {
+        let history = self.partitions.get(&partition)?;
+        Some(history.states[history.find(digest)?].ended.map_or(u64::MAX, |at| at.number))
+    }
+
+    /// The number of the write after which `partition` had this `digest` for the first time.
+    pub(super) fn last_in(&self, partition: PartitionId, digest: Digest) -> Option<u64> {
+        self.partitions.get(&partition)?.states.iter().find(|state| state.digest == digest)?.write
+    }
+
+    /// The epoch of the last primary of `partition` that the checks have seen in `cluster`.
+    pub(super) fn epoch_in(&self, cluster: ClusterId, partition: PartitionId) -> Option<Epoch> {
+        self.partitions.get(&partition).filter(|history| history.cluster == cluster).map(|history| history.epoch)
+    }
+
+    /// Whether `copy` has just become the primary of a running cluster with data that no earlier primary has sent it.
+    fn is_restored(&self, copy: &Replica) -> bool {
+        let status = copy.status();
+        let is_new = self.partitions.get(&copy.partition()).is_some_and(|history| history.epoch < status.epoch);
+        let has_no_effects = status.applied.epoch == Epoch::ZERO && status.last.seq == status.applied.seq.next();
+        let has_begun_alone = copy.is_serving() && copy.epoch_start() == Some(copy.ring().base().next());
+        let has_leapt = self.partitions.get(&copy.partition()).is_some_and(|history| history.seq < copy.ring().base());
+        copy.is_primary()
+            && is_new
+            && has_leapt
+            && (has_no_effects || has_begun_alone)
+            && !copy.record().reserve.is_called_back
+    }
+
     /// Follows what `copy` has applied. Returns a version that repeats.
-    fn follow(&mut self, copy: &Replica, unix_ms: u64) -> Option<Version> {
+    fn follow(&mut self, copy: &Replica, unix_ms: u64, processes: &[Process]) -> Option<Version> {
         let (partition, status) = (copy.partition(), copy.status());
         let history = self.partitions.get_mut(&partition)?;
         if status.epoch < history.epoch || matches!(status.role, ReplicaRole::None | ReplicaRole::Learner) {
@@ -142,12 +185,17 @@ impl Histories {
                 }
             }
             if history.left == 0 && entries.peek().is_none_or(|next| !next.effect.is_drop()) {
-                history.note_state((unix_ms, self.run_ms));
+                let states = history.states.len();
+                history.note_state(CommitTime { unix_ms, run_ms: self.run_ms, number: self.writes.next_number() });
+                if history.states.len() > states {
+                    history.run_ms = self.run_ms;
+                    self.writes.note_commit(history.cluster, copy, unix_ms, processes);
+                }
             }
         }
         // A copy of the reserve has taken over, or an operator has accepted a loss.
         if copy.is_serving() && (history.seq != status.applied.seq || history.table.digest() != copy.table().digest()) {
-            history.take_table_of(copy, (unix_ms, self.run_ms));
+            history.take_table_of(copy, CommitTime { unix_ms, run_ms: self.run_ms, number: self.writes.next_number() });
         }
         repeated
     }
@@ -163,7 +211,8 @@ impl World {
         let shards = node.shards().iter().zip(&process.use_counts_seen);
         let used =
             shards.flat_map(|(shard, seen)| shard.used_since(*seen).map(|it| (shard.view().cluster, it.partition())));
-        for (cluster, partition) in used.collect::<Vec<_>>() {
+        // Without a cluster, copies only answer degraded reads.
+        for (cluster, partition) in used.filter(|(cluster, _)| *cluster != ClusterId::NONE).collect::<Vec<_>>() {
             let is_known = self.histories.partitions.get(&partition).is_some_and(|history| history.cluster == cluster);
             let Some(copy) = self.nodes[slot.index()].node.as_ref().and_then(|node| replica(node, partition)) else {
                 continue;
@@ -172,12 +221,15 @@ impl World {
             let founded_ms = |cluster: ClusterId| self.histories.founded_ms.get(&cluster);
             let current = self.histories.cluster_of(partition).and_then(founded_ms);
             let is_over = founded_ms(cluster).is_some_and(|founded_ms| Some(founded_ms) < current);
-            if copy.holds_all() && !is_known && !is_over {
+            let is_restored = is_known && self.options.keeps && self.histories.is_restored(copy);
+            if copy.holds_all() && !is_known && !is_over || is_restored {
                 self.note_first_copy(slot, &copy.clone(), cluster);
-            } else if let Some(version) = is_known.then(|| self.histories.follow(copy, unix_ms)).flatten() {
+            } else if let Some(version) = is_known.then(|| self.histories.follow(copy, unix_ms, &self.nodes)).flatten()
+            {
                 self.complain(format!("journal: {partition} uses {version} again"));
             }
         }
+        self.follow_last_sets(slot);
     }
 
     /// Notes the copies of a process that ends. Its kept file also has what it doesn't know to be committed.
@@ -191,7 +243,7 @@ impl World {
             let is_new = |digest: &Digest| history.find(*digest).is_none_or(|it| history.states[it].ended.is_some());
             if let Some(digest) = digest.filter(is_new) {
                 let place = history.states.len() - 1;
-                history.states.insert(place, State { digest, ended: None });
+                history.states.insert(place, State { digest, write: None, ended: None });
             }
         }
     }
@@ -208,19 +260,22 @@ impl World {
         }
     }
 
-    /// Checks the copy with which a cluster begins, and goes on with its history.
+    /// Checks the copy with which a partition continues, and goes on with its history.
     fn note_first_copy(&mut self, slot: Slot, copy: &Replica, cluster: ClusterId) {
-        let origin = self.node(slot).and_then(|node| node.control().state()?.origin().cloned());
-        let (partition, at) = (copy.partition(), (self.unix_ms(), self.histories.run_ms));
-        // A partition whose only copy has died at once may start over empty.
+        let partition = copy.partition();
+        let origin = self.origin_of(slot, partition);
+        let number = self.histories.writes.next_number();
+        let at = CommitTime { unix_ms: self.unix_ms(), run_ms: self.histories.run_ms, number };
         let is_restored = !self.histories.has_accepted_loss;
         if let Some(origin) =
             origin.as_ref().filter(|it| is_restored && (!it.is_agreed || it.complete_until_ms.is_some()))
         {
             self.check_restored(slot, copy, origin);
         }
+        let is_agreed = !is_restored || origin.as_ref().is_none_or(|origin| origin.is_agreed);
+        self.check_lost_writes(copy, cluster, is_agreed);
         // Its first checkpoints may name a moment shortly before its copies serve.
-        let founded_ms = *self.histories.founded_ms.entry(cluster).or_insert(at.0) - 100;
+        let founded_ms = *self.histories.founded_ms.entry(cluster).or_insert(at.unix_ms) - 100;
         let history = self.histories.partitions.entry(partition).or_default();
         // The writes after it are lost, and no later founding owes them.
         let place = history.find(copy.table().digest()).unwrap_or(history.states.len());
@@ -234,7 +289,7 @@ impl World {
                 && self.network.cuts.is_empty()
                 && is_restored
         };
-        let ended_ms = |state: Option<&State>| state.and_then(|state| state.ended).map_or(u64::MAX, |(at, _)| at);
+        let ended_ms = |state: Option<&State>| state.and_then(|state| state.ended).map_or(u64::MAX, |at| at.unix_ms);
         // A delete may lead back to an earlier digest, so only a survivor's first state with its digest is certain.
         let is_ahead = |(.., digest): &(Slot, u64, Digest)| {
             let first = history.states.iter().find(|state| state.digest == *digest);
@@ -243,8 +298,7 @@ impl World {
         let ahead = history.survivors.iter().copied().filter(is_there).find(is_ahead);
         history.survivors.clear();
         history.lacked_files = origin.as_ref().is_none_or(|origin| origin.lacks_files);
-        history.lost =
-            history.states.get(place).and_then(|state| state.ended).map(|(lost_at, _)| lost_at + 1..founded_ms);
+        history.lost = history.states.get(place).and_then(|state| state.ended).map(|lost| lost.unix_ms + 1..founded_ms);
         history.states[place..].iter_mut().for_each(|state| state.ended = None);
         // Only a node's own files tell how far its clock was ahead.
         let Histories { is_blind, has_harmed_files, has_full_disk, .. } = self.histories;
@@ -253,34 +307,32 @@ impl World {
         (history.cluster, history.version_floor) =
             (cluster, if repeats_none { history.version_max } else { Version::ZERO });
         history.version_max = history.version_floor;
-        history.states.push(State { digest: copy.table().digest(), ended: None });
+        history.states.push(State { digest: copy.table().digest(), write: None, ended: None });
         history.take_table_of(copy, at);
         if let Some((survivor, ..)) = ahead {
             self.complain(format!("journal: {partition} lacks writes that a survivor has, in {survivor}"));
         }
     }
 
+    /// What the node in `slot` tells operators about the copy with which `partition` has just continued.
+    fn origin_of(&self, slot: Slot, partition: PartitionId) -> Option<Origin> {
+        let origin = self.node(slot)?.control().state()?.origin().cloned();
+        origin.filter(|_| !self.histories.writes.is_given_up(partition))
+    }
+
     fn check_restored(&mut self, slot: Slot, copy: &Replica, origin: &Origin) {
         self.count("restored copy checked");
         let partition = copy.partition();
         let reported_ms = if origin.may_lack_writes { origin.complete_until_ms } else { Some(u64::MAX) };
-        let are_all_there = self.node(slot).is_some_and(|node| node.view().up.len() == self.options.nodes);
-        if !are_all_there && !self.histories.is_promise_on_all_disks {
-            self.histories.promised_ms = 0;
-        }
-        let ended =
-            self.check_digest(partition, copy.table().digest(), reported_ms.max(Some(self.histories.promised_ms)));
+        let ended = self.check_digest(partition, copy.table().digest(), reported_ms);
         let lost_before = self.histories.partitions.get(&partition).and_then(|history| history.lost.clone());
         // A start without some nodes has lost only what they have. If it ended before it was on their disks, that is back.
         let lost_before = lost_before.filter(|_| !self.histories.partitions[&partition].lacked_files);
         if lost_before.zip(reported_ms).is_some_and(|(lost, reported_ms)| lost.contains(&reported_ms)) {
             self.complain(format!("journal: {partition} is called complete up to a time that the last start has lost"));
         }
-        let lost_ms = ended.map_or(0, |(_, run_ms)| self.histories.run_ms - run_ms);
-        // After several cuts, the newest copy may be on a node that stays away.
-        let has_newest = !origin.lacks_files || self.histories.is_promise_on_all_disks;
-        let lost_ms_max =
-            if self.histories.is_gentle && has_newest { USUAL_LOSS_MS } else { LOST_MS_MAX + USUAL_LOSS_MS };
+        let lost_ms = ended.map_or(0, |at| self.histories.partitions[&partition].run_ms.saturating_sub(at.run_ms));
+        let lost_ms_max = if self.histories.is_gentle { USUAL_LOSS_MS } else { LAGGING_LOSS_MS };
         if lost_ms > lost_ms_max && !origin.is_agreed && !self.histories.is_blind {
             self.complain(format!("journal: {partition} has lost {lost_ms} ms, and no operator was asked"));
         }
@@ -304,14 +356,14 @@ impl World {
         partition: PartitionId,
         digest: Digest,
         until_ms: Option<u64>,
-    ) -> Option<(u64, u64)> {
+    ) -> Option<CommitTime> {
         let history = self.histories.partitions.get(&partition)?;
         let Some(place) = history.find(digest) else {
             self.complain(format!("journal: a copy of {partition} is at no point of its history"));
             return None;
         };
         let ended = history.states[place].ended;
-        if let Some(((at, _), until_ms)) = ended.zip(until_ms).filter(|((at, _), until_ms)| at < until_ms) {
+        if let Some((at, until_ms)) = ended.map(|at| at.unix_ms).zip(until_ms).filter(|(at, until_ms)| at < until_ms) {
             let early = Duration::from_millis(until_ms - at);
             self.complain(format!("journal: {partition} is called complete, and lacks a write of {early:.0?} before"));
         }

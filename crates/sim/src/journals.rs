@@ -89,6 +89,7 @@ impl World {
         self.note_last_copies(slot);
         self.note_kept_tails(slot);
         self.note_survivor(slot);
+        self.note_undecided_exits(slot);
         let process = &mut self.nodes[slot.index()];
         let Some(node) = &mut process.node else { return };
         process.journal.survivor = node.end_as_survivor(process.clock.show(self.now));
@@ -133,6 +134,7 @@ impl World {
         let pause = if *scans_slowly { pause.max(SLOW_SCAN_EVERY) } else { pause };
         if disk.deletions() > deletions {
             self.check_disks();
+            self.check_traces(slot);
         }
         self.wake_journal(slot, self.now + pause);
         self.settle(slot);
@@ -167,8 +169,18 @@ impl World {
         }
     }
 
+    /// The copy of `partition` that the disk of `slot` has for certain.
+    pub(super) fn synced_copy(&self, slot: Slot, partition: PartitionId) -> Option<KeptCopy> {
+        let options = options_of(self.node(*self.running().first()?)?, Instant::ZERO);
+        let mut disk = self.nodes[slot.index()].journal.disk.synced_part();
+        let mut copies = Copies::default();
+        journal::load(&mut copies, &mut disk, options, Instant::ZERO, self.unix_ms());
+        copies.0.into_iter().find(|(of, _)| *of == partition).map(|(_, copy)| copy)
+    }
+
     /// Ends the journal of a process that is killed, and checks what a power cut would leave of it.
     pub(super) fn kill_journal(&mut self, slot: Slot) {
+        self.note_undecided_exits(slot);
         if !self.histories.has_damaged_files {
             self.check_files(slot);
         }

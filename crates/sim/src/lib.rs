@@ -22,6 +22,8 @@
 //! | `disk`, `journals` | a disk that loses what wasn't synced; each slot's journal |
 //! | `journal_checks`, `power_cuts` | checks of a founding from journals; [`PowerCuts`]: all nodes die at any instant |
 //! | `majorities` | [`Majorities`]: a majority with journals goes on while the other nodes are absent |
+//! | `recovery_checks`, `overlaps` | the promise of journals, write by write; [`Overlaps`]: independent faults during slow fills |
+//! | `recover` | what a majority with journals must serve, and an operator that runs `jumpgate recover` for the rest |
 //! | `backups` | a backup that reads snapshots while faults happen |
 //! | `evictions` | values that full nodes evict |
 //! | `bit_rot`, `loss` | damaged copies; partitions that lose their last copy |
@@ -56,10 +58,13 @@ mod linear;
 mod loss;
 mod majorities;
 mod network;
+mod overlaps;
 mod planned_stop;
 mod power_cuts;
 mod probes;
 mod process;
+mod recover;
+mod recovery_checks;
 mod redis;
 mod releases;
 mod requests;
@@ -76,6 +81,7 @@ pub use clients::Clients;
 pub use firewall::{Chain, FirewallRule, Passage, Plane, PortMatch};
 pub use majorities::Majorities;
 pub use network::{Cut, Network};
+pub use overlaps::Overlaps;
 pub use planned_stop::KeptFile;
 pub use power_cuts::PowerCuts;
 pub use redis::{command, script};

@@ -26,7 +26,7 @@ use super::scenario::{Outcome, outcome_of};
 use super::world::{World, WorldOptions};
 
 /// How long a majority may take to serve.
-const SERVES_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const SERVES_WITHIN: Duration = Duration::from_secs(10);
 const ROUNDS: usize = 2;
 
 /// The scenario.
@@ -52,7 +52,7 @@ impl Majorities {
             if rng.below(4) == 0 { "a secret that is long enough for a test".to_owned() } else { String::new() };
         let options = WorldOptions { has_tiny_steps: rng.below(3) > 0, secrets, ..self.world.clone() };
         outcome_of(World::new(options, seed), |world| {
-            world.expect_losses();
+            world.expect_restores();
             let mut operator = Operator::new(world, rng);
             for process in &mut operator.world.nodes {
                 process.journal.disk.sync_takes = operator.rng.duration(Duration::from_millis(40));
@@ -77,7 +77,6 @@ impl Operator<'_> {
         let set_aside = self.set_aside();
         let smallest = self.maybe_change_members();
         let is_plain = is_gentle && smallest == self.world.options.nodes;
-        self.world.histories.is_promise_on_all_disks = is_plain;
         if !is_gentle {
             self.harm_disk();
         }
@@ -90,10 +89,9 @@ impl Operator<'_> {
             absent = self.draw_minority(smallest);
             self.world.count("cut again without a minority");
             self.cut_all_and_start_without(absent);
-            (must_serve, self.world.histories.is_promise_on_all_disks) = (false, false);
+            must_serve = false;
         }
         self.expect_service(absent, must_serve);
-        self.world.histories.is_promise_on_all_disks = false;
         self.work_for(2500);
         self.bring_all_back();
         // Between two cuts, a partition may have been without a primary for a long time.
@@ -106,7 +104,7 @@ impl Operator<'_> {
     }
 
     /// Works until all copies and the promise are on all disks. Returns whether the run can go on.
-    fn await_promises(&mut self) -> bool {
+    pub(super) fn await_promises(&mut self) -> bool {
         if !self.work_until(ANSWERS_WITHIN, |world| is_on_all_disks(world) && have_all_promised(world))
             && !self.world.is_broken()
         {
@@ -298,7 +296,7 @@ impl Operator<'_> {
 }
 
 /// The node that leads and hears a majority. [`World::leader`] needs a majority of all configured nodes.
-fn leading(world: &World) -> Option<&Node> {
+pub(super) fn leading(world: &World) -> Option<&Node> {
     let leads = |slot: &Slot| {
         let is_awake = world.nodes[slot.index()].paused_until <= world.now;
         is_awake

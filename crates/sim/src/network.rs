@@ -41,6 +41,8 @@ pub struct Network {
     /// The bytes that a node can send in a second on the stream plane; `None` for no limit. [`Network::calm`] doesn't
     /// change it.
     pub bytes_per_second: Option<u64>,
+    /// The extra delay of each frame with bulk priority. It makes a small partition take as long to fill as a large one.
+    pub(super) bulk_delay: Duration,
     /// Until when each node is busy sending.
     sends_until: Vec<Instant>,
     connections: Vec<Vec<Connection>>,
@@ -97,6 +99,7 @@ impl Network {
             cuts: Vec::new(),
             firewall: Vec::new(),
             bytes_per_second: None,
+            bulk_delay: Duration::ZERO,
             sends_until: vec![Instant::ZERO; slots],
             connections: vec![vec![Connection::default(); slots]; slots],
             captured: Vec::new(),
@@ -186,7 +189,7 @@ impl Network {
         }
         let mut delay = self.delay(rng);
         if priority == Priority::Bulk {
-            delay += rng.duration(BULK_JITTER);
+            delay += self.bulk_delay + rng.duration(BULK_JITTER);
         }
         let sent_at = self.transmit(now, from, priority, bytes.len() as u64);
         let connection = &mut self.connections[from.index()][to.index()];
@@ -261,7 +264,7 @@ impl Network {
         }
     }
 
-    fn is_cut(&self, from: Slot, to: Slot, plane: impl Fn(&Cut) -> bool) -> bool {
+    pub(super) fn is_cut(&self, from: Slot, to: Slot, plane: impl Fn(&Cut) -> bool) -> bool {
         self.cuts.iter().any(|cut| cut.from == from && cut.to == to && plane(cut))
     }
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 use jumpgate_core::journal::{Disk as _, LOST_MS_MAX};
 use jumpgate_core::keep::FileName;
 use jumpgate_types::api::{AdminAction, Database, Key, KeySpace, Operation, Request};
-use jumpgate_types::base::{Generation, Level, LogIndex, PartitionId, Rng, Slot};
+use jumpgate_types::base::{Generation, Level, LogIndex, Rng, Slot};
 use jumpgate_types::redis::Step;
 
 use super::disk::Disk;
@@ -70,7 +70,7 @@ impl PowerCuts {
             options.releases = vec![EARLIER; 1 + upgrade.below(options.nodes as u64) as usize];
         }
         outcome_of(World::new(options, seed), |world| {
-            world.expect_losses();
+            world.expect_restores();
             let upgrade = is_upgraded.then_some(upgrade);
             let keeps_in_memory = rng.below(3) == 0;
             let mut operator = Operator { keeps_in_memory, upgrade, ..Operator::new(world, rng) };
@@ -192,20 +192,9 @@ impl<'a> Operator<'a> {
         let end = self.world.now + most;
         while self.world.now < end && !self.world.is_broken() && !condition(self.world) {
             let (slot, request) = (self.any_slot(), self.next_write());
-            if let Some(node) =
-                self.world.node(slot).filter(|node| node.view().settings.is_some() && !self.world.is_any_paused())
-            {
-                // What a new cluster promises must not be held against the copies with which it begins.
-                let is_checked = |partition| self.world.histories.cluster_of(partition) == Some(node.view().cluster);
-                let has_begun = (0..node.view().table.len() as u16).map(PartitionId).all(is_checked);
-                let behind_ms = node.control().journal_status(self.world.clock(slot)).behind_ms;
-                let promised_ms = behind_ms
-                    .first()
-                    .filter(|_| has_begun)
-                    .map_or(0, |behind_ms| self.world.unix_ms() - behind_ms - behind_ms / 500);
-                let histories = &mut self.world.histories;
-                histories.promised_ms =
-                    if histories.has_harmed_files { 0 } else { histories.promised_ms.max(promised_ms) };
+            let is_awake = self.world.nodes[slot.index()].paused_until <= self.world.now;
+            if is_awake && self.world.node(slot).is_some_and(|node| node.view().settings.is_some()) {
+                self.world.note_confirmations(slot);
                 self.world.submit(slot, request);
             }
             // Some rounds end between two slices of a write.
@@ -418,7 +407,8 @@ impl<'a> Operator<'a> {
             if process.node.is_some() {
                 continue;
             }
-            (histories.promised_ms, histories.has_harmed_files) = (0, true);
+            histories.has_harmed_files = true;
+            histories.writes.forget_confirmations();
             if self.rng.below(2) == 0 {
                 process.journal.disk.damage(&mut self.rng);
                 histories.has_damaged_files = true;
@@ -479,7 +469,6 @@ impl<'a> Operator<'a> {
                 continue;
             }
             world.histories.has_accepted_loss |= has_lost(world);
-            world.histories.promised_ms = 0;
             // The advice may be to replace a node that is too old.
             self.install_newest();
             if !follow_advice(self.world) {
@@ -537,7 +526,7 @@ mod tests {
         let outcome = outcome_of(
             World::new(WorldOptions { has_tiny_steps: true, restarts_need_all: true, ..options }, seed),
             |world| {
-                world.expect_losses();
+                world.expect_restores();
                 let mut operator = Operator::new(world, Rng::new(seed));
                 assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
                 operator.work_until(Duration::from_secs(2), |_| false);

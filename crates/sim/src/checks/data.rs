@@ -9,7 +9,7 @@
 //! | a primary serves only after its epoch has started | all live in-sync copies of its record are in its epoch |
 //! | a replica doesn't contradict itself | [`Replica::check_invariants`], for every replica that has changed |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jumpgate_core::control::ControlState;
 use jumpgate_core::node::Node;
@@ -39,6 +39,10 @@ pub(crate) struct Data {
     failovers: u64,
     /// Nothing is expected of any partition, also in later clusters.
     is_void: bool,
+    /// Whether partitions may lose all copies in memory. `recovery_checks` judges the copies that they continue with.
+    expects_restores: bool,
+    /// The clusters that a later one has replaced. A node that is cut off may still be in one.
+    replaced: BTreeSet<ClusterId>,
 }
 
 /// The state of a replica, and the record that it knew.
@@ -71,6 +75,8 @@ impl Data {
             called_back: 0,
             failovers: 0,
             is_void: false,
+            expects_restores: false,
+            replaced: BTreeSet::new(),
         }
     }
 
@@ -99,9 +105,14 @@ impl Data {
         self.is_void = true;
     }
 
-    /// Whether nothing is expected of any partition.
+    /// From now on partitions may lose all copies in memory. Their next copies are checked like any others.
+    pub(crate) const fn expect_restores(&mut self) {
+        self.expects_restores = true;
+    }
+
+    /// Whether any partition may lose acknowledged writes.
     pub(crate) const fn is_void(&self) -> bool {
-        self.is_void
+        self.is_void || self.expects_restores
     }
 
     /// Checks a node after an input, and its replicas that were used since the last check. `decided` is the newest
@@ -114,7 +125,7 @@ impl Data {
         acted_on: impl Iterator<Item = &'a Replica>,
     ) -> Result<(), String> {
         let view = node.view();
-        if view.settings.is_none() || self.is_void {
+        if view.settings.is_none() || self.is_void || self.replaced.contains(&view.cluster) {
             return Ok(());
         }
         if view.cluster == self.cluster && view.generation < self.generation {
@@ -127,6 +138,10 @@ impl Data {
                 let partitions = anew.partitions.iter_mut().zip(&self.partitions);
                 partitions.for_each(|(now, before)| now.is_void = before.is_void);
             }
+            anew.expects_restores = self.expects_restores;
+            anew.replaced = std::mem::take(&mut self.replaced);
+            anew.replaced
+                .extend(Some(self.cluster).filter(|cluster| self.expects_restores && *cluster != view.cluster));
             *self = anew;
             (self.cluster, self.generation) = (view.cluster, view.generation);
         }
@@ -171,10 +186,14 @@ impl Data {
                     partition.called_back_in = record.epoch;
                     self.called_back += 1;
                 }
+                if self.expects_restores && (record.is_lost() || partition.record.is_lost()) {
+                    *partition = Partition { called_back_in: record.epoch, ..Partition::default() };
+                }
                 partition.record = *record;
                 // After a forced recovery, partitions may be lost: a majority had died, and the survivors may have had
                 // no copy.
-                if record.is_lost() && !partition.is_void && self.generation == Generation::ZERO {
+                let may_be_lost = partition.is_void || self.expects_restores;
+                if record.is_lost() && !may_be_lost && self.generation == Generation::ZERO {
                     return Err(format!("p{number} is lost, and fewer copies have died than that takes"));
                 }
                 self.check_members(processes, PartitionId(number as u16))?;

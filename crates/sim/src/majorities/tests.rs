@@ -18,7 +18,7 @@ fn set(slots: &[u8]) -> SlotSet {
 /// Runs `story` once the promise is on all disks. Returns the complaints.
 fn tell(options: &WorldOptions, seed: u64, story: &dyn Fn(&mut Operator<'_>)) -> String {
     let outcome = outcome_of(World::new(options.clone(), seed), |world| {
-        world.expect_losses();
+        world.expect_restores();
         let mut operator = Operator::new(world, Rng::new(seed));
         assert!(operator.await_promises());
         operator.work(1);
@@ -498,7 +498,7 @@ fn one_node_that_objects_or_has_no_journal_ends_the_promise() {
 #[test]
 fn before_the_upgrade_is_finished_a_start_needs_all_nodes() {
     let outcome = outcome_of(World::new(WorldOptions { releases: vec![Level::FOURTH], ..options(3) }, 0), |world| {
-        world.expect_losses();
+        world.expect_restores();
         let mut operator = Operator::new(world, Rng::new(0));
         assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
         operator.work(2);
@@ -521,7 +521,7 @@ fn before_the_upgrade_is_finished_a_start_needs_all_nodes() {
 fn a_new_cluster_starts_by_itself_however_early_and_often_its_power_is_cut() {
     for seed in 0..24 {
         let outcome = outcome_of(World::new(options(1 + 2 * (seed as usize % 2)), seed), |world| {
-            world.expect_losses();
+            world.expect_restores();
             let mut operator = Operator::new(world, Rng::new(seed));
             operator.world.nodes.iter_mut().for_each(|it| it.journal.scans_slowly = true);
             for _ in 0..4 {

@@ -2,6 +2,7 @@
 //! show the same lines.
 
 mod no_quorum;
+pub mod recovery;
 mod short_copies;
 
 pub use no_quorum::has_restarted;

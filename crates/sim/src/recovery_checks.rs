@@ -1,0 +1,274 @@
+//! Checks the promise of docs/operating/journal.md, write by write.
+//!
+//! The simulator notes each commit, the processes that have acknowledged it, and whether `WAITAOF` would have confirmed it.
+//! It reads no last set and no checkpoint of the nodes. Unless an operator has given a partition up:
+//!
+//! | promise | check of each write that a restored copy lacks |
+//! |---|---|
+//! | what `WAITAOF` has confirmed stays | no node's status has confirmed the write |
+//! | nothing is lost while a last holder's process survives | no process of the last in-sync set takes part in the cluster |
+//! | a copy that has left the in-sync set never continues over newer data | no process that has the write, and knew that the copy had left, takes part |
+//! | no file with the only trace of a write is deleted | each disk that has the write keeps a file from that time. This also holds after an operator's consent |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use jumpgate_core::control::Command;
+use jumpgate_core::journal::Disk as _;
+use jumpgate_core::raft::Payload;
+use jumpgate_core::replica::Replica;
+use jumpgate_types::base::{ClusterId, Instant, Level, LogIndex, PartitionId, Slot, SlotSet};
+use jumpgate_types::codec;
+
+use super::checks::replica;
+use super::process::Process;
+use super::world::World;
+
+/// A node that has had a partition in sync for this long has it on its disk, and all other journals know that it is in sync.
+const ON_DISK_AFTER: Duration = Duration::from_secs(4);
+
+/// The writes of all partitions, without those that were lost.
+#[derive(Debug, Default)]
+pub(super) struct WriteLedger {
+    writes: BTreeMap<PartitionId, Vec<Write>>,
+    count: u64,
+    /// The in-sync nodes under each partition's last primary.
+    holders: BTreeMap<PartitionId, Vec<Holder>>,
+    /// The log entry that `holders` follows from.
+    decided: (ClusterId, LogIndex),
+    /// The partitions that an operator has given up, until they continue.
+    given_up: BTreeSet<PartitionId>,
+}
+
+#[derive(Debug)]
+struct Write {
+    number: u64,
+    cluster: ClusterId,
+    unix_ms: u64,
+    is_confirmed: bool,
+    /// The processes that have acknowledged it, each with the in-sync set that it knew.
+    acked_by: Vec<(Life, SlotSet)>,
+}
+
+/// A process of the operating system. It may have several incarnations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Life {
+    slot: Slot,
+    number: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Holder {
+    life: Life,
+    /// Since when it has been in sync and in touch with the leader.
+    since: Instant,
+    heard_at: Instant,
+    /// Whether its disk has the partition for certain, and no log says that it leaves the in-sync set.
+    has_current_copy: bool,
+}
+
+impl WriteLedger {
+    pub(super) const fn next_number(&self) -> u64 {
+        self.count
+    }
+
+    /// Notes a write that `primary` has just committed.
+    pub(super) fn note_commit(&mut self, cluster: ClusterId, primary: &Replica, unix_ms: u64, processes: &[Process]) {
+        let record = primary.record();
+        let acknowledgement = |slot: Slot| {
+            let process = &processes[slot.index()];
+            let copy =
+                replica(process.node.as_ref().filter(|node| node.view().cluster == cluster)?, primary.partition())?;
+            let has_it = copy.status().last >= primary.status().applied;
+            has_it.then(|| (Life { slot, number: process.lives }, copy.record().in_sync.union(record.in_sync)))
+        };
+        let acked_by = record.in_sync.union(record.counting).iter().filter_map(acknowledgement).collect();
+        let write = Write { number: self.count, cluster, unix_ms, is_confirmed: false, acked_by };
+        self.writes.entry(primary.partition()).or_default().push(write);
+        self.count += 1;
+    }
+
+    pub(super) fn is_given_up(&self, partition: PartitionId) -> bool {
+        self.given_up.contains(&partition)
+    }
+
+    /// Notes that an operator accepts whatever these partitions lose.
+    pub(super) fn give_up(&mut self, partitions: impl Iterator<Item = PartitionId>) {
+        self.given_up.extend(partitions);
+    }
+
+    /// The nodes that had `partition` in sync under its last primary.
+    pub(super) fn last_holders(&self, partition: PartitionId) -> SlotSet {
+        self.holders.get(&partition).into_iter().flatten().map(|holder| holder.life.slot).collect()
+    }
+
+    /// The nodes whose disks have a current copy of `partition` for certain.
+    pub(super) fn current_copies(&self, partition: PartitionId) -> SlotSet {
+        let holders = self.holders.get(&partition).into_iter().flatten();
+        holders.filter(|holder| holder.has_current_copy).map(|holder| holder.life.slot).collect()
+    }
+
+    /// Stops counting on the disk of `slot`, for one partition or for all.
+    pub(super) fn distrust(&mut self, now: Instant, slot: Slot, partition: Option<PartitionId>) {
+        let concerned = self.holders.iter_mut().filter(|(of, _)| partition.is_none_or(|only| only == **of));
+        for holder in concerned.flat_map(|(_, holders)| holders).filter(|holder| holder.life.slot == slot) {
+            holder.has_current_copy = false;
+            holder.since = now;
+        }
+    }
+
+    /// Takes all confirmations back, because a disk has lost synced data in a way that no node can notice.
+    pub(super) fn forget_confirmations(&mut self) {
+        self.writes.values_mut().flatten().for_each(|write| write.is_confirmed = false);
+    }
+}
+
+impl World {
+    /// From now on partitions may lose all copies in memory, and continue from journals.
+    pub(super) const fn expect_restores(&mut self) {
+        self.data.expect_restores();
+    }
+
+    /// Notes the writes that `WAITAOF 1 0` would confirm at the node in `slot`.
+    pub(super) fn note_confirmations(&mut self, slot: Slot) {
+        let Some(node) = self.node(slot) else { return };
+        let cluster = node.view().cluster;
+        let status = node.control().journal_status(self.clock(slot));
+        // The node's clock may be a little slow.
+        let time_of = |age_ms: u64| self.unix_ms().saturating_sub(age_ms + age_ms / 500);
+        let Some(until_ms) = status.behind_ms.first().copied().map(time_of) else { return };
+        let from_ms = 0;
+        for writes in self.histories.writes.writes.values_mut() {
+            let open = writes.iter_mut().rev().take_while(|write| write.cluster == cluster && !write.is_confirmed);
+            open.for_each(|write| write.is_confirmed = (from_ms..until_ms).contains(&write.unix_ms));
+        }
+    }
+
+    /// Follows the in-sync sets, as the leader in `slot` commits them.
+    pub(super) fn follow_last_sets(&mut self, slot: Slot) {
+        let Some(node) = self.nodes[slot.index()].node.as_ref().filter(|_| self.options.keeps) else { return };
+        let view = node.view();
+        let decided = (view.cluster, view.applied);
+        let before = self.histories.writes.decided;
+        if !view.is_leader() || before.0 == view.cluster && before.1 >= view.applied {
+            return;
+        }
+        self.histories.writes.decided = decided;
+        for (partition, record) in (0..).map(PartitionId).zip(view.table.iter()) {
+            if record.primary.is_none() {
+                continue;
+            }
+            let has_begun = self.histories.epoch_in(view.cluster, partition) >= Some(record.epoch);
+            let holders = self.histories.writes.holders.entry(partition).or_default();
+            if !has_begun {
+                // The new primary may have a restored copy, which has yet to be checked against the earlier holders.
+                let others = holders.iter_mut().filter(|holder| !record.in_sync.contains(holder.life.slot));
+                others.for_each(|holder| holder.has_current_copy = false);
+                continue;
+            }
+            let holder = |slot: Slot| {
+                let process = &self.nodes[slot.index()];
+                let own = process.node.as_ref().filter(|own| view.registered(slot) == Some(own.view().me));
+                let life = Life { slot, number: process.lives };
+                let known = holders.iter().find(|known| known.life == life || known.life.slot == slot && own.is_none());
+                let new = own.map(|_| Holder { life, since: self.now, heard_at: self.now, has_current_copy: false });
+                let mut holder = known.copied().or(new)?;
+                let is_in_touch = own.is_some_and(|own| own.view().applied.0 + 4 >= view.applied.0);
+                if !is_in_touch || self.now.since(holder.heard_at) > Duration::from_millis(500) {
+                    holder.since = self.now;
+                }
+                holder.heard_at = self.now;
+                holder.has_current_copy |= self.now.since(holder.since) >= ON_DISK_AFTER;
+                Some(holder)
+            };
+            *holders = record.in_sync.iter().filter_map(holder).collect();
+        }
+    }
+
+    /// Notes the nodes that leave in-sync sets by the uncommitted entries in the log of `slot`, which leaves its cluster. No
+    /// later cluster can tell whether those entries were committed.
+    pub(super) fn note_undecided_exits(&mut self, slot: Slot) {
+        let Some(raft) = self.nodes[slot.index()].node.as_ref().and_then(|node| node.control().raft()) else { return };
+        let writes = &mut self.histories.writes;
+        for entry in (raft.commit_index().0 + 1..).map_while(|index| raft.entry(LogIndex(index))) {
+            let Payload::Command(bytes) = &entry.payload else { continue };
+            match codec::decode(bytes) {
+                Ok(Command::NodeDown { node, .. } | Command::NodeUp { node }) => {
+                    writes.distrust(self.now, node.slot, None)
+                }
+                Ok(Command::ChangeInSync(changes)) => {
+                    // A copy that enters may dismiss any stand-in.
+                    for partition in changes.iter().map(|change| change.partition) {
+                        writes
+                            .last_holders(partition)
+                            .iter()
+                            .for_each(|slot| writes.distrust(self.now, slot, Some(partition)));
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Checks the writes that `copy` lacks, with which its partition continues in `cluster`, and forgets them.
+    pub(super) fn check_lost_writes(&mut self, copy: &Replica, cluster: ClusterId, is_agreed: bool) {
+        let partition = copy.partition();
+        let first = self.histories.first_lacking(partition, copy.table().digest());
+        let ledger = &mut self.histories.writes;
+        let is_agreed = ledger.given_up.remove(&partition) || is_agreed;
+        let holders = ledger.holders.remove(&partition).unwrap_or_default();
+        let writes = ledger.writes.entry(partition).or_default();
+        let lost = writes.split_off(writes.partition_point(|write| Some(write.number) < first));
+        if lost.is_empty() {
+            return;
+        }
+        self.count("writes lost");
+        if first.is_some() {
+            self.note_traces(partition, &lost);
+        }
+        let takes_part = |life: &Life| {
+            self.nodes[life.slot.index()].lives == life.number
+                && self.node(life.slot).is_some_and(|node| node.view().cluster == cluster)
+        };
+        let witnesses = || lost.iter().flat_map(|write| &write.acked_by).filter(|(life, _)| takes_part(life));
+        let continuing = copy.record().in_sync;
+        let wrong = if lost.iter().any(|write| write.is_confirmed) {
+            "that WAITAOF has confirmed".to_owned()
+        } else if let Some(holder) = holders.iter().find(|holder| takes_part(&holder.life)) {
+            format!("although the process of {}, which was in sync, takes part", holder.life.slot)
+        } else if let Some((life, _)) = witnesses().find(|(_, in_sync)| in_sync.intersection(continuing).is_empty()) {
+            format!("that {} has, and continues with {continuing:?}, which had left the in-sync set", life.slot)
+        } else {
+            return;
+        };
+        if !is_agreed {
+            self.complain(format!("recovery: {partition} has lost a write {wrong}"));
+        }
+    }
+
+    /// Notes the files that have some of the `lost` writes.
+    fn note_traces(&mut self, partition: PartitionId, lost: &[Write]) {
+        // Below level 5 the simulator's nodes stand for release 0.4.0.
+        for slot in SlotSet::first(self.nodes.len()).iter().filter(|_| self.level() >= Level::FIFTH).collect::<Vec<_>>()
+        {
+            let Some(copy) = self.synced_copy(slot, partition) else { continue };
+            let last = self.histories.last_in(partition, copy.table.digest());
+            if lost.iter().any(|write| Some(write.number) == last) {
+                let disk = &mut self.nodes[slot.index()].journal.disk;
+                disk.traces
+                    .push((partition, disk.synced_part().list().map(|listing| listing.numbers).unwrap_or_default()));
+                self.count("trace of lost writes");
+            }
+        }
+    }
+
+    /// Checks that the disk of `slot` has kept its files with lost writes.
+    pub(super) fn check_traces(&mut self, slot: Slot) {
+        let disk = &self.nodes[slot.index()].journal.disk;
+        if let Some((partition, _)) =
+            disk.traces.iter().find(|(_, files)| !files.iter().any(|file| disk.has_file(*file)))
+        {
+            self.complain(format!("recovery: {slot} has deleted its files with writes that {partition} has lost"));
+        }
+    }
+}

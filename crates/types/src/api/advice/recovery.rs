@@ -1,0 +1,58 @@
+//! Chooses the operation with which `jumpgate recover` lets a cluster go on.
+//!
+//! | the cluster | operation |
+//! |---|---|
+//! | isn't founded, and waits for nodes or their files | `init --force --without` those nodes |
+//! | isn't founded, and its files may lack writes | `accept-loss` |
+//! | has lost its majority, and some nodes have restarted with journals | `init --force` at one of them; the survivors follow |
+//! | has lost its majority otherwise | `unsafe-recover` |
+//! | runs, and has lost partitions | `accept-loss`, unless a journal still has them |
+
+use super::no_quorum::has_restarted;
+use crate::api::{AdminAction, FullStatus, Role};
+
+/// What one node's status calls for.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Nothing: the cluster serves all partitions.
+    Nothing,
+    /// The node at this URL knows more.
+    Ask(String),
+    /// This operation, at the node with this URL, or else at the node that was asked.
+    Do(AdminAction, Option<String>),
+    /// No operation helps, for this reason.
+    Refuse(String),
+}
+
+/// The step that one node's status calls for.
+#[must_use]
+pub fn step_for(FullStatus { status, kept, journal, .. }: &FullStatus) -> Step {
+    let without = |names: Vec<String>| AdminAction::InitForce { without: names };
+    if status.partitions.total == 0 {
+        let member = status.nodes.iter().find(|node| node.role == Role::Follower && status.cluster_id.is_empty());
+        return match (member, &kept.waiting) {
+            (Some(member), _) => Step::Ask(member.url.clone()),
+            (None, None) => Step::Refuse("the cluster is being founded: try again in a moment".to_owned()),
+            (None, Some(_)) if kept.waits_for.is_empty() => Step::Do(AdminAction::AcceptLoss, None),
+            (None, Some(_)) => Step::Do(without(kept.waits_for.clone()), None),
+        };
+    } else if !status.quorum {
+        let silent = status.nodes.iter().filter(|node| node.role == Role::Dead).map(|node| node.name.clone());
+        let silent: Vec<String> = silent.collect();
+        return match status.nodes.iter().find(|node| has_restarted(node)) {
+            Some(node) if !journal.nodes.is_empty() && !silent.is_empty() => {
+                Step::Do(without(silent), Some(node.url.clone()))
+            }
+            _ => Step::Do(AdminAction::UnsafeRecover, None),
+        };
+    }
+    match journal.nodes.iter().find(|node| node.lost_partitions > 0) {
+        _ if status.partitions.lost == 0 => Step::Nothing,
+        Some(holder) => Step::Refuse(format!(
+            "the journal of {} still has {} of the lost partitions. To get them back, stop all nodes and start them again. To \
+             give them up: jumpgate accept-loss",
+            holder.node, holder.lost_partitions
+        )),
+        None => Step::Do(AdminAction::AcceptLoss, None),
+    }
+}
