@@ -1,4 +1,4 @@
-//! Real nodes read what releases 0.2.0 to 0.4.0 left on disk.
+//! Real nodes read what releases 0.2.0 to 0.5.0 left on disk.
 //!
 //! `tests/upgrades/` has what each released program wrote of one cluster with three nodes and four partitions: an
 //! export, an export with `--text`, and each node's kept file. What expires does so after a hundred years.
@@ -9,19 +9,26 @@
 //! 0.4.0 also took a backup, and wrote journals. Those in `killed` are from after a kill of all nodes, and have every kind of entry:
 //! the cluster had been killed before, one node had been drained, and each type was changed after that. `stopped` has what the next
 //! run left at its planned stop. The cluster had merged `merged.ndjson`; its ledger was changed to remember that for long.
+//!
+//! The cluster of 0.5.0 imported the export of 0.4.0, and was killed. Its second run got a third library and the keys of database 4,
+//! and database 3 followed a Redis until the import was killed. `killed` and `stopped` are as for 0.4.0, with promise files.
+//! `redis-server` is the folder of the program under that name, which has loaded a dump, changed a key, and was killed.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use jumpgate::config::Config;
 use jumpgate_testing::bank::redis::{Redis, Reply};
 use jumpgate_testing::cluster::{Builder, InProcess};
+use jumpgate_testing::processes::{PortBlock, Process};
 use jumpgate_testing::wait::until;
 use jumpgate_types::base::Level;
 use serde_json::Value;
 
 use super::{Run, Scratch, program, run_command};
 
-/// The digest of `return 7`, which the clusters of 0.3.0 and 0.4.0 had loaded.
+/// The digest of `return 7`, which the clusters from 0.3.0 on had loaded.
 const LOADED_SCRIPT: &str = "59b6ab2fbe0ee4b25733de0f62e6cda4899ef8e9";
 
 fn released(release: &str, name: &str) -> PathBuf {
@@ -97,6 +104,28 @@ impl Cluster {
 
     fn assert_has_the_records_of_0_4_0(&self) {
         self.assert_exports_like("0.4.0");
+        self.assert_serves_the_records_of_0_4_0();
+    }
+
+    fn assert_has_the_records_of_0_5_0(&self) {
+        self.assert_exports_like("0.5.0");
+        self.assert_serves_the_records_of_0_4_0();
+        assert_eq!(self.ask(0, &["FCALL", "five", "0"]), Reply::text("5"));
+        assert_eq!(self.ask(4, &["XGROUP", "DELCONSUMER", "s", "g", "w"]), Reply::text("2"));
+    }
+
+    fn assert_continues_the_cluster_of_0_5_0(&self) {
+        self.assert_has_the_records_of_0_5_0();
+        assert_eq!(self.ask(0, &["EVALSHA", LOADED_SCRIPT, "0"]), Reply::text("7"));
+        assert_eq!(self.0.core(0).level(), Level::FIFTH, "no operator has finished the upgrade");
+        let write = Redis::new(self.0.redis_standalone_port(0), Some(3)).ask(&["INCR", "followed"]);
+        assert!(write.is_err(), "database 3 follows a Redis, but has answered {write:?}");
+        let unfollow = self.run(&["import", "--unfollow"]);
+        assert_eq!(unfollow.code, 0, "{unfollow:?}");
+        assert_eq!(self.ask(3, &["INCR", "followed"]), Reply::text("3"));
+    }
+
+    fn assert_serves_the_records_of_0_4_0(&self) {
         let mut http = self.0.http(0);
         let mut get = |path: &str| http.ask(&format!("GET /v1/{path}"), b"").expect("an answer").body;
         assert_eq!(get("files/docs/notes.txt"), b"an uploaded file\n");
@@ -213,10 +242,10 @@ fn exports_of_0_3_0_are_imported() {
     import_exports("0.3.0", 20, Cluster::assert_has_the_records_of_0_3_0);
 }
 
-/// A copy of the files in a `folder` of 0.4.0 whose names contain `part`.
-fn left_by_0_4_0(folder: &str, part: &str) -> Scratch {
+/// A copy of the files in a `folder` of `release` whose names contain `part`.
+fn left_by(release: &str, folder: &str, part: &str) -> Scratch {
     let scratch = Scratch::new();
-    for file in std::fs::read_dir(released("0.4.0", folder)).expect("it is in the repository") {
+    for file in std::fs::read_dir(released(release, folder)).expect("it is in the repository") {
         let file = file.expect("a file");
         if let Some(name) = file.file_name().to_str().filter(|name| name.contains(part)) {
             std::fs::copy(file.path(), scratch.file(name)).expect("it is small");
@@ -231,11 +260,15 @@ fn start_with_journals(files: &Scratch) -> Cluster {
 
 #[test]
 fn a_cluster_continues_with_the_journals_of_0_4_0() {
-    let journals = left_by_0_4_0("killed", ".journal.");
+    let journals = left_by("0.4.0", "killed", ".journal.");
     let cluster = start_with_journals(&journals);
     cluster.assert_continues_the_cluster_of_0_4_0();
-    // The other copies would hide a file that is read only in part. Its node would set it aside.
-    let names = until("the journals of 0.4.0 are replaced", || {
+    assert_are_replaced(&journals);
+}
+
+/// The other copies would hide a file that is read only in part. Its node would set it aside.
+fn assert_are_replaced(journals: &Scratch) {
+    let names = until("the released journals are replaced", || {
         let files = std::fs::read_dir(journals.folder()).ok()?.flatten();
         let mut names: Vec<_> = files.map(|file| file.file_name().to_string_lossy().into_owned()).collect();
         names.retain(|name| !name.ends_with(".promise"));
@@ -247,13 +280,13 @@ fn a_cluster_continues_with_the_journals_of_0_4_0() {
 
 #[test]
 fn a_cluster_continues_with_the_files_that_0_4_0_kept() {
-    let kept = left_by_0_4_0("stopped", ".kept");
+    let kept = left_by("0.4.0", "stopped", ".kept");
     Cluster::start(Some(kept.folder())).assert_continues_the_cluster_of_0_4_0();
 }
 
 #[test]
 fn a_cluster_continues_with_the_kept_files_of_0_4_0_beside_its_journals() {
-    let files = left_by_0_4_0("stopped", ".");
+    let files = left_by("0.4.0", "stopped", ".");
     start_with_journals(&files).assert_continues_the_cluster_of_0_4_0();
 }
 
@@ -270,4 +303,74 @@ fn a_backup_of_0_4_0_is_restored_before_and_after_an_upgrade_is_finished() {
         assert_eq!(import.code, 0, "at level {level}: {import:?}");
         cluster.assert_has_the_records_of_0_4_0();
     }
+}
+
+#[test]
+fn a_cluster_continues_with_the_journals_of_0_5_0() {
+    let journals = left_by("0.5.0", "killed", ".journal.");
+    let cluster = start_with_journals(&journals);
+    cluster.assert_continues_the_cluster_of_0_5_0();
+    assert_are_replaced(&journals);
+}
+
+#[test]
+fn a_majority_continues_with_the_promise_files_of_0_5_0() {
+    let journals = left_by("0.5.0", "killed", ".journal.");
+    let mut nodes = Builder::new("released", 3).partitions(4).with_redis_standalone().bind();
+    nodes.config.cluster.journal = Some(journals.folder().to_owned());
+    nodes.start_node(0);
+    nodes.start_node(1);
+    nodes.wait_until_ready();
+    Cluster(nodes).assert_exports_like("0.5.0");
+}
+
+#[test]
+fn a_cluster_continues_with_the_files_that_0_5_0_kept() {
+    let kept = left_by("0.5.0", "stopped", ".kept");
+    Cluster::start(Some(kept.folder())).assert_continues_the_cluster_of_0_5_0();
+}
+
+#[test]
+fn a_cluster_continues_with_the_kept_files_of_0_5_0_beside_its_journals() {
+    let files = left_by("0.5.0", "stopped", ".");
+    start_with_journals(&files).assert_continues_the_cluster_of_0_5_0();
+}
+
+#[test]
+fn exports_of_0_5_0_are_imported() {
+    import_exports("0.5.0", 22, Cluster::assert_has_the_records_of_0_5_0);
+}
+
+#[test]
+fn a_backup_of_0_5_0_is_restored_before_and_after_an_upgrade_is_finished() {
+    for level in [Level::FIFTH, Level::NEWEST] {
+        let cluster = Cluster::start_with(level, |_| {});
+        let import = cluster.run(&["import", "--merge", &released_name("0.5.0", "released.backup")]);
+        assert_eq!(import.code, 0, "at level {level}: {import:?}");
+        cluster.assert_has_the_records_of_0_5_0();
+    }
+}
+
+#[test]
+fn redis_server_continues_in_the_folder_of_0_5_0() {
+    let folder = left_by("0.5.0", "redis-server", ".");
+    let journal = left_by("0.5.0", "redis-server/jumpgate", ".");
+    std::fs::rename(journal.folder(), folder.file("jumpgate")).expect("both are on one disk");
+    let ports = PortBlock::claim();
+    let port = ports.first() + 1;
+    let mut command = program(&["redis-server", "--port", &port.to_string(), "--dir"]);
+    command.arg(folder.folder());
+    let _server = Process::start(command, &folder, "server");
+    let value = until("it serves", || Redis::new(port, Some(3)).ask(&["GET", "followed"]).ok());
+    assert_eq!(value, Reply::text("3"), "the dump has 2");
+}
+
+#[test]
+fn a_token_of_0_5_0_reaches_only_its_database() {
+    let folder = left_by("0.5.0", ".", "tokens");
+    std::fs::set_permissions(folder.file("tokens"), Permissions::from_mode(0o600)).expect("it is ours");
+    let cluster =
+        Cluster::start_with(Level::NEWEST, |config| config.security.tokens_file = Some(folder.file("tokens")));
+    let put = |database| cluster.run(&["put", "key", "value", "--db", database, "--token", "only-for-this-test"]);
+    assert_eq!(["2", "3"].map(|database| put(database).code == 0), [true, false]);
 }

@@ -16,8 +16,13 @@ use jumpgate_types::base::{Blob, Level, Slot};
 const PATIENCE: Duration = Duration::from_secs(10);
 const NODES: usize = 3;
 /// The level of each earlier release, with its name.
-const RELEASED: [(Level, &str); 4] =
-    [(Level::FIRST, "0.1.0"), (Level::SECOND, "0.2.0"), (Level::THIRD, "0.3.0"), (Level::FOURTH, "0.4.0")];
+const RELEASED: [(Level, &str); 5] = [
+    (Level::FIRST, "0.1.0"),
+    (Level::SECOND, "0.2.0"),
+    (Level::THIRD, "0.3.0"),
+    (Level::FOURTH, "0.4.0"),
+    (Level::FIFTH, "0.5.0"),
+];
 
 fn world(releases: [Level; NODES], seed: u64) -> World {
     let mut world = World::new(WorldOptions { releases: releases.to_vec(), ..WorldOptions::default() }, seed);
@@ -122,13 +127,16 @@ fn every_earlier_level_has_its_release() {
 
 #[test]
 fn journals_bring_back_the_data_and_the_level_in_each_state_of_an_upgrade() {
-    const OLD: Level = Level::FOURTH;
+    [Level::FOURTH, Level::FIFTH].into_iter().for_each(kill_all_in_each_state);
+}
+
+fn kill_all_in_each_state(old: Level) {
     const NEW: Level = Level::NEWEST;
-    let options = WorldOptions { releases: vec![OLD; NODES], keeps: true, journals: true, ..WorldOptions::default() };
+    let options = WorldOptions { releases: vec![old; NODES], keeps: true, journals: true, ..WorldOptions::default() };
     let mut world = World::new(options, 4);
     assert!(world.run_until(PATIENCE, is_whole), "the cluster did not form: {:?}", world.complaints());
     let starts =
-        [([NEW; NODES], OLD), ([OLD; NODES], OLD), ([NEW, OLD, NEW], OLD), ([NEW; NODES], OLD), ([NEW; NODES], NEW)];
+        [([NEW; NODES], old), ([old; NODES], old), ([NEW, old, NEW], old), ([NEW; NODES], old), ([NEW; NODES], NEW)];
     for (round, (releases, level)) in starts.into_iter().enumerate() {
         if level == NEW {
             finish(&mut world, false).expect("every node knows it");

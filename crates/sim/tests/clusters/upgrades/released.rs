@@ -6,6 +6,8 @@
 //! simulations, and from random commands that reach rare states such as a copy that is called back. The same holds for
 //! 0.3.0, whose logs are all random. Level 2 would apply each of them in another way. The logs of 0.4.0 have commands
 //! of those earlier logs, at level 4 and with `Restore` for `Resume`. One of them tries that at level 3.
+//! Those of 0.5.0 have the commands of the logs of 0.4.0, at level 5, with
+//! promises between them. Some promises come before the level rises. Level 5 has added no cause.
 //!
 //! | file | a line is |
 //! |---|---|
@@ -128,6 +130,15 @@ fn messages_of_0_4_0_are_understood_and_written_as_before() {
     let names: BTreeSet<&str> = messages.iter().flatten().map(String::as_str).collect();
     let added = "Room Cursor JournalReport Holdings RecordedState Origin HeldCopy Moment AskJournal JournalNote DiskNote \
                  Packed Put";
+    let missing: Vec<_> = added.split(' ').filter(|name| !names.contains(name)).collect();
+    assert!(missing.is_empty(), "no message has {missing:?}");
+}
+
+#[test]
+fn messages_of_0_5_0_are_understood_and_written_as_before() {
+    let messages = check_messages("0.5.0", Level::FIFTH);
+    let names: BTreeSet<&str> = messages.iter().flatten().map(String::as_str).collect();
+    let added = "Standing Promise Electorate RecordedRun Searching Led Leaderless Loading Sizes";
     let missing: Vec<_> = added.split(' ').filter(|name| !names.contains(name)).collect();
     assert!(missing.is_empty(), "no message has {missing:?}");
 }
@@ -260,4 +271,10 @@ fn a_log_of_0_3_0_leads_to_the_same_state_after_every_entry() {
 #[test]
 fn a_log_of_0_4_0_leads_to_the_same_state_after_every_entry() {
     assert_eq!(replay_all("0.4.0"), [&FIRST_COMMANDS[..], &["2 RaiseLevel", "2 Resume", "4 Restore"]].concat());
+}
+
+#[test]
+fn a_log_of_0_5_0_leads_to_the_same_state_after_every_entry() {
+    let later = ["2 RaiseLevel", "2 Resume", "4 Restore", "5 Promise"];
+    assert_eq!(replay_all("0.5.0"), [&FIRST_COMMANDS[..], &later].concat());
 }

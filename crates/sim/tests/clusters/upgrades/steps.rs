@@ -1,12 +1,13 @@
-//! The steps that level 4 has added keep their encoding, and have the same effects at that level as in release 0.4.0.
+//! The steps that levels 4 and 5 have added keep their encoding, and have the same effects at each level as in its release.
 //!
 //! A gateway of one release sends a step to a primary of the other, and a third node may lead the result later. So today's code
-//! builds each step and executes it on a map, and the whole transcript has to be that of `tests/upgrades/0.4.0`.
+//! builds each step and executes it on a map, and the whole transcript has to be the one in `tests/upgrades`.
 //!
 //! | a line begins with | and has |
 //! |---|---|
 //! | `step` | the step in hexadecimal, and its meaning |
 //! | `reply` | the same for its reply. Of an error only the code counts |
+//! | `value` | the same for a run that a shard answers without a draft, or for a value inside a reply |
 //! | `record` | a changed key's head or one of its rows, as in `records.txt` |
 //! | `expires`, `deleted` | a changed key, and for the first its milliseconds |
 //! | `rows`, `published`, `pack` | what the copies get besides records, in hexadecimal. The last two also have their meaning |
@@ -17,16 +18,21 @@ use std::fmt::Debug;
 use bincode::Encode;
 use jumpgate_collections::{End, Rows, with_tiny_trees};
 use jumpgate_commands::edit::{Record, Ttl};
+use jumpgate_commands::follow::{self, Batch};
 use jumpgate_commands::functions::{Change, Function, Library};
-use jumpgate_commands::internal::{self, long_string, merge};
+use jumpgate_commands::internal::string_parts::restore_string_step;
+use jumpgate_commands::internal::{self, hold_renewal, long_string, memory_use, merge};
 use jumpgate_commands::loaded_scripts::Request;
 use jumpgate_commands::packed::{Packing, Piece};
 use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
+use jumpgate_commands::tracking::committed_step;
+use jumpgate_types::api::follow::{Mark, Position};
 use jumpgate_types::api::members::{ExpiringPart, Member, Order, PageQuery, Part};
+use jumpgate_types::api::string_parts::{self, StringPart};
 use jumpgate_types::api::{CollectionId, CollectionKind, Database, Key, KeySpace};
-use jumpgate_types::base::{Level, limits};
-use jumpgate_types::redis::{Access, Call, Failure, Protocol, Reply, Run, Step, Words};
+use jumpgate_types::base::{Incarnation, Level, NodeId, Slot, limits};
+use jumpgate_types::redis::{Access, Call, Failure, Protocol, Reply, Run, Step, TicketId, Words};
 
 use super::released::encoded;
 use super::stored::{assert_is_released, hex, record};
@@ -35,7 +41,7 @@ const SPACE: KeySpace = KeySpace::Database(Database::FIRST);
 const START_MS: u64 = 1_800_000_000_000;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// A partition of level 4, and all that has happened in it.
+/// A partition, and all that has happened in it.
 struct Primary {
     records: BTreeMap<Key, Record>,
     rows: BTreeMap<CollectionId, Rows>,
@@ -57,6 +63,8 @@ impl DraftSource for Primary {
                 Found::size_of(SPACE, record.map(|record| (&record.value[..], record.content_type.as_ref())))
             }
             Query::Version(key) => Found::Number(if self.records.contains_key(&key) { 1000 } else { 0 }),
+            Query::Count(_) => Found::Number(self.records.len() as u64),
+            Query::Committed => Found::Number(300),
             other => panic!("{other:?} is not expected"),
         })
     }
@@ -71,9 +79,9 @@ impl DraftSource for Primary {
 }
 
 impl Primary {
-    fn new() -> Self {
+    fn new(level: Level) -> Self {
         let environment = Environment {
-            level: Level::FOURTH,
+            level,
             unix_micros: START_MS * 1000,
             random: 0,
             value_bytes_max: 8 << 20,
@@ -252,25 +260,133 @@ fn authors_and_packs(primary: &mut Primary) {
     primary.execute(Step::Exec { watches: Vec::new(), calls });
 }
 
-fn transcript() -> Vec<String> {
-    let play = |story: fn(&mut Primary)| {
-        let mut primary = Primary::new();
-        story(&mut primary);
-        primary.transcript
+fn strings_in_parts(primary: &mut Primary) {
+    let piece = |zeros, value: &str| string_parts::Piece { zeros, value: value.as_bytes().into() };
+    let part = |offset, pieces| StringPart { offset, pieces, ..StringPart::default() };
+    let whole =
+        StringPart { content_type: Some("text/plain".to_owned()), create: true, ..part(0, vec![piece(0, "a")]) };
+    let first = StringPart { more: true, upload: Some("u".to_owned()), ..part(0, vec![piece(69_632, "b")]) };
+    let parts = [
+        ("whole", "whole", whole.clone()),
+        ("whole", "whole", whole.clone()),
+        ("whole", "whole", StringPart { content_type: None, ..whole }),
+        ("long", "staging", first.clone()),
+        ("long", "staging", first),
+        ("long", "staging", part(70_000, vec![piece(0, "after a gap")])),
+        ("long", "staging", StringPart { ttl_ms: Some(DAY_MS), ..part(69_633, vec![piece(0, "c"), piece(2, "d")]) }),
+    ];
+    for (name, staging, part) in parts {
+        primary.execute(restore_string_step(&key(name), &key(staging), &part).expect("it is small"));
+    }
+}
+
+fn merges_into_a_full_node(primary: &mut Primary) {
+    let jobs = key("jobs");
+    let keys = merge::Keys { key: &jobs, staging: &jobs, ledger: &key("ledger"), is_remembered: false };
+    let step = merge::merge_step(keys, part(CollectionKind::List, "a b c").into(), End::Right).expect("it is small");
+    primary.environment.room = MemoryQuota { bytes: 0, lent_bytes: 0, ..MemoryQuota::ANY };
+    primary.execute(step.clone());
+    primary.execute(internal::overdrawing(&step));
+    primary.command("RPOP jobs");
+    primary.execute(internal::overdrawing(&step));
+}
+
+fn following(primary: &mut Primary) {
+    let mark = |serial| {
+        let position = (serial > 1).then(|| Position { stream: "id".to_owned(), offset: 300, selected: 3 });
+        Mark { source: "redis".to_owned(), follower: 7, serial, databases: 9, position }
     };
-    // With tiny trees, so few members need rows.
-    let in_both_forms = |story| [play(story), with_tiny_trees(|| play(story))].concat();
-    [
-        in_both_forms(fields_with_deadlines),
-        in_both_forms(merges),
-        play(long_strings),
-        play(libraries),
-        in_both_forms(authors_and_packs),
-    ]
-    .concat()
+    let batch = |expected: Option<u64>, next: Option<u64>| {
+        let batch = Batch { expected: expected.map(mark), next: next.map(mark), commands: vec![call("INCR a").words] };
+        follow::step_in(&batch.to_body()).expect("it is a batch")
+    };
+    primary.command("SET occupied 1");
+    primary.execute(batch(None, Some(1)));
+    primary.command("DEL occupied");
+    primary.execute(batch(None, Some(1)));
+    primary.environment.is_followed = true;
+    primary.command("INCR a");
+    // The second is a repeat, and the third comes late.
+    for (expected, next) in [(Some(1), Some(2)), (Some(1), Some(2)), (None, Some(1)), (Some(2), None)] {
+        primary.execute(batch(expected, next));
+    }
+}
+
+fn commands_of_level_5(primary: &mut Primary) {
+    primary.command("MSETEX 2 a 1 b 2 PX 5000");
+    primary.command("MSETEX 2 b 3 c 4 NX");
+    (1..=3).for_each(|number| primary.command(&format!("XADD stream {number}-1 field value")));
+    primary.command("XGROUP CREATE stream group 0");
+    primary.command("XREADGROUP GROUP group worker STREAMS stream >");
+    primary.command("XACKDEL stream group ACKED IDS 2 1-1 9-9");
+    primary.command("XDELEX stream ACKED IDS 1 2-1");
+    primary.command("XDELEX stream DELREF IDS 1 2-1");
+    primary.command("XDELEX stream KEEPREF IDS 1 3-1");
+}
+
+/// A cluster client sends one change to every node.
+fn libraries_at_every_node(primary: &mut Primary) {
+    let functions = vec![Function { name: "of_a".to_owned(), description: None, flags: 0 }];
+    let change = Change::Append(vec![Library { name: "a".to_owned(), code: b"code"[..].into(), functions }]);
+    let change = change.encode().expect("it is small");
+    for node in [0, 1, 1] {
+        primary.execute_at(Request::key(), Request::ChangeLibrariesAt(&change, &[7; 20], Slot(node)).step());
+    }
+}
+
+fn questions_to_a_shard(primary: &mut Primary) {
+    primary.execute(committed_step());
+    let holds = [300, 301].map(|number| Key::of_hold(&key("jobs"), TicketId { gateway: 7, number }));
+    primary.note("value", &hold_renewal::run(key("jobs"), &holds));
+    primary.note("value", &memory_use::run(key("")));
+    let node = NodeId::new(Slot(1), Incarnation(2));
+    let memory = memory_use::ShardMemory {
+        node,
+        shard: 3,
+        evicted_keys: 4,
+        memory_bytes: 500,
+        memory_limit_bytes: 600,
+        evicts: true,
+    };
+    primary.note("value", &memory);
+}
+
+fn play(level: Level, story: fn(&mut Primary)) -> Vec<String> {
+    let mut primary = Primary::new(level);
+    story(&mut primary);
+    primary.transcript
+}
+
+/// With tiny trees, so few members need rows.
+fn play_in_both_forms(level: Level, story: fn(&mut Primary)) -> Vec<String> {
+    [play(level, story), with_tiny_trees(|| play(level, story))].concat()
 }
 
 #[test]
 fn steps_of_level_4_are_built_and_executed_as_in_0_4_0() {
-    assert_is_released("0.4.0", "steps.txt", &transcript());
+    // Level 5 has changed none of them.
+    for level in [Level::FOURTH, Level::FIFTH] {
+        let transcripts = [
+            play_in_both_forms(level, fields_with_deadlines),
+            play_in_both_forms(level, merges),
+            play(level, long_strings),
+            play(level, libraries),
+            play_in_both_forms(level, authors_and_packs),
+        ];
+        assert_is_released("0.4.0", "steps.txt", &transcripts.concat());
+    }
+}
+
+#[test]
+fn steps_of_level_5_are_built_and_executed_as_in_0_5_0() {
+    let level = Level::FIFTH;
+    let transcripts = [
+        play(level, strings_in_parts),
+        play_in_both_forms(level, merges_into_a_full_node),
+        play(level, following),
+        play(level, commands_of_level_5),
+        play(level, libraries_at_every_node),
+        play(level, questions_to_a_shard),
+    ];
+    assert_is_released("0.5.0", "steps.txt", &transcripts.concat());
 }
