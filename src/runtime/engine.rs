@@ -41,6 +41,7 @@ use jumpgate_types::base::{Instant, Options, PartitionId, ShardId, Slot};
 use jumpgate_types::codec::Envelope;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
+pub(crate) use self::defragment::ReplayDefragmenter;
 use self::defragment::Usage;
 use self::journal::JournalLink;
 use self::shard::LockedShard;

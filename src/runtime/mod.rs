@@ -48,7 +48,7 @@ mod transport;
 pub use clock::Clock;
 pub(crate) use clock::unix_ms;
 pub use control_input::{ControlCounts, ControlInput};
-pub(crate) use engine::ResidentGauge;
 pub use engine::{Engine, EventSink, Host};
+pub(crate) use engine::{ReplayDefragmenter, ResidentGauge};
 pub use pulse::PulseThread;
 pub use transport::{PulseTransport, StreamTransport};

@@ -17,7 +17,7 @@ use tracing::{error, info, warn};
 use super::journal_folder::{JournalFolder, JournalPaths};
 use super::{ServerError, keep_space, private_files};
 use crate::config::Config;
-use crate::runtime::{Engine, sweeps, unix_ms};
+use crate::runtime::{Engine, ReplayDefragmenter, sweeps, unix_ms};
 
 /// How long the thread sleeps after a step, so that changes are written in batches. A process that is killed loses the
 /// changes of that time.
@@ -121,6 +121,7 @@ impl Journaler {
         self.close();
         let _watch = self.watch_loading();
         let (mut disk, begun) = (JournalFolder::new(self.paths.clone(), self.is_trusted)?, Instant::now());
+        disk.defragmenter = Some(ReplayDefragmenter::new(Arc::clone(engine)));
         let size = |number: &u64| self.paths.file(number).metadata().map_or(0, |metadata| metadata.len());
         let bytes = HumanBytes(self.paths.numbers().iter().map(size).sum());
         if bytes.0 >= 2 * SLACK_BYTES {

@@ -22,10 +22,11 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle, Thread};
 
-use jumpgate_core::journal::{Disk, Listing};
+use jumpgate_core::journal::{DefragmentingPass, Disk, Listing};
 use tracing::warn;
 
 use super::private_files;
+use crate::runtime::ReplayDefragmenter;
 
 const ASIDE: &str = ".aside";
 const BEHIND: &str = "behind";
@@ -114,6 +115,8 @@ fn number(digits: &str) -> Option<u64> {
 /// The folder, with its open files.
 #[derive(Debug)]
 pub(super) struct JournalFolder {
+    /// For the tables that are replayed from its files.
+    pub(super) defragmenter: Option<ReplayDefragmenter>,
     paths: JournalPaths,
     /// See [`private_files::open`].
     is_trusted: bool,
@@ -144,7 +147,17 @@ impl JournalFolder {
             thread::Builder::new().name("journal-sync".to_owned()).spawn(move || drive(&folder, &waiting, &done))?;
         let known =
             paths.numbers().into_iter().map(|number| (number, paths.beginning(number).unwrap_or_default())).collect();
-        Ok(Self { paths, is_trusted, open: BTreeMap::new(), promise: None, known, jobs, results, thread })
+        Ok(Self {
+            defragmenter: None,
+            paths,
+            is_trusted,
+            open: BTreeMap::new(),
+            promise: None,
+            known,
+            jobs,
+            results,
+            thread,
+        })
     }
 
     /// Waits until the second thread has done all queued syncs and deletions.
@@ -223,6 +236,12 @@ impl Disk for JournalFolder {
         // A disk that has become read-only still has its data.
         let _ = file.sync_data();
         Ok(Box::new(BufReader::with_capacity(BUFFER_BYTES, file)))
+    }
+
+    fn maybe_defragment(&mut self, data_bytes: u64, pass: &mut DefragmentingPass<'_>) {
+        if let Some(defragmenter) = &mut self.defragmenter {
+            defragmenter.maybe_defragment(data_bytes, pass);
+        }
     }
 
     fn create(&mut self, number: u64) -> io::Result<()> {

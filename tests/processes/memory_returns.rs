@@ -4,7 +4,10 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use jumpgate::config::Config;
-use jumpgate_testing::processes::{Cluster, Start, add_redis, add_redis_standalone, program, until_within};
+use jumpgate_testing::bank::redis::Redis;
+use jumpgate_testing::processes::{
+    Cluster, Scratch, Start, add_redis, add_redis_standalone, program, until, until_within,
+};
 use jumpgate_testing::resp::Resp;
 use jumpgate_types::base::Level;
 
@@ -247,4 +250,37 @@ async fn a_member_that_a_small_node_has_taken_from_a_client_is_restored() {
     assert_eq!(client.ask("DEL h").await, ":1");
     succeed(&["import", file.trim(), "--merge"]);
     assert_eq!(client.ask("HSTRLEN h f").await, format!(":{}", value.len()));
+}
+
+/// Stores `value` under each of `keys`. A node that has to defragment first refuses that for a moment.
+fn store(redis: &mut Redis, keys: &[String], value: &str) {
+    let words: Vec<&str> = ["MSET"].into_iter().chain(keys.iter().flat_map(|key| [key, value])).collect();
+    until("the values are stored", || redis.ask(&words).ok());
+}
+
+#[test]
+fn a_node_loads_a_journal_full_of_deleted_values_within_its_limit() {
+    const LIMIT_MIB: u64 = 256;
+    const BATCHES: i64 = 200;
+    let journals = Scratch::new();
+    let mut cluster = node(LIMIT_MIB, |config| config.cluster.journal = Some(journals.folder().to_owned()));
+    let mut redis = Redis::new(cluster.redis_standalone_port(0), Some(0));
+    let keys = |batch, numbers: std::ops::Range<u32>| numbers.map(|nth| format!("{batch}-{nth}")).collect::<Vec<_>>();
+    for batch in 0..BATCHES {
+        store(&mut redis, &keys(batch, 0..128), &"s".repeat(4 << 10));
+    }
+    // Every eighth value keeps its page in use. The data never shrinks, so the journal isn't rewritten.
+    for batch in 0..BATCHES {
+        let short = keys(batch, 0..128);
+        let deleted = short.chunks(8).flat_map(|eight| &eight[1..]).map(String::as_str);
+        let words: Vec<&str> = ["DEL"].into_iter().chain(deleted).collect();
+        until("the values are deleted", || redis.ask(&words).ok());
+        store(&mut redis, &keys(batch, 128..156), &"l".repeat(16 << 10));
+    }
+    until("the journal has all", || redis.ask(&["WAITAOF", "1", "0", "0"]).ok());
+    cluster.kill(&[0]);
+    cluster.spawn(0);
+    assert_eq!(until("it serves", || redis.ask(&["DBSIZE"]).ok()).number(), Ok(BATCHES * (16 + 28)));
+    let peak_mib = mib(&cluster, "VmHWM:") - mib(&cluster, "RssFile:");
+    assert!(peak_mib < LIMIT_MIB * 3 / 4, "100 MiB of values took {peak_mib} MiB");
 }

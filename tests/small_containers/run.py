@@ -2,6 +2,7 @@
 """Fills nodes that run in small memory cgroups, without swap and without a setting for their memory.
 
 The loads run in turn on one cluster, with FLUSHALL between them. Two loads get a new cluster, and so does the one after a failure.
+Each load with journals has a cluster of its own, and its row shows the peaks after the restart.
 A load fails if:
 
   - a node ends, for example because the kernel kills it;
@@ -33,6 +34,7 @@ from containers import Containers  # noqa: E402
 from course import LOADS, Course  # noqa: E402
 from harness import Table  # noqa: E402
 from load import MIB  # noqa: E402
+from restarts import RESTARTS, JournaledContainers, RestartCourse  # noqa: E402
 
 EXAMPLES = """the table, in MiB and for the fullest node:
   anonymous, total   the peaks of the group's anonymous memory, and of all that counts against its limit
@@ -58,6 +60,8 @@ def size(text):
 
 def parse_options():
     loads = "".join(f"  {name:18}{stages[0][0].__doc__}\n" for name, stages in LOADS.items() if len(stages) == 1)
+    loads += "".join(f"  {name:18}{restart.description}\n" for name, restart in RESTARTS.items())
+    names = [*LOADS, *RESTARTS]
     epilog = f"loads:\n{loads}  {'together':18}data, and then the clients' loads, all at once\n"
     epilog += f"  {'reversed':18}the same, but clients borrow the memory before the data comes\n\n{EXAMPLES}"
     parser = argparse.ArgumentParser(description=__doc__, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -65,10 +69,11 @@ def parse_options():
     add("program", help="the path of jumpgate")
     add("--nodes", type=int, choices=(3, 5), default=3, help="3 by default")
     add("--limit", type=size, default="256MiB", help="of each cgroup; 256MiB by default")
-    add("--loads", nargs="+", choices=LOADS, default=list(LOADS), metavar="LOAD", help="all by default")
+    add("--loads", nargs="+", choices=names, default=names, metavar="LOAD", help="all by default")
     add("--kill", action="store_true", help="kill the database's primary at the peak of the last load, and start it later")
     add("--kill-in-each", action="store_true", help="do so in every load")
     add("--victim", choices=("primary", "backup"), default="primary", help="whom to kill; the primary by default")
+    add("--written-by", metavar="PROGRAM", help="an earlier release, which writes the journals that the program starts from")
     add("--memory", metavar="SIZE", help="set `[limits] memory`, for comparisons")
     add("--none-down", action="store_true", help="fail if another node is declared down; needs a quiet machine")
     add("--logs", type=pathlib.Path, metavar="FOLDER", help="where to make the folder of logs, which stays after a failure")
@@ -105,13 +110,21 @@ def run_loads(options, groups, logs, courses):
     columns = [*sizes, ("share", ".0%"), ("left", ".0f"), ("refusals", ","), ("down", "d"), ("seconds", ".0f")]
     caption = f"{options.nodes} nodes in {options.limit // MIB} MiB each, memory = {options.memory or 'not set'}"
     table, cluster = Table("load", *columns, "result", caption=caption), None
+    loads = [name for name in options.loads if name in LOADS]
     try:
-        for nth, name in enumerate(options.loads, 1):
+        for name in filter(RESTARTS.get, options.loads):
+            cluster = JournaledContainers(options.written_by or options.program, logs / name, groups, options.limit, options.memory)
+            courses.append(RestartCourse(cluster, name, options.program))
+            courses[-1].run()
+            add_row(table, courses[-1])
+            cluster.stop()
+            cluster = None
+        for nth, name in enumerate(loads, 1):
             if cluster and LOADS[name][0][0].needs_new_nodes:
                 cluster.stop()
                 cluster = None
             cluster = cluster or Containers(options.program, logs / f"{nth}-{name}", groups, options.limit, options.memory)
-            has_kill = options.kill_in_each or options.kill and nth == len(options.loads)
+            has_kill = options.kill_in_each or options.kill and nth == len(loads)
             course = Course(cluster, name, options.victim if has_kill else None)
             for node in cluster.nodes:
                 with open(cluster.work / f"n{node}.log", "a") as log:

@@ -2,10 +2,14 @@
 //!
 //! A block that moves from another thread's heap takes new pages, and its old page is free only when all neighbours have moved. So
 //! a *cycle* has several *passes* over the data, and each pass empties only a part of the pages, as much as the process has room for.
+//!
+//! A node that reads its journal has no data in its shards yet. A [`ReplayDefragmenter`] makes the cycles then, on the thread that
+//! reads, and without pauses.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use jumpgate_core::journal::DefragmentingPass;
 use jumpgate_core::node::Resident;
 use jumpgate_types::base::Mover;
 
@@ -34,6 +38,8 @@ const NOTABLE_PART: u64 = 100;
 const RETRY_FACTOR: u32 = 20;
 /// In any case the next one waits this many times as long.
 const REST_FACTOR: u32 = 2;
+/// A replay's next cycle is due when new waste is this part of what the process has left.
+const REPLAY_WASTED_PART: u64 = 4;
 
 /// A process's memory at one moment.
 #[derive(Clone, Copy, Debug, Default)]
@@ -53,6 +59,12 @@ impl Usage {
     fn passes(self) -> u64 {
         let moved_bytes_max = self.bytes_max.saturating_sub(self.bytes) / MOVED_PART;
         self.data_bytes.div_ceil(moved_bytes_max.max(1)).clamp(1, PASSES_MAX)
+    }
+
+    /// How much new waste a replay tolerates before its next cycle.
+    fn tolerated_bytes(self) -> u64 {
+        let left_bytes = self.bytes_max.saturating_sub(self.bytes);
+        (left_bytes / REPLAY_WASTED_PART).max(self.bytes_max / NOTABLE_PART)
     }
 }
 
@@ -74,12 +86,16 @@ impl Lull {
 impl Engine {
     /// Takes a measurement of the process, in which this node has `data_bytes`.
     pub(in crate::runtime) fn handle_resident(&self, resident: Resident, data_bytes: u64) {
-        let (bytes, bytes_max) = resident.of_one_node();
-        let wasted_bytes = bytes.saturating_sub(data_bytes + self.pool.used_bytes() as u64);
         self.usage.send_if_modified(|usage| {
-            *usage = Usage { bytes, bytes_max, data_bytes, wasted_bytes };
+            *usage = self.usage_of(resident, data_bytes);
             usage.is_wasteful()
         });
+    }
+
+    fn usage_of(&self, resident: Resident, data_bytes: u64) -> Usage {
+        let (bytes, bytes_max) = resident.of_one_node();
+        let wasted_bytes = bytes.saturating_sub(data_bytes + self.pool.used_bytes() as u64);
+        Usage { bytes, bytes_max, data_bytes, wasted_bytes }
     }
 
     /// Defragments whenever that is due. It never returns.
@@ -92,9 +108,7 @@ impl Engine {
             }
             let (passes, mut moved_bytes) = (usage.passes() as usize, 0);
             for pass in 0..passes {
-                let is_stray =
-                    |block: *const u8| block.addr() / STRETCH_BYTES % passes == pass && is_in_sparse_page(block);
-                let of_pass = self.defragment(is_stray).await;
+                let of_pass = self.defragment(|block| is_stray(block, pass, passes)).await;
                 if of_pass > 0 {
                     sweeps::hurry();
                 }
@@ -131,6 +145,51 @@ impl Engine {
         }
         moved_bytes
     }
+}
+
+/// Defragments the tables of a journal's replay.
+pub(crate) struct ReplayDefragmenter {
+    engine: Arc<Engine>,
+    /// The least waste since the last cycle. Another cycle wouldn't free that.
+    lasting_bytes: u64,
+}
+
+impl ReplayDefragmenter {
+    pub(crate) const fn new(engine: Arc<Engine>) -> Self {
+        Self { engine, lasting_bytes: 0 }
+    }
+
+    /// Makes a cycle if one is due for tables with `data_bytes`. The calling thread must have built them, because only
+    /// that thread can give their pages back.
+    pub(crate) fn maybe_defragment(&mut self, data_bytes: u64, make_pass: &mut DefragmentingPass<'_>) {
+        let measure = || self.engine.resident().map(|resident| self.engine.usage_of(resident, data_bytes));
+        let Some(usage) = measure() else { return };
+        self.lasting_bytes = self.lasting_bytes.min(usage.wasted_bytes);
+        if !usage.is_wasteful() || usage.wasted_bytes < self.lasting_bytes + usage.tolerated_bytes() {
+            return;
+        }
+        // The allocator keeps empty pages for a second, which may be as long as the whole replay.
+        sweeps::purge();
+        let passes = measure().filter(|usage| usage.is_wasteful()).map_or(0, Usage::passes) as usize;
+        let mut moved_bytes = 0;
+        for pass in 0..passes {
+            moved_bytes += make_pass(&|block| is_stray(block, pass, passes));
+            sweeps::purge();
+        }
+        self.lasting_bytes = measure().unwrap_or(usage).wasted_bytes;
+        tracing::debug!(moved_bytes, passes, ?usage, self.lasting_bytes, "the replayed data is defragmented");
+    }
+}
+
+impl std::fmt::Debug for ReplayDefragmenter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ReplayDefragmenter").field("lasting_bytes", &self.lasting_bytes).finish_non_exhaustive()
+    }
+}
+
+/// Whether `block` moves in this `pass` of a cycle.
+fn is_stray(block: *const u8, pass: usize, passes: usize) -> bool {
+    block.addr() / STRETCH_BYTES % passes == pass && is_in_sparse_page(block)
 }
 
 /// The system's allocator doesn't tell.

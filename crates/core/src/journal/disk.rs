@@ -19,6 +19,10 @@ pub struct Listing {
     pub promise: Vec<u8>,
 }
 
+/// One pass over the tables of a replay. It moves each block whose address the given function accepts, and returns how
+/// many bytes have moved.
+pub type DefragmentingPass<'a> = dyn FnMut(&dyn Fn(*const u8) -> bool) -> u64 + 'a;
+
 /// A node's folder. Its files have numbers, and only grow. Each function that can fail returns the system's error.
 #[allow(clippy::missing_errors_doc, reason = "it is said once, above")]
 pub trait Disk {
@@ -27,6 +31,10 @@ pub trait Disk {
 
     /// Syncs a file and opens it for reading, so that the bytes read survive a power cut. A failed sync is ignored.
     fn open(&mut self, number: u64) -> io::Result<Box<dyn Read>>;
+
+    /// Is called again and again while a file is replayed, with the accounted size of all loaded tables. If the process
+    /// takes much more memory than that, it should make passes that empty its sparse pages.
+    fn maybe_defragment(&mut self, _data_bytes: u64, _pass: &mut DefragmentingPass<'_>) {}
 
     /// Creates a file, which is open until [`Disk::close`].
     fn create(&mut self, number: u64) -> io::Result<()>;

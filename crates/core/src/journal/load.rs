@@ -11,7 +11,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
-use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
@@ -22,13 +21,13 @@ use super::disk::{Disk, Listing};
 use super::file::{self, Entry, Flaw, RawEntry};
 use super::plan::VERSION_LEAP_MICROS;
 use super::promise_file;
+use super::replay::{Chain, replay_all};
 use super::report::{Holdings, JournalReport, LoadedCopy};
-use super::survey::{Snapshot, Survey};
+use super::survey::Survey;
 use super::writer::{Inheritance, Journal, JournalOptions};
 use crate::keep::{FileName, Folder, KeptData, KeptError, Offer, Report, Storage};
 use crate::placement::PartitionSet;
 use crate::replica::KeptCopy;
-use crate::store::{Aged, Effect};
 
 /// A report names at most so many earlier processes, the latest ones.
 const LIVES_MAX: usize = 16;
@@ -267,9 +266,6 @@ fn last_known_state(kept: &mut Report, surveys: &[Survey]) -> Option<Holdings> {
     (holdings.state.level >= Level::FOURTH).then_some(holdings)
 }
 
-/// The snapshots that make up a copy, the earliest first. Each comes with the index of its file's survey.
-type Chain = Vec<(usize, Snapshot)>;
-
 /// Chooses the best copy of each partition, and notes it in `holdings`. Returns the snapshots to replay wherever the
 /// journal beats the kept file. `copies` has the kept file's copies, and loses those that are neither chosen nor
 /// continued.
@@ -341,100 +337,6 @@ fn replaced_files(
     };
     let unused = (0..last).filter(|place| !used.contains(place)).map(|place| &surveys[place]);
     unused.filter(is_replaced).map(|survey| survey.number).collect()
-}
-
-/// Replays `chains` into `copies`. A copy whose snapshots can't be read to their ends is dropped.
-fn replay_all(
-    disk: &mut dyn Disk,
-    surveys: &mut [Survey],
-    chains: &BTreeMap<PartitionId, Chain>,
-    copies: &mut BTreeMap<PartitionId, KeptCopy>,
-    now: Instant,
-    unix_ms: u64,
-) {
-    for (place, survey) in surveys.iter_mut().enumerate() {
-        let mut replays = BTreeMap::new();
-        for (partition, chain) in chains {
-            let Some((_, snapshot)) = chain.iter().find(|(of, _)| *of == place) else { continue };
-            let copy = if snapshot.base.is_some() { copies.remove(partition) } else { Some(KeptCopy::default()) };
-            let replay = |copy| Replay { snapshot: *snapshot, copy, effects: Vec::new(), has_ended: false };
-            replays.extend(copy.map(|copy| (*partition, replay(copy))));
-        }
-        let Some(ends_at) = replays.values().map(|replay| replay.snapshot.ends_at).max() else { continue };
-        let mut mismatch = None;
-        let mut visit = |raw: RawEntry<'_>| {
-            if let Some(replay) = replays.get_mut(&raw.partition)
-                && (replay.snapshot.begins_at..=replay.snapshot.ends_at).contains(&raw.at)
-            {
-                replay.has_ended = raw.at == replay.snapshot.ends_at;
-                if !replay.apply(raw.decode()?, now, unix_ms.saturating_sub(raw.unix_ms)) {
-                    replays.remove(&raw.partition);
-                    mismatch = Some(Flaw::Mismatch(raw.partition));
-                }
-            }
-            Ok(raw.at < ends_at)
-        };
-        let read = disk.open(survey.number).map_err(Flaw::Io).and_then(|source| file::read(source, &mut visit));
-        survey.flaw = read.err().or(mismatch).or(survey.flaw.take());
-        for (partition, Replay { snapshot, mut copy, .. }) in replays.into_iter().filter(|(_, replay)| replay.has_ended)
-        {
-            copy.table.note_loaded(copy.version_max, now, unix_ms);
-            copies.insert(partition, KeptCopy { last: snapshot.last, ..copy });
-        }
-    }
-}
-
-/// A snapshot that is being read.
-struct Replay {
-    snapshot: Snapshot,
-    copy: KeptCopy,
-    /// The effects since its last commit.
-    effects: Vec<Effect>,
-    has_ended: bool,
-}
-
-impl Replay {
-    /// Applies an entry that was written `age_ms` before `now`. Returns false if the table doesn't match the snapshot's
-    /// digest.
-    fn apply(&mut self, entry: Entry, now: Instant, age_ms: u64) -> bool {
-        let age_ms = if is_enforced(Rule::OutagesCountForExpiry) { age_ms } else { 0 };
-        let KeptCopy { table, version_max, .. } = &mut self.copy;
-        match entry {
-            Entry::Effect { age_ms: waited_ms, effect } => {
-                let mut effect = Arc::unwrap_or_clone(effect);
-                effect.age_by(age_ms.saturating_add(waited_ms));
-                if let Effect::Put { marked, .. } | Effect::Delete { marked, .. } = &mut effect {
-                    // Only the gateway that named a write would repeat it, and all gateways have ended since.
-                    marked.take_if(|marked| marked.once.gateway_and_number().is_some());
-                }
-                self.effects.push(effect);
-            }
-            Entry::Commit { version_max: newest, .. } => {
-                self.effects.drain(..).for_each(|effect| table.apply(now, &effect));
-                *version_max = newest.max(*version_max);
-            }
-            // A continued copy takes no scan: those entries belong to the new snapshot that overlaps it.
-            _ if self.snapshot.base.is_some() => {}
-            Entry::Begin { recent, .. } => {
-                let older = |aged: Aged| Aged { age_ms: aged.age_ms.saturating_add(age_ms), ..aged };
-                recent.into_iter().for_each(|aged| table.remember_aged(now, older(aged)));
-            }
-            Entry::Records(records) => {
-                let records = records.into_iter().map(|mut scanned| {
-                    scanned.ttl_ms = scanned.ttl_ms.map(|left| left.saturating_sub(age_ms));
-                    let record = scanned.to_record(now);
-                    (scanned.key, record, scanned.hash)
-                });
-                table.insert_chunk(None, None, records.collect());
-            }
-            Entry::Whole { digest, version_max: newest } => {
-                *version_max = newest.max(*version_max);
-                return table.digest() == digest;
-            }
-            _ => {}
-        }
-        true
-    }
 }
 
 impl Holdings {
@@ -510,6 +412,7 @@ impl Storage for StagingStorage<'_> {
 mod tests {
     use super::*;
     use crate::journal::Moment;
+    use crate::journal::survey::Snapshot;
 
     #[test]
     fn a_partition_that_is_only_in_an_old_file_does_not_keep_the_files_after_it() {

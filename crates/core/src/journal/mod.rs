@@ -32,6 +32,7 @@
 //! | `writer` | [`Journal`]: writes snapshots and checkpoints, syncs, rewrites, and retries after a disk error |
 //! | `promise_file` | the file that shows that the journal wasn't behind, and has the cluster's promise |
 //! | `survey` | the first pass over a file, which finds its snapshots |
+//! | `replay` | the second pass, which builds the tables |
 //! | `load` | [`load`]: a node's best copy of each partition, from its journal and its kept file |
 //! | `report` | [`JournalReport`]: what a node tells the first leader about those copies |
 //! | `plan` | [`choose`]: whose copies a cluster is founded with, and up to when they are complete |
@@ -47,6 +48,7 @@ mod file;
 mod load;
 mod plan;
 mod promise_file;
+mod replay;
 mod report;
 mod survey;
 #[cfg(test)]
@@ -54,7 +56,7 @@ pub(crate) mod tests;
 mod writer;
 
 pub use briefing::{Briefing, DiskReport, Fate, RecordedRun, RecordedState};
-pub use disk::{Copies, Disk, Listing, Shards};
+pub use disk::{Copies, DefragmentingPass, Disk, Listing, Shards};
 pub use event::JournalEvent;
 pub(crate) use event::{describe_cost, describe_shortfall};
 pub use file::{FORMAT, Flaw};
