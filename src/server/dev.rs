@@ -10,7 +10,7 @@ use tracing::Level;
 use super::memory_plan::MemoryPlan;
 use super::stdout::{LeaderLines, introduction};
 use super::{
-    LogFormat, Server, ServerError, Sockets, keep, open_files, options, stop_signal, until_signalled_beside,
+    LogFormat, Server, ServerError, Sockets, hangup, keep, open_files, options, stop_signal, until_signalled_beside,
     until_told_again, workers,
 };
 use crate::config::{Address, Config, Ports};
@@ -76,6 +76,7 @@ pub fn dev(
 ) -> Result<(), ServerError> {
     // All nodes share this process, so their messages about each other would only hide the introduction.
     let _log = logging::start_logging(format, Level::WARN);
+    hangup::survive_while_terminal_is_open()?;
     let bind = |node| {
         let gateway = port + node;
         let sockets = Sockets::bind_loopback(gateway)?.with_redis_if_free(
@@ -108,6 +109,7 @@ pub fn dev(
 /// any free ports.
 pub(crate) fn single(mut config: Config, format: LogFormat) -> Result<(), ServerError> {
     let _log = logging::start_logging(format, Level::WARN);
+    hangup::survive()?;
     let sockets = bind_alone(&mut config)?;
     run(&config, vec![sockets], format)
 }

@@ -23,6 +23,7 @@
 //! | `credential_files`, `private_files` | checks of file permissions |
 //! | `machine_memory`, `memory_plan`, `resident_size` | the process's memory limit, how a node divides it, and how much is in use |
 //! | `host`, `hand_over` | the control core's orders about files and the end of the process; an orderly stop |
+//! | `hangup` | SIGHUP, which a node survives |
 //! | `metrics` | `/metrics` |
 //! | `stdout`, `access_notice`, `startup_warnings` | what a starting node prints and logs |
 //! | `dev`, `check` | `jumpgate dev` and `single`; `jumpgate check` |
@@ -39,6 +40,7 @@ mod foreign_files;
 mod ftp;
 mod gateway_tls;
 mod hand_over;
+mod hangup;
 mod host;
 mod journal;
 mod journal_folder;
@@ -353,6 +355,7 @@ pub fn check_gateway(config: &Config, slot: Slot) -> Result<(), ServerError> {
 pub fn serve(config: Config, slot: Slot, insecure: bool, format: LogFormat) -> Result<(), ServerError> {
     refuse_open_network(&config, slot, insecure)?;
     let _log = logging::start_logging(format, Level::INFO);
+    hangup::survive()?;
     let has_sentinel = config.nodes[slot.index()].redis_sentinel.is_some();
     open_files::warn_where_short(open_files::raise(), config.limits.connections, has_sentinel);
     let (out, _printed) = Lines::to_stdout();

@@ -20,7 +20,7 @@ use super::memory_plan::MemoryPlan;
 use super::redis_files::RedisFiles;
 use super::sockets::ClientSockets;
 use super::stdout::LeaderLines;
-use super::{LogFormat, Server, ServerError, dev, open_files, options, stop_signal, workers};
+use super::{LogFormat, Server, ServerError, dev, hangup, open_files, options, stop_signal, workers};
 use crate::config::Config;
 use crate::logging::{self, Lines};
 use crate::net::listen;
@@ -44,6 +44,7 @@ pub(crate) struct RedisServer {
 pub(crate) fn redis_server(mut config: Config, redis: RedisServer) -> Result<(), ServerError> {
     let RedisServer { files, password, has_http, log: (format, level) } = redis;
     let _log = logging::start_logging(format, level);
+    hangup::survive()?;
     let mut sockets = dev::bind_alone(&mut config)?;
     let mut clients = std::mem::take(&mut sockets.clients);
     clients.gateway.take_if(|_| !has_http);
@@ -128,6 +129,7 @@ async fn load(server: &Server, options: GatewayOptions, path: &Path) -> Result<(
 async fn import(path: &Path, url: &str, token: &str) -> std::io::Result<bool> {
     let mut command = Command::new(std::env::current_exe()?);
     command.arg0("jumpgate").args(["import", "--url", url, "--timeout", "60s", "--standalone", "--"]).arg(path);
+    hangup::ignore_in(&mut command);
     Ok(run_to_end(command.env("JUMPGATE_TOKEN", token).env_remove("JUMPGATE_CACERT")).await?.success())
 }
 

@@ -11,6 +11,7 @@
 //! | `failures` | the data after processes were killed and have returned |
 //! | `traffic` | acknowledged writes while processes are killed under load |
 //! | `held_jobs` | popped jobs whose workers close, vanish, or can't note them |
+//! | `hangup` | SIGHUP in every kind of server, and a closed terminal |
 //! | `hostile` | attacks and mistakes that must do no harm |
 //! | `memory_returns` | the resident size after deletes, and under large scripts |
 //! | `faults` | a bad network, and a paused leader, as clients see them |
@@ -35,6 +36,7 @@ mod bench;
 mod disks;
 mod failures;
 mod faults;
+mod hangup;
 mod held_jobs;
 mod hostile;
 mod in_one_process;

@@ -204,7 +204,7 @@ pub fn run_drill(drill: Drill, configure: Configure) -> LocalBoxFuture<'static, 
 impl Drill {
     async fn run(self, configure: Configure) -> Result<(), Failure> {
         let credentials = self.target.credentials()?;
-        let mut signals = Signals::new()?;
+        let mut signals = Signals::with_hangup()?;
         let work = WorkFolder(env::temp_dir().join(format!("jumpgate-drill-{}", std::process::id())));
         let (nodes, gateways) = if self.processes.is_some() || self.script.config.is_some() {
             self.start_processes(&work, configure)

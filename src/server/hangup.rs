@@ -1,0 +1,65 @@
+//! SIGHUP, which would kill a node and all that it holds in memory. Log rotation sends it, and so does a closed terminal.
+//!
+//! A node logs the signal and goes on. A thread of its own waits for it, because the first worker is busy while a node loads
+//! its files.
+
+use std::io::{self, IsTerminal as _};
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+use std::thread;
+use std::time::Duration;
+
+use rustix::process::{Signal, getpid, kill_process};
+use tokio::signal::unix::{SignalKind, signal};
+use tracing::warn;
+
+use super::ServerError;
+
+/// How often a terminal is checked after a signal. Its window may send the signal first, and close it later.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// From now on SIGHUP doesn't end this process.
+pub(super) fn survive() -> Result<(), ServerError> {
+    listen(false).map_err(ServerError::system("waiting for signals"))
+}
+
+/// Like [`survive`], but a process that prints to a terminal stops in order once that has hung up. Otherwise a cluster for
+/// experiments would keep its ports and its memory unseen.
+pub(super) fn survive_while_terminal_is_open() -> Result<(), ServerError> {
+    listen(io::stdout().is_terminal()).map_err(ServerError::system("waiting for signals"))
+}
+
+/// Makes a child that the node depends on ignore SIGHUP. The signal often goes to all processes of a group or a service.
+#[allow(unsafe_code, reason = "the standard library has no safe way to do that")]
+pub(super) fn ignore_in(child: &mut Command) {
+    // SAFETY: `signal` may be called between `fork` and `exec`, and this call installs no handler.
+    unsafe {
+        child.pre_exec(|| {
+            libc::signal(libc::SIGHUP, libc::SIG_IGN);
+            Ok(())
+        });
+    }
+}
+
+fn listen(mut needs_terminal: bool) -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut hangups = runtime.block_on(async { signal(SignalKind::hangup()) })?;
+    let listening = async move {
+        while hangups.recv().await.is_some() {
+            warn!("SIGHUP is ignored. SIGTERM or SIGINT stops a node, and changed settings need a restart");
+            if std::mem::take(&mut needs_terminal) {
+                tokio::spawn(stop_without_terminal());
+            }
+        }
+    };
+    thread::Builder::new().name("hangup".to_owned()).spawn(move || runtime.block_on(listening)).map(drop)
+}
+
+async fn stop_without_terminal() {
+    // A terminal that has hung up fails every request, so it no longer counts as one.
+    while io::stdout().is_terminal() {
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    warn!("the terminal is closed, so the cluster stops");
+    let _ = kill_process(getpid(), Signal::TERM);
+}
