@@ -123,6 +123,7 @@ mod tests {
             ("PATIENCE", "2500ms"),
             ("TOKEN_PATIENCE", "workers=1m, web = 4s"),
             ("READS_WITHOUT_QUORUM", "off"),
+            ("STANDALONE_READS_WITHOUT_QUORUM", "on"),
             ("OWN_SLOTS_ONLY", "on"),
         ];
         let config = parse(["a", "b"], "", &variables).expect("valid");

@@ -508,6 +508,7 @@ fn gateway_options(config: &Config, slot: Slot) -> GatewayOptions {
         redis_own_slots_only: config.gateway.own_slots_only,
         redis_server_name: config.gateway.server_name,
         redis_reads_without_quorum: config.gateway.reads_without_quorum,
+        redis_standalone_reads_without_quorum: config.gateway.standalone_reads_without_quorum,
         redis_port: me.redis.as_ref().map(|address| address.port),
         redis_standalone_port: me.redis_standalone.as_ref().map(|address| address.port),
         redis_addresses: redis(NodeConfig::redis_address),

@@ -37,7 +37,8 @@ use jumpgate_commands::strings::{self, Set, SetReply, StringEdit};
 use jumpgate_commands::table::{self, Handler};
 use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{
-    Consistency, Error, Idempotency, Key, KeySpace, Operation, Outcome, Precondition, PutMode, Request, Response, Value,
+    Consistency, Database, Error, Idempotency, Key, KeySpace, Operation, Outcome, Precondition, PutMode, Request,
+    Response, Value,
 };
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{ClusterId, Generation, Instant, PartitionId, limits};
@@ -150,6 +151,8 @@ pub struct Lane {
     /// Whether a lone `GET` may travel as [`Operation::Get`]. False once the value has turned out to be a long string,
     /// of which a get returns only the head.
     may_get: bool,
+    /// Whether a surviving copy may answer reads of a client's database. In the main key space it always may.
+    pub reads_without_quorum: bool,
     /// Why the next step can't be executed as a run.
     declined: Option<Failure>,
     /// The total time of the uncounted attempts.
@@ -275,6 +278,7 @@ impl Lane {
             window: STEPS_MAX,
             may_put,
             may_get: true,
+            reads_without_quorum: false,
             declined: None,
             uncounted: Duration::ZERO,
             tally: Tally::default(),
@@ -463,14 +467,21 @@ impl Lane {
         answer: Result<Response, Error>,
         numbering: &mut impl Numbering,
     ) -> Duration {
-        let is_main = self.key().space() == KeySpace::Main;
         match answer {
-            Ok(Response::Run(RunReplies { degraded: true, replies, .. })) if !is_main || replies.is_empty() => {
-                let detail = if is_main { "a surviving copy answers only short reads" } else { "a copy may be old" };
+            Ok(Response::Run(RunReplies { degraded: true, replies, .. }))
+                if !self.takes_degraded() || replies.is_empty() =>
+            {
+                let detail = if self.takes_degraded() {
+                    "a surviving copy answers only short reads"
+                } else {
+                    "a copy may be old"
+                };
                 return self.on_error(now, Error::NoQuorum(detail.to_owned()), numbering);
             }
             Ok(Response::Run(replies)) => self.on_replies(replies, numbering),
-            Ok(Response::Value(Value { degraded: true, .. }) | Response::NotFoundDegraded) if !is_main => {
+            Ok(Response::Value(Value { degraded: true, .. }) | Response::NotFoundDegraded)
+                if !self.takes_degraded() =>
+            {
                 return self.on_error(now, Error::NoQuorum("a copy may be old".to_owned()), numbering);
             }
             Ok(response) => {
@@ -513,6 +524,12 @@ impl Lane {
         self.kinds.truncate(self.kinds.len() - unsent);
         self.give_up(Error::Busy(failure.detail.to_string()), numbering);
         self.replies.extend(std::iter::repeat_n(Reply::from(failure.clone()), unsent));
+    }
+
+    /// Whether the answer of a surviving copy counts.
+    fn takes_degraded(&self) -> bool {
+        // A gateway keeps the scripts and libraries that it reads, so those must be current.
+        self.key().space().database().is_none_or(|database| self.reads_without_quorum && database != Database::SCRIPTS)
     }
 
     /// The arguments of the only step left, if that is a command.

@@ -39,6 +39,8 @@ pub struct GatewayConfig {
     pub patience: RedisPatience,
     /// `[redis] reads_without_quorum`: whether a node without a quorum answers reads at the cluster port.
     pub reads_without_quorum: bool,
+    /// `[redis] standalone_reads_without_quorum`: the same for the standalone port, the replica port and the Unix socket.
+    pub standalone_reads_without_quorum: bool,
     /// `[redis] own_slots_only`: whether a node lists, counts and announces only the keys of its own hash slots at the cluster port.
     pub own_slots_only: bool,
     /// `[redis] socket`: the Unix socket at which a node serves as at the standalone port.
@@ -66,6 +68,7 @@ impl Default for GatewayConfig {
             direct_neighbours: false,
             patience: RedisPatience::default(),
             reads_without_quorum: true,
+            standalone_reads_without_quorum: false,
             own_slots_only: false,
             socket: None,
             socket_mode: None,
@@ -211,6 +214,12 @@ const REDIS_SETTINGS: &[Setting] = &[
         "off: a node without one refuses reads at the cluster port",
         |config, raw| set(&mut config.gateway.reads_without_quorum, values::choice(raw, &SWITCH)),
         |config| show::choice(config.gateway.reads_without_quorum, &SWITCH),
+    ),
+    Setting::new(
+        "standalone_reads_without_quorum",
+        "on: a node without one answers reads of databases, which may be old",
+        |config, raw| set(&mut config.gateway.standalone_reads_without_quorum, values::choice(raw, &SWITCH)),
+        |config| show::choice(config.gateway.standalone_reads_without_quorum, &SWITCH),
     ),
     Setting::new(
         "own_slots_only",

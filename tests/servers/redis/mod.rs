@@ -19,6 +19,7 @@ mod shared_cluster;
 mod small_pool;
 mod standalone;
 mod tracking;
+mod without_quorum;
 mod writes;
 
 use jumpgate_testing::resp::Resp;

@@ -62,6 +62,7 @@
 //! | `dedup` | dedup entries, by which a retried write is done only once |
 //! | `expiry`, `eviction` | the deletes that a primary orders by itself |
 //! | `runs`, `pins`, `watches` | what a draft reads, and how it becomes effects; keys that it holds; what `WATCH` needs |
+//! | `surviving_keys` | lists and counts the keys of a database without a quorum |
 //! | `collections`, `packed_runs`, `long_strings` | rows and drops; runs with very many changes; strings in pieces |
 //! | `ordered`, `pending` | the partition with its uncommitted effects, as a write sees it; the indexes for that |
 //! | `primary` | taking over, sending, the commit, changes of the in-sync set |
@@ -103,6 +104,7 @@ mod salvage;
 mod scan_window;
 #[cfg(any(test, feature = "sim"))]
 pub mod simulation;
+mod surviving_keys;
 mod tail;
 mod tap;
 #[cfg(test)]

@@ -27,6 +27,7 @@ use super::ordered::{Current, Decided, RunClock};
 use super::packed_runs::plan_pieces;
 use super::pending::newest_rows;
 use super::primary::Answer;
+use super::surviving_keys::SurvivingKeys;
 use super::{NotServing, Output, Replica};
 use crate::store::{Effect, Recalled, Record, Stored, StoredRun};
 
@@ -156,7 +157,7 @@ impl Replica {
         })
     }
 
-    /// Answers a query without a quorum, from all effects that this copy has, committed or not. Listings are refused.
+    /// Answers a query without a quorum, from all effects that this copy has, committed or not.
     fn query_degraded(&self, query: &Query, reads: &mut Reads) -> Result<Found, NotServing> {
         reads.work += self.uncommitted() / 16;
         match query {
@@ -173,8 +174,24 @@ impl Replica {
                     _ => Err(NotServing),
                 }
             }
+            Query::Keys { prefix, after, count } => {
+                let keys = self.surviving_keys(prefix.space().database().ok_or(NotServing)?, reads)?;
+                let (found, work) = keys.page(prefix, after.as_ref(), *count as usize, PAGE_BYTES_MAX);
+                reads.work += work;
+                Ok(found)
+            }
+            Query::Count(database) => Ok(Found::Number(self.surviving_keys(*database, reads)?.count())),
             _ => Err(NotServing),
         }
+    }
+
+    fn surviving_keys(&self, database: Database, reads: &Reads) -> Result<SurvivingKeys<'_>, NotServing> {
+        if !self.holds_all() {
+            return Err(NotServing);
+        }
+        let now = reads.clock.now;
+        let changes = self.uncommitted_records(now).into_iter().map(|(key, record)| (key, record.is_some()));
+        Ok(SurvivingKeys::new(&self.table, database, changes.collect(), now))
     }
 
     /// The value of `key`, unless it has expired.

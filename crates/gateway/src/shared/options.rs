@@ -77,6 +77,8 @@ pub struct GatewayOptions {
     pub script_time: Duration,
     /// Whether the cluster port still answers reads, and reports the map of hash slots, when the node has no quorum.
     pub redis_reads_without_quorum: bool,
+    /// Whether the standalone port still answers reads and `PING` when the node has no quorum.
+    pub redis_standalone_reads_without_quorum: bool,
     /// Whether a node lists, counts and announces only the keys of its own hash slots at the cluster port.
     pub redis_own_slots_only: bool,
     /// What `HELLO` calls the server.
@@ -247,6 +249,7 @@ impl Default for GatewayOptions {
             redis_patience: RedisPatience::default(),
             script_time: Duration::from_secs(5),
             redis_reads_without_quorum: true,
+            redis_standalone_reads_without_quorum: false,
             redis_own_slots_only: false,
             redis_server_name: "jumpgate",
             header_timeout: Duration::from_secs(5),

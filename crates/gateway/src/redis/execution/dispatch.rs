@@ -136,11 +136,11 @@ impl Executor {
         if matches!(command, LocalCommand::Ping(_)) && is_standalone {
             // Libraries check their connections with `PING` in the middle of their work, so it waits as other commands
             // do.
-            self.await_quorum(shared).await;
+            self.patience.wait_while(shared, || !self.gave_up && serves_no_database(shared)).await;
         }
         match command {
             // So that pools and balancers choose another node.
-            LocalCommand::Ping(_) if is_standalone && cluster::is_cut_off(&*shared.core) => Err(no_quorum()),
+            LocalCommand::Ping(_) if is_standalone && serves_no_database(shared) => Err(no_quorum()),
             LocalCommand::Ping(None) => Ok(Reply::status("PONG")),
             LocalCommand::Ping(Some(text)) | LocalCommand::Echo(text) => Ok(Reply::Text(text)),
             LocalCommand::Script(args) => self.script(shared, &args).await,
@@ -192,4 +192,12 @@ pub(crate) fn can_name_author(command: &DataCommand) -> bool {
 
 async fn status(shared: &Shared) -> ClusterStatus {
     timeout(STATUS_TIMEOUT, shared.core.status()).await.unwrap_or_default()
+}
+
+/// Whether this node can't even answer reads at the standalone port.
+fn serves_no_database(shared: &Shared) -> bool {
+    match shared.options.redis_standalone_reads_without_quorum {
+        true => shared.core.key_hash().is_none(),
+        false => cluster::is_cut_off(&*shared.core),
+    }
 }

@@ -126,6 +126,7 @@ pub(super) fn next_request(
     executor: &Executor,
     arrival: &mut Option<Result<(), Error>>,
 ) -> Option<Request> {
+    lane.reads_without_quorum = shared.options.redis_standalone_reads_without_quorum;
     let (own, key, is_repeat) = (&executor.patience, lane.key(), lane.is_repeating());
     let for_long_write = || lane.may_be_long().then(|| own.for_long_write(shared, key, is_repeat)).flatten();
     let patience = own.for_lane(shared, key, is_repeat).or_else(for_long_write);
