@@ -36,6 +36,7 @@ fn options() -> Options {
         keeps: false,
         journal_queue_bytes: None,
         restarts_need_all: false,
+        accepted_loss_max: None,
         sync_interval: Duration::from_secs(10),
         replace_after: Duration::from_secs(10),
         demote_after: Duration::from_secs(30),

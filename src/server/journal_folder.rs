@@ -298,8 +298,8 @@ impl Disk for JournalFolder {
         let (path, aside) = (self.paths.file(number), self.paths.file(format_args!("{number}{ASIDE}")));
         match fs::rename(&path, &aside) {
             Ok(()) => warn!(
-                "{} is set aside as {}: the cluster may lack some of its data. If you don't need it: jumpgate delete-set-aside, \
-                 at this node",
+                "{} is set aside as {}: it may have data that the cluster lacks. To get at that data, see: \
+                 jumpgate delete-set-aside --help",
                 path.display(),
                 aside.display()
             ),

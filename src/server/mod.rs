@@ -463,6 +463,7 @@ fn options(config: &Config, slot: Slot, memory: &MemoryPlan) -> Options {
         keeps: config.kept_file(slot).is_some(),
         journal_queue_bytes: config.cluster.journal.as_ref().map(|_| journal::queue_bytes(memory.pool_bytes)),
         restarts_need_all: config.cluster.restarts_need_all,
+        accepted_loss_max: config.cluster.accept_loss_up_to,
         sync_interval: config.cluster.sync_interval,
         replace_after: config.cluster.replace_after,
         demote_after: config.cluster.demote_after,

@@ -41,7 +41,7 @@ use jumpgate_types::api::{
     Response, Value,
 };
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
-use jumpgate_types::base::{ClusterId, Generation, Instant, PartitionId, limits};
+use jumpgate_types::base::{ClusterId, Epoch, Generation, Instant, PartitionId, limits};
 use jumpgate_types::redis::{Access, Attempt, Call, ErrorCode, Failure, Protocol, Reply, Run, RunReplies, Step};
 use smallvec::SmallVec;
 
@@ -128,6 +128,8 @@ pub struct Place {
     pub cluster: ClusterId,
     /// The cluster's generation.
     pub generation: Generation,
+    /// The epoch in which the partition last continued from a journal.
+    pub revived_in: Epoch,
     /// The partition.
     pub partition: PartitionId,
 }

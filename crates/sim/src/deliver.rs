@@ -237,6 +237,7 @@ const fn is_numbered(message: &PulseMessage) -> bool {
         | PulseMessage::Speaks(_)
         | PulseMessage::Room(_)
         | PulseMessage::Standing(_)
+        | PulseMessage::Hearing(_)
         | PulseMessage::Folder(_) => true,
         PulseMessage::Raft(_) | PulseMessage::Gossip(_) | PulseMessage::Announce(_) | PulseMessage::Removed => false,
     }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, ErrorKind, Read};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use jumpgate_core::journal::{self, Listing};
@@ -10,6 +11,15 @@ use jumpgate_types::base::{Instant, PartitionId, Rng};
 
 /// What reaches the disk whole or not at all. It is small, because simulated files are.
 const SECTOR_BYTES: usize = 64;
+
+/// Files with writes that the cluster has gone on without.
+#[derive(Clone, Debug)]
+pub(super) struct Trace {
+    pub(super) partition: PartitionId,
+    /// The numbers of the files' last write, and of the last one that was lost with it.
+    pub(super) writes: RangeInclusive<u64>,
+    pub(super) files: Vec<u64>,
+}
 
 /// One node's folder.
 #[derive(Clone, Debug, Default)]
@@ -41,8 +51,9 @@ pub(super) struct Disk {
     pub(super) full: Option<(usize, Instant)>,
     /// How many files were set aside.
     pub(super) set_aside: u64,
-    /// Groups of files that have writes which the cluster has gone on without, and the partition of those writes.
-    pub(super) traces: Vec<(PartitionId, Vec<u64>)>,
+    pub(super) traces: Vec<Trace>,
+    /// Whether its node has acknowledged a write that was lost later.
+    pub(super) may_have_lost_writes: bool,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -523,9 +523,12 @@ impl Nemesis {
     fn admin(&mut self, world: &mut World) -> bool {
         let (asked, about) = (self.target(world), self.any_slot(world));
         let node = node_name(about);
+        let lacks_primary =
+            world.node(asked).is_some_and(|node| node.view().table.iter().any(|record| record.primary.is_none()));
+        let gives_up_data = world.options.journals && lacks_primary;
         let action = match self.rng.below(10) {
             // Operators make mistakes: nothing is lost, or the others are healthy.
-            6 | 7 => AdminAction::AcceptLoss,
+            6 | 7 if !gives_up_data => AdminAction::AcceptLoss,
             8 if world.network.cuts.is_empty() => AdminAction::UnsafeRecover,
             0 => AdminAction::Transfer { to: None },
             1 | 2 => AdminAction::Transfer { to: Some(node) },

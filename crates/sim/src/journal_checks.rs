@@ -316,8 +316,16 @@ impl World {
 
     /// What the node in `slot` tells operators about the copy with which `partition` has just continued.
     fn origin_of(&self, slot: Slot, partition: PartitionId) -> Option<Origin> {
-        let origin = self.node(slot)?.control().state()?.origin().cloned();
-        origin.filter(|_| !self.histories.writes.is_given_up(partition))
+        let state = self.node(slot)?.control().state()?;
+        let Some((_, revival)) = state.revived().get(&partition) else {
+            // Below level 6, a partition that was given up begins anew without a report.
+            return state.origin().cloned().filter(|_| !self.histories.writes.is_given_up(partition));
+        };
+        // A node's word that a loss was accepted counts only if an operator or the settings have accepted one.
+        let may_lose = self.histories.writes.is_given_up(partition) || self.options.accepted_loss_max.is_some();
+        let is_agreed = revival.is_agreed && may_lose;
+        let complete_until_ms = revival.complete_until_ms;
+        Some(Origin { may_lack_writes: true, lacks_files: true, is_agreed, complete_until_ms, ..Origin::default() })
     }
 
     fn check_restored(&mut self, slot: Slot, copy: &Replica, origin: &Origin) {

@@ -38,6 +38,17 @@ pub(super) struct JournalHost {
     pub(super) clock_behind: Duration,
     /// The memory of a process that is doing that.
     pub(super) survivor: Option<Survivor>,
+    /// When its process got its first client.
+    pub(super) first_client_ms: Option<u64>,
+}
+
+impl JournalHost {
+    /// Whether the disk takes and syncs all writes in good time.
+    pub(super) fn is_sound(&self, now: Instant) -> bool {
+        let disk = &self.disk;
+        let troubled_until = disk.full.unwrap_or_default().1.max(disk.stalled_until).max(self.hangs_until);
+        troubled_until <= now && !disk.is_read_only && disk.sync_takes < Duration::from_secs(1)
+    }
 }
 
 impl World {
@@ -186,6 +197,7 @@ impl World {
         }
         let host = &mut self.nodes[slot.index()].journal;
         (host.journal, host.survivor) = (None, None);
+        host.first_client_ms = None;
         host.disk.handle_exit();
     }
 

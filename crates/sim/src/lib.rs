@@ -71,6 +71,8 @@ mod requests;
 mod resident;
 mod restarts;
 mod scenario;
+#[cfg(test)]
+mod stories;
 mod trace;
 mod transactions;
 mod viewers;

@@ -4,8 +4,8 @@
 //! | after | the majority must |
 //! |---|---|
 //! | one fault of a healthy cluster | serve within [`SERVES_WITHIN`] |
-//! | further cuts, each with another minority absent | do that, or say that their files lack something. Then the absent nodes must be enough to mend it |
-//! | trouble with disks | serve, or say what it waits for |
+//! | further cuts, each with another minority absent | serve each partition of which they have a current copy, and name the holders of the others |
+//! | trouble with disks | serve, or say what it waits for and offer `recover` |
 //!
 //! The checks of every input find two leaders, overlapping leases, and losses beyond those of a power cut.
 
@@ -99,7 +99,7 @@ impl Operator<'_> {
         self.cure();
         let is_clean = is_plain && cuts == 0 && is_reachable;
         if is_clean && self.await_promises() && self.set_aside() > set_aside {
-            self.world.complain("majority: files are set aside, although nothing but seconds was lost".to_owned());
+            self.world.complain("majority: files are set aside, although they have no lost write".to_owned());
         }
     }
 
@@ -244,27 +244,17 @@ impl Operator<'_> {
         self.start_in_turn(SlotSet::first(self.world.options.nodes).difference(absent));
     }
 
-    /// Waits until the nodes serve without the `absent` ones. Unless they `must_serve`, they may say why they don't.
+    /// Waits until the nodes serve without the `absent` ones: all partitions if they `must_serve`, or else those with a
+    /// current copy.
     fn expect_service(&mut self, absent: SlotSet, must_serve: bool) {
-        let loading = self.world.nodes.iter().map(|it| it.journal.loads_for).max().unwrap_or_default();
-        // The reasons are asked for twice, because a paused node that wakes up ends them.
-        let mut reasons = Vec::new();
-        for time in [SERVES_WITHIN / 2 + loading, SERVES_WITHIN / 2] {
-            if self.work_until(time, |world| serves_without(world, absent)) {
-                return self.world.count("served by a majority");
-            }
-            let present = self.world.running().into_iter().filter(|slot| !absent.contains(*slot));
-            let why = |slot: Slot| self.world.node(slot)?.control().kept_status(self.world.clock(slot)).waiting;
-            reasons.extend(present.filter_map(why));
-        }
-        let is_founded = leading(self.world).is_some_and(|node| node.view().settings.is_some());
-        let is_explained = match self.world.histories.is_gentle {
-            true => reasons.iter().any(|why| why.contains("To go on with that") && !why.contains("may have run on")),
-            false => !reasons.is_empty() || is_founded,
-        };
-        self.world.count("waits for the absent");
-        if (must_serve || !is_explained) && !self.world.is_broken() {
-            self.world.complain(format!("majority: the nodes don't serve without {absent:?}: {reasons:?}"));
+        let loading = self.world.nodes.iter().map(|process| process.journal.loads_for).max().unwrap_or_default();
+        if !must_serve {
+            self.expect_current_copies_served(SlotSet::first(self.world.options.nodes).difference(absent));
+        } else if self.work_until(SERVES_WITHIN + loading, |world| serves_without(world, absent)) {
+            self.world.count("served by a majority");
+        } else if !self.world.is_broken() {
+            let advice: Vec<_> = self.slots().into_iter().map(|slot| self.world.advice_at(slot)).collect();
+            self.world.complain(format!("majority: the nodes don't serve without {absent:?}: {advice:?}"));
         }
     }
 

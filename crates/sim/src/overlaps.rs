@@ -5,6 +5,9 @@
 //! current copy. For the rest, either an operator runs `jumpgate recover` once, or the absent nodes return.
 //! `recovery_checks` watches every write meanwhile.
 
+#[cfg(test)]
+mod tests;
+
 use std::time::Duration;
 
 use jumpgate_types::base::{Rng, Slot, SlotSet};

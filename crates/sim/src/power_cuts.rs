@@ -9,7 +9,7 @@
 //! In the other rounds disks stall, fill up, are damaged and vanish. Then the cluster must serve, or say what it waits
 //! for.
 //!
-//! Some clusters are in an upgrade from level 4. Their nodes start as either release, until the operator finishes the
+//! Some clusters are in an upgrade from level 4 or 5. Their nodes start as either release, until the operator finishes the
 //! upgrade.
 
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use jumpgate_core::journal::{Disk as _, LOST_MS_MAX};
 use jumpgate_core::keep::FileName;
 use jumpgate_types::api::{AdminAction, Database, Key, KeySpace, Operation, Request};
-use jumpgate_types::base::{Generation, Level, LogIndex, Rng, Slot};
+use jumpgate_types::base::{Generation, Level, LogIndex, Rng, Slot, SlotSet};
 use jumpgate_types::redis::Step;
 
 use super::disk::Disk;
@@ -37,8 +37,8 @@ const ROUNDS: usize = 2;
 const SEEDS_FOR_AN_UPGRADE: u64 = 3;
 /// In one of this many seeds the nodes object to a promise.
 const SEEDS_WITHOUT_PROMISE: u64 = 4;
-/// The level of that release: the first with journals.
-const EARLIER: Level = Level::FOURTH;
+/// The levels of the earlier releases with journals.
+const EARLIER: [Level; 2] = [Level::FOURTH, Level::FIFTH];
 /// The longest pause between two writes.
 const WRITE_EVERY: Duration = Duration::from_millis(60);
 
@@ -66,12 +66,13 @@ impl PowerCuts {
         options.restarts_need_all |= seed.is_multiple_of(SEEDS_WITHOUT_PROMISE);
         let mut upgrade = Rng::new(seed ^ 0x07_9ade);
         let is_upgraded = upgrade.below(SEEDS_FOR_AN_UPGRADE) == 0 && options.releases.is_empty();
+        let earlier = EARLIER[(seed / SEEDS_WITHOUT_PROMISE % 2) as usize];
         if is_upgraded {
-            options.releases = vec![EARLIER; 1 + upgrade.below(options.nodes as u64) as usize];
+            options.releases = vec![earlier; 1 + upgrade.below(options.nodes as u64) as usize];
         }
         outcome_of(World::new(options, seed), |world| {
             world.expect_restores();
-            let upgrade = is_upgraded.then_some(upgrade);
+            let upgrade = is_upgraded.then_some((earlier, upgrade));
             let keeps_in_memory = rng.below(3) == 0;
             let mut operator = Operator { keeps_in_memory, upgrade, ..Operator::new(world, rng) };
             let scans_slowly = operator.rng.below(2) == 0;
@@ -99,8 +100,8 @@ pub(super) struct Operator<'a> {
     written: u64,
     /// Whether a partition may be only in the journals from before a lost majority, which are seconds behind the others.
     pub(super) may_be_stale: bool,
-    /// Draws the releases while nodes may still start as the earlier one. It is apart, so that other choices stay the same.
-    upgrade: Option<Rng>,
+    /// The earlier release while nodes may still start as that, and a generator of its own for this choice.
+    upgrade: Option<(Level, Rng)>,
 }
 
 impl<'a> Operator<'a> {
@@ -167,7 +168,7 @@ impl<'a> Operator<'a> {
         }
         self.cure();
         if self.world.histories.is_gentle && !may_set_aside && self.set_aside() > set_aside && !self.world.is_broken() {
-            self.world.complain("journal: files are set aside, although nothing but seconds was lost".to_owned());
+            self.world.complain("journal: files are set aside, although they have no lost write".to_owned());
         }
     }
 
@@ -176,8 +177,10 @@ impl<'a> Operator<'a> {
         self.slots().into_iter().map(|slot| Some(self.world.node(slot)?.view().applied)).collect()
     }
 
+    /// The number of files that are set aside on disks without any lost write.
     pub(super) fn set_aside(&self) -> u64 {
-        self.world.nodes.iter().map(|process| process.journal.disk.set_aside).sum()
+        let disks = self.world.nodes.iter().map(|process| &process.journal.disk);
+        disks.filter(|disk| !disk.may_have_lost_writes).map(|disk| disk.set_aside).sum()
     }
 
     // ---- clients -----------------------------------------------------------------------------------------------
@@ -284,10 +287,10 @@ impl<'a> Operator<'a> {
     /// Finishes the upgrade if all nodes are new. Otherwise it chooses the release of each node's next start.
     fn maybe_upgrade(&mut self) {
         let (slots, world) = (self.slots(), &mut *self.world);
-        let Some(rng) = &mut self.upgrade else { return };
-        let is_new = |slot: &&Slot| world.node(**slot).is_some_and(|node| node.control().options().speaks > EARLIER);
+        let Some((earlier, ref mut rng)) = self.upgrade else { return };
+        let is_new = |slot: &&Slot| world.node(**slot).is_some_and(|node| node.control().options().speaks > earlier);
         let new_nodes = slots.iter().filter(is_new).count();
-        if world.level() > EARLIER {
+        if world.level() > earlier {
             // All files were lost, and only new nodes have founded the cluster.
             self.install_newest();
         } else if let Some(leader) = world.leader().filter(|_| new_nodes == slots.len() && rng.below(2) == 0) {
@@ -303,7 +306,7 @@ impl<'a> Operator<'a> {
             }
             let is_mixed = rng.below(2) == 0;
             for slot in slots {
-                world.install(slot, if is_mixed && rng.below(2) == 0 { EARLIER } else { Level::NEWEST });
+                world.install(slot, if is_mixed && rng.below(2) == 0 { earlier } else { Level::NEWEST });
             }
         }
     }
@@ -409,6 +412,7 @@ impl<'a> Operator<'a> {
             }
             histories.has_harmed_files = true;
             histories.writes.forget_confirmations();
+            histories.writes.distrust(self.world.now, slot, None);
             if self.rng.below(2) == 0 {
                 process.journal.disk.damage(&mut self.rng);
                 histories.has_damaged_files = true;
@@ -452,6 +456,18 @@ impl<'a> Operator<'a> {
                     break;
                 }
             }
+            if has_lost(self.world) && self.world.level() >= Level::SIXTH {
+                let is_served = self.expect_current_copies_served(SlotSet::first(self.world.options.nodes));
+                if !is_served && self.world.histories.is_gentle && !may_be_stale {
+                    return self
+                        .world
+                        .complain(format!("journal: partitions stay lost: {}", self.world.advice_at(Slot(0))));
+                } else if let Some(leader) = self.world.leader().filter(|_| !is_served) {
+                    self.world.histories.is_gentle = false;
+                    self.recover(leader);
+                }
+                continue;
+            }
             let world = &mut *self.world;
             if may_be_stale
                 && world.why_waiting().is_some_and(|why| why.contains("recent copy") && !why.contains("LOST"))
@@ -464,6 +480,7 @@ impl<'a> Operator<'a> {
                 return world
                     .complain(format!("journal: the cluster doesn't start by itself: {:?}", world.why_waiting()));
             } else if has_lost(world) && !std::mem::replace(&mut has_restarted, true) {
+                // Below level 6 only a founding takes copies from journals.
                 world.count("advice: restart all");
                 world.stop_all(Duration::ZERO);
                 continue;
@@ -519,6 +536,11 @@ mod tests {
     /// Runs `story` once all is on the disks of a cluster with two copies. Returns the complaints.
     fn tell(nodes: usize, seed: u64, story: impl Fn(&mut Operator<'_>)) -> Vec<String> {
         tell_in(WorldOptions { replicas: Some(2), ..PowerCuts::of(nodes).world }, seed, story)
+    }
+
+    /// The same at level 5, where a lost partition stays lost although a restarted node's journal has it.
+    fn tell_without_revivals(story: impl Fn(&mut Operator<'_>)) -> Vec<String> {
+        tell_in(WorldOptions { replicas: Some(2), releases: vec![Level::FIFTH; 5], ..PowerCuts::of(5).world }, 0, story)
     }
 
     fn tell_in(options: WorldOptions, seed: u64, story: impl Fn(&mut Operator<'_>)) -> Vec<String> {
@@ -637,10 +659,10 @@ mod tests {
             let complaints = tell_in(PowerCuts::of(4).world, seed, |operator| {
                 outlast_restarts_in_memory(operator);
                 operator.cut_again();
-                let asks = |world: &World| world.why_waiting().is_some_and(|why| why.contains("To go on"));
-                assert!(operator.work_until(ANSWERS_WITHIN, |world| serves(world) || asks(world)));
-                let why = operator.world.why_waiting().unwrap_or_default();
-                assert!(!why.contains("LOST"), "{why}");
+                operator.work_until(ANSWERS_WITHIN / 2, serves);
+                operator.recover(Slot(0));
+                let journal = operator.world.full_status(Slot(0)).expect("it runs").journal;
+                assert!(journal.loss_at_start.is_some_and(|loss| loss.complete_until_ms.is_some()), "{journal:?}");
             });
             assert_eq!(complaints, [""; 0], "seed {seed}");
         }
@@ -797,7 +819,7 @@ mod tests {
 
     #[test]
     fn a_journal_of_a_lost_partition_is_set_aside_although_only_kept_files_know_that_it_was_given_up() {
-        let complaints = tell(5, 0, |operator| {
+        let complaints = tell_without_revivals(|operator| {
             let holders = operator.world.node(Slot(0)).expect("it runs").view().table[0].in_sync;
             (operator.world.histories.has_full_disk, operator.world.histories.has_accepted_loss) = (true, true);
             for slot in operator.slots().into_iter().filter(|slot| !holders.contains(*slot)) {
@@ -844,7 +866,7 @@ mod tests {
 
     #[test]
     fn a_journal_with_data_that_was_given_up_is_set_aside_although_its_kept_file_is_newer() {
-        let complaints = tell(5, 0, |operator| {
+        let complaints = tell_without_revivals(|operator| {
             let holders: Vec<_> =
                 operator.world.node(Slot(0)).expect("it runs").view().table[0].in_sync.iter().collect();
             holders.iter().for_each(|slot| operator.world.kill(*slot));

@@ -52,7 +52,9 @@ impl World {
             || writes.last_holders(partition).difference(present).iter().any(|slot| {
                 self.node(slot).is_some() && present.iter().any(|to| !self.network.is_cut(slot, to, |cut| cut.pulse))
             });
-        let may_wait = awaits_process && present.len() < self.options.nodes;
+        // A node whose disk has failed doesn't count for a founding.
+        let lacks_founders = record.is_none() && self.histories.has_full_disk;
+        let may_wait = lacks_founders || awaits_process && present.len() < self.options.nodes;
         !writes.current_copies(partition).intersection(present).is_empty() && !may_wait
     }
 }
@@ -80,10 +82,14 @@ impl Operator<'_> {
                 ));
                 break;
             }
-            let names_a_holder = holders.is_empty() || holders.iter().any(|slot| advice.contains(&node_name(slot)));
+            // If nothing is served, it is the absent nodes that count.
+            let is_founded = leading(self.world).is_some_and(|node| node.view().settings.is_some());
+            let absent = SlotSet::first(self.world.options.nodes).difference(present);
+            let awaited = if is_founded { self.world.histories.writes.last_holders(partition) } else { absent };
+            let names_a_holder = holders.is_empty() || awaited.iter().any(|slot| advice.contains(&node_name(slot)));
             if !advice.contains("jumpgate recover") || !names_a_holder {
                 self.world
-                    .complain(format!("recovery: status doesn't say that {partition} waits for {holders:?}: {advice}"));
+                    .complain(format!("recovery: status doesn't say that {partition} waits for {awaited:?}: {advice}"));
                 break;
             }
         }
@@ -97,6 +103,9 @@ impl Operator<'_> {
             |url: &str, world: &World| world.running().into_iter().find(|slot| url.ends_with(&node_name(*slot)));
         let mut said = Vec::new();
         for _ in 0..STEPS_MAX {
+            let is_settled =
+                |world: &World| !matches!(world.full_status(slot).map(|answer| step_for(&answer)), Some(Step::Wait(_)));
+            self.work_until(SERVES_WITHIN, is_settled);
             let mut step = self.world.full_status(slot).map(|answer| step_for(&answer));
             if let Some(Step::Ask(url)) = &step {
                 slot = slot_of(url, self.world).unwrap_or(slot);

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | what `WAITAOF` has confirmed stays | no node's status has confirmed the write |
 //! | nothing is lost while a last holder's process survives | no process of the last in-sync set takes part in the cluster |
-//! | a copy that has left the in-sync set never continues over newer data | no process that has the write, and knew that the copy had left, takes part |
+//! | a copy that has left the in-sync set never continues over newer data | no process that has the write, and knew that the copy had left, takes part, unless the copy has all that a restarted last holder's disk has |
 //! | no file with the only trace of a write is deleted | each disk that has the write keeps a file from that time. This also holds after an operator's consent |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +21,7 @@ use jumpgate_types::base::{ClusterId, Instant, Level, LogIndex, PartitionId, Slo
 use jumpgate_types::codec;
 
 use super::checks::replica;
+use super::disk::Trace;
 use super::process::Process;
 use super::world::World;
 
@@ -131,13 +132,17 @@ impl World {
 
     /// Notes the writes that `WAITAOF 1 0` would confirm at the node in `slot`.
     pub(super) fn note_confirmations(&mut self, slot: Slot) {
+        let unix_ms = self.unix_ms();
+        let started_ms = *self.nodes[slot.index()].journal.first_client_ms.get_or_insert(unix_ms);
         let Some(node) = self.node(slot) else { return };
         let cluster = node.view().cluster;
         let status = node.control().journal_status(self.clock(slot));
         // The node's clock may be a little slow.
         let time_of = |age_ms: u64| self.unix_ms().saturating_sub(age_ms + age_ms / 500);
         let Some(until_ms) = status.behind_ms.first().copied().map(time_of) else { return };
-        let from_ms = 0;
+        // A client asks the process that it has written through. That refuses it if its writes are from before a doubt.
+        let from_ms =
+            status.in_doubt_ms.map_or(0, |age_ms| self.unix_ms() + 1 - (age_ms - age_ms / 500)).max(started_ms);
         for writes in self.histories.writes.writes.values_mut() {
             let open = writes.iter_mut().rev().take_while(|write| write.cluster == cluster && !write.is_confirmed);
             open.for_each(|write| write.is_confirmed = (from_ms..until_ms).contains(&write.unix_ms));
@@ -177,6 +182,9 @@ impl World {
                 if !is_in_touch || self.now.since(holder.heard_at) > Duration::from_millis(500) {
                     holder.since = self.now;
                 }
+                if !process.journal.is_sound(self.now) {
+                    holder = Holder { since: self.now, has_current_copy: false, ..holder };
+                }
                 holder.heard_at = self.now;
                 holder.has_current_copy |= self.now.since(holder.since) >= ON_DISK_AFTER;
                 Some(holder)
@@ -214,6 +222,16 @@ impl World {
     pub(super) fn check_lost_writes(&mut self, copy: &Replica, cluster: ClusterId, is_agreed: bool) {
         let partition = copy.partition();
         let first = self.histories.first_lacking(partition, copy.table().digest());
+        // Lost writes are back if the cluster that went on without them has reached no disk.
+        if let Some(last) = self.histories.last_in(partition, copy.table().digest()) {
+            for process in &mut self.nodes {
+                process
+                    .journal
+                    .disk
+                    .traces
+                    .retain(|trace| trace.partition != partition || !trace.writes.contains(&last));
+            }
+        }
         let ledger = &mut self.histories.writes;
         let is_agreed = ledger.given_up.remove(&partition) || is_agreed;
         let holders = ledger.holders.remove(&partition).unwrap_or_default();
@@ -223,6 +241,9 @@ impl World {
             return;
         }
         self.count("writes lost");
+        for (life, _) in lost.iter().flat_map(|write| &write.acked_by) {
+            self.nodes[life.slot.index()].journal.disk.may_have_lost_writes = true;
+        }
         if first.is_some() {
             self.note_traces(partition, &lost);
         }
@@ -232,11 +253,19 @@ impl World {
         };
         let witnesses = || lost.iter().flat_map(|write| &write.acked_by).filter(|(life, _)| takes_part(life));
         let continuing = copy.record().in_sync;
+        // A copy that has left may have more than a last holder's journal, which a power cut has shortened.
+        let has_no_more = |holder: &Holder| {
+            let on_disk = self.synced_copy(holder.life.slot, partition);
+            self.nodes[holder.life.slot.index()].lives != holder.life.number
+                && on_disk.is_some_and(|kept| self.histories.last_in(partition, kept.table.digest()) < first)
+        };
         let wrong = if lost.iter().any(|write| write.is_confirmed) {
             "that WAITAOF has confirmed".to_owned()
         } else if let Some(holder) = holders.iter().find(|holder| takes_part(&holder.life)) {
             format!("although the process of {}, which was in sync, takes part", holder.life.slot)
-        } else if let Some((life, _)) = witnesses().find(|(_, in_sync)| in_sync.intersection(continuing).is_empty()) {
+        } else if let Some((life, _)) = witnesses().find(|(_, in_sync)| in_sync.intersection(continuing).is_empty())
+            && !holders.iter().any(has_no_more)
+        {
             format!("that {} has, and continues with {continuing:?}, which had left the in-sync set", life.slot)
         } else {
             return;
@@ -253,10 +282,10 @@ impl World {
         {
             let Some(copy) = self.synced_copy(slot, partition) else { continue };
             let last = self.histories.last_in(partition, copy.table.digest());
-            if lost.iter().any(|write| Some(write.number) == last) {
+            if let Some(write) = lost.iter().find(|write| Some(write.number) == last) {
                 let disk = &mut self.nodes[slot.index()].journal.disk;
-                disk.traces
-                    .push((partition, disk.synced_part().list().map(|listing| listing.numbers).unwrap_or_default()));
+                let files = disk.synced_part().list().map(|listing| listing.numbers).unwrap_or_default();
+                disk.traces.push(Trace { partition, writes: write.number..=lost[lost.len() - 1].number, files });
                 self.count("trace of lost writes");
             }
         }
@@ -265,9 +294,8 @@ impl World {
     /// Checks that the disk of `slot` has kept its files with lost writes.
     pub(super) fn check_traces(&mut self, slot: Slot) {
         let disk = &self.nodes[slot.index()].journal.disk;
-        if let Some((partition, _)) =
-            disk.traces.iter().find(|(_, files)| !files.iter().any(|file| disk.has_file(*file)))
-        {
+        let is_deleted = |trace: &&Trace| !trace.files.iter().any(|file| disk.has_file(*file));
+        if let Some(&Trace { partition, .. }) = disk.traces.iter().find(is_deleted) {
             self.complain(format!("recovery: {slot} has deleted its files with writes that {partition} has lost"));
         }
     }

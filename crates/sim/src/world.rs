@@ -55,6 +55,8 @@ pub struct WorldOptions {
     pub journals: bool,
     /// Whether they object to a promise, so that each founding needs all nodes.
     pub restarts_need_all: bool,
+    /// The loss that they accept without an operator.
+    pub accepted_loss_max: Option<Duration>,
     /// Whether a [`Scenario`](super::Scenario) takes backups.
     pub backups: bool,
     /// What [`World::replicas`] begins with.
@@ -104,6 +106,7 @@ impl Default for WorldOptions {
             keeps: false,
             journals: false,
             restarts_need_all: false,
+            accepted_loss_max: None,
             backups: false,
             replicas: None,
             sync_interval: Duration::from_millis(800),
@@ -439,6 +442,7 @@ impl World {
                 .then_some(QUEUE_BYTES),
             // A journal that no start reads can't keep a promise.
             restarts_need_all: self.options.restarts_need_all || !self.options.keeps,
+            accepted_loss_max: self.options.accepted_loss_max,
             sync_interval: self.options.sync_interval,
             timing: Timing::default(),
             timing_adapts: self.options.timing_adapts,
@@ -656,7 +660,7 @@ impl World {
                 }
                 Some(NodeOutput::Event(event)) => self.note_event(slot, &event),
                 Some(answer) => answers.push(answer),
-                None => break (Arc::clone(node.view()), node.poll_timeout()),
+                None => break (Arc::clone(node.control().shard_view()), node.poll_timeout()),
             }
         };
         self.check(slot);

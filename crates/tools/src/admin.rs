@@ -194,6 +194,9 @@ If every copy of a partition is gone, the cluster refuses reads and writes of it
 keys that never existed. This command makes the partition usable again, without values. Then you can import an export. Use
 --create for that, or it replaces newer values of the other partitions.
 
+With journals, each partition without a primary continues with the best copy that a running node has, even if its last
+holders are only silent.
+
 If the cluster waits because its kept data may lack writes, this founds it with that data. The plan shows the cost.
 
 Examples:

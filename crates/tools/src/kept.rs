@@ -13,6 +13,10 @@ use super::{Failure, Operating};
 A node sets a file of [cluster] keep or journal aside if the cluster may lack some of its data. No node deletes such a file by itself.
 `jumpgate status` names the nodes that have some. The node at --url deletes its own.
 
+To get at their data, copy the files of one node into an empty folder, without the ending `.aside`. Start a node with the
+same id and that folder, on a machine or in a container that can't reach the cluster. Run `jumpgate recover` there, and
+then `jumpgate export`.
+
 Examples:
   jumpgate delete-set-aside --dry-run --url http://127.0.0.1:7501     list its files
   jumpgate delete-set-aside --url http://127.0.0.1:7501")]
@@ -29,12 +33,21 @@ impl DeleteSetAside {
 }
 
 /// The lines below the tables of `status`.
-pub(super) fn lines(FullStatus { status, kept, .. }: &FullStatus) -> Vec<String> {
+pub(super) fn lines(FullStatus { status, kept, journal, .. }: &FullStatus) -> Vec<String> {
     let set_aside = |SetAsideStatus { node, files, bytes, leave_no_room }: &SetAsideStatus| {
         let url = status.nodes.iter().find(|other| other.name == *node).map_or("", |node| &node.url);
         let room = if *leave_no_room { ", which leave no room for the next stop" } else { "" };
+        let (content, listing) = if journal.nodes.iter().any(|other| other.node == *node && other.has_newer_files) {
+            ("they have newer data, which the cluster has gone on without", String::new())
+        } else {
+            (
+                "they may have data that the cluster lacks",
+                format!(". To list them: jumpgate delete-set-aside --dry-run --url {url}"),
+            )
+        };
         format!(
-            "{node} has set {files} kept file(s) aside ({}){room}: jumpgate delete-set-aside --dry-run --url {url}",
+            "{node} has set {files} kept file(s) aside ({}){room}: {content}. To get at it, start an isolated {node} on \
+             copies without the ending .aside, and run jumpgate recover and jumpgate export there{listing}",
             BinaryBytes(*bytes)
         )
     };

@@ -1,6 +1,6 @@
 //! `jumpgate recover`: finds the operation that lets a cluster go on, and shows its plan and its cost.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use jumpgate_types::api::advice::recovery::{Step, step_for};
@@ -9,8 +9,12 @@ use jumpgate_types::api::{AdminAction, FullStatus};
 use super::output::{note, printable};
 use super::{Failure, Operating};
 
-/// A founding without some nodes has two steps: leaving them out, and accepting what the other nodes' files lack.
-const STEPS_MAX: usize = 2;
+/// The steps are: leaving nodes out, accepting what the other nodes' files lack, and giving up the last holders.
+const STEPS_MAX: usize = 3;
+/// How often the status is read while the cluster takes a step of its own.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// How long such a step may take. A node reads many gigabytes of its journal in this time.
+const OWN_STEP_TAKES_MAX: Duration = Duration::from_secs(300);
 /// The time in which all founders hear what the first leader waits for.
 const SPREADS_WITHIN: Duration = Duration::from_millis(500);
 
@@ -19,7 +23,7 @@ const SPREADS_WITHIN: Duration = Duration::from_millis(500);
 #[command(after_help = "\
 For a cluster that doesn't go on by itself, because nodes or their data are gone for good. First start all nodes that
 can be started. This command then chooses among `init --force`, `unsafe-recover` and `accept-loss`, shows what that
-costs, and asks. It asks twice if the cost is known only after the missing nodes are left out.
+costs, and asks. It asks again if a further cost is known only after the missing nodes are left out.
 
 Danger: if a missing node is only cut off, it may go on with others. Then there are two clusters.
 
@@ -34,29 +38,57 @@ pub struct Recover {
 
 impl Recover {
     pub(super) async fn run(mut self) -> Result<(), Failure> {
-        let mut failed: Option<Failure> = None;
-        for _ in 0..STEPS_MAX {
-            let (action, url) = match self.next_step().await? {
-                Step::Do(action, url) => (action, url),
-                _ if failed.is_some() => break,
-                Step::Refuse(why) => return Err(Failure::Failed(printable(&why).to_string())),
-                Step::Nothing | Step::Ask(_) => {
-                    note("the cluster serves all partitions: there is nothing to do");
-                    return Ok(());
+        let mut outcome = None;
+        for taken in 0..=STEPS_MAX {
+            let is_done = matches!(outcome, Some(Ok(())));
+            let (action, url) = match self.await_step().await? {
+                // A step that has worked can leave only partitions without a primary.
+                Step::Do(action, url) if taken < STEPS_MAX && (!is_done || action == AdminAction::AcceptLoss) => {
+                    (action, url)
                 }
+                Step::Wait(why) => return Err(Failure::Failed(format!("{}: try again later", printable(&why)))),
+                Step::Refuse(why) if outcome.is_none() => return Err(Failure::Failed(printable(&why).to_string())),
+                _ => break,
             };
             self.operating.target.urls = url.map_or(self.operating.target.urls, |url| vec![url]);
-            let was_founding = self.status().await?.status.cluster_id.is_empty();
+            let before = self.status().await?;
             let is_for_one_node = action != AdminAction::AcceptLoss;
-            let Err(failure) = self.operating.carry_out(action, is_for_one_node).await else { return Ok(()) };
+            let result = self.operating.carry_out(action, is_for_one_node).await.map(|_| ());
+            // Only journals can bring back what is still missing. `--json` prints one report.
+            if result.is_ok() && (self.operating.dry_run || self.operating.json || before.journal.nodes.is_empty()) {
+                return result;
+            }
             // The first step has done its part if the nodes have agreed on a cluster, which now waits because of its files.
             tokio::time::sleep(SPREADS_WITHIN).await;
-            if !was_founding || self.status().await?.status.cluster_id.is_empty() {
-                return Err(failure);
+            if result.is_err()
+                && (!before.status.cluster_id.is_empty() || self.status().await?.status.cluster_id.is_empty())
+            {
+                return result;
             }
-            failed = Some(failure);
+            outcome = Some(result);
         }
-        failed.map_or(Ok(()), Err)
+        outcome.unwrap_or_else(|| {
+            note("the cluster serves all partitions: there is nothing to do");
+            Ok(())
+        })
+    }
+
+    /// The next step, once the cluster has finished its own.
+    async fn await_step(&mut self) -> Result<Step, Failure> {
+        let begun = Instant::now();
+        let mut shown = String::new();
+        loop {
+            match self.next_step().await? {
+                Step::Wait(why) if begun.elapsed() < OWN_STEP_TAKES_MAX => {
+                    if why != shown {
+                        note(&format!("waiting: {}", printable(&why)));
+                    }
+                    shown = why;
+                }
+                step => return Ok(step),
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
     }
 
     async fn status(&self) -> Result<FullStatus, Failure> {

@@ -196,7 +196,9 @@ fn row(node: &NodeStatus, status: &ClusterStatus) -> [String; 11] {
         role += &format!(", release {}", printable(release));
     }
     if let Some(release) = &node.too_old {
-        role += &format!(", a process of release {} is too old to join", printable(release));
+        // Release 0.1.0 names no release, and neither does a process that hears nothing.
+        let or_deaf = if release == "0.1.0" { "can't hear the leader (check its firewall), or " } else { "" };
+        role += &format!(", {or_deaf}a process of release {} is too old to join", printable(release));
     }
     // A cache is always nearly full.
     if node.short_of_memory && !evicts {

@@ -29,6 +29,8 @@ pub struct ClusterConfig {
     pub journal: Option<PathBuf>,
     /// `restart_quorum = "all"`: even with journals, a cluster that has lost its majority goes on only when all nodes run.
     pub restarts_need_all: bool,
+    /// With journals: how much a partition may lose, by time, to go on without its last holders. By default it waits.
+    pub accept_loss_up_to: Option<Duration>,
     /// Whether files in the folders of `keep` and `journal` are read whatever their owner and mode.
     pub trust_folders: bool,
     /// How often copies are compared.
@@ -85,6 +87,7 @@ impl Default for ClusterConfig {
             keep: None,
             journal: None,
             restarts_need_all: false,
+            accept_loss_up_to: None,
             trust_folders: false,
             sync_interval: Duration::from_secs(10),
             replace_after: Duration::from_secs(10),
@@ -152,6 +155,12 @@ const SETTINGS: &[Setting] = &[
         "with journals: whether a majority of the nodes may go on after most have died, or only all",
         |config, raw| set(&mut config.cluster.restarts_need_all, values::choice(raw, &NEEDS_ALL)),
         |config| show::choice(config.cluster.restarts_need_all, &NEEDS_ALL),
+    ),
+    Setting::new(
+        "accept_loss_up_to",
+        "with journals: a partition goes on without its last holders if it loses no more than this",
+        |config, raw| set(&mut config.cluster.accept_loss_up_to, values::duration(raw).map(Some)),
+        |config| show::duration(config.cluster.accept_loss_up_to?),
     ),
     Setting::new(
         "trust_folders",

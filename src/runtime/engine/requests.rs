@@ -163,12 +163,7 @@ impl Core for Engine {
     }
 
     fn place(&self, key: &Key) -> Option<Place> {
-        let view = self.view.load();
-        Some(Place {
-            cluster: view.cluster,
-            generation: view.generation,
-            partition: view.partition_of(key.as_bytes())?,
-        })
+        self.view.load().place_of(key.as_bytes())
     }
 
     fn node(&self) -> NodeId {

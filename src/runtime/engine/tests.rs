@@ -48,6 +48,7 @@ fn engine_with(transport: Arc<NoTransport>) -> Arc<Engine> {
         keeps: false,
         journal_queue_bytes: None,
         restarts_need_all: false,
+        accepted_loss_max: None,
         sync_interval: Duration::from_secs(10),
         timing: Timing::default(),
         timing_adapts: true,

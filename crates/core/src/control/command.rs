@@ -3,10 +3,11 @@
 use bincode::{Decode, Encode};
 use jumpgate_types::api::Recovered;
 use jumpgate_types::base::{
-    ClusterId, InSyncChange, KeyHash, Level, LogIndex, NodeId, PartitionId, Slot, SlotSet, Version, limits,
+    ClusterId, Epoch, InSyncChange, KeyHash, Level, LogIndex, NodeId, PartitionId, Slot, SlotSet, Version, limits,
 };
 
 use super::Promise;
+use super::last_sets::{JournalProgress, LastSets, TakenCopy};
 
 /// One decision. Nodes judge a command when they *apply* it, not when it is appended: the state may have changed in
 /// between.
@@ -14,8 +15,8 @@ use super::Promise;
 /// The position of a variant decides its encoding. So new commands go to the end, each with its level
 /// ([`Command::level`]).
 ///
-/// Three commands [found a cluster](crate::founding): [`Self::Found`], [`Self::Resume`] and [`Self::Restore`]. Only the
-/// first of them in a log has an effect.
+/// Four commands [found a cluster](crate::founding): [`Self::Found`], [`Self::Resume`], [`Self::Restore`] and
+/// [`Self::RestoreWithLastSets`]. Only the first of them in a log has an effect.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Command {
     /// Founds an empty cluster.
@@ -98,6 +99,58 @@ pub enum Command {
     Restore(Box<Restoration>),
     /// Replaces the cluster's promise. Nodes with journals write it to their disks.
     Promise(Promise),
+    /// Like [`Self::Restore`]. The partitions that begin without a copy wait for the holders in their last sets.
+    RestoreWithLastSets(Box<Restoration>, LastSets),
+    /// Notes how far the nodes' journals are, and since when partitions have been waiting.
+    NoteJournals {
+        /// The cluster's clock.
+        clock_ms: u64,
+        /// What each process has reported.
+        journals: Vec<(NodeId, JournalProgress)>,
+    },
+    /// Lets partitions without a primary continue.
+    Revive(Vec<Revival>),
+}
+
+/// The decision with what a partition without a primary continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Revival {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The decision applies only if the partition still has this epoch, and so has had no primary meanwhile.
+    pub epoch: Epoch,
+    /// The process that becomes its primary.
+    pub node: NodeId,
+    /// With what that process begins.
+    pub source: Source,
+    /// Whether a loss was accepted, by an operator or by the settings. If not, the copy is current.
+    pub is_agreed: bool,
+    /// No write that was acknowledged before this Unix time is missing. `None` if no such time is known.
+    pub complete_until_ms: Option<u64>,
+    /// New versions are higher than this, so that they repeat no version of a lost write.
+    pub version_floor: Version,
+}
+
+impl Revival {
+    /// Whether the numbers in a revival from a peer are within bounds.
+    pub(super) fn is_sound(&self) -> bool {
+        let is_of_other_node = matches!(self.source, Source::Loaded(copy) if copy.slot != self.node.slot);
+        self.node.slot.index() < limits::NODES_MAX && self.version_floor.0 < 1 << 61 && !is_of_other_node
+    }
+}
+
+/// With what a revived partition begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Source {
+    /// A copy that the node has loaded.
+    Loaded(TakenCopy),
+    /// A copy that the node has yet to load. All copies in memory are dropped, which makes room for it, and a second
+    /// revival follows.
+    Journal,
+    /// The node's copy in the reserve, and the newer writes of the other copies there.
+    Reserve,
+    /// Nothing.
+    Empty,
 }
 
 /// The content of [`Command::Restore`]: the fields of [`Command::Resume`], and the origin of the data.
@@ -146,6 +199,11 @@ pub struct Origin {
 impl Origin {
     /// How many ancestors are remembered. Files of older ancestors are treated like those of an unrelated cluster.
     pub const ANCESTORS_MAX: usize = 32;
+
+    /// The ancestors, and then `cluster` itself.
+    pub(crate) fn lineage(&self, cluster: ClusterId) -> Vec<ClusterId> {
+        self.ancestors.iter().copied().chain([cluster]).collect()
+    }
 
     /// Whether the numbers in an origin from a peer or a file are within bounds.
     #[must_use]
@@ -203,9 +261,9 @@ impl From<&Recovery> for Recovered {
 }
 
 impl Command {
-    /// Whether this is one of the three commands that found a cluster.
+    /// Whether this is one of the commands that found a cluster.
     pub(crate) const fn is_founding(&self) -> bool {
-        matches!(self, Self::Found { .. } | Self::Resume { .. } | Self::Restore(_))
+        matches!(self, Self::Found { .. } | Self::Resume { .. } | Self::Restore(_) | Self::RestoreWithLastSets(..))
     }
 
     /// The first level that has this command.
@@ -223,6 +281,7 @@ impl Command {
             Self::RaiseLevel { .. } | Self::Resume { .. } => Level::SECOND,
             Self::Restore(_) => Level::FOURTH,
             Self::Promise(_) => Level::FIFTH,
+            Self::RestoreWithLastSets(..) | Self::NoteJournals { .. } | Self::Revive(_) => Level::SIXTH,
         }
     }
 
@@ -236,6 +295,9 @@ impl Command {
             let is_whole = |sets: &&Vec<SlotSet>| sets.len() == usize::from(settings.partitions);
             settings.is_sound() && are_sound(founders) && sets.iter().all(is_whole)
         };
+        let restores = |Restoration { settings, founders, in_sync, complete, origin, .. }: &Restoration| {
+            resumes(settings, founders, [in_sync, complete]) && origin.is_sound()
+        };
         match self {
             Self::Found { settings, founders, .. } => settings.is_sound() && are_sound(founders),
             Self::NodeUp { node } | Self::NodeDown { node, .. } | Self::Stopping { node } => is_sound(node),
@@ -244,10 +306,12 @@ impl Command {
             Self::Resume { settings, founders, in_sync, complete, .. } => {
                 resumes(settings, founders, [in_sync, complete])
             }
-            Self::Restore(restoration) => {
-                let Restoration { settings, founders, in_sync, complete, origin, .. } = &**restoration;
-                resumes(settings, founders, [in_sync, complete]) && origin.is_sound()
+            Self::Restore(restoration) => restores(restoration),
+            Self::RestoreWithLastSets(restoration, last_sets) => {
+                restores(restoration) && last_sets.is_sound(restoration.in_sync.len())
             }
+            Self::NoteJournals { journals, .. } => journals.iter().all(|(node, _)| is_sound(node)),
+            Self::Revive(revivals) => revivals.iter().all(Revival::is_sound),
             // Any set of slots is valid.
             Self::SetRoster { .. } | Self::AcceptLoss | Self::Promise(_) => true,
             // Each change is checked when it is applied.

@@ -10,22 +10,25 @@
 //! | `state` | [`ControlState`]: the effects of commands, the partition table, the choice of primaries |
 //! | `lease` | [`LeaseGranter`] on the leader, [`LeaseHolder`] on every node: read leases |
 //! | `promise` | [`Promise`], [`Electorate`]: what lets a majority of the nodes found the next cluster |
+//! | `last_sets` | [`LastSets`]: which nodes' files may continue each partition |
 //! | `gossip` | [`GossipView`]: the reports about themselves that nodes pass around |
 //!
 //! Consensus is in `raft`, and the beginning of a cluster in `founding`. `node::member` connects the parts.
 
 mod command;
 mod gossip;
+mod last_sets;
 mod lease;
 mod promise;
 mod state;
 
-pub use command::{Command, Origin, Recovery, Restoration, Roster, Settings};
+pub use command::{Command, Origin, Recovery, Restoration, Revival, Roster, Settings, Source};
 pub use gossip::{
     FillingReport, Fullness, FullnessReport, GOSSIP_BYTES_MAX, GOSSIP_EVERY, GossipEntry, GossipView, HeldBackReport,
     NodeKind, PeerReport,
 };
+pub use last_sets::{JournalProgress, LastSets, Point, TakenCopy};
 pub use lease::{LeaseGrant, LeaseGranter, LeaseHolder, LeaseRequest};
 pub use promise::{Electorate, Promise};
 pub(crate) use state::is_settled;
-pub use state::{ControlState, NodeEntry};
+pub use state::{ControlState, NodeEntry, Revived};

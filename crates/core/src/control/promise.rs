@@ -83,6 +83,16 @@ impl Electorate {
         is_most_of(holders, self.from) && is_most_of(holders, self.to)
     }
 
+    /// Whether half of the slots are `holders`, and a process is `present` in every slot. Then the last cluster is over, and
+    /// each of its majorities has included one of the holders.
+    pub(crate) fn is_half_with_all_present(&self, holders: SlotSet, present: SlotSet) -> bool {
+        let is_half_of = |all: SlotSet| !all.is_empty() && 2 * holders.intersection(all).len() >= all.len();
+        is_enforced(Rule::HalfSufficeAsWitnesses)
+            && is_half_of(self.from)
+            && is_half_of(self.to)
+            && self.slots().is_subset(present)
+    }
+
     /// Whether each majority that could found a cluster includes one of the `informed`. A majority of either set is
     /// enough, because the sets differ by one slot.
     pub(crate) fn is_known_to_all_majorities(&self, informed: SlotSet) -> bool {

@@ -8,6 +8,7 @@
 //! owners are down, so that writes still reach `min_copies` nodes.
 
 mod founding;
+mod revival;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -24,7 +25,8 @@ use jumpgate_types::base::{
     SlotSet, limits,
 };
 
-use super::{Command, Electorate, Origin, Promise, Recovery, Roster, Settings};
+pub use self::revival::Revived;
+use super::{Command, Electorate, LastSets, Origin, Promise, Recovery, Roster, Settings};
 use crate::placement::PlacementMap;
 
 /// No real cluster reaches such epochs, change numbers or indices. Counting on from this limit can't overflow.
@@ -50,6 +52,8 @@ pub struct ControlState {
     targets: Targets,
     origin: Option<Box<Origin>>,
     promise: Promise,
+    last_sets: LastSets,
+    revived: Revived,
 }
 
 /// The node registered in one slot.
@@ -133,6 +137,7 @@ impl ControlState {
         assert!(index > self.applied, "entry {index} is applied after entry {}", self.applied);
         self.applied = index;
         let epoch = Epoch(index.0);
+        let table_before = self.table.clone();
         let changed = match command {
             Command::Found { settings, slots, founders } => self.on_found_empty(epoch, *settings, *slots, founders),
             Command::NodeUp { node } => self.on_node_up(epoch, *node),
@@ -148,10 +153,16 @@ impl ControlState {
             }
             Command::Restore(restoration) => self.on_found_from_journal(epoch, restoration),
             Command::Promise(promise) => self.on_promise(*promise),
+            Command::RestoreWithLastSets(restoration, last_sets) => {
+                self.on_found_with_last_sets(epoch, restoration, last_sets)
+            }
+            Command::NoteJournals { clock_ms, journals } => self.on_journals(*clock_ms, journals),
+            Command::Revive(revivals) => self.on_revive(epoch, revivals),
             Command::ChangeInSync(changes) => {
                 changes.iter().filter(|change| self.on_change_in_sync(epoch, change)).count() > 0
             }
         };
+        self.update_last_sets(&table_before);
         if cfg!(debug_assertions) {
             self.check_invariants();
         }
@@ -361,6 +372,9 @@ impl ControlState {
     /// Restarts lost partitions: with a complete copy of the reserve if there is one, else empty. The primary is an
     /// owner if one is up, else any node that is up.
     fn on_accept_loss(&mut self, epoch: Epoch) -> bool {
+        if self.last_sets().is_some() {
+            self.last_sets.exact_after = self.applied;
+        }
         let up = self.up();
         let mut is_news = false;
         for index in 0..self.table.len() {
@@ -563,6 +577,7 @@ impl ControlState {
             && self.nodes.iter().enumerate().all(sits_there)
             && self.origin.as_ref().is_none_or(|origin| origin.is_sound())
             && self.table.len() == partitions
+            && self.are_last_sets_sound()
             && self.table.iter().all(is_counted)
             && self.contradiction().is_none()
     }

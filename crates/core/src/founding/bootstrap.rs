@@ -16,7 +16,8 @@
 //! time. A majority isn't enough: the others could be the survivors of a cluster with data.
 //!
 //! That changes if the processes hold [promises](crate::control::Promise). Then the founders are the slots of the
-//! electorate, and a majority of holders may leave the silent ones out. Each of those gets a *placeholder*: a voter that
+//! electorate, and a majority of holders may leave out the nodes that they don't [all hear](super::Hearing).
+//! Each of those gets a *placeholder*: a voter that
 //! never answers, until a process of its slot takes the vote over.
 //!
 //! If a configured node is gone for good, an operator says so ([`Bootstrap::force`]). Announcements spread the named
@@ -112,6 +113,8 @@ pub struct Bootstrap {
     holders: Holders,
     /// Whether a majority of holders has waited long enough for the others.
     may_leave_out: bool,
+    /// The majority of holders that this process would found a cluster with; `None` if it knows none.
+    group: Option<SlotSet>,
     has_founded: bool,
     /// See [`Bootstrap::hold`].
     is_held: bool,
@@ -158,6 +161,7 @@ impl Bootstrap {
             without: SlotSet::EMPTY,
             holders: Holders::default(),
             may_leave_out: false,
+            group: None,
             has_founded: false,
             is_held: false,
             began_at: now,
@@ -176,7 +180,11 @@ impl Bootstrap {
         let before =
             self.heard[from.slot.index()].replace(Heard { incarnation: from.incarnation, announcement, at: now });
         let is_other_life = before.is_some_and(|before| before.incarnation != from.incarnation);
-        if let Some(accepted) = &mut self.accepted {
+        let is_left_out = |accepted: &Accepted| {
+            self.group.is_some()
+                && !accepted.founders.iter().any(|node| node.slot == from.slot && !is_placeholder(*node))
+        };
+        if let Some(accepted) = self.accepted.as_mut().filter(|accepted| !is_left_out(accepted)) {
             // The peer has restarted or belongs to another cluster, so the accepted cluster can't be founded.
             let is_elsewhere =
                 matches!(announcement, Announcement::Member { cluster, .. } if cluster != accepted.cluster);
@@ -225,9 +233,17 @@ impl Bootstrap {
         self.is_held = is_held;
     }
 
-    /// Notes which nodes hold promises, and whether a majority of the nodes may now found a cluster without the silent ones.
-    pub(crate) const fn note_holders(&mut self, holders: Holders, may_leave_out: bool) {
-        (self.holders, self.may_leave_out) = (holders, may_leave_out);
+    /// Notes which nodes hold promises, which `group` of them hears each other, and whether it may now found a cluster without
+    /// the others.
+    pub(crate) const fn note_holders(&mut self, holders: Holders, group: Option<SlotSet>, may_leave_out: bool) {
+        self.holders = holders;
+        self.group = group;
+        self.may_leave_out = may_leave_out;
+    }
+
+    /// Whether the founding would count on the process in `slot`, if that is heard.
+    pub(crate) fn counts_on(&self, slot: Slot) -> bool {
+        self.group.filter(|_| self.electorate().is_some()).is_none_or(|group| group.contains(slot))
     }
 
     /// The slots that the founding needs by the promises; `None` if no promise is in force, or an operator has overruled it.
@@ -326,11 +342,15 @@ impl Bootstrap {
 
     /// A process or a placeholder for each of the `slots`; `None` if these processes may not found a cluster yet.
     fn founders_by_promise(&self, now: Instant, slots: SlotSet) -> Option<Vec<NodeId>> {
-        let process = |slot: Slot| if slot == self.me.slot { Some(self.me) } else { self.heard(now, slot) };
-        let hears_member =
-            SlotSet::first(self.heard.len()).iter().any(|slot| self.member_heard_at(now, slot).is_some());
-        let are_enough =
-            slots.iter().all(|slot| process(slot).is_some()) || self.may_leave_out && self.holders.are_majority();
+        let process = |slot: Slot| {
+            if slot == self.me.slot { Some(self.me) } else { self.heard(now, slot).filter(|_| self.counts_on(slot)) }
+        };
+        let hears_member = SlotSet::first(self.heard.len())
+            .iter()
+            .any(|slot| self.counts_on(slot) && self.member_heard_at(now, slot).is_some());
+        let present: SlotSet = slots.iter().filter(|slot| process(*slot).is_some()).collect();
+        let is_majority = self.holders.electorate.is_majority(self.holders.slots.intersection(present));
+        let are_enough = present == slots || self.may_leave_out && is_majority;
         let placeholder =
             |slot| is_enforced(Rule::AbsentFoundersGetPlaceholders).then(|| NodeId::new(slot, Incarnation::default()));
         let founders = slots.iter().filter_map(|slot| process(slot).or_else(|| placeholder(slot)));

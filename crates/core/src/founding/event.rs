@@ -71,6 +71,8 @@ pub enum KeptEvent {
     },
     /// This node's cluster has lost its majority, and no process answers in these slots.
     MajoritySilent(SlotSet),
+    /// This node hears these nodes, and they don't answer it.
+    Deaf(SlotSet),
 }
 
 impl KeptEvent {
@@ -81,7 +83,7 @@ impl KeptEvent {
             Self::Resumed(found) => !(found.lossy.is_empty() && found.lost.is_empty()),
             Self::Incomplete { .. } | Self::Superseded { .. } | Self::FoundersSilent(_) | Self::FilesOutside(_) => true,
             Self::TooOld(_) | Self::Unheard(_) | Self::Absent(_) | Self::StillRunning(_) => true,
-            Self::JournalsIncomplete { .. } | Self::MajoritySilent(_) => true,
+            Self::JournalsIncomplete { .. } | Self::MajoritySilent(_) | Self::Deaf(_) => true,
             Self::Nothing | Self::OutOfUse | Self::Continued(_) => false,
         }
     }
@@ -94,6 +96,7 @@ impl KeptEvent {
             Self::TooOld(slots) | Self::Unheard(slots) | Self::Absent(slots) | Self::StillRunning(slots) => *slots,
             Self::FoundersSilent(slots) | Self::FilesOutside(slots) | Self::MajoritySilent(slots) => *slots,
             Self::JournalsIncomplete { missing, .. } => *missing,
+            Self::Deaf(slots) => *slots,
             Self::Nothing | Self::Resumed(_) | Self::OutOfUse | Self::Continued(_) => SlotSet::EMPTY,
         }
     }
@@ -146,6 +149,11 @@ impl KeptEvent {
             ),
             Self::TooOld(slots) => format!(
                 "nodes have kept data, and {} runs a release that can't continue with it: start it with the release of the others",
+                names(slots)
+            ),
+            Self::Deaf(slots) => format!(
+                "missing nodes: this node hears {}, but gets no answer. Open their pulse and stream ports for the other nodes: \
+                 the cluster then goes on by itself. To go on without them, stop them and run: {RECOVER}",
                 names(slots)
             ),
             Self::OutOfUse => "this node's kept file won't be used again".to_owned(),

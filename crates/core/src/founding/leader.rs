@@ -40,6 +40,8 @@ pub(crate) struct Founders {
     pub(crate) absent: SlotSet,
     /// The absent slots whose processes are about to become voters.
     pub(crate) arriving: SlotSet,
+    /// The nodes that some founder hears, and whose processes still have copies in memory.
+    pub(crate) survivors: SlotSet,
     /// The electorate that binds the voters, if one does.
     pub(crate) electorate: Electorate,
     /// The promise in the log; the default until the leader has proposed one.
@@ -271,6 +273,7 @@ impl FirstLeader {
             electorate: founders.electorate,
             holders: Holders::among(founders.standings()).slots,
             runs: founders.standings().map(|(node, standing)| (node.slot, standing.loaded)).collect(),
+            survivors: founders.survivors,
         };
         journal::choose(&kept.collect(), &journals.collect(), &witnesses, given_up)
     }
@@ -338,7 +341,11 @@ fn command_with_data(outcome: Outcome, founders: Vec<NodeId>, options: &Options)
         return Command::Resume { settings, slots, founders, in_sync, complete, found, key_hash };
     };
     let origin = Origin { is_agreed, ..origin };
-    Command::Restore(Box::new(Restoration { settings, slots, founders, in_sync, complete, found, key_hash, origin }))
+    let restoration = Box::new(Restoration { settings, slots, founders, in_sync, complete, found, key_hash, origin });
+    match outcome.last_sets {
+        Some(last_sets) => Command::RestoreWithLastSets(restoration, last_sets),
+        None => Command::Restore(restoration),
+    }
 }
 
 /// Which partitions would be clean, lossy and lost after a founding with `plan`.

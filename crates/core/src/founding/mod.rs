@@ -4,10 +4,10 @@
 //! most of its nodes have ended. The processes that found it are its *founders*.
 //!
 //! 1. **The founders agree on an id.** Every configured slot must take part, because a silent process could belong to a
-//!    cluster that still runs. With a [promise](crate::control::Promise), a majority is enough.
+//!    cluster that still runs. With a [promise](crate::control::Promise), a majority that hears each other is enough.
 //!    The founders then become the voters of an empty Raft log, and elect the *first leader*.
 //! 2. **Each founder reports its files** to the first leader. A founder without files reports that, too.
-//! 3. **The first leader chooses the data,** and proposes one of three commands. If the files lack more than the table
+//! 3. **The first leader chooses the data,** and proposes one of these commands. If the files lack more than the table
 //!    allows, it waits for the missing nodes, or until an operator accepts the loss. If the founders hold promises,
 //!    it first has them write the number of the new run to their disks.
 //! 4. **Every node applies the command,** which creates the partition table. From then on the cluster serves clients.
@@ -16,7 +16,7 @@
 //! |---|---|---|---|
 //! | no files | [`Found`] | | nothing |
 //! | kept files, written at a planned stop | [`Resume`] | [`Choice::of`] | nothing |
-//! | journals, with or without kept files | [`Restore`] | [`journal::choose`] | the writes of the last [`LOST_MS_MAX`] ms |
+//! | journals, with or without kept files | [`Restore`] | [`journal::choose`] | the last writes, unless `WAITAOF` has confirmed them |
 //!
 //! The decisions are in this folder, and know nothing of `node`:
 //!
@@ -24,6 +24,7 @@
 //! |---|---|---|
 //! | `bootstrap` | 1 | [`Bootstrap`]: the agreement, or the discovery that a cluster exists already |
 //! | `standing` | 1, 3 | [`Standing`]: which processes hold promises |
+//! | `links` | 1 | [`Hearing`]: which processes hear each other, and which majority of them founds the cluster |
 //! | `leader` | 3 | `FirstLeader`: which founders the first leader waits for, and which level and command it proposes |
 //! | `operator` | 1, 3 | `jumpgate init --force`: leaving nodes out, and accepting the loss of their data |
 //! | `event` | | [`KeptEvent`]: what operators are told about a founding, and why it waits |
@@ -36,11 +37,11 @@
 //! [`Restore`]: crate::control::Command::Restore
 //! [`Choice::of`]: crate::keep::Choice::of
 //! [`journal::choose`]: crate::journal::choose
-//! [`LOST_MS_MAX`]: crate::journal::LOST_MS_MAX
 
 mod bootstrap;
 mod event;
 mod leader;
+mod links;
 mod operator;
 mod standing;
 
@@ -48,6 +49,7 @@ pub(crate) use bootstrap::is_placeholder;
 pub use bootstrap::{Announcement, Bootstrap, BootstrapOutput};
 pub use event::KeptEvent;
 pub(crate) use leader::{Decision, FirstLeader, Founder, Founders};
+pub use links::Hearing;
 pub(crate) use operator::{found_without, plan_loss, warn_of_left_out};
 pub use standing::{Activity, Standing};
 pub(crate) use standing::{Holders, Standings};

@@ -36,6 +36,9 @@ pub(crate) fn found_without(
         Announcement::Blank { without } | Announcement::Accepted { without, .. } => without.intersection(silent),
         Announcement::Member { .. } => SlotSet::EMPTY,
     };
+    // A node that was removed may still stand in cluster.toml.
+    let removed = bootstrap.electorate().map_or(SlotSet::EMPTY, |slots| silent.difference(slots));
+    let left_out = left_out.union(removed);
     let unnamed = silent.difference(missing).difference(left_out);
     if missing.is_empty() {
         return Err(Error::BadRequest("name the nodes that are gone for good".to_owned()));

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bincode::{Decode, Encode};
 use jumpgate_types::base::{Instant, NodeId, Slot, SlotSet};
 
+use super::links::Links;
 use crate::control::{Electorate, Promise};
 use crate::journal::RecordedRun;
 
@@ -52,6 +53,7 @@ pub(crate) struct Standings {
     last: BTreeMap<Slot, (NodeId, Standing, Instant)>,
     /// When each slot last said that it was [`Activity::Loading`].
     loading_at: BTreeMap<Slot, Instant>,
+    pub(crate) links: Links,
 }
 
 impl Standings {

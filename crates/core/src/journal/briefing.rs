@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bincode::{Decode, Encode};
-use jumpgate_types::base::{ClusterId, Generation, Instant, Level, LogIndex, NodeId, SlotSet, Version};
+use jumpgate_types::base::{ClusterId, Epoch, Instant, LogIndex, NodeId, PartitionId, SlotSet, Version};
 
-use crate::control::{Origin, Promise};
-use crate::keep::Offer;
+use super::report::{RecordedState, Spare};
+use crate::control::{LastSets, Promise};
 use crate::placement::PartitionSet;
 
 /// What the control core tells the journal.
@@ -23,6 +23,15 @@ pub struct Briefing {
     /// The state of the founded cluster, for the journal to record. `None` if this node is in no cluster or in one below level 4, and
     /// while a rejoining node has yet to find out whether the cluster has lost data since its files were written.
     pub state: Option<Arc<RecordedState>>,
+    /// The last sets of that state; `None` below level 6.
+    pub last_sets: Option<LastSets>,
+    /// The last log entry that the shards have been told of; `None` below level 6.
+    pub applied: Option<LogIndex>,
+    /// What to look for in the files.
+    pub search: Arc<Search>,
+    /// How often the cluster has gone on without writes that this process had in sync. Each time, the journal's present files
+    /// are to be set aside.
+    pub abandonments: u32,
     /// An instant, and the cluster's clock at that instant. The shards have been told of every entry that the control log had
     /// committed by then.
     pub current_at: Option<(Instant, u64)>,
@@ -52,31 +61,32 @@ pub struct RecordedRun {
     pub late: SlotSet,
 }
 
-/// What a node knows about its cluster, as its journal records it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct RecordedState {
-    /// The members and the holders of each partition, as in a kept file. Its `copies` are filled in only by the loader.
-    pub offer: Offer,
-    /// The cluster's level.
-    pub level: Level,
-    /// The clusters that this cluster was founded from.
-    pub origin: Origin,
-    /// No operator has accepted a loss after this entry of the control log.
-    pub lossless_after: LogIndex,
-    /// The last log entry that is known to have given up data, while `lossless_after` also counts possible losses. Entry 0 stands for the beginning of the generation.
-    pub certain_loss: (Generation, LogIndex),
-    /// Whether the node's earlier files are to be set aside once they are replaced.
-    pub has_suspect_files: bool,
+/// The copies that the journal should look for in its files, because their partitions have no primary.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Search {
+    /// The cluster's lineage.
+    pub(crate) clusters: Vec<ClusterId>,
+    pub(crate) wanted: Vec<Wanted>,
 }
 
-impl RecordedState {
-    /// The [`Origin::last_loss`] of a cluster that is founded from this state: this cluster's own possible loss, or
-    /// else that of an ancestor.
-    pub(super) fn last_loss(&self) -> Option<(ClusterId, LogIndex)> {
-        let at_founding = self.origin.is_agreed || self.origin.lacks_files || !self.origin.suspect.is_empty();
-        let is_own = at_founding || self.lossless_after > LogIndex::default();
-        is_own.then_some((self.offer.cluster, self.lossless_after)).or(self.origin.last_loss)
-    }
+/// One partition of a [`Search`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Wanted {
+    pub(crate) partition: PartitionId,
+    pub(crate) epoch: Epoch,
+    /// Whether the copy is to be loaded, and not only described.
+    pub(crate) loads: bool,
+}
+
+/// What a node has of a partition without a primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Finding {
+    /// The partition.
+    pub partition: PartitionId,
+    /// Its epoch. The finding is outdated once the partition has another.
+    pub epoch: Epoch,
+    /// The node's best copy.
+    pub spare: Option<Spare>,
 }
 
 /// What to do with the journal files that a process has loaded.
@@ -113,4 +123,8 @@ pub struct DiskReport {
     pub promise: Option<Promise>,
     /// The shorter time of the last two syncs. A single slow sync says little about a disk.
     pub syncs_take: Duration,
+    /// The [`Briefing::applied`] of the last synced checkpoint that covers all copies of the node.
+    pub all_synced: Option<LogIndex>,
+    /// The last search, and its result.
+    pub found: Arc<(Search, Vec<Finding>)>,
 }

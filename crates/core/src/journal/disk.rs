@@ -2,9 +2,9 @@
 
 use std::io::{self, Read};
 
-use jumpgate_types::base::{ClusterId, PartitionId, ShardId};
+use jumpgate_types::base::{ClusterId, Epoch, PartitionId, ShardId};
 
-use crate::replica::{Change, Replica};
+use crate::replica::{Change, KeptCopy, Replica};
 
 /// The journal files in a node's folder.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -83,6 +83,9 @@ pub trait Copies {
 
     /// The shard's copy of `partition`, if that copy is in sync in `cluster`.
     fn in_sync(&mut self, cluster: ClusterId, partition: PartitionId) -> Option<&mut Replica>;
+
+    /// Takes a copy with which `partition` may be revived. Returns false if the partition no longer waits in `epoch`.
+    fn give_spare(&mut self, partition: PartitionId, epoch: Epoch, copy: KeptCopy) -> bool;
 
     /// The accounted size of the shard's tables, without the old values that it keeps for the feed.
     fn table_bytes(&self) -> u64;

@@ -27,8 +27,10 @@ pub enum JournalEvent {
         /// The time since then, by this node's clock.
         age: Duration,
     },
-    /// This node's journal holds this number of partitions that the cluster has lost.
-    HasLostPartitions(u32),
+    /// Partitions have no primary, for this reason.
+    PartitionsWait(String),
+    /// Partitions that had no primary continue, as this sentence says.
+    Revived(String),
 }
 
 impl JournalEvent {
@@ -56,10 +58,7 @@ impl JournalEvent {
             Self::Restored { complete_until_ms: None, .. } => {
                 "the cluster continues with its journals. Some partitions are lost, or of unknown age".to_owned()
             }
-            Self::HasLostPartitions(count) => format!(
-                "this node's journal has {count} partitions that the cluster has lost. To get them back, stop all nodes and \
-                 start them again. `jumpgate accept-loss` gives them up"
-            ),
+            Self::PartitionsWait(text) | Self::Revived(text) => text.clone(),
         }
     }
 }
@@ -68,16 +67,18 @@ fn time_of_day(unix_ms: u64) -> String {
     humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(unix_ms.min(UNIX_MS_MAX))).to_string()
 }
 
+/// Says up to which Unix time some data is complete.
+pub(crate) fn describe_until(unix_ms: Option<u64>) -> String {
+    unix_ms.map_or("of unknown age".to_owned(), |unix_ms| format!("complete up to {}", time_of_day(unix_ms)))
+}
+
 /// What a founding from journals would cost, by partitions and by databases.
 pub(crate) fn describe_cost(cost: &Cost, found: &Recovery) -> String {
-    let until = |unix_ms: Option<u64>| {
-        unix_ms.map_or("of unknown age".to_owned(), |it| format!("complete up to {}", time_of_day(it)))
-    };
     let fresh = found.lossy.len().saturating_sub(cost.stale.len());
     let count = found.lossy.len() + found.lost.len();
     let mut parts = Vec::new();
-    parts.extend((fresh > 0).then(|| format!("{fresh} partitions are {}", until(cost.fresh_until_ms))));
-    for (partitions, state) in [(&cost.stale, until(cost.stale_until_ms)), (&found.lost, "LOST".to_owned())] {
+    parts.extend((fresh > 0).then(|| format!("{fresh} partitions are {}", describe_until(cost.fresh_until_ms))));
+    for (partitions, state) in [(&cost.stale, describe_until(cost.stale_until_ms)), (&found.lost, "LOST".to_owned())] {
         let named =
             || format!("{} partitions are {state}, with {}", partitions.len(), describe_keys(partitions, count));
         parts.extend((!partitions.is_empty()).then(named));
@@ -87,7 +88,7 @@ pub(crate) fn describe_cost(cost: &Cost, found: &Recovery) -> String {
 
 /// Describes which keys `partitions` hold, of `count` partitions in all. It names databases, because a single partition
 /// with a database may hold most of the data.
-fn describe_keys(partitions: &[PartitionId], count: usize) -> String {
+pub(crate) fn describe_keys(partitions: &[PartitionId], count: usize) -> String {
     // The place of a database doesn't depend on the hash.
     let places = KeyPlaces::Xxh3(count as u16);
     let databases = Database::all().filter(|database| partitions.contains(&places.partition_of(&database.prefix())));

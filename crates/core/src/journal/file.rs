@@ -22,12 +22,13 @@ use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 use jumpgate_types::base::limits::FRAME_BYTES_MAX;
-use jumpgate_types::base::{ClusterId, NodeId, PartitionId, Position, Version};
+use jumpgate_types::base::{ClusterId, LogIndex, NodeId, PartitionId, Position, Version};
 use jumpgate_types::codec;
 use thiserror::Error;
 
-use super::briefing::{RecordedRun, RecordedState};
-use super::report::Moment;
+use super::briefing::RecordedRun;
+use super::report::{Moment, RecordedState};
+use crate::control::LastSets;
 use crate::placement::PartitionSet;
 use crate::replica::ScannedRecord;
 use crate::store::{Aged, Digest, Effect};
@@ -74,6 +75,10 @@ pub(super) enum Entry {
     Head { name: String, follows: Option<NodeId>, version: Version },
     /// The run of the file's cluster. Only clusters of level 5 write it.
     Run(RecordedRun),
+    /// From level 6 on: the last sets of the `State` that follows. Its list of sets is empty if that hasn't changed in this file.
+    LastSets(LastSets),
+    /// From level 6 on: the last log entry that the node had applied when it began the `Checkpoint` that follows.
+    Applied(LogIndex),
 }
 
 /// Why a file isn't read to its end.

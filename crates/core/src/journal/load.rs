@@ -22,7 +22,8 @@ use super::file::{self, Entry, Flaw, RawEntry};
 use super::plan::VERSION_LEAP_MICROS;
 use super::promise_file;
 use super::replay::{Chain, replay_all};
-use super::report::{Holdings, JournalReport, LoadedCopy};
+use super::report::{Evidence, Holdings, JournalReport, LoadedCopy};
+use super::search::best_copy;
 use super::survey::Survey;
 use super::writer::{Inheritance, Journal, JournalOptions};
 use crate::keep::{FileName, Folder, KeptData, KeptError, Offer, Report, Storage};
@@ -130,6 +131,7 @@ fn load_journal(
     now: Instant,
     unix_ms: u64,
 ) -> Loaded {
+    storage.drop_given();
     let (listing, mut flaws) = sorted_listing(disk);
     let mut surveys: Vec<Survey> =
         listing.numbers.iter().map(|number| Survey::of(disk, *number, &options.cluster_name)).collect();
@@ -152,8 +154,7 @@ fn load_journal(
     };
     copies.into_iter().for_each(|(partition, copy)| storage.give(partition, copy));
 
-    let hides_data = |survey: &Survey| survey.flaw.as_ref().is_some_and(Flaw::hides_data);
-    let is_damaged = !flaws.is_empty() || surveys.iter().any(hides_data);
+    let is_damaged = !flaws.is_empty() || surveys.iter().any(Survey::hides_data);
     let last = surveys.iter().rev().find(|survey| survey.state.is_some());
     let promise = promise_file::decode(&listing.promise);
     // From level 5 on, no program has written these files that doesn't keep a promise file.
@@ -179,7 +180,7 @@ fn load_journal(
             .is_some_and(|cluster| report.holdings.as_ref().is_none_or(|holdings| holdings.depth(cluster).is_none()))
     };
     let mut files: Vec<_> =
-        surveys.iter().map(|survey| (survey.number, hides_data(survey) || is_of_other_lineage(survey))).collect();
+        surveys.iter().map(|survey| (survey.number, survey.hides_data() || is_of_other_lineage(survey))).collect();
     for (number, _) in files.extract_if(.., |(number, _)| !is_damaged && replaced.contains(number)) {
         disk.remove(number);
     }
@@ -237,7 +238,8 @@ fn last_known_state(kept: &mut Report, surveys: &[Survey]) -> Option<Holdings> {
         state.has_suspect_files &= surveys[0].number != last.number || of_kept.is_some();
         let copies = vec![None; state.offer.holders.len()];
         let recorded = (state.offer.generation, state.offer.index);
-        Some(Holdings { recorded, state, copies, unix_ms: last.unix_ms, ..Holdings::default() })
+        let evidence = Evidence { last_sets: last.last_sets.clone(), ..Evidence::default() };
+        Some(Holdings { recorded, state, copies, evidence, unix_ms: last.unix_ms, ..Holdings::default() })
     });
     let mut holdings = match (of_kept, of_journal) {
         (Some(of_kept), Some(mut of_journal)) if of_journal.is_related_to(&of_kept) => {
@@ -249,7 +251,8 @@ fn last_known_state(kept: &mut Report, surveys: &[Survey]) -> Option<Holdings> {
                     of_journal.state.offer = of_kept.state.offer;
                 }
             }
-            Holdings { copies: of_kept.copies, ..of_journal }
+            let evidence = Evidence { last_sets: of_journal.evidence.last_sets.take(), ..of_kept.evidence };
+            Holdings { copies: of_kept.copies, evidence, ..of_journal }
         }
         (Some(of_kept), Some(of_journal)) if of_kept.unix_ms < of_journal.unix_ms => {
             kept.data = KeptData::Unusable;
@@ -276,32 +279,18 @@ fn choose_copies(
     copies: &mut BTreeMap<PartitionId, KeptCopy>,
 ) -> BTreeMap<PartitionId, Chain> {
     let mut chains = BTreeMap::new();
+    let clusters = holdings.state.origin.lineage(holdings.cluster());
     copies.retain(|partition, _| holdings.copies.get(partition.index()).is_some_and(Option::is_some));
     for partition in (0..holdings.copies.len()).map(|number| PartitionId(number as u16)) {
-        let of_kept = holdings.copies[partition.index()];
-        let mut snapshots: Vec<(LoadedCopy, Chain)> = Vec::new();
-        for (place, survey) in surveys.iter().enumerate() {
-            let cluster = survey.cluster().filter(|cluster| holdings.depth(*cluster).is_some());
-            let Some((cluster, snapshot)) = cluster.zip(survey.snapshots.get(&partition)) else { continue };
-            let is_base = |copy: &LoadedCopy| Some((copy.cluster, copy.last)) == snapshot.base;
-            let mut chain = match snapshots.iter().find(|(copy, _)| is_base(copy)) {
-                _ if snapshot.base.is_none() || of_kept.as_ref().is_some_and(is_base) => Vec::new(),
-                Some((_, chain)) => chain.clone(),
-                None => continue,
-            };
-            chain.push((place, *snapshot));
-            snapshots.push((
-                LoadedCopy { cluster, last: snapshot.last, is_whole: true, checkpoint: snapshot.checkpoint },
-                chain,
-            ));
+        let mut of_kept = holdings.spare(partition);
+        if let Some((spare, copy)) = of_kept.as_mut().zip(copies.get(&partition)) {
+            spare.copy.is_whole |= copy.is_whole;
         }
-        let checkpoint = snapshots.iter().filter_map(|(copy, _)| copy.checkpoint).max();
-        let rank = |copy: &LoadedCopy| copy.rank(holdings.depth(copy.cluster));
-        let best = snapshots.into_iter().max_by_key(|(copy, _)| rank(copy));
-        let best = best.filter(|(copy, _)| of_kept.is_none_or(|of_kept| rank(&of_kept) < rank(copy)));
-        let copy = best.as_ref().map(|(copy, _)| *copy).or(of_kept);
-        holdings.copies[partition.index()] = copy.map(|copy| LoadedCopy { checkpoint, ..copy });
-        let Some((_, chain)) = best else { continue };
+        let Some((spare, chain)) = best_copy(partition, surveys, &clusters, of_kept) else { continue };
+        holdings.set_spare(partition, spare);
+        if chain.is_empty() {
+            continue;
+        }
         if chain[0].1.base.is_none() {
             copies.remove(&partition);
         }

@@ -22,7 +22,7 @@
 //! The three rules of [kept files](crate::keep) hold, and a planned stop writes a kept file. Besides:
 //!
 //! 1. A node gives up a snapshot only when a later snapshot of that partition is on a disk.
-//! 2. A cluster is founded without an operator only if no partition lacks more than the last [`LOST_MS_MAX`].
+//! 2. Without an operator, a partition continues only with a [current](crate::control::LastSets) copy, or with a better one.
 //!
 //! | file | has |
 //! |---|---|
@@ -33,15 +33,19 @@
 //! | `promise_file` | the file that shows that the journal wasn't behind, and has the cluster's promise |
 //! | `survey` | the first pass over a file, which finds its snapshots |
 //! | `replay` | the second pass, which builds the tables |
+//! | `search` | a node's best copy of one partition; loading it while the node runs |
 //! | `load` | [`load`]: a node's best copy of each partition, from its journal and its kept file |
 //! | `report` | [`JournalReport`]: what a node tells the first leader about those copies |
+//! | `currency` | `Judge`: whether a copy is current, and how it ranks |
 //! | `plan` | [`choose`]: whose copies a cluster is founded with, and up to when they are complete |
+//! | `revival` | `Candidates`: with what a partition without a primary continues in a running cluster |
 //! | `event` | [`JournalEvent`]: what operators are told about journals |
 //! | `tests` | tables of cases for the loader, the planner and the writer |
 //!
 //! The control core's `Keeper` decides when the files that a node has loaded are deleted or set aside.
 
 mod briefing;
+mod currency;
 mod disk;
 mod event;
 mod file;
@@ -50,17 +54,23 @@ mod plan;
 mod promise_file;
 mod replay;
 mod report;
+mod revival;
+mod search;
 mod survey;
 #[cfg(test)]
 pub(crate) mod tests;
 mod writer;
 
-pub use briefing::{Briefing, DiskReport, Fate, RecordedRun, RecordedState};
+pub(crate) use briefing::Wanted;
+pub use briefing::{Briefing, DiskReport, Fate, Finding, RecordedRun, Search};
+pub(crate) use currency::Judge;
 pub use disk::{Copies, DefragmentingPass, Disk, Listing, Shards};
 pub use event::JournalEvent;
-pub(crate) use event::{describe_cost, describe_shortfall};
+pub(crate) use event::{describe_cost, describe_keys, describe_shortfall};
 pub use file::{FORMAT, Flaw};
 pub use load::{Files, Loaded, Survivor, has_recorded_cluster, load, load_survivor};
 pub use plan::{Cost, LOST_MS_MAX, Outcome, Witnesses, choose};
-pub use report::{Holdings, JournalReport, LoadedCopy, Moment};
+pub(crate) use plan::{VERSION_LEAP_MICROS, readable_copies};
+pub use report::{Evidence, Holdings, JournalReport, LoadedCopy, Moment, Provenance, RecordedState, Spare};
+pub(crate) use revival::{Candidates, Choice, Verdict, describe_revivals};
 pub use writer::{Journal, JournalOptions};

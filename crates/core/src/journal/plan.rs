@@ -9,8 +9,10 @@
 //! 4. The end of the last cluster is *witnessed* if a majority of its voters has journals that reach to their end. The
 //!    cluster can't have run on without one of these voters, so the newest checkpoint is from the end of the run.
 //!    A majority of nodes that hold promises shows the same.
-//! 5. An operator must agree unless the end is witnessed, no other lineage may be later, no partition is newly lost,
-//!    and each partition has a checkpoint from at most [`LOST_MS_MAX`] before the newest one.
+//!    So do half of them, if a process runs in every slot.
+//! 5. An operator must agree unless the end is witnessed, and no other lineage may be later.
+//! 6. A partition needs a current copy (`Lineage::may_continue`). From level 6 on, the cluster is founded without the other
+//!    partitions, which wait for their holders. Below that level an operator must agree.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,17 +20,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{ClusterId, Generation, Level, LogIndex, NodeId, PartitionId, Slot, SlotSet, Version};
 
-use super::briefing::{RecordedRun, RecordedState};
-use super::report::{Holdings, JournalReport, LoadedCopy, Moment};
-use crate::control::{Electorate, Origin, Promise};
+use super::briefing::RecordedRun;
+use super::currency::{Judge, Judged};
+use super::report::{Holdings, JournalReport, LoadedCopy, Moment, RecordedState};
+use crate::control::{Electorate, LastSets, Origin, Point, Promise};
 use crate::keep::{Choice, Holders, Plan, Report};
 
-/// How far a partition's last checkpoint may lie before the newest checkpoint of any node, without an operator being
-/// asked. Each node syncs a checkpoint every second, but not at the same time as the others.
+/// How far a partition's last checkpoint may lie before the newest checkpoint of any node, if no last set shows
+/// that the copy is current. Each node syncs a checkpoint every second, but not at the same time as the others.
 pub const LOST_MS_MAX: u64 = 3000;
 /// How far versions leap after a founding from journals. Lost writes had higher versions than any in the files, and a
 /// clock may have been set back.
-pub(super) const VERSION_LEAP_MICROS: u64 = 60_000_000;
+pub(crate) const VERSION_LEAP_MICROS: u64 = 60_000_000;
 
 /// What a cluster would be founded with.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +43,8 @@ pub struct Outcome {
     pub origin: Option<Origin>,
     /// What is lost; `None` if the kept files alone count.
     pub cost: Option<Cost>,
+    /// The new cluster's last sets; `None` without an origin, and below level 6.
+    pub last_sets: Option<LastSets>,
 }
 
 /// What the founders' promises and run numbers add to their reports. The default is for founders without any.
@@ -51,12 +56,14 @@ pub struct Witnesses {
     pub holders: SlotSet,
     /// What each founder's journal has recorded about its last run.
     pub runs: BTreeMap<Slot, RecordedRun>,
+    /// The nodes that some founder hears, and whose processes still have copies in memory.
+    pub survivors: SlotSet,
 }
 
 /// What a founding from journals loses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cost {
-    /// The partitions with a copy that lacks more than the last seconds.
+    /// The partitions with a copy that may lack confirmed writes, or more than the last seconds.
     pub stale: Vec<PartitionId>,
     /// The time of day up to which the `stale` partitions are complete; `None` if that is unknown for any of them.
     pub stale_until_ms: Option<u64>,
@@ -70,6 +77,7 @@ impl Outcome {
     pub fn needs_operator(&self) -> bool {
         let plan = &self.choice.plan;
         match &self.cost {
+            Some(_) if self.last_sets.is_some() => !plan.is_certain,
             Some(cost) => !(plan.is_certain && plan.lost.is_empty() && cost.stale.is_empty()),
             None => !plan.costs_nothing(),
         }
@@ -89,7 +97,7 @@ pub fn choose(
     let counts = |node: &NodeId| !given_up.contains(node.slot);
     let journals: BTreeMap<_, _> = journals.iter().filter(|(node, _)| counts(node)).collect();
     if journals.values().all(|journal| journal.holdings.is_none()) {
-        return kept.map(|choice| Outcome { choice, origin: None, cost: None });
+        return kept.map(|choice| Outcome { choice, origin: None, cost: None, last_sets: None });
     }
     let holdings = |(node, report): (&NodeId, &Report)| {
         let of_journal = journals.get(node).and_then(|journal| journal.holdings.clone());
@@ -101,20 +109,41 @@ pub fn choose(
         lives: journals.values().flat_map(|journal| journal.lives.iter().copied()).collect(),
         stopped: reports.clone().filter_map(|(_, report)| Some(report.offer()?.life)).collect(),
         witnesses: witnesses.clone(),
+        founders: reports.clone().map(|(node, _)| node.slot).collect(),
     };
     let stopped = reports.filter_map(|(_, report)| report.offer());
     let stopped = stopped.filter(|offer| kept.as_ref().is_some_and(|kept| kept.cluster == offer.cluster));
     let generation = stopped.map(|offer| offer.generation).max();
     match kept.filter(|kept| kept.plan.costs_nothing() && !files.know_more_than(kept, generation)) {
         Some(choice) => {
-            let origin = Some(files.lineage(choice.cluster).origin(&files)).filter(|_| choice.level >= Level::FOURTH);
-            Some(Outcome { choice, origin, cost: None })
+            let lineage = files.lineage(choice.cluster);
+            let origin = Some(lineage.origin(&files)).filter(|_| choice.level >= Level::FOURTH);
+            let last_sets = lineage.next_last_sets(&choice, false);
+            Some(Outcome { choice, origin, cost: None, last_sets })
         }
         None => files.best_outcome(),
     }
 }
 
+/// By partition: the nodes whose copies may answer reads while these nodes can't found a cluster. Those are the survivors
+/// among its holders, or else the nodes with its best current copy. Only the lineage with the files of `me` counts.
+pub(crate) fn readable_copies(holdings: BTreeMap<Slot, Holdings>, me: Slot) -> Vec<SlotSet> {
+    let files = FounderFiles { holdings, ..FounderFiles::default() };
+    let lineages = files.last_lineages().into_iter().filter(|lineage| lineage.holdings.contains_key(&me));
+    let Some(lineage) = lineages.max_by_key(Lineage::clock_ms) else { return Vec::new() };
+    let Some((judge, _)) = lineage.judge() else { return Vec::new() };
+    let readable = |partition: PartitionId| {
+        let mut copies = lineage.judged(&judge, partition);
+        copies.retain(|copy| copy.is_current);
+        let rank = |copy: &Judged| (copy.is_complete, (!copy.is_complete).then(|| copy.rank()));
+        let best = copies.iter().map(rank).max();
+        copies.iter().filter(|copy| Some(rank(copy)) == best).map(Judged::slot).collect()
+    };
+    (0..judge.last_sets.sets.len() as u16).map(PartitionId).map(readable).collect()
+}
+
 /// The files of all founders.
+#[derive(Default)]
 struct FounderFiles {
     holdings: BTreeMap<Slot, Holdings>,
     /// The ended processes whose journals reach to their end.
@@ -122,6 +151,8 @@ struct FounderFiles {
     /// The ended processes that have written a kept file.
     stopped: BTreeSet<NodeId>,
     witnesses: Witnesses,
+    /// The slots of all founders, with files or without.
+    founders: SlotSet,
 }
 
 /// The files of a cluster, and of those that it was founded from.
@@ -160,20 +191,27 @@ impl FounderFiles {
             || kept.plan.without_copy().any(|partition| lineage.copies(partition).next().is_some())
     }
 
-    /// The outcome of the best lineage. It is uncertain if another lineage is certain too, or has newer files.
-    fn best_outcome(&self) -> Option<Outcome> {
+    /// The lineages of the clusters that no other was founded from.
+    fn last_lineages(&self) -> Vec<Lineage<'_>> {
         let is_last =
             |cluster: &ClusterId| self.holdings.values().all(|node| !node.state.origin.ancestors.contains(cluster));
         let clusters: BTreeSet<ClusterId> = self.holdings.values().map(Holdings::cluster).filter(is_last).collect();
-        let lineages: Vec<Lineage<'_>> = clusters.into_iter().map(|cluster| self.lineage(cluster)).collect();
+        clusters.into_iter().map(|cluster| self.lineage(cluster)).collect()
+    }
+
+    /// The outcome of the best lineage. It is uncertain if another lineage is witnessed too, or has newer files.
+    fn best_outcome(&self) -> Option<Outcome> {
+        let lineages = self.last_lineages();
         let counts = |lineage: &&Lineage<'_>| !lineages.iter().any(|other| other.outranks(lineage, self));
-        let mut outcomes: Vec<Outcome> = lineages.iter().filter(counts).filter_map(|it| it.outcome(self)).collect();
-        outcomes.sort_by_key(|Outcome { choice, .. }| (choice.plan.is_certain, choice.unix_ms));
-        let mut best = outcomes.pop()?;
-        let rivals = |Outcome { choice, .. }: &Outcome| choice.plan.is_certain || choice.unix_ms > best.choice.unix_ms;
-        best.choice.is_superseded |= outcomes.iter().any(rivals);
-        best.choice.plan.is_certain &= !best.choice.is_superseded;
-        Some(best)
+        let is_witnessed = |lineage: &Lineage<'_>| requires(Rule::JournalsNeedMajority, lineage.is_end_witnessed(self));
+        let mut ranked: Vec<&Lineage<'_>> = lineages.iter().filter(counts).collect();
+        ranked.sort_by_key(|lineage| (is_witnessed(lineage), lineage.unix_ms()));
+        let best = ranked.pop()?;
+        let is_superseded = ranked.iter().any(|rival| is_witnessed(rival) || rival.unix_ms() > best.unix_ms())
+            || best.holdings.values().any(|node| node.knows_later_run && best.clusters.last() == Some(&node.cluster()));
+        let mut outcome = best.outcome(self, is_witnessed(best) && !is_superseded)?;
+        outcome.choice.is_superseded = is_superseded;
+        Some(outcome)
     }
 }
 
@@ -191,7 +229,7 @@ impl Lineage<'_> {
 
     /// Whether the files of `node` have a cluster in common with this lineage.
     fn is_related_to(&self, node: &Holdings) -> bool {
-        node.state.origin.ancestors.iter().chain([&node.cluster()]).any(|cluster| self.clusters.contains(cluster))
+        node.shares_cluster_with(&self.clusters)
     }
 
     /// Whether this lineage has taken over from `other`, which ended before most disks had a trace of it. A forced run
@@ -215,6 +253,11 @@ impl Lineage<'_> {
             .max_by_key(|state| (self.depth(state.offer.cluster), state.offer.age()))
     }
 
+    /// The time of day at which the last of the files was written.
+    fn unix_ms(&self) -> u64 {
+        self.holdings.values().map(|node| node.unix_ms).max().unwrap_or_default()
+    }
+
     /// The last time that the files know, by the cluster's clock.
     fn clock_ms(&self) -> u64 {
         let known = |node: &&Holdings| node.state.origin.clock_ms.max(node.newest.unwrap_or_default().clock_ms);
@@ -228,6 +271,7 @@ impl Lineage<'_> {
         let related = files.holdings.iter().filter(|(_, node)| self.is_related_to(node)).map(|(slot, _)| *slot);
         let holders = files.witnesses.holders.intersection(related.collect()).difference(late);
         files.witnesses.electorate.is_majority(holders)
+            || files.witnesses.electorate.is_half_with_all_present(holders, files.founders)
             || self.last_state().is_some_and(|last| last.offer.members.is_quorum(has_witnessed))
     }
 
@@ -318,25 +362,29 @@ impl Lineage<'_> {
     }
 
     /// A founding from this lineage: the best copies, and up to when they are complete.
-    fn outcome(&self, files: &FounderFiles) -> Option<Outcome> {
+    fn outcome(&self, files: &FounderFiles, is_certain: bool) -> Option<Outcome> {
         let state = self.last_state()?;
         let offer = &state.offer;
-        let mut plan = Plan {
-            key_hash: offer.key_hash,
-            missing: self.missing(),
-            is_certain: requires(Rule::JournalsNeedMajority, self.is_end_witnessed(files)),
-            ..Plan::default()
-        };
-        let checkpoints: Vec<_> = (0..)
-            .zip(&offer.holders)
-            .filter_map(|(number, holders)| self.add_partition(&mut plan, number, *holders))
-            .collect();
-        let newest_ms = self.clock_ms();
-        let is_recent = |checkpoint: Moment| {
-            requires(Rule::StaleSnapshotsNeedOperator, newest_ms.saturating_sub(checkpoint.clock_ms) <= LOST_MS_MAX)
-        };
-        let (fresh, stale): (Vec<_>, Vec<_>) =
-            checkpoints.iter().copied().partition(|(_, checkpoint)| checkpoint.is_some_and(is_recent));
+        let (judge, is_exact) = self.judge()?;
+        let mut plan = Plan { key_hash: offer.key_hash, missing: self.missing(), is_certain, ..Plan::default() };
+        // If an operator has to agree anyway, every partition continues with the best that there is.
+        let may_wait = is_certain && state.level >= Level::SIXTH;
+        let mut fresh = Vec::new();
+        let mut stale = Vec::new();
+        let mut outside = offer.outside();
+        for (partition, holders) in (0..).map(PartitionId).zip(&offer.holders) {
+            let copies = self.judged(&judge, partition);
+            let may_continue = self.may_continue(files, (&judge, is_exact), partition, &copies);
+            let best = copies.iter().max_by_key(|copy| copy.rank()).filter(|_| may_continue || !may_wait);
+            add_partition(&mut plan, partition, *holders, best, &copies);
+            // A node that was being removed stays if only it has a copy to fall back on.
+            let whole: SlotSet = copies.iter().filter(|copy| copy.spare.copy.is_whole).map(Judged::slot).collect();
+            if forbids(Rule::LastHoldersStay, best.is_none() && whole.is_subset(outside)) {
+                outside = outside.difference(whole);
+            }
+            let list = if may_continue { &mut fresh } else { &mut stale };
+            list.extend(best.map(|best| (partition, best.checkpoint_among(&copies))));
+        }
         // If the last founding lost writes, a checkpoint from before that founding proves no more than the founding
         // did. Its loss also limits the time reported for partitions with later checkpoints.
         let until_ms = |checkpoint: Moment| match &state.origin {
@@ -350,7 +398,8 @@ impl Lineage<'_> {
         };
         let mut origin = self.origin(files);
         origin.may_lack_writes = true;
-        origin.complete_until_ms = until(&checkpoints).filter(|_| plan.without_copy().next().is_none());
+        origin.complete_until_ms =
+            until(&[&fresh[..], &stale].concat()).filter(|_| may_wait || plan.without_copy().next().is_none());
         if is_enforced(Rule::VersionsLeapAfterLoss) {
             let highest = self.holdings.values().map(|node| node.version_max).fold(origin.version_floor, Version::max);
             origin.version_floor = Version(highest.0.saturating_add(VERSION_LEAP_MICROS));
@@ -364,34 +413,130 @@ impl Lineage<'_> {
             plan,
             cluster: offer.cluster,
             level: state.level,
-            unix_ms: self.holdings.values().map(|node| node.unix_ms).max().unwrap_or_default(),
-            outside: offer.outside(),
-            is_superseded: self.holdings.values().any(|node| node.knows_later_run && node.cluster() == offer.cluster),
+            unix_ms: self.unix_ms(),
+            outside,
+            is_superseded: false,
             others: files.holdings.keys().copied().collect::<SlotSet>().difference(origin.taken),
         };
-        Some(Outcome { origin: Some(origin).filter(|_| choice.level >= Level::FOURTH), choice, cost: Some(cost) })
+        let last_sets = self.next_last_sets(&choice, origin.lacks_files);
+        let origin = Some(origin).filter(|_| choice.level >= Level::FOURTH);
+        Some(Outcome { origin, choice, cost: Some(cost), last_sets })
     }
 
-    /// Adds the next partition to `plan`, with the nodes that have its best copy. Returns the partition and its last
-    /// checkpoint on any node; `None` if no node has a copy.
-    fn add_partition(&self, plan: &mut Plan, number: u16, holders: Holders) -> Option<(PartitionId, Option<Moment>)> {
-        let partition = PartitionId(number);
-        let rank = |copy: &LoadedCopy| copy.rank(self.depth(copy.cluster));
-        let best = self.copies(partition).max_by_key(|(_, copy)| rank(copy));
-        let is_equal = |slot: Slot, copy: &LoadedCopy| {
-            best.is_some_and(|(of, best)| {
-                of == slot || best.is_whole && requires(Rule::LongestSnapshotCounts, rank(copy) == rank(&best))
-            })
+    /// The last sets at the end of the last cluster, and whether they were recorded. Files below level 6 only name the slots
+    /// that were in sync.
+    fn judge(&self) -> Option<(Judge, bool)> {
+        let offer = &self.last_state()?.offer;
+        let in_sync = || offer.holders.iter().map(|holders| holders.in_sync);
+        let own = self.holdings.values().filter(|node| node.cluster() == offer.cluster);
+        let recorded = own.filter_map(|node| Some((node, node.evidence.last_sets.as_ref()?)));
+        let clusters = self.clusters.clone();
+        let Some((node, last_sets)) = recorded.max_by_key(|(node, _)| (node.state.offer.age(), node.recorded)) else {
+            let last_sets = LastSets::by_slots(clusters.len() as u32 - 1, in_sync());
+            return Some((Judge { last_sets, clusters }, false));
         };
-        plan.in_sync
-            .push(self.copies(partition).filter(|(slot, copy)| is_equal(*slot, copy)).map(|(slot, _)| slot).collect());
-        plan.complete.push(SlotSet::EMPTY);
-        match best {
-            Some(_) => plan.lossy.push(partition),
-            // Partitions that were lost before don't count as a new loss.
-            None if holders == Holders::default() => {}
-            None => plan.lost.push(partition),
+        // A kept file may know later in-sync sets than any journal.
+        let mut last_sets = last_sets.clone();
+        let unrecorded = last_sets.point(LogIndex(node.recorded.1.0.saturating_add(1)));
+        for (partition, in_sync) in (0..).map(PartitionId).zip(in_sync()).filter(|(_, in_sync)| !in_sync.is_empty()) {
+            let set = last_sets.of(partition);
+            if set.wait.is_none() || !in_sync.is_subset(set.holders()) {
+                last_sets.note_served(partition, in_sync, unrecorded);
+            }
         }
-        best.map(|_| (partition, self.copies(partition).filter_map(|(_, copy)| copy.checkpoint).max()))
+        Some((Judge { last_sets, clusters }, true))
+    }
+
+    /// The founders' copies of `partition`.
+    fn judged(&self, judge: &Judge, partition: PartitionId) -> Vec<Judged> {
+        let Some(RecordedState { offer, .. }) = self.last_state() else { return Vec::new() };
+        let judged = |(slot, node): (&Slot, &&Holdings)| {
+            let mut spare = node.spare(partition)?;
+            // A process may have entered the in-sync set by an entry that it never got.
+            let is_in_sync = offer.holders[partition.index()].in_sync.contains(*slot)
+                && offer.registered.get(slot.index()) == Some(&node.evidence.survivor);
+            if is_in_sync && spare.provenance.survived.is_some() && spare.copy.cluster == offer.cluster {
+                spare.provenance.survived = Some(offer.index);
+                spare.copy.is_whole = true;
+            }
+            judge.judge(partition, *slot, spare)
+        };
+        self.holdings.iter().filter_map(judged).collect()
+    }
+
+    /// Whether `partition` may continue with the best of its `copies`, without an operator.
+    fn may_continue(
+        &self,
+        files: &FounderFiles,
+        (judge, is_exact): (&Judge, bool),
+        partition: PartitionId,
+        copies: &[Judged],
+    ) -> bool {
+        let Some(best) = copies.iter().max_by_key(|copy| copy.rank()) else { return false };
+        let set = judge.last_sets.of(partition);
+        let is_recent = best.checkpoint_among(copies).is_some_and(|checkpoint| {
+            let lag_ms = self.clock_ms().saturating_sub(checkpoint.clock_ms);
+            requires(Rule::StaleSnapshotsNeedOperator, lag_ms <= LOST_MS_MAX)
+        });
+        if copies.iter().any(|copy| copy.is_current) {
+            let left_out = files.witnesses.survivors.difference(files.founders).intersection(set.holders());
+            let awaits_survivor = !left_out.is_empty() && !copies.iter().any(|copy| copy.is_complete);
+            // Slots alone don't show a lagging disk, or an old snapshot of a node that was filled again.
+            return (is_exact || is_recent) && !forbids(Rule::PartitionsAwaitHeardSurvivors, awaits_survivor);
+        }
+        // The holders have failed before their first checkpoints. Waiting is useless if no node can have anything newer.
+        let may_know_more = |copy: &Judged| {
+            let provenance = copy.spare.provenance;
+            provenance.is_damaged || provenance.is_overtaken || copy.taken.last > best.taken.last
+        };
+        is_recent
+            && best.spare.copy.is_whole
+            && set.wait.is_none()
+            && self.missing().is_empty()
+            && !copies.iter().any(may_know_more)
+    }
+
+    /// The last sets of the cluster that is founded by `choice`; `None` below level 6. If the founding `lacks_files`, those may
+    /// have writes that it goes on without.
+    fn next_last_sets(&self, choice: &Choice, lacks_files: bool) -> Option<LastSets> {
+        let (judge, _) = self.judge().filter(|_| choice.level >= Level::SIXTH)?;
+        let mut next = judge.last_sets.clone();
+        if next.sets.len() != choice.plan.in_sync.len() {
+            return None;
+        }
+        let now = Point::of_entry(next.founding + 1, LogIndex::ZERO);
+        for (partition, in_sync) in (0..).map(PartitionId).zip(&choice.plan.in_sync) {
+            if in_sync.is_empty() {
+                let wait = next.note_waiting(partition, now);
+                wait.since_ms.get_or_insert(self.clock_ms());
+                wait.chosen = None;
+                continue;
+            }
+            let copies = self.judged(&judge, partition).into_iter().filter(|copy| in_sync.contains(copy.slot()));
+            let taken: Vec<_> = copies.map(|copy| copy.taken).collect();
+            next.note_taken(partition, &taken, now);
+            if let Some(copy) = taken.first().filter(|_| lacks_files) {
+                next.note_dropped(partition, copy.last, now);
+            }
+        }
+        Some(LastSets { founding: next.founding + 1, sets: next.sets, ..LastSets::default() })
+    }
+}
+
+/// Adds the next partition to `plan`, with the nodes whose `copies` equal the `best` one.
+fn add_partition(plan: &mut Plan, partition: PartitionId, holders: Holders, best: Option<&Judged>, copies: &[Judged]) {
+    let is_equal = |copy: &&Judged| {
+        best.is_some_and(|best| {
+            best.slot() == copy.slot()
+                || best.spare.copy.is_whole && requires(Rule::LongestSnapshotCounts, copy.rank() == best.rank())
+        })
+    };
+    plan.in_sync.push(copies.iter().filter(is_equal).map(Judged::slot).collect());
+    plan.complete.push(SlotSet::EMPTY);
+    match best {
+        Some(_) => plan.lossy.push(partition),
+        // Partitions that were lost before don't count as a new loss.
+        None if holders == Holders::default() => {}
+        None => plan.lost.push(partition),
     }
 }

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use jumpgate_types::base::rule::{Rule, requires};
-use jumpgate_types::base::{ClusterId, Epoch, NodeId, PartitionId, Position, Version};
+use jumpgate_types::base::{ClusterId, Epoch, LogIndex, NodeId, PartitionId, Position, Version};
 
-use super::briefing::{RecordedRun, RecordedState};
+use super::briefing::RecordedRun;
 use super::disk::Disk;
 use super::file::{self, Entry, Flaw, RawEntry};
-use super::report::Moment;
+use super::report::{Moment, RecordedState};
+use crate::control::LastSets;
 
 /// The summary of one file.
 #[derive(Debug, Default)]
@@ -19,6 +20,11 @@ pub(super) struct Survey {
     pub(super) lives: Vec<NodeId>,
     /// The last state in the file.
     pub(super) state: Option<RecordedState>,
+    /// The last sets of that state.
+    pub(super) last_sets: Option<LastSets>,
+    /// What the last [`Entry::LastSets`] and [`Entry::Applied`] have announced.
+    pub(super) next_last_sets: Option<LastSets>,
+    pub(super) applied: LogIndex,
     /// The last run in the file.
     pub(super) run: RecordedRun,
     /// The last snapshot of each partition that is whole, or continues a loaded copy.
@@ -42,6 +48,8 @@ pub(super) struct Snapshot {
     pub(super) last: Position,
     /// The last checkpoint that covers the snapshot.
     pub(super) checkpoint: Option<Moment>,
+    /// The log entry of that checkpoint.
+    pub(super) checkpointed: LogIndex,
     /// Whether further commits extend this snapshot.
     is_open: bool,
 }
@@ -67,6 +75,11 @@ impl Survey {
         self.state.as_ref().map(|state| state.offer.cluster)
     }
 
+    /// Whether synced data may be missing from what was read.
+    pub(super) fn hides_data(&self) -> bool {
+        self.flaw.as_ref().is_some_and(Flaw::hides_data)
+    }
+
     /// Notes one entry. `scanned` has the snapshots that aren't whole yet.
     fn note(
         &mut self,
@@ -76,18 +89,31 @@ impl Survey {
     ) -> Result<(), Flaw> {
         let (at, partition) = (raw.at, raw.partition);
         let snapshot =
-            |last, base| Snapshot { begins_at: at, ends_at: at, base, last, checkpoint: None, is_open: true };
+            |last, base| Snapshot { begins_at: at, ends_at: at, base, last, is_open: true, ..Snapshot::default() };
         let is_known = self.state.as_ref().is_some_and(|state| partition.index() < state.offer.holders.len());
         match raw.decode()? {
             Entry::Head { name: other, .. } if other != name => return Err(Flaw::OtherCluster(other)),
             Entry::Head { follows, version, .. } => (self.follows, self.version_max) = (follows, version),
             Entry::Run(run) => self.run = run,
             Entry::Life(life) => self.lives.push(life),
-            Entry::State(state) if state.offer.is_sound() && state.origin.is_sound() => self.state = Some(*state),
+            Entry::State(state) if state.offer.is_sound() && state.origin.is_sound() => {
+                self.last_sets = self.next_last_sets.take().filter(|sets| sets.is_sound(state.offer.holders.len()));
+                self.state = Some(*state);
+            }
+            Entry::LastSets(mut next) => {
+                if let Some(known) = self.last_sets.as_ref().filter(|_| next.sets.is_empty()) {
+                    next.sets.clone_from(&known.sets);
+                }
+                self.next_last_sets = Some(next);
+            }
+            Entry::Applied(index) => self.applied = index,
             Entry::Checkpoint { moment, partitions, version_max } => {
                 (self.newest, self.version_max) = (self.newest.max(Some(moment)), self.version_max.max(version_max));
                 let covered = self.snapshots.iter_mut().filter(|(partition, _)| partitions.contains(**partition));
-                covered.for_each(|(_, snapshot)| snapshot.checkpoint = Some(moment));
+                for (_, snapshot) in covered {
+                    snapshot.checkpoint = Some(moment);
+                    snapshot.checkpointed = self.applied;
+                }
             }
             Entry::Commit { last, version_max } => {
                 self.version_max = self.version_max.max(version_max);
@@ -105,8 +131,9 @@ impl Survey {
                 self.version_max = self.version_max.max(version_max);
                 let whole = scanned.remove(&partition).ok_or(Flaw::Damaged(at))?;
                 // The new snapshot has every write of the previous one, so it inherits that checkpoint.
-                let checkpoint = self.snapshots.get(&partition).and_then(|earlier| earlier.checkpoint);
-                self.snapshots.insert(partition, Snapshot { ends_at: at, checkpoint, ..whole });
+                let Snapshot { checkpoint, checkpointed, .. } =
+                    self.snapshots.get(&partition).copied().unwrap_or_default();
+                self.snapshots.insert(partition, Snapshot { ends_at: at, checkpoint, checkpointed, ..whole });
             }
             Entry::Continue { cluster, last } if is_known => {
                 self.snapshots.insert(partition, snapshot(Position::new(Epoch::ZERO, last.seq), Some((cluster, last))));

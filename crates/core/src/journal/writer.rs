@@ -16,14 +16,17 @@ use std::time::Duration;
 
 use jumpgate_types::api::Key;
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
-use jumpgate_types::base::{ClusterId, Instant, NodeId, Options, PartitionId, Position, Seq, ShardId, Version};
+use jumpgate_types::base::{
+    ClusterId, Instant, LogIndex, NodeId, Options, PartitionId, Position, Seq, ShardId, Version,
+};
 
-use super::briefing::{Briefing, DiskReport, Fate, RecordedRun, RecordedState};
+use super::briefing::{Briefing, DiskReport, Fate, RecordedRun, Search};
 use super::disk::{Copies, Disk, Shards};
 use super::file::{BlockWriter, Entry};
 use super::promise_file::PromiseFile;
-use super::report::Moment;
-use crate::control::Promise;
+use super::report::{Moment, RecordedState};
+use super::survey::Survey;
+use crate::control::{LastSets, Promise};
 use crate::placement::PartitionSet;
 use crate::replica::{Change, JournalSnapshotPart};
 use crate::store::{Effect, Table};
@@ -110,8 +113,11 @@ pub struct Journal {
     next_number: u64,
     /// The cluster's state in the last briefing that had one.
     state: Option<Arc<RecordedState>>,
-    /// The run in that briefing.
+    /// The run and the last sets in that briefing.
     run: RecordedRun,
+    last_sets: Option<LastSets>,
+    /// See [`Briefing::abandonments`].
+    abandonments: u32,
     promise: PromiseFile,
     /// When the last snapshot of each partition stopped getting changes. For loaded copies, `began_at` stands in.
     ended_at: BTreeMap<PartitionId, Instant>,
@@ -155,12 +161,32 @@ struct File {
     life: NodeId,
     state: Option<Arc<RecordedState>>,
     run: RecordedRun,
+    last_sets: Option<LastSets>,
+    /// Whether it may have writes that the cluster has gone on without. It is set aside then, not deleted.
+    is_suspect: bool,
     /// The snapshots in this file that still get changes.
     live: BTreeMap<PartitionId, SnapshotState>,
     /// The partitions whose snapshots in this file are under a synced checkpoint, and have no successor yet.
     needed: PartitionSet,
     /// How many bytes of the file are changes, which a rewrite leaves out.
     change_bytes: u64,
+}
+
+impl File {
+    /// Records the last sets of the next state. They are large and rarely change, so they are left out if the file has them.
+    fn record_last_sets(&mut self, unix_ms: u64, last_sets: Option<&LastSets>) {
+        let known = std::mem::replace(&mut self.last_sets, last_sets.cloned());
+        let Some(mut next) = last_sets.cloned() else { return };
+        if known.is_some_and(|known| known.sets == next.sets) {
+            next.sets = Arc::default();
+        }
+        self.blocks.add(unix_ms, NO_PARTITION, &Entry::LastSets(next));
+    }
+
+    /// Deletes this closed file, or sets it aside.
+    fn discard(self, disk: &mut dyn Disk) {
+        if self.is_suspect { disk.set_aside(self.number) } else { disk.remove(self.number) }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -200,6 +226,9 @@ struct Scan {
 #[derive(Debug)]
 struct PendingCheckpoint {
     at: Instant,
+    /// [`Briefing::applied`] and [`Briefing::held`] when it began.
+    applied: Option<LogIndex>,
+    held: PartitionSet,
     clock_ms: u64,
     ends_at: Instant,
     /// The copies that may not have applied every acknowledged write yet. Each comes with the last effect that it must
@@ -213,6 +242,8 @@ struct PendingCheckpoint {
 #[derive(Debug)]
 struct WrittenCheckpoint {
     at: Instant,
+    applied: Option<LogIndex>,
+    held: PartitionSet,
     /// The snapshots that the checkpoint covers, each with the number of its file.
     snapshots: Vec<(u64, PartitionId, SnapshotState)>,
 }
@@ -248,6 +279,8 @@ impl Journal {
             files: Vec::new(),
             state: None,
             run: RecordedRun::default(),
+            last_sets: None,
+            abandonments: 0,
             promise: PromiseFile::default(),
             ended_at: BTreeMap::new(),
             began_at: now,
@@ -319,6 +352,7 @@ impl Journal {
         if self.files.iter().all(|file| !file.is_open) {
             self.each_shard(shards, |copies| copies.remove_taps());
         }
+        self.maybe_search(&briefing.search, shards, disk);
         self.report.bytes = self.files.iter().map(|file| file.blocks.written()).sum();
         self.report.has_replaced_inherited = self.inherited.loaded.iter().all(Option::is_none);
         match (is_scanning, self.pending.is_some() || self.sync.is_some()) {
@@ -354,6 +388,11 @@ impl Journal {
         if briefing.state.is_some() {
             self.state.clone_from(&briefing.state);
             self.run = briefing.run;
+            self.last_sets.clone_from(&briefing.last_sets);
+        }
+        if briefing.abandonments > self.abandonments {
+            self.abandonments = briefing.abandonments;
+            self.files.iter_mut().for_each(|file| file.is_suspect = true);
         }
         if briefing.inherited != Fate::Stay {
             for (number, has_unloaded_data) in self.inherited.files.drain(..) {
@@ -375,6 +414,10 @@ impl Journal {
                 return Ok(false);
             }
             self.each_shard(shards, |copies| copies.remove_taps());
+            self.open_file(disk)?;
+        } else if self.files.last().is_some_and(|file| file.is_suspect) {
+            // A later snapshot in the same file would hide the writes for which the file is kept.
+            self.scan = None;
             self.open_file(disk)?;
         } else if self.is_rewrite_due() {
             self.open_file(disk)?;
@@ -400,6 +443,18 @@ impl Journal {
         Ok(is_scanning)
     }
 
+    /// Reads all files if `search` is new. Changes wait in the shards meanwhile.
+    fn maybe_search(&mut self, search: &Search, shards: &mut dyn Shards, disk: &mut dyn Disk) {
+        if search.wanted.is_empty() || *search == self.report.found.0 {
+            return;
+        }
+        let inherited = self.inherited.files.iter().map(|(number, _)| *number);
+        let numbers = inherited.chain(self.files.iter().map(|file| file.number));
+        let surveys = numbers.map(|number| Survey::of(disk, number, &self.options.cluster_name)).collect();
+        let findings = search.run(surveys, disk, shards, self.options.shards, self.now, self.unix_ms);
+        self.report.found = Arc::new((search.clone(), findings));
+    }
+
     fn each_shard(&self, shards: &mut dyn Shards, mut act: impl FnMut(&mut dyn Copies)) {
         (0..self.options.shards).for_each(|shard| shards.with(ShardId(shard), &mut act));
     }
@@ -422,7 +477,19 @@ impl Journal {
         };
         [head, Entry::Life(life)].iter().for_each(|entry| _ = blocks.add(self.unix_ms, NO_PARTITION, entry));
         let (live, needed, run) = Default::default();
-        self.files.push(File { number, blocks, is_open: true, life, state: None, run, live, needed, change_bytes: 0 });
+        self.files.push(File {
+            number,
+            blocks,
+            is_open: true,
+            life,
+            state: None,
+            run,
+            last_sets: None,
+            is_suspect: false,
+            live,
+            needed,
+            change_bytes: 0,
+        });
         (self.rewritten, self.wants_rewrite, self.wants_sync) = (None, false, true);
         (self.scan_queue, self.looks_at, self.report.is_rewriting) = (Vec::new(), self.now, false);
         Ok(())
@@ -446,6 +513,7 @@ impl Journal {
             recorded.is_none_or(|recorded| is_due && !Arc::ptr_eq(recorded, state))
         };
         if let Some(state) = self.state.as_ref().filter(is_new) {
+            file.record_last_sets(unix_ms, self.last_sets.as_ref());
             file.blocks.add(unix_ms, NO_PARTITION, &Entry::State(Box::new(RecordedState::clone(state))));
             (file.state, self.wants_sync) = (Some(Arc::clone(state)), true);
         }
@@ -536,6 +604,9 @@ impl Journal {
                 whole.insert(partition);
             }
         }
+        if checkpoint.held.iter().all(|partition| whole.contains(partition)) {
+            self.report.all_synced = checkpoint.applied;
+        }
         self.report.on_disk = Some((checkpoint.at, whole));
         if self.rewritten.is_some() {
             if std::mem::take(&mut self.inherited.is_behind) {
@@ -579,7 +650,8 @@ impl Journal {
             self.give_up(partition, u64::MAX);
             if self.ended_at.remove(&partition).is_some() {
                 let unix_ms = self.unix_ms;
-                self.open_files().for_each(|file| _ = file.blocks.add(unix_ms, partition, &Entry::Released));
+                let files = self.open_files().filter(|file| !file.is_suspect);
+                files.for_each(|file| _ = file.blocks.add(unix_ms, partition, &Entry::Released));
             }
         }
     }
@@ -604,7 +676,7 @@ impl Journal {
         };
         for file in self.files.extract_if(.., is_replaced) {
             disk.close(file.number);
-            disk.remove(file.number);
+            file.discard(disk);
         }
     }
 
@@ -618,7 +690,7 @@ impl Journal {
         // The checkpoint of a running sync must not count, because the next statement may delete its files.
         self.sync.iter_mut().for_each(|sync| sync.checkpoint = None);
         // Files without a needed snapshot may be what has filled the disk.
-        self.files.extract_if(.., |file| file.needed.is_empty()).for_each(|file| disk.remove(file.number));
+        self.files.extract_if(.., |file| file.needed.is_empty()).for_each(|file| file.discard(disk));
         self.promise.withdraw(disk);
         self.report.promise = None;
         disk.set_behind(true);
@@ -685,8 +757,9 @@ impl Journal {
                         );
                     }
                 }
-                Change::Restored => {
+                Change::Restored(position) => {
                     let loaded = self.inherited.loaded.get(partition.index()).copied().flatten();
+                    let loaded = loaded.filter(|(_, last)| *last == position);
                     if let Some(((cluster, last), file)) = loaded.zip(self.files.last_mut())
                         && is_enforced(Rule::LoadedCopiesAreContinued)
                     {
@@ -798,6 +871,8 @@ impl Journal {
         self.pending = Some(PendingCheckpoint {
             at,
             clock_ms,
+            applied: briefing.applied,
+            held: briefing.held.clone(),
             ends_at: self.now + BACKUPS_AWAITED_FOR,
             awaited: briefing.held.iter().map(|partition| (partition, None)).collect(),
             complete: PartitionSet::default(),
@@ -825,9 +900,14 @@ impl Journal {
                     snapshots.push((file.number, partition, snapshot));
                 }
             }
+            if let Some(applied) = pending.applied {
+                file.blocks.add(unix_ms, NO_PARTITION, &Entry::Applied(applied));
+            }
             file.blocks.add(unix_ms, NO_PARTITION, &Entry::Checkpoint { moment, partitions, version_max });
         }
-        (self.unsynced_checkpoint, self.wants_sync) = (Some(WrittenCheckpoint { at: pending.at, snapshots }), true);
+        let PendingCheckpoint { at, applied, held, .. } = pending;
+        self.unsynced_checkpoint = Some(WrittenCheckpoint { at, applied, held, snapshots });
+        self.wants_sync = true;
     }
 }
 

@@ -301,7 +301,7 @@ mod tests {
         let once = Idempotency { key: IdempotencyKey([7; 16]), request: Fingerprint(9) };
         let done = Remembered { marked: IdempotentWrite { once, done: Done::Created }, version: Version(1001) };
         table.remember(NOW - Duration::from_secs(5), done);
-        KeptCopy { table, last: Position::new(Epoch(8), Seq(99)), version_max: Version(9999) }
+        KeptCopy { table, last: Position::new(Epoch(8), Seq(99)), version_max: Version(9999), is_whole: false }
     }
 
     fn written(copies: &[KeptCopy]) -> Vec<u8> {

@@ -243,7 +243,9 @@ impl Node {
     pub fn handle_message(&mut self, now: Instant, envelope: &Envelope, message: PeerMessage) {
         match message {
             PeerMessage::Control(message) => self.control.handle_message(now, envelope, *message),
-            message if self.control.view().accept(envelope).is_ok() => self.tell_shards_of(now, envelope.from, message),
+            message if self.control.shard_view().accept(envelope).is_ok() => {
+                self.tell_shards_of(now, envelope.from, message)
+            }
             _ => return,
         }
         self.drain(now);
@@ -256,7 +258,7 @@ impl Node {
 
     /// See [`ShardCore::handle_request_by`].
     pub fn handle_request_by(&mut self, now: Instant, path: Path, request: Request) -> (ShardId, Submitted) {
-        let shard = Destination::of_request(&request, self.control.view(), self.options.shards);
+        let shard = Destination::of_request(&request, self.control.shard_view(), self.options.shards);
         let submitted = self.shard(now, shard).handle_request_by(now, path, request);
         #[cfg(any(test, feature = "sim"))]
         if let Some(rng) = self.gathering.as_mut().filter(|_| self.shards[shard.index()].has_gathered()) {
@@ -572,7 +574,7 @@ impl Node {
         let core = &mut self.shards[shard.index()];
         core.handle_neighbours(all_bytes - core.memory_bytes());
         self.hears_at[shard.index()] = Instant::FAR;
-        core.catch_up_with(now, self.control.view(), self.lease_until);
+        core.catch_up_with(now, self.control.shard_view(), self.lease_until);
         core
     }
 

@@ -11,9 +11,9 @@ use jumpgate_types::base::{
 use super::Report;
 use super::RoomReport;
 use super::feed::{FeedBody, FeedMessage, Interest, Since, SincePart, TopicReport};
-use crate::control::{GossipEntry, LeaseGrant, LeaseRequest};
-use crate::founding::{Announcement, Standing};
-use crate::journal::JournalReport;
+use crate::control::{GossipEntry, JournalProgress, LeaseGrant, LeaseRequest};
+use crate::founding::{Announcement, Hearing, Standing};
+use crate::journal::{Evidence, Finding, Holdings, JournalReport};
 pub use crate::placement::PartitionSet;
 use crate::store::Digest;
 use crate::{keep, raft, replica};
@@ -44,6 +44,8 @@ pub enum PulseMessage {
     Room(RoomReport),
     /// The sender's promise. It comes with [`Self::Speaks`].
     Standing(Standing),
+    /// Which processes the sender hears. It comes with [`Self::Standing`].
+    Hearing(Hearing),
 }
 
 /// A node's report to all others about its kept files.
@@ -82,6 +84,7 @@ impl PulseMessage {
             Self::Folder(_) => Level::THIRD,
             Self::Room(_) => Level::FOURTH,
             Self::Standing(_) => Level::FIFTH,
+            Self::Hearing(_) => Level::SIXTH,
         }
     }
 }
@@ -143,6 +146,7 @@ impl ControlMessage {
             Self::AskRecovery { .. } | Self::ConfirmRecovery { .. } | Self::Kept(_) => Level::SECOND,
             Self::KeptReport(_) | Self::FoundingWaits { .. } => Level::THIRD,
             Self::JournalReport(_) | Self::AskJournal { .. } | Self::JournalNote(_) => Level::FOURTH,
+            Self::EvidenceReport(_) | Self::Spares(_) | Self::Readable(_) => Level::SIXTH,
         }
     }
 }
@@ -242,6 +246,25 @@ pub enum ControlMessage {
     },
     /// The answer to [`Self::AskJournal`].
     JournalNote(Box<JournalNote>),
+    /// Like [`Self::JournalReport`], with the evidence of its holdings.
+    EvidenceReport(Box<(keep::Report, JournalReport, Evidence)>),
+    /// What the sender has of the partitions without a primary.
+    Spares(Box<SpareReport>),
+    /// The copies from which the sender can answer degraded reads. Sender and receiver needn't be in one cluster.
+    Readable(Box<(Holdings, Evidence)>),
+}
+
+/// What each node of a cluster with journals tells all others about its files.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct SpareReport {
+    /// How far its journal is; `None` without one, and before its first checkpoint.
+    pub progress: Option<JournalProgress>,
+    /// The partitions without a primary that it has looked for, in their order.
+    pub findings: Vec<Finding>,
+    /// The highest version that it may have given to a write.
+    pub version_max: Version,
+    /// Whether it has files with writes that the cluster has gone on without.
+    pub has_newer_files: bool,
 }
 
 /// What a node answers about its journal.

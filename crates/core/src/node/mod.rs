@@ -61,7 +61,7 @@ pub use long_messages::LongMessage;
 pub use member::validation::ABOVE_LEVEL;
 pub use room::{Resident, RoomReport, Rooms, SpareMemory};
 pub use shard::{COMMAND_TIME_MAX, HOLD_WORK_MAX, Path, ShardCore, ShardOutput, Submitted, Turn, TurnId};
-pub use view::{Clocks, View};
+pub use view::{Clocks, Readers, View};
 
 pub use crate::founding::KeptEvent;
 pub use crate::journal::JournalEvent;

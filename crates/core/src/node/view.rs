@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use jumpgate_requests::blocking::Faults;
+use jumpgate_requests::lane::Place;
 use jumpgate_types::api::{HashSlotMap, Key, Location, PartitionMap, PartitionState, Prospect};
 use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{
-    ClusterId, Generation, Instant, KeyHash, Level, LogIndex, NodeId, Options, PartitionId, PartitionRecord,
+    ClusterId, Epoch, Generation, Instant, KeyHash, Level, LogIndex, NodeId, Options, PartitionId, PartitionRecord,
     PartitionTable, Slot, SlotSet, Term, Timing, Version, hash_slot, limits,
 };
 use jumpgate_types::codec::Envelope;
@@ -20,8 +21,8 @@ use jumpgate_types::codec::Envelope;
 use super::faults::FaultWatch;
 use super::memory_limit::DataLimit;
 use super::{Rooms, Shortage};
-use crate::control::{Roster, Settings, is_settled};
-use crate::placement::{KeyPlaces, PlacementMap};
+use crate::control::{Revived, Roster, Settings, is_settled};
+use crate::placement::{KeyPlaces, PartitionSet, PlacementMap};
 
 /// How many election timeouts a node waits for a leader before it answers degraded reads. An election with a split
 /// vote, or with a candidate whose log is behind, takes two or three.
@@ -87,9 +88,62 @@ pub struct View {
     pub filled: bool,
     /// Other nodes' clocks, and whether this process was paused.
     pub clocks: Arc<Clocks>,
+    /// The partitions that have continued from journals since the cluster was founded.
+    pub revived: Revived,
+    /// The partitions without a copy in memory that may return by themselves, from a journal.
+    pub awaited: PartitionSet,
+    /// The partitions of which this process has brought a whole copy along that no replica uses yet. No file replaces it.
+    pub carried: PartitionSet,
+    /// Set while restarted nodes help to answer degraded reads.
+    pub readers: Option<Arc<Readers>>,
+}
+
+/// The processes without a leader that answer degraded reads for each other, whether or not they are in a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Readers {
+    /// The processes, by slot.
+    pub(super) nodes: BTreeMap<Slot, NodeId>,
+    /// The slots that have told which copies they have.
+    pub(super) told: SlotSet,
+    /// By partition: those of them whose copies may answer.
+    pub(super) readable: Vec<SlotSet>,
 }
 
 impl View {
+    /// The nodes whose copies of `partition` may answer degraded reads.
+    pub(super) fn readable(&self, partition: PartitionId) -> SlotSet {
+        let in_sync = self.record(partition).map_or(SlotSet::EMPTY, |record| record.in_sync);
+        let Some(Readers { told, readable, .. }) = self.readers.as_deref() else { return in_sync };
+        in_sync.difference(*told).union(readable.get(partition.index()).copied().unwrap_or_default())
+    }
+
+    /// The process that answers for the copies of `slot`: the registered one, unless another helps with degraded reads.
+    pub(super) fn reader(&self, slot: Slot) -> Option<NodeId> {
+        self.outside_reader(slot).or_else(|| self.registered(slot))
+    }
+
+    fn outside_reader(&self, slot: Slot) -> Option<NodeId> {
+        self.readers.as_ref()?.nodes.get(&slot).copied()
+    }
+
+    /// The epoch that the last revival of `partition` has begun; zero if there was none.
+    #[must_use]
+    pub fn revived_in(&self, partition: PartitionId) -> Epoch {
+        self.revived.get(&partition).map_or(Epoch::ZERO, |(epoch, _)| *epoch)
+    }
+
+    /// The history in which `key` is written at the moment; `None` while no cluster is known.
+    #[must_use]
+    pub fn place_of(&self, key: &[u8]) -> Option<Place> {
+        let partition = self.partition_of(key)?;
+        Some(Place {
+            cluster: self.cluster,
+            generation: self.generation,
+            revived_in: self.revived_in(partition),
+            partition,
+        })
+    }
+
     /// How the cluster hashes keys; none while no cluster is known.
     #[must_use]
     pub fn key_hash(&self) -> Option<KeyHash> {
@@ -132,7 +186,7 @@ impl View {
     /// The peer in `slot`.
     #[must_use]
     pub fn peer(&self, slot: Slot) -> Option<NodeId> {
-        self.peers.get(slot.index()).copied().flatten()
+        self.outside_reader(slot).or_else(|| self.peers.get(slot.index()).copied().flatten())
     }
 
     /// How long no leader is known before degraded reads begin, with this `timing`. An election takes less.
@@ -153,14 +207,17 @@ impl View {
         self.leader == Some(self.me)
     }
 
-    /// Whether a frame with this envelope may reach the shards. It must come from a known node of this cluster, and be
+    /// Whether a frame with this envelope may reach the shards. It must come from a known node of this cluster or one of the
+    /// [`Readers`], and be
     /// addressed to this incarnation.
     ///
     /// # Errors
     /// The reason for the refusal, as metrics name it.
     pub fn accept(&self, envelope: &Envelope) -> Result<(), &'static str> {
         let Envelope { cluster, generation, from, to } = *envelope;
-        if self.cluster == ClusterId::NONE {
+        if self.outside_reader(from.slot) == Some(from) && to == self.me {
+            Ok(())
+        } else if self.cluster == ClusterId::NONE {
             // This is normal after every start, and says nothing about the sender.
             Err("no_cluster_yet")
         } else if cluster != self.cluster {
@@ -413,13 +470,14 @@ impl View {
 // it has such copies and another node can get them.
 
 impl View {
-    /// Whether this node has all copies that it should hold.
+    /// Whether this node has all copies that it should hold. It serves the others while some partitions wait for a journal.
     #[must_use]
     pub fn holds_its_share(&self) -> bool {
         let me = self.me.slot;
         let has = |(number, record): (u16, &PartitionRecord)| {
             let is_owner = self.targets.owners(PartitionId(number)).contains(me);
-            !record.learners.contains(me) && (!is_owner || record.in_sync.contains(me))
+            !record.learners.contains(me)
+                && (!is_owner || record.in_sync.contains(me) || self.awaited.contains(PartitionId(number)))
         };
         self.settings.is_some()
             && self.registered(me) == Some(self.me)

@@ -906,6 +906,8 @@ pub struct KeptCopy {
     pub last: Position,
     /// Later versions must be higher than this.
     pub version_max: Version,
+    /// Whether its replica was in sync by its own record. Files don't store this.
+    pub is_whole: bool,
 }
 
 impl Replica {
@@ -926,7 +928,8 @@ impl Replica {
             }
         }
         self.table.end_scan();
-        let copy = KeptCopy { table: std::mem::take(&mut self.table), last, version_max: self.version_max };
+        let table = std::mem::take(&mut self.table);
+        let copy = KeptCopy { table, last, version_max: self.version_max, is_whole: self.holds_all() };
         self.become_none();
         Some(copy)
     }
@@ -936,9 +939,21 @@ impl Replica {
         self.table.correct_deadlines(unix_ms_at_zero, count);
     }
 
+    /// Drops all that this replica has, because its partition is about to be revived here.
+    pub(crate) fn clear(&mut self, out: &mut Vec<Output>) {
+        self.step_down(out);
+        self.become_none();
+    }
+
+    /// Like [`Self::restore`] in a running cluster, for a partition that begins `epoch`. Its numbers leap, so the feed has a gap.
+    pub(crate) fn revive(&mut self, copy: KeptCopy, epoch: Epoch) {
+        let seq = Seq(copy.last.seq.0.saturating_add(first_after_loss(epoch).0));
+        self.restore(KeptCopy { last: Position::new(Epoch::ZERO, seq), ..copy });
+    }
+
     /// Begins with a kept copy. Epochs of the former cluster mean nothing in the new one.
     pub fn restore(&mut self, copy: KeptCopy) {
-        let KeptCopy { table, last, version_max } = copy;
+        let KeptCopy { table, last, version_max, .. } = copy;
         (self.table, self.version_max, self.may_be_partial) = (table, version_max, true);
         self.number_from(Position::new(Epoch::ZERO, last.seq));
     }

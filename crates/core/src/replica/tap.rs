@@ -20,8 +20,8 @@ const STEP_DIVISOR: usize = 8;
 /// What a tapped copy has done.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// The copy has begun with the data that was loaded from files.
-    Restored,
+    /// The copy has begun with the data that was loaded from files, which ended at this position.
+    Restored(Position),
     /// The copy has applied an effect.
     Applied {
         /// The effect's position.
@@ -99,9 +99,9 @@ impl Replica {
         self.tap.0.is_some()
     }
 
-    /// Taps a copy that was just [restored](Self::restore).
-    pub fn tap_restored(&mut self) {
-        self.tap = Tap(Some(Box::new(Buffer { changes: vec![Change::Restored], whole: 1, ..Buffer::default() })));
+    /// Taps a copy that was just [restored](Self::restore) with data that ended at `last`.
+    pub fn tap_restored(&mut self, last: Position) {
+        self.tap = Tap(Some(Box::new(Buffer { changes: vec![Change::Restored(last)], whole: 1, ..Buffer::default() })));
     }
 
     /// Removes the tap, without reporting [`Change::Ended`].

@@ -39,6 +39,10 @@ impl Arrival {
         Self(Instant::now())
     }
 
+    pub(crate) fn elapsed(self) -> Duration {
+        self.0.elapsed()
+    }
+
     /// Refuses a write if its request may have waited during a pause of the process. Once refused, the request is
     /// always refused.
     pub(crate) fn check(self, core: &dyn Core) -> Result<(), Error> {

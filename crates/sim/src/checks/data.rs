@@ -186,7 +186,9 @@ impl Data {
                     partition.called_back_in = record.epoch;
                     self.called_back += 1;
                 }
-                if self.expects_restores && (record.is_lost() || partition.record.is_lost()) {
+                let revival = state.revived().get(&PartitionId(number as u16));
+                let is_revived = revival.is_some_and(|(epoch, _)| *epoch > partition.record.epoch);
+                if self.expects_restores && (is_revived || record.is_lost() || partition.record.is_lost()) {
                     *partition = Partition { called_back_in: record.epoch, ..Partition::default() };
                 }
                 partition.record = *record;

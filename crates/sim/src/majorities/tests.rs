@@ -2,80 +2,21 @@
 
 use jumpgate_core::journal::Journal;
 use jumpgate_types::api::{Response, Role};
-use jumpgate_types::base::rule::{Rule, with_broken};
+use jumpgate_types::base::rule::Rule;
 use jumpgate_types::base::{Generation, Level};
 use jumpgate_types::redis::Reply;
 
 use super::*;
 use crate::disk::Disk;
-
-const SECOND: Duration = Duration::from_secs(1);
-
-fn set(slots: &[u8]) -> SlotSet {
-    slots.iter().copied().map(Slot).collect()
-}
-
-/// Runs `story` once the promise is on all disks. Returns the complaints.
-fn tell(options: &WorldOptions, seed: u64, story: &dyn Fn(&mut Operator<'_>)) -> String {
-    let outcome = outcome_of(World::new(options.clone(), seed), |world| {
-        world.expect_restores();
-        let mut operator = Operator::new(world, Rng::new(seed));
-        assert!(operator.await_promises());
-        operator.work(1);
-        story(&mut operator);
-        0
-    });
-    outcome.complaints.join("; ")
-}
+use crate::stories::{SECOND, assert_needed, set, tell};
 
 fn options(nodes: usize) -> WorldOptions {
     Majorities::of(nodes).world
 }
 
-/// Checks that `story` goes well, and that a complaint has these `words` if `rule` is broken.
-#[track_caller]
-fn assert_needed(rule: Rule, words: &str, options: &WorldOptions, story: impl Fn(&mut Operator<'_>)) {
-    let mut complaints = Vec::new();
-    for seed in 0..12 {
-        assert_eq!(tell(options, seed, &story), "", "seed {seed}");
-        complaints.push(with_broken(rule, || tell(options, seed, &story)));
-        if complaints.iter().any(|it| it.contains(words)) {
-            return;
-        }
-    }
-    panic!("{rule:?} is broken, and the complaints are {complaints:?}");
-}
-
-impl Operator<'_> {
-    fn work(&mut self, seconds: u32) {
-        self.work_until(seconds * SECOND, |_| false);
-    }
-
-    fn kill(&mut self, slots: &[u8]) {
-        set(slots).iter().for_each(|slot| self.cut_power(slot));
-    }
-
-    fn start(&mut self, slots: &[u8]) {
-        set(slots).iter().for_each(|slot| start_if_ended(self.world, slot));
-    }
-
-    /// Cuts all links between `slots` and the other nodes.
-    fn split_off(&mut self, slots: &[u8]) {
-        for other in SlotSet::first(self.world.options.nodes).difference(set(slots)).iter() {
-            set(slots).iter().for_each(|slot| self.world.network.cut_both_ways(slot, other, true, true));
-        }
-    }
-
-    fn disk(&mut self, slot: usize) -> &mut Disk {
-        &mut self.world.nodes[slot].journal.disk
-    }
-
-    fn expect_waiting(&mut self, words: &str) {
-        let waits = |world: &World| world.why_waiting().is_some_and(|why| why.contains(words));
-        if !self.work_until(SERVES_WITHIN, waits) && !self.world.is_broken() {
-            self.world.complain(format!("the cluster doesn't wait with {words:?}: {:?}", self.world.why_waiting()));
-        }
-    }
+/// A cluster at level 5, where the whole founding waits if one partition lacks its copy.
+fn without_last_sets(nodes: usize) -> WorldOptions {
+    WorldOptions { releases: vec![Level::FIFTH; nodes], ..options(nodes) }
 }
 
 #[test]
@@ -174,7 +115,7 @@ fn no_survivor_of_four_nodes_goes_on_alone_while_the_others_found_a_cluster() {
 
 #[test]
 fn a_founding_that_waits_goes_on_when_the_absent_node_is_back() {
-    let options = WorldOptions { replicas: Some(2), partitions: 32, ..options(5) };
+    let options = WorldOptions { replicas: Some(2), partitions: 32, ..without_last_sets(5) };
     assert_needed(Rule::AbsentNodesJoinFoundings, "don't serve", &options, |operator| {
         operator.work(4);
         let table = leading(operator.world).expect("a node leads").view().table.clone();
@@ -254,7 +195,7 @@ fn an_operator_chooses_between_a_forced_run_and_that_of_the_nodes_it_has_left_ou
 
 #[test]
 fn restarted_nodes_wait_for_a_survivor_that_reads_its_journal() {
-    assert_needed(Rule::FoundersAwaitSurvivors, "a survivor has", &options(3), |operator| {
+    assert_needed(Rule::FoundersAwaitSurvivors, "a survivor has", &without_last_sets(3), |operator| {
         operator.world.nodes[0].journal.loads_for = 6 * SECOND;
         (1..3).for_each(|slot| operator.disk(slot).sync_takes = SECOND / 2);
         operator.work(2);
@@ -268,7 +209,8 @@ fn restarted_nodes_wait_for_a_survivor_that_reads_its_journal() {
 #[test]
 fn a_founding_that_waits_for_two_survivors_does_not_go_on_while_the_second_reads_its_journal() {
     for secrets in ["", "a secret that is long enough for a test"] {
-        let options = WorldOptions { replicas: Some(2), partitions: 32, secrets: secrets.to_owned(), ..options(5) };
+        let options =
+            WorldOptions { replicas: Some(2), partitions: 32, secrets: secrets.to_owned(), ..without_last_sets(5) };
         assert_needed(Rule::FoundersAwaitSurvivors, "goes on without", &options, |operator| {
             operator.work(4);
             let owners = leading(operator.world).expect("a node leads").view().table[0].in_sync;
@@ -338,8 +280,10 @@ fn a_node_that_was_being_removed_stays_if_only_it_has_a_partition() {
         operator.world.nodes[1].journal.hangs_until = Instant::ZERO;
         operator.cut_all_and_start_without(set(&[0]));
         operator.work(8);
-        // The founders may wait for the first node, but must not go on and then lose what they have counted on.
-        if leading(operator.world).is_some_and(|node| node.view().table.iter().any(|record| record.is_lost())) {
+        // Only the first node has current copies now. Without it, the removed node's are the best that are left.
+        operator.recover(Slot(1));
+        let journal = operator.world.full_status(Slot(1)).expect("it runs").journal;
+        if journal.loss_at_start.is_none_or(|loss| loss.complete_until_ms.is_none()) {
             operator.world.complain("a partition is lost".to_owned());
         }
     });

@@ -396,7 +396,12 @@ impl World {
         let view = process.node.as_ref().map(Node::view).filter(|view| view.level >= Level::FOURTH);
         let place = view.and_then(|view| {
             let partition = view.partition_of(connection.lane.key().as_bytes())?;
-            Some(Place { cluster: view.cluster, generation: view.generation, partition })
+            Some(Place {
+                cluster: view.cluster,
+                generation: view.generation,
+                revived_in: view.revived_in(partition),
+                partition,
+            })
         });
         match redis.poll_request(self.now, local, client, place) {
             Ok(Some(request)) => self.redis_send(client, slot, request),

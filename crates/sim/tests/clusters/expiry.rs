@@ -79,6 +79,7 @@ fn options() -> Options {
         keeps: false,
         journal_queue_bytes: None,
         restarts_need_all: false,
+        accepted_loss_max: None,
         sync_interval: Duration::from_secs(3600),
         replace_after: Duration::from_secs(10),
         demote_after: Duration::from_secs(30),

@@ -1,6 +1,6 @@
 //! Journals: power cuts at any instant, and the rules that keep their losses small.
 
-use jumpgate_sim::{Majorities, Outcome, PowerCuts, Scenario};
+use jumpgate_sim::{Majorities, Outcome, Overlaps, PowerCuts, Scenario};
 use jumpgate_types::base::rule::{Rule, with_broken};
 
 fn cut_power(seed: u64) -> Outcome {
@@ -43,6 +43,15 @@ fn a_majority_goes_on_while_the_other_nodes_are_absent() {
     for what in
         ["served by a majority", "memory offered", "minority cut off", "member added", "cut again without a minority"]
     {
+        assert!(count(&outcomes, what) > 0, "no seed has had this: {what}");
+    }
+}
+
+#[test]
+fn overlapping_faults_lose_no_promised_write() {
+    let outcomes: Vec<Outcome> = (0..30).map(|seed| Overlaps::of(3 + seed as usize % 3).run(seed)).collect();
+    outcomes.iter().zip(0..).for_each(|(outcome, seed)| assert_eq!(outcome.complaints, [""; 0], "seed {seed}"));
+    for what in ["paused", "one-way link", "disk lost", "partitions wait", "writes lost", "trace of lost writes"] {
         assert!(count(&outcomes, what) > 0, "no seed has had this: {what}");
     }
 }

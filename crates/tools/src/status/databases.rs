@@ -1,5 +1,7 @@
 //! The part of `jumpgate status` about databases, and the ports at which Redis clients find them.
 
+use std::collections::BTreeMap;
+
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::BinaryBytes;
 use jumpgate_types::api::{DatabaseStatus, FullStatus, RedisPorts, Role};
@@ -9,15 +11,18 @@ use crate::output::printable;
 /// A new copy of a database of this size takes seconds. With two copies, a single one is left for that long.
 const LARGE_BYTES: u64 = 512 << 20;
 
-/// A row for each database with keys, and advice below them. `None` if there is no such database.
+/// A row for each database that has keys or isn't served, and advice below them. `None` if there is no such database.
 pub(super) fn table(answer: &FullStatus, for_people: bool) -> Option<String> {
-    if answer.databases.is_empty() {
+    let unserved = answer.damage.iter().flat_map(|damage| &damage.databases).map(|&db| (db, unserved_row(db, answer)));
+    let counted = answer.databases.iter().map(|database| (database.db, row(database, answer)));
+    let rows: BTreeMap<_, _> = unserved.chain(counted).collect();
+    if rows.is_empty() {
         return None;
     }
     let mut table = Table::new();
     table.load_style(if for_people { presets::UTF8_FULL_CONDENSED } else { presets::NOTHING });
     table.set_header(["DATABASE", "KEYS", "EXPIRING", "SIZE", "PRIMARY", "COPIES"]);
-    table.add_rows(answer.databases.iter().map(|database| row(database, answer)));
+    table.add_rows(rows.into_values());
     table.column_iter_mut().skip(1).take(3).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
     let rows = table.lines().map(|line| line.trim_end().to_owned());
     Some(rows.chain(advice(answer)).collect::<Vec<_>>().join("\n"))
@@ -44,6 +49,12 @@ fn row(database: &DatabaseStatus, answer: &FullStatus) -> [String; 6] {
         printable(primary.as_deref().unwrap_or("-")).into_owned(),
         printable(&copies).into_owned(),
     ]
+}
+
+/// No primary can count the keys of such a database.
+fn unserved_row(db: u8, answer: &FullStatus) -> [String; 6] {
+    let [name, ..] = row(&DatabaseStatus { db, ..DatabaseStatus::default() }, answer);
+    [&name, "?", "?", "?", "-", "UNAVAILABLE"].map(str::to_owned)
 }
 
 fn advice(FullStatus { status, databases, .. }: &FullStatus) -> Option<String> {

@@ -42,5 +42,6 @@ pub(super) fn lines(FullStatus { status, journal, .. }: &FullStatus) -> Vec<Stri
         ),
         None => "this cluster began with journals, in which some partitions were lost or of unknown age".to_owned(),
     }));
+    lines.extend(journal.revived.iter().cloned());
     lines.iter().map(|line| printable(line).to_string()).collect()
 }

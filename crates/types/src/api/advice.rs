@@ -9,6 +9,7 @@ pub use no_quorum::has_restarted;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterStatus, FullStatus, Location, NodeJournal, PartitionMap, Role};
+use crate::base::Level;
 
 /// The data that no running node has in sync: the member `damage` of `/v1/cluster`.
 ///
@@ -37,7 +38,9 @@ impl Damage {
         };
         let is_damaged = |state: &u16| {
             let state = map.states.get(usize::from(*state));
-            state.is_some_and(|state| state.lost || !status.quorum && state.in_sync.iter().all(is_gone))
+            state.is_some_and(|state| {
+                state.lost || (!status.quorum || state.primary.is_none()) && state.in_sync.iter().all(is_gone)
+            })
         };
         let partitions = map.partitions.iter().filter(|state| is_damaged(state)).count() as u32;
         let databases =
@@ -56,24 +59,32 @@ pub fn lines(answer: &FullStatus) -> Vec<String> {
     lines.extend(no_quorum::advice(status, journal).iter().flat_map(|text| text.lines().map(str::to_owned)));
     for NodeJournal { node, trouble, lost_partitions, .. } in &journal.nodes {
         lines.extend(trouble.iter().map(|why| format!("warning: the journal of {node} falls behind: {why}")));
-        if *lost_partitions > 0 {
+        if *lost_partitions > 0 && Level(status.level) < Level::SIXTH {
             lines.push(format!(
                 "the journal of {node} has {lost_partitions} lost partitions: to get them back, stop all nodes and start them again"
             ));
         }
     }
-    if status.quorum && status.partitions.lost > 0 {
+    if let Some(waiting) = &journal.waiting {
+        lines.push(format!("waiting: {}", waiting.describe()));
+    } else if status.quorum && status.partitions.lost > 0 {
         let command = if journal.nodes.is_empty() { "accept-loss" } else { "recover" };
         lines.push(format!("to give lost partitions up and use their keys again: jumpgate {command}"));
         lines.push("after that, a backup restores them: jumpgate import FILE --merge".to_owned());
+    } else if status.quorum && status.partitions.unavailable > 0 {
+        lines.push(format!("waiting: {}", recovery::silent_holders(status)));
     }
     lines.extend(short_copies::explain(status));
     lines
 }
 
-fn damage(FullStatus { status, damage, .. }: &FullStatus) -> Option<String> {
+fn damage(FullStatus { status, damage, journal, .. }: &FullStatus) -> Option<String> {
     let Damage { partitions, databases } = damage.as_ref()?;
-    let what = if status.quorum { "are lost" } else { "have no complete copy on a survivor" };
+    let what = match status.quorum {
+        true if journal.waiting.is_some() || status.partitions.lost < *partitions => "aren't served",
+        true => "are lost",
+        false => "have no complete copy on a survivor",
+    };
     let which = match Vec::from_iter(databases.iter().map(u8::to_string)).as_slice() {
         [] => "no database".to_owned(),
         [only] => format!("all of database {only}"),
@@ -108,7 +119,12 @@ mod tests {
     }
 
     fn held_by(slots: &[u8]) -> PartitionState {
-        PartitionState { in_sync: slots.to_vec(), lost: slots.is_empty(), ..PartitionState::default() }
+        PartitionState {
+            primary: slots.first().copied(),
+            in_sync: slots.to_vec(),
+            lost: slots.is_empty(),
+            ..PartitionState::default()
+        }
     }
 
     #[test]

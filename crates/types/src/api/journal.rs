@@ -18,6 +18,15 @@ pub struct JournalStatus {
     pub has_lost_nothing: bool,
     /// Whether a majority of the nodes may go on without the others. If not, a restart of most nodes needs all of them.
     pub majority_suffices: bool,
+    /// Set while partitions have no primary, from level 6 on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waiting: Option<WaitingPartitions>,
+    /// Sentences about the partitions that have continued after a wait, and what they may lack.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub revived: Vec<String>,
+    /// How long ago a partition last lost all its copies in memory. `behind_ms` says nothing about its last writes before that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub in_doubt_ms: Option<u64>,
 }
 
 /// The journal of one node.
@@ -37,6 +46,48 @@ pub struct NodeJournal {
     pub trouble: Option<String>,
     /// How many partitions the cluster has lost that this journal's files still have.
     pub lost_partitions: u32,
+    /// Whether the node has found writes in its files that the cluster has gone on without. It sets those files aside.
+    pub has_newer_files: bool,
+}
+
+/// The partitions without a primary in a cluster with journals.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct WaitingPartitions {
+    /// Their number.
+    pub partitions: u32,
+    /// The absent nodes that held them last.
+    pub awaited: Vec<String>,
+    /// The nodes that are reading their journals for them.
+    pub reading: Vec<String>,
+    /// The running nodes that held some of them last, and whose files have no current copy.
+    pub without_copy: Vec<String>,
+}
+
+impl WaitingPartitions {
+    /// Why they wait, and what an operator can do.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let [awaited, reading, without_copy] =
+            [&self.awaited, &self.reading, &self.without_copy].map(|names| names.join(", "));
+        let mut sentences = vec![format!("{} partitions have no primary", self.partitions)];
+        if !awaited.is_empty() {
+            sentences.push(format!(
+                "They wait for {awaited}, which held them last: start or reconnect it, and they return by themselves"
+            ));
+        }
+        if !without_copy.is_empty() {
+            sentences.push(format!("{without_copy} held some last, and has no current copy: if a volume is missing there, mount it and restart that node"));
+        }
+        if !reading.is_empty() {
+            sentences.push(format!(
+                "The journal of {reading} is being read for them; if a disk hangs there, stop that node"
+            ));
+        }
+        sentences.push("To go on with the best copies that are left: jumpgate recover".to_owned());
+        sentences.join(". ")
+    }
 }
 
 /// Which writes the founding of a cluster from journals may have lost.
@@ -56,6 +107,9 @@ impl JournalStatus {
         loss_at_start: None,
         has_lost_nothing: false,
         majority_suffices: false,
+        waiting: None,
+        revived: Vec::new(),
+        in_doubt_ms: None,
     };
 
     /// Whether there is nothing to tell.
@@ -68,7 +122,7 @@ impl JournalStatus {
     #[must_use]
     pub fn aged(mut self, elapsed_ms: u64) -> Self {
         let ages = self.nodes.iter_mut().filter_map(|node| node.behind_ms.as_mut());
-        ages.chain(&mut self.behind_ms).for_each(|age_ms| *age_ms += elapsed_ms);
+        ages.chain(&mut self.behind_ms).chain(&mut self.in_doubt_ms).for_each(|age_ms| *age_ms += elapsed_ms);
         self
     }
 }

@@ -80,7 +80,7 @@ pub use error::{Error, Outcome, Retry};
 pub use feed::{EventKind, FeedEvent, FeedPart};
 pub use hash_slot_map::{HashSlotMap, HashSlotRange};
 pub use idempotency::{Done, Fingerprint, Idempotency, IdempotencyKey};
-pub use journal::{JournalStatus, LossAtStart, NodeJournal};
+pub use journal::{JournalStatus, LossAtStart, NodeJournal, WaitingPartitions};
 pub use kept::{KeptStatus, SetAsideStatus};
 pub use key::{ContentType, FILES, Key, KeyError, RESERVED, UPLOADS};
 pub use key_space::{Database, KeySpace};

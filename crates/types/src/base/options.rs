@@ -107,6 +107,8 @@ pub struct Options {
     pub journal_queue_bytes: Option<usize>,
     /// Whether this node objects to a promise, so that a founding needs all nodes even with journals.
     pub restarts_need_all: bool,
+    /// With journals: the most writes, by time, that a waiting partition may give up without an operator.
+    pub accepted_loss_max: Option<Duration>,
     /// A voter that is silent for this long loses its vote, unless a promise is in force.
     pub demote_after: Duration,
     /// How often all copies are compared, and all records hashed again. Hashing takes longer if there are many records.

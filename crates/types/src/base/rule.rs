@@ -528,6 +528,34 @@ rules! {
     FoundersStayVoters,
     /// A founding leaves out a node that was being removed, although only that node has some partition.
     LastHoldersStay,
+    /// A copy that has left the in-sync set continues unasked, and the writes of the remaining nodes are lost.
+    OnlyCurrentCopiesContinue,
+    /// The old snapshot of a node that was filled again passes for current.
+    CopiesCountFromTheirEntry,
+    /// A volume that was rolled back passes for current, although the cluster knows of later checkpoints.
+    CopiesReachKnownCheckpoints,
+    /// A journal that is behind passes for current, although `WAITAOF` no longer waits for it.
+    LaggingJournalsAreNotCurrent,
+    /// A partition waits for an operator after a second power cut, although the copy that it began with is still there.
+    TakenCopiesStayCurrent,
+    /// A partition waits for ever, although a node with a current copy has returned.
+    CurrentCopiesRevive,
+    /// A partition continues from a journal, although a last holder with every write in its memory is heard.
+    PartitionsAwaitHeardSurvivors,
+    /// A survivor drops its copies in memory if it has to leave a second cluster before that has taken them.
+    SurvivorsKeepTheirCopies,
+    /// One node that hears nothing keeps a majority from founding a cluster.
+    FoundersHearEachOther,
+    /// All nodes run and half of them have their journals, but the cluster waits for an operator.
+    HalfSufficeAsWitnesses,
+    /// `WAITAOF` skips a dead node before a majority has recorded that its copies aren't current.
+    ConfirmationsAwaitRecordedExits,
+    /// `WAITAOF` confirms the last writes to a partition that waits for its holders.
+    WaitingPartitionsCastDoubt,
+    /// Restarted nodes without a majority answer no reads.
+    LoadedCopiesAnswerReads,
+    /// Files with writes that the cluster has gone on without are deleted.
+    NewerFilesAreSetAside,
     /// A file stays for ever if a slow sync confirms its snapshot of a partition that has moved away meanwhile.
     LateSnapshotsAreReleased,
     /// Keys that were loaded under a clock that was behind live on after the clock is set.

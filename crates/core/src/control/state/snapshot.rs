@@ -3,7 +3,7 @@
 //! | first byte | format |
 //! |---|---|
 //! | 0, 1 | that of release 0.1.0, which begins with the tag of `settings`; the level is 1 |
-//! | 2 | the level, then the fields of release 0.1.0, the partitions' reserves and the hash of keys; from level 4 on also the origin, and from level 5 on the promise |
+//! | 2 | the level, then the fields of release 0.1.0, the partitions' reserves and the hash of keys; from level 4 on also the origin, from level 5 on the promise, and from level 6 on the last sets and revivals |
 //!
 //! A state is written in the oldest format that can hold it. So during an upgrade, nodes of the earlier release can
 //! still join.
@@ -15,14 +15,26 @@ use bincode::{Decode, Encode};
 use jumpgate_types::base::{KeyHash, Level, Reserve};
 
 use super::ControlState;
-use crate::control::Promise;
 
 const WITH_LEVEL: u8 = 2;
 
 impl Encode for ControlState {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let Self { level, key_hash, settings, roster, nodes, table, applied, recovery, targets, origin, promise } =
-            self;
+        let Self {
+            level,
+            key_hash,
+            settings,
+            roster,
+            nodes,
+            table,
+            applied,
+            recovery,
+            targets,
+            origin,
+            promise,
+            last_sets,
+            revived,
+        } = self;
         if *level > Level::FIRST {
             (WITH_LEVEL, level).encode(encoder)?;
         }
@@ -38,6 +50,9 @@ impl Encode for ControlState {
         }
         if *level >= Level::FIFTH {
             promise.encode(encoder)?;
+        }
+        if *level >= Level::SIXTH {
+            (last_sets, revived).encode(encoder)?;
         }
         Ok(())
     }
@@ -71,8 +86,7 @@ impl Decode<()> for ControlState {
             applied: Decode::decode(decoder)?,
             recovery: Decode::decode(decoder)?,
             targets: Decode::decode(decoder)?,
-            origin: None,
-            promise: Promise::default(),
+            ..Self::default()
         };
         if level > Level::FIRST {
             for (number, reserve) in Vec::<(u16, Reserve)>::decode(decoder)? {
@@ -88,6 +102,9 @@ impl Decode<()> for ControlState {
         }
         if level >= Level::FIFTH {
             state.promise = Decode::decode(decoder)?;
+        }
+        if level >= Level::SIXTH {
+            (state.last_sets, state.revived) = Decode::decode(decoder)?;
         }
         Ok(state)
     }

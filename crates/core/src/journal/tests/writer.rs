@@ -64,6 +64,10 @@ impl Shards for Shard {
 }
 
 impl Copies for Shard {
+    fn give_spare(&mut self, _: PartitionId, _: jumpgate_types::base::Epoch, _: crate::replica::KeptCopy) -> bool {
+        false
+    }
+
     fn take_changes(&mut self, _: ClusterId, changes: &mut Vec<(PartitionId, Change)>) -> bool {
         self.replica.take_changes(|change| changes.push((P0, change)));
         std::mem::take(&mut self.has_overflowed)
@@ -148,8 +152,9 @@ impl Process {
 
     fn join(&mut self) {
         if let Some(copy) = self.files.kept.given.remove(&P0) {
+            let last = copy.last;
             self.shard.replica.restore(copy);
-            self.shard.replica.tap_restored();
+            self.shard.replica.tap_restored(last);
         }
         self.tell_record(1, &[0]);
         self.shard.is_in_sync = true;

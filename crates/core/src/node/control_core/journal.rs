@@ -22,13 +22,15 @@ use std::time::Duration;
 
 use jumpgate_types::api::{JournalStatus, LossAtStart, NodeJournal};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
-use jumpgate_types::base::{ClusterId, Instant, Level, LogIndex, NodeId, PartitionId, Slot, Version};
+use jumpgate_types::base::{ClusterId, Instant, Level, LogIndex, NodeId, PartitionId, Slot, SlotSet, Version};
 
+use super::durability::{Disks, Durability};
+use super::revival::REVIVED_AFTER;
 use super::{ControlCore, ControlOutput};
-use crate::control::Promise;
+use crate::control::{JournalProgress, LastSets, Promise};
 use crate::journal::{Briefing, DiskReport, Moment, RecordedRun, RecordedState};
 use crate::node::message::{ControlMessage, DiskNote, JournalNote};
-use crate::node::{ControlEvent, JournalEvent};
+use crate::node::{ControlEvent, JournalEvent, View};
 use crate::placement::PartitionSet;
 
 /// How often a node asks. The time of a checkpoint is up to this much earlier than it could be.
@@ -37,6 +39,8 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 const ASKED_FOR: Duration = Duration::from_secs(5);
 /// A disk that confirms no sync for this long is in trouble.
 const SLOW_AFTER: Duration = Duration::from_secs(5);
+/// After this time already, the log names its journal as behind. That limits what its copies can lack and still be current.
+const BEHIND_AFTER: Duration = Duration::from_secs(3);
 /// A core that gets no input for this long was paused, together with the thread of its journal.
 const PAUSED_AFTER: Duration = Duration::from_secs(2);
 /// With slower syncs, a power cut loses more than the two seconds that operators expect.
@@ -60,6 +64,8 @@ pub(super) struct JournalWatch {
     asks_until: Instant,
     /// The state for the journal, cached by the sum of the last and the applied log index, which grows with either.
     state: Option<(LogIndex, Arc<RecordedState>)>,
+    last_sets: Option<LastSets>,
+    durability: Durability,
     pub(super) disk: DiskReport,
     /// Stands in for [`DiskReport::on_disk`] until the first checkpoint: when this process founded the cluster, and the copies
     /// that were on its disk then.
@@ -85,7 +91,7 @@ impl JournalWatch {
         if forbids(Rule::PausesAreNoDiskTrouble, now.since(until) >= PAUSED_AFTER) { now } else { since }
     }
 
-    fn clock_ms(&self, now: Instant) -> u64 {
+    pub(super) fn clock_ms(&self, now: Instant) -> u64 {
         let (at, clock_ms) = self.clock;
         (clock_ms + now.since(at).as_millis() as u64).saturating_sub(at.since(now).as_millis() as u64)
     }
@@ -142,6 +148,7 @@ impl ControlCore {
                 journals.awaited = journals.awaited.or(note.decided.map(|index| (asked_at, index)));
                 journals.peers.insert(from.slot, Peer { node: from, asked_at, disk: note.disk });
             }
+            ControlMessage::Spares(report) => self.revivals.handle_report(from, *report),
             ControlMessage::AskJournal { .. } | ControlMessage::JournalNote(_) => {}
             other => return Some(other),
         }
@@ -171,6 +178,10 @@ impl ControlCore {
                 cluster: view.cluster,
                 clock: (now, clock_ms),
                 founded_on_disk: self.keeper.founded_with_journaled(&view).map(|partitions| (now, partitions)),
+                durability: Durability::new(
+                    &view,
+                    if self.keeper.has_founded(view.cluster) { Instant::ZERO } else { now },
+                ),
                 disk,
                 logged_at,
                 awake,
@@ -178,7 +189,8 @@ impl ControlCore {
             };
         }
         let has_journal = self.has_journal();
-        if !has_journal && now >= self.journals.asks_until {
+        if !self.knows_journals(now) {
+            self.revivals.waiting = None;
             return self.journals.peers.clear();
         }
         let own = self.decided(now).map(|index| (now, index));
@@ -192,7 +204,51 @@ impl ControlCore {
             let message = ControlMessage::AskJournal { at: now.0, clock_ms: journals.clock_ms(now), has_journal };
             let peers = view.up.without(view.me.slot).iter().filter_map(|slot| view.registered(slot));
             self.outputs.extend(peers.map(|to| ControlOutput::Stream { to, message: message.clone() }));
+            let mut durability = std::mem::take(&mut self.journals.durability);
+            self.with_disks(now, &self.disk_notes(now), |disks| durability.update(&view, disks));
+            self.journals.durability = durability;
+            self.advance_revivals(now);
         }
+    }
+
+    /// Whether this node or another of its cluster has a journal.
+    pub(super) fn knows_journals(&self, now: Instant) -> bool {
+        self.has_journal() || now < self.journals.asks_until
+    }
+
+    /// How far this node's journal is, for the control log.
+    pub(super) fn journal_progress(&self, now: Instant) -> Option<JournalProgress> {
+        let disk = Some(&self.journals.disk).filter(|_| self.has_journal())?;
+        let is_silent = now.since(disk.synced_at.max(self.journals.awake_since(now))) >= BEHIND_AFTER;
+        if disk.trouble.is_some() || is_silent {
+            Some(JournalProgress::Behind)
+        } else {
+            disk.all_synced.map(JournalProgress::Synced)
+        }
+    }
+
+    /// Notes the copies that have left their in-sync sets since the view `before`.
+    pub(super) fn note_exits(&mut self, now: Instant, before: &View) {
+        let behind = self.state().and_then(|state| state.last_sets()).map_or(SlotSet::EMPTY, LastSets::behind);
+        self.journals.durability.note_view(now, before, &self.view, behind);
+    }
+
+    /// Notes whether the next view continues any partition without the last writes that the present view has seen.
+    pub(super) fn note_doubts(&mut self, now: Instant) {
+        let view = &self.view;
+        let member =
+            self.member().filter(|member| (member.cluster(), member.generation()) == (view.cluster, view.generation));
+        let cut_off_at = match member.map(|member| member.state().revived()) {
+            _ if view.settings.is_none() => None,
+            Some(revived) if *revived == view.revived => None,
+            Some(revived) => {
+                let new = revived.iter().filter(|(partition, (epoch, _))| view.revived_in(**partition) != *epoch);
+                new.map(|(partition, _)| self.revivals.unserved.get(partition).map_or(now, |waiting| waiting.since))
+                    .max()
+            }
+            None => Some(now),
+        };
+        self.in_doubt_at = self.in_doubt_at.max(cut_off_at);
     }
 
     /// Why this node's journal falls behind.
@@ -286,7 +342,9 @@ impl ControlCore {
         let known = self.journals.state.as_ref();
         if known.is_none_or(|(known, state)| *known != index || state.has_suspect_files != has_suspect_files) {
             let origin = member.state().origin().cloned().unwrap_or_default();
-            let state = member.offer(&self.options).map(|(offer, level)| RecordedState {
+            let recorded = member.offer(&self.options);
+            let last_sets = recorded.as_ref().and_then(|(.., last_sets)| last_sets.clone());
+            let state = recorded.map(|(offer, level, _)| RecordedState {
                 offer,
                 level,
                 origin,
@@ -295,6 +353,7 @@ impl ControlCore {
                 has_suspect_files,
             });
             self.journals.state = state.map(|state| (index, Arc::new(state)));
+            self.journals.last_sets = last_sets;
         }
         let partitions = || (0..view.table.len()).map(|number| PartitionId(number as u16));
         let is_held = |partition: &PartitionId| {
@@ -302,6 +361,10 @@ impl ControlCore {
         };
         Briefing {
             state: self.journals.state.as_ref().map(|(_, state)| Arc::clone(state)),
+            last_sets: self.journals.last_sets.clone(),
+            applied: (view.level >= Level::SIXTH).then_some(view.applied),
+            search: Arc::clone(&self.revivals.search),
+            abandonments: self.revivals.abandonments,
             current_at: self.journals.current_at.map(|at| (at, self.journals.clock_ms(at))),
             version: Version(self.options.unix_micros_at_zero + now.0 / 1000),
             held: partitions().filter(is_held).collect::<PartitionSet>(),
@@ -329,46 +392,108 @@ impl ControlCore {
         record.in_sync.iter().map(until).min().unwrap_or_default()
     }
 
-    /// The journals of all nodes, and what the cluster's start has lost.
-    #[must_use]
-    pub fn journal_status(&self, now: Instant) -> JournalStatus {
-        let own = self.disk_note(now);
-        let note_of = |slot: Slot| match self.journal_peer(slot) {
-            _ if slot == self.me.slot => Some((own.as_ref()?, now)),
-            Some(peer) if self.view.up.contains(slot) => Some((peer.disk.as_ref()?, peer.asked_at)),
-            _ => None,
+    /// The journals of this node and of those that are up, each with the instant of its last synced checkpoint. The most
+    /// current one comes first.
+    fn disk_notes(&self, now: Instant) -> Vec<(Slot, DiskNote, Instant)> {
+        let note_of = |slot: Slot| {
+            let (note, asked_at) = match self.journal_peer(slot) {
+                _ if slot == self.me.slot => (self.disk_note(now)?, now),
+                Some(peer) if self.view.up.contains(slot) => (peer.disk.clone()?, peer.asked_at),
+                _ => return None,
+            };
+            let until = on_disk_until(&note, asked_at);
+            Some((slot, note, until))
         };
-        let slots = (0..self.options.slots).map(|slot| Slot(slot as u8));
-        let mut notes: Vec<(Slot, &DiskNote, Instant)> =
-            slots.filter_map(|slot| note_of(slot).map(|(note, at)| (slot, note, on_disk_until(note, at)))).collect();
-        let behind_ms = |until: Instant| (until > Instant::ZERO).then(|| now.since(until).as_millis() as u64 + 1);
-        let mut status = JournalStatus::default();
-        for &(slot, note, until) in &notes {
-            let mut node = NodeJournal::new(self.options.name(slot).to_owned());
-            (node.bytes, node.is_rewriting, node.trouble) = (note.bytes, note.is_rewriting, note.trouble.clone());
-            (node.behind_ms, node.lost_partitions) = (behind_ms(until), note.lost_partitions);
-            status.nodes.push(node);
-        }
-        // `behind_ms[n]` says how old a write must be to be on n + 1 disks. Add the disks, the most current first, and
-        // note the lag whenever every partition has gained another disk.
+        let mut notes: Vec<_> = SlotSet::first(self.options.slots).iter().filter_map(note_of).collect();
         notes.sort_by_key(|(.., until)| std::cmp::Reverse(*until));
-        // A majority may go on without the node that was the first to sync a write. So with a promise, a write counts only once
-        // each working journal has synced after it.
-        let working = notes.iter().filter(|(_, note, until)| note.trouble.is_none() && *until > Instant::ZERO);
-        let slowest = working.map(|(.., until)| *until).min().filter(|_| self.promise().electorate.is_in_force());
-        let mut disks = vec![0; if notes.is_empty() { 0 } else { self.view.table.len() }];
+        notes
+    }
+
+    fn with_disks<T>(&self, now: Instant, notes: &[(Slot, DiskNote, Instant)], act: impl FnOnce(&Disks<'_>) -> T) -> T {
+        let electorate = self.promise().electorate;
+        let mut informed = SlotSet::EMPTY;
+        let completes_majority = |(slot, ..): &&(Slot, DiskNote, Instant)| {
+            informed.insert(*slot);
+            electorate.is_known_to_all_majorities(informed)
+        };
+        // Without a promise, the next founding has the files of all nodes.
+        let of_majority = match electorate.is_in_force() {
+            true => notes.iter().find(completes_majority).map_or(Instant::ZERO, |(.., until)| *until),
+            false => now,
+        };
+        let has_last_sets = self.view.level >= Level::SIXTH;
+        let synced_until = |slot: Slot, partition: PartitionId| match notes.iter().find(|(of, ..)| *of == slot) {
+            _ if !has_last_sets && !electorate.is_in_force() => Instant::FAR,
+            // Below level 6 the log can't name a journal as behind, and it would hold up every write.
+            Some((_, note, _)) if !has_last_sets && note.trouble.is_some() => Instant::FAR,
+            Some((_, note, until)) if note.partitions.contains(partition) => *until,
+            None if slot == self.me.slot || self.journal_peer(slot).is_some_and(|peer| peer.disk.is_none()) => {
+                Instant::FAR
+            }
+            _ => Instant::ZERO,
+        };
+        act(&Disks {
+            recorded_until: of_majority.min(self.journals.current_at.unwrap_or_default()),
+            synced_until: &synced_until,
+        })
+    }
+
+    /// The instants up to which all writes are safe and on one disk, on two, and so on. The `skipped` partitions don't count.
+    fn on_disks_until(
+        &self,
+        now: Instant,
+        notes: &[(Slot, DiskNote, Instant)],
+        skipped: &PartitionSet,
+    ) -> Vec<Instant> {
+        let count = if notes.is_empty() { 0 } else { self.view.table.len() as u16 };
+        let partitions = (0..count).map(PartitionId).filter(|partition| !skipped.contains(*partition));
+        let safe_until = self.with_disks(now, notes, |disks| {
+            partitions.clone().map(|partition| self.journals.durability.safe_until(partition, &self.view, disks)).min()
+        });
+        // Add the disks, the most current first, and note the instant whenever every partition has gained another disk.
+        let mut disks: Vec<(PartitionId, usize)> = partitions.map(|partition| (partition, 0)).collect();
+        let mut instants = Vec::new();
         for (_, note, until) in notes {
-            note.partitions
-                .iter()
-                .for_each(|partition| disks.get_mut(partition.index()).into_iter().for_each(|count| *count += 1));
-            if disks.iter().min().is_some_and(|count| *count > status.behind_ms.len()) {
-                status.behind_ms.extend(behind_ms(slowest.map_or(until, |slowest| slowest.min(until))));
+            disks.iter_mut().for_each(|(partition, count)| *count += usize::from(note.partitions.contains(*partition)));
+            if disks.iter().all(|(_, count)| *count > instants.len()) {
+                instants.extend(safe_until.map(|safe_until| safe_until.min(*until)));
             }
         }
+        instants
+    }
+
+    /// The journals of all nodes, the partitions that wait for one, and what the cluster has lost.
+    #[must_use]
+    pub fn journal_status(&self, now: Instant) -> JournalStatus {
+        let mut notes = self.disk_notes(now);
+        let behind_ms = |until: Instant| (until > Instant::ZERO).then(|| now.since(until).as_millis() as u64 + 1);
+        let mut status = JournalStatus::default();
+        // A partition that waits must not hold up the others. But its last writes may be on no disk.
+        let waiting = self.revivals.unserved.iter().filter(|(_, waiting)| now.since(waiting.since) >= REVIVED_AFTER);
+        let skipped = waiting.clone().map(|(partition, _)| *partition).collect();
+        status.behind_ms = self.on_disks_until(now, &notes, &skipped).into_iter().filter_map(behind_ms).collect();
+        let in_doubt_at = waiting.map(|(_, waiting)| waiting.since).max().max(self.in_doubt_at);
+        let is_told = forbids(Rule::WaitingPartitionsCastDoubt, !notes.is_empty());
+        status.in_doubt_ms = in_doubt_at.filter(|_| is_told).map(|at| now.since(at).as_millis() as u64);
+        notes.sort_by_key(|(slot, ..)| *slot);
+        for (slot, note, until) in notes {
+            let mut node = NodeJournal::new(self.options.name(slot).to_owned());
+            (node.bytes, node.is_rewriting, node.trouble) = (note.bytes, note.is_rewriting, note.trouble);
+            (node.behind_ms, node.lost_partitions) = (behind_ms(until), note.lost_partitions);
+            node.has_newer_files =
+                self.revivals.reports(&self.view).any(|(of, report)| of.slot == slot && report.has_newer_files);
+            status.nodes.push(node);
+        }
         status.majority_suffices = self.does_majority_suffice(now);
+        status.waiting =
+            self.revivals.waiting.clone().filter(|_| !self.revivals.unserved.is_empty() && self.view.leader.is_some());
+        status.revived.clone_from(&self.revivals.described);
         let founding = self.state().filter(|state| state.settings().is_some());
         let origin = founding.and_then(|state| state.origin()).filter(|origin| origin.may_lack_writes);
-        status.loss_at_start = origin.map(|origin| LossAtStart::new(origin.complete_until_ms));
+        // A partition that has waited may have continued with older data than the others.
+        let revived = self.view.revived.values().map(|(_, revival)| revival.complete_until_ms);
+        status.loss_at_start =
+            origin.map(|origin| LossAtStart::new(revived.fold(origin.complete_until_ms, Option::min)));
         status.has_lost_nothing = origin.is_none()
             && self.view.generation == jumpgate_types::base::Generation::ZERO
             && founding

@@ -30,7 +30,7 @@ use jumpgate_types::base::{
 };
 
 use super::{ControlCore, ControlOutput, HostAction, Phase};
-use crate::control::Origin;
+use crate::control::{LastSets, Origin};
 use crate::founding::Announcement;
 use crate::journal::{Fate, Files, Holdings, JournalReport, LOST_MS_MAX, Moment, RecordedRun};
 use crate::keep::{FileName, Folder, KeptData, Offer, Report};
@@ -86,6 +86,8 @@ pub(super) struct Keeper {
     /// What this process knew when it left its cluster to offer its memory.
     survived: Option<Survived>,
     set_aside: SetAside,
+    /// Whether the loaded files are known to have writes that the cluster has gone on without.
+    has_newer_files: bool,
     announced: BTreeMap<Slot, Announced>,
     notes: BTreeMap<Slot, (FolderNote, Instant)>,
 }
@@ -102,8 +104,6 @@ struct JournalFiles {
     clock: (ClusterId, u64),
     /// Whether the files are set aside once they are replaced.
     are_suspect: bool,
-    /// How many of the files' partitions the cluster had lost at the last check. A rise is logged.
-    logged_lost: u32,
     /// See [`Files::run`] and [`Files::journaled`].
     run: RecordedRun,
     journaled: PartitionSet,
@@ -115,6 +115,7 @@ struct Survived {
     cluster: ClusterId,
     origin: Origin,
     run: u64,
+    last_sets: Option<LastSets>,
     /// Its in-sync copies have every write from before this moment.
     current_at: Option<Moment>,
 }
@@ -134,6 +135,7 @@ impl Survived {
         }
         (holdings.newest, holdings.state.origin) = (holdings.newest.max(self.current_at), self.origin);
         files.run.number = self.run;
+        holdings.evidence.last_sets = self.last_sets;
     }
 }
 
@@ -171,8 +173,7 @@ impl Keeper {
     }
 
     /// Like [`Self::take_folder`], for a process with a journal.
-    fn take_files(&mut self, mut files: Files) {
-        self.survived.take().into_iter().for_each(|survived| survived.complete(&mut files));
+    fn take_files(&mut self, files: Files) {
         let Files { folder, report, journal: id, has_inherited, run, journaled, .. } = files;
         self.take_folder(folder);
         let holdings = report.holdings.as_ref();
@@ -182,7 +183,6 @@ impl Keeper {
             fate: has_inherited.then_some(Fate::Stay),
             clock: clock.unwrap_or_default(),
             are_suspect: holdings.is_some_and(|holdings| holdings.state.has_suspect_files),
-            logged_lost: 0,
             run,
             journaled,
             report: Arc::new(report),
@@ -259,6 +259,10 @@ impl Keeper {
         self.journal.as_ref().is_some_and(|journal| journal.are_suspect || member.may_have_accepted_loss(checked))
     }
 
+    pub(super) const fn has_newer_files(&self) -> bool {
+        self.has_newer_files
+    }
+
     /// Whether the node has yet to find out if the cluster has lost data since its files were written.
     pub(super) const fn is_rejoining(&self) -> bool {
         matches!(self.file_state, FileState::Rejoining)
@@ -272,7 +276,7 @@ impl Keeper {
         are_used
     }
 
-    fn holdings(&self) -> Option<&Holdings> {
+    pub(super) fn holdings(&self) -> Option<&Holdings> {
         self.journal_report()?.holdings.as_ref()
     }
 
@@ -350,7 +354,9 @@ impl ControlCore {
     }
 
     /// Like [`ControlCore::handle_folder`], for a process with a journal.
-    pub fn handle_files(&mut self, now: Instant, files: Files) {
+    pub fn handle_files(&mut self, now: Instant, mut files: Files) {
+        self.keeper.survived.take().into_iter().for_each(|survived| survived.complete(&mut files));
+        self.revivals.take_files(files.report.holdings.as_mut(), &self.view.carried);
         let disk = crate::journal::DiskReport { synced_at: now, ..files.disk.clone() };
         self.keeper.take_files(files);
         self.journals = super::JournalWatch::default();
@@ -391,16 +397,22 @@ impl ControlCore {
         }
         if let Some(member) = self.member().filter(|_| self.has_journal() && self.departure.is_none()) {
             let (cluster, origin) = (member.cluster(), member.state().origin().cloned().unwrap_or_default());
-            self.keeper.survived =
-                Some(Survived { cluster, origin, run: self.promise().run, current_at: self.current_moment() });
+            let last_sets = offer.as_ref().and_then(|(.., last_sets)| last_sets.clone());
+            self.keeper.survived = Some(Survived {
+                cluster,
+                origin,
+                run: self.promise().run,
+                last_sets,
+                current_at: self.current_moment(),
+            });
             self.begin_loading(now);
         }
         if is_enforced(Rule::NoAcksWhileKeeping) {
             self.fall_silent();
         }
-        self.keeper.ended_at_level = offer.as_ref().map_or(Level::FIRST, |(_, level)| *level);
+        self.keeper.ended_at_level = offer.as_ref().map_or(Level::FIRST, |(_, level, _)| *level);
         self.advance(now);
-        offer.map(|(offer, _)| offer)
+        offer.map(|(offer, ..)| offer)
     }
 
     /// Takes the next order for the process. Take all orders before [`ControlCore::poll_output`].
@@ -480,14 +492,19 @@ impl ControlCore {
         let known = self.keeper.announced.get(&node.slot).filter(is_same);
         let since = known.map_or(now, |known| known.since);
         self.keeper.announced.insert(node.slot, Announced { node, announcement, is_member, since, at: now });
-        self.hold_founding(now);
+        if matches!(announcement, Announcement::Member { cluster, .. } if cluster != self.view.cluster) {
+            self.note_other_member(now, node);
+        }
         self.inform_bootstrap(now);
+        self.hold_founding(now);
     }
 
     /// Holds the founding back while a node runs a release that can't continue with this process's file. As the leader,
     /// such a node would found an empty cluster.
     fn hold_founding(&mut self, now: Instant) {
-        let is_too_old = self.keeper.announced(now).any(|announced| !self.can_resume(announced.node));
+        let Phase::Bootstrapping(bootstrap) = &self.phase else { return };
+        let is_too_old =
+            self.keeper.announcers(now).any(|node| bootstrap.counts_on(node.slot) && !self.can_resume(node));
         if let Phase::Bootstrapping(bootstrap) = &mut self.phase {
             bootstrap.hold(forbids(Rule::FoundersCanResume, is_too_old));
         }
@@ -507,6 +524,8 @@ impl ControlCore {
             let lasting = self.keeper.announced(now).filter(|announced| now.since(announced.since) > ANNOUNCED_FOR);
             lasting.filter(|announced| is_it(announced)).map(|announced| announced.node.slot).collect()
         };
+        // Every release with journals tells its levels to each process that it hears.
+        let deaf = lasting(&|announced| self.has_journal() && self.releases.said_by(announced.node).is_none());
         let running = lasting(&|announced| announced.is_member);
         let too_old = lasting(&|announced| !self.can_resume(announced.node));
         let needed =
@@ -514,7 +533,7 @@ impl ControlCore {
         let absent = bootstrap.silent(now).intersection(needed);
         let has_members = self.keeper.announced(now).any(|announced| announced.is_member);
         let absent = if has_members { SlotSet::EMPTY } else { absent };
-        [KeptEvent::StillRunning(running), KeptEvent::TooOld(too_old), KeptEvent::Absent(absent)]
+        [KeptEvent::Deaf(deaf), KeptEvent::StillRunning(running), KeptEvent::TooOld(too_old), KeptEvent::Absent(absent)]
             .into_iter()
             .find(|event| !event.awaited().is_empty())
     }
@@ -602,6 +621,9 @@ impl ControlCore {
             self.keeper.founded.1 =
                 self.keeper.has_founded(view.cluster) && !view.goes_on && view.level >= Level::FOURTH;
         }
+        if forbids(Rule::NewerFilesAreSetAside, !self.keeper.has_newer_files && self.are_files_newer()) {
+            self.keeper.has_newer_files = self.keeper.mark_suspect();
+        }
         let Phase::Member(member) = &self.phase else { return };
         let cluster = ClusterFacts {
             view: &self.view,
@@ -611,6 +633,21 @@ impl ControlCore {
         };
         let events = self.keeper.update(&cluster, &mut self.actions);
         self.outputs.extend(events.into_iter().map(|event| ControlOutput::Event(ControlEvent::Kept(event))));
+    }
+
+    /// Whether the loaded files have writes that the cluster has gone on without.
+    fn are_files_newer(&self) -> bool {
+        let Some(holdings) = self.keeper.holdings() else { return false };
+        let Some(judge) = self.judge() else { return false };
+        if !judge.clusters.contains(&holdings.cluster()) {
+            let origin = self.state().and_then(|state| state.origin());
+            return origin
+                .is_some_and(|origin| origin.complete_until_ms.is_some_and(|until_ms| until_ms < holdings.unix_ms));
+        }
+        holdings
+            .spares()
+            .filter_map(|(partition, spare)| judge.judge(partition, self.me.slot, spare))
+            .any(|copy| copy.is_abandoned)
     }
 
     /// Tells operators what a founding with journals has lost, if this process has taken part in it.
@@ -630,18 +667,8 @@ impl ControlCore {
             return;
         };
         let informed = informed(member, &self.view, since);
-        if self.keeper.are_files_needed(&self.view, informed, self.journals.disk.has_replaced_inherited) {
-            self.log_lost_partitions();
-        } else {
+        if !self.keeper.are_files_needed(&self.view, informed, self.journals.disk.has_replaced_inherited) {
             self.keeper.release_files(&mut self.actions);
-        }
-    }
-
-    fn log_lost_partitions(&mut self) {
-        let count = self.keeper.lost_partitions(&self.view);
-        let Some(journal) = &mut self.keeper.journal else { return };
-        if std::mem::replace(&mut journal.logged_lost, count) < count {
-            self.outputs.push_back(ControlOutput::Event(ControlEvent::Journal(JournalEvent::HasLostPartitions(count))));
         }
     }
 
@@ -729,8 +756,14 @@ impl Keeper {
         let Some(offer) = self.offer() else { return (false, false) };
         let Some(origin) = cluster.origin else { return (cluster.is_lossless && is_taken(view, offer), false) };
         let is_founder = origin.taken.contains(view.me.slot) && origin.ancestors.contains(&offer.cluster);
-        let is_taken = is_founder || self.holdings().is_some_and(|holdings| is_overtaken(holdings, origin));
-        let may_have_lost = origin.is_agreed
+        let is_known = is_founder || self.holdings().is_some_and(|holdings| is_overtaken(holdings, origin, view.level));
+        // Any files of the lineage may have the copy that a partition waits for.
+        let may_be_awaited = view.level >= Level::SIXTH
+            && offer.cluster != view.cluster
+            && self.holdings().is_some_and(|holdings| holdings.shares_cluster_with(&origin.ancestors));
+        let is_taken = is_known || may_be_awaited;
+        let may_have_lost = !is_known
+            || origin.is_agreed
             || origin.suspect.contains(view.me.slot)
             || view.generation != Generation::ZERO
             || (cluster.may_have_accepted_loss)(LogIndex::default());
@@ -903,13 +936,15 @@ impl FileState {
     }
 }
 
-/// Whether a founding with this `origin` has gone on without these files, and lacks no more of them than a power cut takes.
-fn is_overtaken(holdings: &Holdings, origin: &Origin) -> bool {
+/// Whether a founding with this `origin` has gone on without these files, and has given up none of their data that the last
+/// sets don't show. Below `level` 6 there are no last sets, so the files must have ended well before the cluster did.
+fn is_overtaken(holdings: &Holdings, origin: &Origin, level: Level) -> bool {
+    let has_ended_early = holdings.newest.is_some_and(|newest| newest.clock_ms + LOST_MS_MAX < origin.clock_ms);
     let ((generation, recorded), cluster) = (holdings.recorded, holdings.cluster());
     origin.ancestors.last() == Some(&cluster)
         && generation == Generation::ZERO
         && holdings.state.offer.generation == Generation::ZERO
-        && holdings.newest.is_some_and(|newest| newest.clock_ms <= origin.clock_ms + LOST_MS_MAX)
+        && (level >= Level::SIXTH || has_ended_early)
         && origin.last_loss.is_none_or(|(of, index)| of != cluster || index <= recorded)
 }
 

@@ -12,12 +12,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_types::base::rule::{Rule, forbids};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{ClusterId, Instant, Level, NodeId, SlotSet};
 
 use super::{ControlCore, Phase};
 use crate::control::Promise;
-use crate::founding::{Activity, Announcement, Holders, Standing, Standings};
+use crate::founding::{Activity, Announcement, Hearing, Holders, Standing, Standings};
 use crate::node::health::adaptive_timeouts::longest_lease;
 use crate::node::member::Member;
 use crate::node::message::PulseMessage;
@@ -94,6 +94,36 @@ impl ControlCore {
         Arc::make_mut(&mut self.majority.standings).note(now, from, standing);
     }
 
+    pub(super) fn on_hearing(&mut self, now: Instant, from: NodeId, hearing: Hearing) {
+        Arc::make_mut(&mut self.majority.standings).links.note(now, from.slot, hearing);
+    }
+
+    /// Notes a member of another cluster that this process hears. If it hears nothing itself, only its calls show that it lives.
+    pub(super) fn note_other_member(&mut self, now: Instant, from: NodeId) {
+        Arc::make_mut(&mut self.majority.standings).links.note_survivor(now, from.slot);
+    }
+
+    /// Which processes this one hears.
+    fn hearing(&self, now: Instant) -> Hearing {
+        let standings = &self.majority.standings;
+        let heard = standings.recent(now).map(|(node, _)| node).chain(self.keeper.announcers(now));
+        let is_stranded = self.view.leader.is_none() && self.view.registered(self.me.slot) == Some(self.me);
+        let is_survivor = is_stranded || self.majority.loading.is_some() || self.revivals.in_memory().next().is_some();
+        let own: SlotSet = is_survivor.then_some(self.me.slot).into_iter().collect();
+        Hearing {
+            hears: heard.map(|node| node.slot).collect(),
+            survivors: standings.links.heard_survivors(now).union(own),
+        }
+    }
+
+    /// Whether some process has said lately that it knows a leader.
+    pub(super) fn hears_led_member(&self, now: Instant) -> bool {
+        self.majority
+            .standings
+            .recent(now)
+            .any(|(node, standing)| node.slot != self.me.slot && standing.activity == Activity::Led)
+    }
+
     /// Tells `node` this process's standing, if it can understand that.
     pub(super) fn tell_standing(&mut self, now: Instant, cluster: ClusterId, node: NodeId) {
         // A process that loads hears nothing, so it may not know the release of `node`. But a promise shows that all are new.
@@ -103,6 +133,9 @@ impl ControlCore {
         };
         if let Some(standing) = self.standing(now).filter(is_understood) {
             self.pulses.push(cluster, node, PulseMessage::Standing(standing));
+            if self.options.speaks.min(self.releases.of(node).newest) >= Level::SIXTH {
+                self.pulses.push(cluster, node, PulseMessage::Hearing(self.hearing(now)));
+            }
         }
     }
 
@@ -123,7 +156,7 @@ impl ControlCore {
 
     /// Whether this process has been without a leader for so long that silent nodes count as absent. By then every lease
     /// that has depended on this slot has ended, too.
-    fn has_awaited_absent(&self, now: Instant) -> bool {
+    pub(super) fn has_awaited_absent(&self, now: Instant) -> bool {
         now.since(self.majority.led_at) >= ABSENT_AWAITED_FOR.max(2 * longest_lease(&self.options.timing))
     }
 
@@ -138,8 +171,21 @@ impl ControlCore {
         };
         let awaits_survivor = forbids(Rule::FoundersAwaitSurvivors, self.unled(now).any(is_loading));
         let may_leave_out = self.has_awaited_absent(now) && !awaits_survivor;
+        // A process sends its standing only to those that it hears.
+        let heard: SlotSet = self.unled(now).filter(is_heard).map(|(node, _)| node.slot).collect();
+        let suffices = |group: SlotSet| {
+            group.contains(self.me.slot) && holders.electorate.is_majority(holders.slots.intersection(group))
+        };
+        let links = &self.majority.standings.links;
+        let group = links.best_group(
+            now,
+            heard.intersection(holders.electorate.slots()),
+            self.hearing(now).survivors,
+            suffices,
+        );
+        let group = group.filter(|_| is_enforced(Rule::FoundersHearEachOther) && !self.hears_led_member(now));
         if let Phase::Bootstrapping(bootstrap) = &mut self.phase {
-            bootstrap.note_holders(holders, may_leave_out);
+            bootstrap.note_holders(holders, group, may_leave_out);
         }
     }
 
@@ -157,7 +203,14 @@ impl ControlCore {
                 |(node, standing): (NodeId, Standing)| node == voter && standing.activity == Activity::Leaderless;
             self.unled(now).any(campaigns)
         };
-        if voters.is_quorum(is_alive) {
+        let links = &self.majority.standings.links;
+        let may_win = |candidate: &NodeId| {
+            let is_linked = |voter: NodeId| {
+                requires(Rule::FoundersHearEachOther, links.are_linked(now, candidate.slot, voter.slot))
+            };
+            is_alive(*candidate) && voters.is_quorum(|voter| is_alive(voter) && is_linked(voter))
+        };
+        if voters.all_voters().iter().any(may_win) {
             return false;
         }
         let ancestors = member.state().origin().map_or(&[][..], |origin| &origin.ancestors);
@@ -172,7 +225,11 @@ impl ControlCore {
                 self.has_journal() && !silent.is_empty() && silent.is_subset(without) && !without.contains(self.me.slot)
             }
         };
-        Holders::among(self.unled(now)).are_majority() || self.keeper.announcements(now).any(is_successor)
+        let holders = Holders::among(self.unled(now));
+        let present = self.unled(now).map(|(node, _)| node.slot).collect();
+        holders.are_majority()
+            || holders.electorate.is_half_with_all_present(holders.slots, present)
+            || self.keeper.announcements(now).any(is_successor)
     }
 
     /// Whether a majority may go on without the other nodes. In a cluster with a leader that needs the promise on most disks.

@@ -20,16 +20,19 @@
 //! ```
 //!
 //! Invariants:
-//! - Except for announcements, a core acts only on messages from its own cluster and generation, to its own
+//! - Except for announcements and readable copies, a core acts only on messages from its own cluster and generation, to its own
 //!   incarnation.
 //! - A process without a cluster, or a learner, is in no quorum.
 
 mod departure;
+mod durability;
 mod host;
 mod journal;
 mod keeper;
 mod majority;
+mod readers;
 mod releases;
+mod revival;
 mod status;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -48,6 +51,8 @@ use jumpgate_types::codec::datagram::{self, Datagram};
 use jumpgate_types::codec::{CodecError, Envelope, Keyring, NameHash};
 use keeper::Keeper;
 use majority::MajorityWatch;
+use readers::ReaderWatch;
+use revival::Revivals;
 
 use super::datagrams::{PulseOutbox, ReplayGuard};
 use super::health::measurements::Measurements;
@@ -59,6 +64,7 @@ use super::room::RoomWatch;
 use super::{ControlEvent, ControlOutput, Load, Resident, Shortage, SpareMemory, View};
 use crate::control::{ControlState, FillingReport, Fullness, GossipView, HeldBackReport};
 use crate::founding::{Announcement, Bootstrap, BootstrapOutput, found_without, is_placeholder};
+use crate::journal::Holdings;
 use crate::keep::KeptData;
 use crate::placement::KeyPlaces;
 use crate::raft::Raft;
@@ -77,6 +83,10 @@ pub struct ControlCore {
     keeper: Keeper,
     journals: JournalWatch,
     majority: MajorityWatch,
+    revivals: Revivals,
+    readers: ReaderWatch,
+    /// The last instant at which acknowledged writes may have been cut off from their cluster before they were on its disks.
+    in_doubt_at: Option<Instant>,
     /// The stop that a signal has begun.
     departure: Option<Departure>,
     actions: VecDeque<HostAction>,
@@ -86,6 +96,7 @@ pub struct ControlCore {
     is_too_old: bool,
     outputs: VecDeque<ControlOutput>,
     view: Arc<View>,
+    shard_view: Arc<View>,
     lease_told: Instant,
     load: LoadWatch,
     room: RoomWatch,
@@ -133,11 +144,15 @@ impl ControlCore {
             keeper: Keeper::default(),
             journals: JournalWatch::default(),
             majority: MajorityWatch::new(now),
+            revivals: Revivals::default(),
+            readers: ReaderWatch::default(),
+            in_doubt_at: None,
             departure: None,
             actions: VecDeque::new(),
             tells_levels_at: now,
             is_too_old: false,
             outputs: VecDeque::from([ControlOutput::View(Arc::clone(&view))]),
+            shard_view: Arc::clone(&view),
             view,
             lease_told: Instant::ZERO,
             load: LoadWatch::default(),
@@ -196,6 +211,14 @@ impl ControlCore {
 
     /// Handles a control message of the stream plane. `envelope` comes from its frame.
     pub fn handle_message(&mut self, now: Instant, envelope: &Envelope, message: ControlMessage) {
+        if let ControlMessage::Readable(told) = message {
+            // Its sender's cluster doesn't matter, and must not draw this process in.
+            if envelope.to == self.me && self.concerns_me(&Envelope { cluster: ClusterId::NONE, ..*envelope }).is_ok() {
+                let (holdings, evidence) = *told;
+                self.readers.handle_readable(now, envelope.from, Holdings { evidence, ..holdings });
+            }
+            return;
+        }
         let taken = self.check_envelope(now, envelope).and_then(|()| {
             self.member().filter(|member| member.cluster() == envelope.cluster).ok_or("outside")?;
             let message = self.on_journal_message(now, envelope.from, message);
@@ -224,8 +247,12 @@ impl ControlCore {
     /// Handles an operator's request. The answer is a [`ControlOutput::Admin`] with the same `ticket`, now or later.
     pub fn handle_admin(&mut self, now: Instant, ticket: u64, request: &AdminRequest) {
         let mut out = Vec::new();
+        let plan = (request.action == AdminAction::AcceptLoss).then(|| self.plan_accepted_loss(now)).flatten();
         match &mut self.phase {
-            Phase::Member(member) => member.handle_admin(now, &self.options, ticket, request, &mut out),
+            Phase::Member(member) => match plan {
+                Some(plan) => member.handle_accepted_loss(now, ticket, plan, request.dry_run, &mut out),
+                None => member.handle_admin(now, &self.options, ticket, request, &mut out),
+            },
             Phase::Bootstrapping(bootstrap) => {
                 let has_file = self.keeper.report().data != KeptData::Nothing;
                 out.extend(self.founding.handle(now, &self.options, has_file, bootstrap, ticket, request));
@@ -295,6 +322,7 @@ impl ControlCore {
 
     /// Handles the passing of time. It may be called at any time.
     pub fn handle_timeout(&mut self, now: Instant) {
+        self.propose_from_reports(now);
         self.inform_bootstrap(now);
         match &mut self.phase {
             Phase::Bootstrapping(bootstrap) => bootstrap.handle_timeout(now),
@@ -365,6 +393,12 @@ impl ControlCore {
     #[must_use]
     pub const fn view(&self) -> &Arc<View> {
         &self.view
+    }
+
+    /// The view that the shards go by. Unlike [`Self::view`], it may let a process without a cluster answer degraded reads.
+    #[must_use]
+    pub const fn shard_view(&self) -> &Arc<View> {
+        &self.shard_view
     }
 
     /// Whether no proposal waits for a decision, as far as this node knows.
@@ -519,6 +553,7 @@ impl ControlCore {
             PulseMessage::Speaks(levels) => return self.on_supported_levels(now, from, levels),
             PulseMessage::Folder(note) => return self.keeper.handle_note(now, from, note),
             PulseMessage::Standing(standing) => return self.on_standing(now, from, standing),
+            PulseMessage::Hearing(hearing) => return self.on_hearing(now, from, hearing),
             PulseMessage::Announce(announcement) if is_outside => self.note_announcement(now, from, announcement),
             _ => {}
         }
@@ -555,6 +590,7 @@ impl ControlCore {
         self.advance_departure(now);
         self.advance_majority(now);
         self.advance_keeper(now);
+        self.advance_readers(now);
         self.drain_bootstrap(now);
         self.outputs.extend(self.founding.expire(now));
         if let Phase::Member(member) = &mut self.phase {
@@ -666,18 +702,26 @@ impl ControlCore {
         };
         let has_news = std::mem::take(&mut self.has_news_of_memory);
         let has_changed = has_changed || has_news && self.shortage() != self.view.shortage;
-        if is_new_phase || has_changed {
+        let has_other_readers = std::mem::take(&mut self.readers.has_changed);
+        if is_new_phase || has_changed || has_other_readers {
+            self.note_doubts(now);
+            if let Phase::Member(member) = &self.phase {
+                self.revivals.note_state(now, self.me, member.state(), &self.view);
+            }
             let view = Arc::new(self.make_view(now));
             view.clocks.faults.note_view(now, &self.view, &view);
             if view.up != self.view.up {
                 self.room.tell_again();
             }
             self.room.retain(|node| view.registered(node.slot) == Some(node));
-            self.view = view;
+            let before = std::mem::replace(&mut self.view, view);
+            self.note_exits(now, &before);
+            self.note_revivals(&before);
             // Order any renaming of kept files before the shards get this view. Once they acknowledge a write in a new
             // cluster, the old file must not look current any more.
             self.update_file_state(now);
-            self.outputs.push_back(ControlOutput::View(Arc::clone(&self.view)));
+            self.shard_view = self.make_shard_view();
+            self.outputs.push_back(ControlOutput::View(Arc::clone(&self.shard_view)));
         }
     }
 
@@ -704,10 +748,11 @@ impl ControlCore {
 
     fn make_view(&self, now: Instant) -> View {
         let slots = self.options.slots;
+        let carried = self.revivals.carried();
         let Some(member) = self.member() else {
             let has_ended = matches!(self.phase, Phase::Ended);
             let level = if has_ended { self.keeper.ended_at_level() } else { Level::FIRST };
-            return View { me: self.me, peers: vec![None; slots], has_ended, level, ..View::default() };
+            return View { me: self.me, peers: vec![None; slots], has_ended, level, carried, ..View::default() };
         };
         let state = member.state();
         let leader = member.raft().leader();
@@ -740,6 +785,10 @@ impl ControlCore {
             has_ended: false,
             filled: self.view.filled && self.view.me == self.me,
             clocks: Arc::clone(member.measurements().clocks()),
+            revived: Arc::clone(state.revived()),
+            awaited: self.awaited(state),
+            carried,
+            readers: None,
         };
         let filled = view.filled || view.holds_its_share();
         View { filled, ..view }

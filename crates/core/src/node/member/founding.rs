@@ -54,6 +54,10 @@ impl Member {
                     out.push(ControlOutput::Stream { to, message });
                 }
             }
+        } else if let Some(journal) = journal.filter(|_| common(leader) >= Level::SIXTH) {
+            let evidence = journal.holdings.as_ref().map(|holdings| holdings.evidence.clone()).unwrap_or_default();
+            let message = ControlMessage::EvidenceReport(Box::new((Report::clone(report), journal.clone(), evidence)));
+            out.push(ControlOutput::Stream { to: leader, message });
         } else if let Some(journal) = journal.filter(|_| common(leader) >= Level::FOURTH) {
             let message = ControlMessage::JournalReport(Box::new((Report::clone(report), journal.clone())));
             out.push(ControlOutput::Stream { to: leader, message });

@@ -50,6 +50,7 @@ use crate::control::{
     LeaseGranter, LeaseHolder, NodeKind,
 };
 use crate::founding::{Announcement, KeptEvent, Standings, is_placeholder};
+use crate::journal::Holdings;
 use crate::raft::PulseMessage::{PreVote, Vote};
 use crate::raft::{self, Entry, LogPosition, Membership, Payload, Raft, RaftOptions, RaftRole, Snapshot};
 
@@ -304,7 +305,8 @@ impl Member {
             | PulseMessage::Speaks(_)
             | PulseMessage::Folder(_)
             | PulseMessage::Room(_)
-            | PulseMessage::Standing(_) => {
+            | PulseMessage::Standing(_)
+            | PulseMessage::Hearing(_) => {
                 return false;
             }
         }
@@ -355,8 +357,16 @@ impl Member {
             ControlMessage::Kept(data) => self.supervisor.handle_report(from, data.into(), None),
             ControlMessage::KeptReport(report) => self.supervisor.handle_report(from, report, None),
             ControlMessage::JournalReport(reports) => self.supervisor.handle_report(from, reports.0, Some(reports.1)),
+            ControlMessage::EvidenceReport(reports) => {
+                let (kept, mut journal, evidence) = *reports;
+                journal.holdings = journal.holdings.map(|holdings| Holdings { evidence, ..holdings });
+                self.supervisor.handle_report(from, kept, Some(journal));
+            }
             // The control core answers these.
-            ControlMessage::AskJournal { .. } | ControlMessage::JournalNote(_) => {}
+            ControlMessage::AskJournal { .. }
+            | ControlMessage::JournalNote(_)
+            | ControlMessage::Spares(_)
+            | ControlMessage::Readable(_) => {}
             ControlMessage::FoundingWaits { slots, why } => self.handle_founding_waits(from, slots, why),
         }
         Ok(())
@@ -379,6 +389,12 @@ impl Member {
         if self.supervisor.is_awaited() {
             self.supervise_at = now;
         }
+    }
+
+    /// Proposes `command` if this node leads and stays. Returns the entry's index.
+    pub(super) fn propose(&mut self, now: Instant, command: &Command) -> Option<LogIndex> {
+        let may_propose = self.raft.is_ready_leader() && !self.stops();
+        may_propose.then(|| self.supervisor.propose(now, &mut self.raft, command)).flatten()
     }
 
     pub(super) fn handle_timeout(&mut self, now: Instant) {
@@ -526,15 +542,19 @@ impl Member {
             | Command::Recover { .. }
             | Command::AcceptLoss
             | Command::Promise(_)
+            | Command::NoteJournals { .. }
+            | Command::Revive(_)
             | Command::Stopping { .. } => {}
             Command::Resume { found, .. } => {
                 out.push(ControlOutput::Event(ControlEvent::Kept(KeptEvent::Resumed(found))))
             }
-            Command::Restore(restoration) if !restoration.origin.may_lack_writes => {
+            Command::Restore(restoration) | Command::RestoreWithLastSets(restoration, _)
+                if !restoration.origin.may_lack_writes =>
+            {
                 out.push(ControlOutput::Event(ControlEvent::Kept(KeptEvent::Resumed(restoration.found))))
             }
             // If writes may be missing, the control core reports the founding, together with the age of the data.
-            Command::Restore(_) => {}
+            Command::Restore(_) | Command::RestoreWithLastSets(..) => {}
             Command::RaiseLevel { to } => out.push(ControlOutput::Event(ControlEvent::LevelRaised { to })),
         }
     }

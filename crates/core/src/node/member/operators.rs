@@ -18,7 +18,7 @@ use jumpgate_types::base::{
 };
 
 use super::Member;
-use crate::control::Roster;
+use crate::control::{Command, Roster};
 use crate::node::ControlOutput;
 use crate::node::supervisor::Upgrade;
 use crate::placement::KeyPlaces;
@@ -30,6 +30,9 @@ pub(in crate::node) const ADMIN_REQUESTS_MAX: usize = 64;
 /// The last line of a report about a changed roster. It keeps an operator from stopping a node too early: the request
 /// is answered when the copies begin to move, not when they have moved.
 const BEGUN: &str = "this is decided and has begun: copies move from now on; `jumpgate status` shows how far they are";
+/// How long the answer to `accept-loss` waits for copies to be loaded. Large ones take longer than a client waits.
+const LOADING_AWAITED_FOR: Duration = Duration::from_secs(3);
+const LOADING: &str = "this is decided, and nodes load their copies now; `jumpgate status` shows what still waits";
 
 /// A request that is being carried out.
 #[derive(Clone, Debug)]
@@ -48,6 +51,8 @@ pub(super) enum Awaited {
     Applied(LogIndex, Term, Roster),
     /// The entry at this index is applied, and was appended in this term.
     Decided(LogIndex, Term),
+    /// The same, and the nodes have loaded the copies that the entry names, or this time has come.
+    Revived(LogIndex, Term, Instant),
     /// A later generation has begun.
     Recovery(Generation),
     /// This node may end. It was told to stop at this time.
@@ -107,6 +112,30 @@ impl Member {
             // A process with a folder does this itself.
             AdminAction::DeleteSetAside => Err(Error::Conflict("this node has no folder for kept data".to_owned())),
         };
+        self.answer_or_await(now, ticket, begun, out);
+    }
+
+    /// Handles `accept-loss` at the leader of a cluster with journals, by the control core's `plan`.
+    pub(in crate::node) fn handle_accepted_loss(
+        &mut self,
+        now: Instant,
+        ticket: u64,
+        plan: Result<(AdminReport, Command), Error>,
+        dry_run: bool,
+        out: &mut Vec<ControlOutput>,
+    ) {
+        let begun = plan.and_then(|(report, command)| {
+            if dry_run {
+                return Ok((report, None));
+            }
+            let index = self.propose(now, &command);
+            let index = index.ok_or_else(|| Error::Busy("the log accepts nothing at the moment".to_owned()))?;
+            Ok((report, Some(Awaited::Revived(index, self.raft.term(), now + LOADING_AWAITED_FOR))))
+        });
+        self.answer_or_await(now, ticket, begun, out);
+    }
+
+    fn answer_or_await(&mut self, now: Instant, ticket: u64, begun: Begun, out: &mut Vec<ControlOutput>) {
         match begun {
             Ok((report, Some(awaits))) if self.requests.len() < ADMIN_REQUESTS_MAX => {
                 self.requests.push(PendingRequest { ticket, report, awaits, until: now + DONE_WITHIN });
@@ -149,6 +178,13 @@ impl Member {
                 }
                 Awaited::Decided(index, term) if self.state.applied() >= index => {
                     Some(self.decided_as_proposed(index, term))
+                }
+                Awaited::Revived(index, term, until) if self.state.applied() >= index => {
+                    let is_loading = self.state.table().iter().any(|record| record.primary.is_none());
+                    (!is_loading || now >= until).then(|| {
+                        request.report.steps.extend(is_loading.then(|| LOADING.to_owned()));
+                        self.decided_as_proposed(index, term)
+                    })
                 }
                 Awaited::Recovery(before) if self.generation > before && self.state.recovery().is_some() => {
                     request.report.steps.push(format!("generation {} has begun", self.generation));
@@ -271,7 +307,7 @@ impl Member {
         if dry_run {
             return Ok((report, None));
         }
-        let index = self.supervisor.accept_loss(now, &mut self.raft);
+        let index = self.supervisor.propose(now, &mut self.raft, &Command::AcceptLoss);
         let index = index.ok_or_else(|| Error::Busy("the log accepts nothing at the moment".to_owned()))?;
         Ok((report, Some(Awaited::Decided(index, self.raft.term()))))
     }

@@ -6,16 +6,16 @@ use jumpgate_types::base::{Generation, Level, LogIndex, Options, PartitionRecord
 use jumpgate_types::codec;
 
 use super::Member;
-use crate::control::Command;
+use crate::control::{Command, LastSets};
 use crate::keep::{Holders, Offer};
 use crate::raft::Payload;
 
 impl Member {
-    /// The control state to write into a file, and its level; `None` before the cluster is founded.
+    /// The control state to write into a file, with its level and last sets; `None` before the cluster is founded.
     ///
     /// The whole log is applied for it, including entries that this node doesn't know to be committed. Once all nodes
     /// have ended, nobody can tell whether they were, and a next leader with this log would have committed them.
-    pub(in crate::node) fn offer(&self, options: &Options) -> Option<(Offer, Level)> {
+    pub(in crate::node) fn offer(&self, options: &Options) -> Option<(Offer, Level, Option<LastSets>)> {
         self.state.settings()?;
         let mut state = self.state.clone();
         for (index, command) in self.commands_after(state.applied()) {
@@ -38,7 +38,7 @@ impl Member {
         };
         let outside = SlotSet::first(options.slots).difference(state.roster().slots);
         let outside = if is_enforced(Rule::RemovedNodesStayOutside) { outside } else { SlotSet::EMPTY };
-        Some((offer.with_outside(outside), state.level()))
+        Some((offer.with_outside(outside), state.level(), state.last_sets().cloned()))
     }
 
     /// Whether an operator may have given up data in an entry after `index`.
@@ -47,7 +47,7 @@ impl Member {
     }
 
     /// The last entry after `index` in which an operator may have given up data. A snapshot doesn't show which entries
-    /// it has replaced, so it counts as such an entry.
+    /// it has replaced, so it counts as such an entry, unless the last sets know better.
     pub(in crate::node) fn last_loss_after(&self, index: LogIndex) -> Option<LogIndex> {
         // Compare the encoded bytes, because decoding the whole log would delay a failover.
         let mut accept_loss = Vec::new();
@@ -57,7 +57,10 @@ impl Member {
         let entries = indexes.filter_map(|index| self.raft.entry(LogIndex(index)));
         let mut losses =
             entries.filter(|entry| matches!(&entry.payload, Payload::Command(bytes) if bytes[..] == accept_loss));
-        losses.next_back().map(|entry| entry.index).or((first > index).then_some(first))
+        let last_sets =
+            self.state.last_sets().filter(|_| self.generation == Generation::ZERO && self.state.applied() >= first);
+        let in_snapshot = last_sets.map_or(first, |last_sets| last_sets.exact_after.min(first));
+        losses.next_back().map(|entry| entry.index).or((in_snapshot > index).then_some(in_snapshot))
     }
 
     /// When data was last given up for certain: at the last `AcceptLoss` that is still in the log, or else at index 0

@@ -121,7 +121,8 @@ impl Censuses {
         let Some(round) = self.rounds.get_mut(&id).filter(|_| context.view.level >= Level::THIRD) else { return };
         round.ask_again_at = now + ASK_AGAIN_AFTER;
         let message = NodeMessage::AskCensus { id, wanted: round.wanted.clone() };
-        outbox.broadcast(&context.view, context.view.up, message);
+        let readers = context.view.readers.as_ref().map_or(SlotSet::EMPTY, |readers| readers.told);
+        outbox.broadcast(&context.view, context.view.up.union(readers), message);
     }
 
     /// Takes the answer of one shard.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jumpgate_types::api::{Error, KeySpace};
 use jumpgate_types::base::rule::{Rule, forbids, requires};
-use jumpgate_types::base::{Instant, NodeId, Options, PartitionId, ShardId, SlotSet, WhenFull};
+use jumpgate_types::base::{Instant, NodeId, Options, PartitionId, ShardId, WhenFull};
 
 use crate::node::View;
 use crate::replica::{Replica, RunClock};
@@ -91,10 +91,24 @@ impl Context {
     /// The error for a read without a quorum that no copy answers. It names the nodes with a copy, and a client can't
     /// mistake it for an empty answer.
     pub(super) fn no_survivor(&self, partition: PartitionId) -> Error {
-        let holders = self.view.record(partition).map_or(SlotSet::EMPTY, |record| record.in_sync);
+        let holders = self.view.readable(partition);
         let names: Vec<&str> = holders.iter().map(|slot| self.options.name(slot)).collect();
-        let detail = format!("there is no quorum, and none of its copies answers ({})", names.join(", "));
+        let detail = match names.join(", ").as_str() {
+            "" => "there is no quorum, and no running node has a current copy".to_owned(),
+            names => format!("there is no quorum, and none of its copies answers ({names})"),
+        };
         Error::Unavailable { partition, detail }
+    }
+
+    /// The error for a partition without a copy in memory. Clients try again while a journal may still bring it back.
+    pub(super) fn no_copy(&self, partition: PartitionId) -> Error {
+        if !self.view.awaited.contains(partition) {
+            return Error::PartitionLost(partition);
+        }
+        Error::Unavailable {
+            partition,
+            detail: "it waits for a node with its journal; see `jumpgate status`".to_owned(),
+        }
     }
 
     /// The Unix time for versions. It counts on from the start of the process, so setting the system's clock doesn't move it.

@@ -14,13 +14,15 @@
 //! Such a replica has every write that was acknowledged under that record. But it may also have writes that the next
 //! leader drops, and the record may be outdated if the node was cut off before. That is why every answer is flagged.
 //!
+//! Restarted nodes answer from the current copies in their journals, too: see `View::readers`.
+//!
 //! A node that is asked answers from its own copy or refuses, so a read takes at most one hop.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_types::api::{Consistency, Error, Key, Operation, Request, Response};
-use jumpgate_types::base::{Instant, NodeId, PartitionId, RequestId, SlotSet, limits};
+use jumpgate_types::base::{Instant, NodeId, PartitionId, RequestId, limits};
 use jumpgate_types::redis::Attempt;
 
 use super::ShardCore;
@@ -45,8 +47,7 @@ impl ShardCore {
         if let Some(response) = self.read_survivor(now, partition, &work.request.operation) {
             return self.outbox.reply(work.origin, Ok(response));
         }
-        let others = self.context.view.record(partition).map_or(SlotSet::EMPTY, |record| record.in_sync);
-        let others = others.without(self.context.view.me.slot);
+        let others = self.context.view.readable(partition).without(self.context.view.me.slot);
         if others.is_empty() || work.hops >= limits::HOPS_MAX {
             let error = self.context.no_survivor(partition);
             return self.outbox.reply(work.origin, Err(error));
@@ -65,8 +66,10 @@ impl ShardCore {
     /// Answers a read from a node that has no quorum and asks for surviving copies.
     pub(super) fn answer_survivor(&mut self, now: Instant, origin: Origin, partition: PartitionId, forward: &Forward) {
         // If the sender knows a newer epoch, it also knows a newer in-sync set, which this copy may have left.
+        // Readers have compared their last sets already.
+        let view = &self.context.view;
         let is_current = self.replicas.owns(partition)
-            && self.context.view.record(partition).is_some_and(|record| record.epoch >= forward.epoch);
+            && (view.readers.is_some() || view.record(partition).is_some_and(|record| record.epoch >= forward.epoch));
         if is_current {
             self.catch_up(now, partition);
         }
@@ -78,7 +81,7 @@ impl ShardCore {
     /// Handles the answer of a node that was asked for its surviving copy. An error only means that this one node can't
     /// answer.
     pub(super) fn on_survivor_answered(&mut self, id: RequestId, from: NodeId, result: Result<Response, Error>) {
-        let is_registered = self.context.view.registered(from.slot) == Some(from);
+        let is_registered = self.context.view.reader(from.slot) == Some(from);
         let Some(InFlight::Survivors { asked, partition, .. }) = self.in_flight.get_mut(id) else { return };
         if !is_registered || !asked.contains(from.slot) {
             return;
@@ -130,6 +133,10 @@ impl ShardCore {
 
     /// Reads from this node's copy, if that copy may answer.
     fn read_survivor(&mut self, now: Instant, partition: PartitionId, operation: &Operation) -> Option<Response> {
+        let view = &self.context.view;
+        if view.readers.is_some() && !view.readable(partition).contains(view.me.slot) {
+            return None;
+        }
         if let Operation::Run(_, run) = operation {
             return self.execute_degraded(now, partition, run).map(Response::Run);
         }
@@ -153,7 +160,7 @@ impl ShardCore {
         let epoch = view.record(*partition).map(|record| record.epoch).unwrap_or_default();
         let request = Request::new(operation, timeout_ms);
         let forward = Box::new(Forward { id, hops: work.hops + 1, epoch, request });
-        for to in asked.iter().filter_map(|slot| view.registered(slot)) {
+        for to in asked.iter().filter_map(|slot| view.reader(slot)) {
             let message = PeerMessage::Shard(*partition, ShardMessage::Forward(forward.clone()));
             self.outbox.send(to, message);
         }

@@ -1,10 +1,10 @@
 //! The changes of a shard's copies, until the [journal](crate::journal) takes them.
 
-use jumpgate_types::base::{ClusterId, Level, PartitionId};
+use jumpgate_types::base::{ClusterId, Epoch, Level, PartitionId, Position};
 
 use super::ShardCore;
 use crate::journal::Copies;
-use crate::replica::{Change, Replica};
+use crate::replica::{Change, KeptCopy, Replica};
 
 /// The changes that the journal hasn't taken yet. If they exceed the shard's share of the limit, all taps are removed.
 #[derive(Debug, Default)]
@@ -29,10 +29,10 @@ impl ShardCore {
         self.journal = ChangeQueue { cluster: self.context.view.cluster, ..ChangeQueue::default() };
     }
 
-    /// Lets the journal continue the loaded copy at `index`.
-    pub(super) fn maybe_tap_restored(&mut self, index: usize) {
+    /// Lets the journal continue the loaded copy at `index`, which ended at `last`.
+    pub(super) fn maybe_tap_restored(&mut self, index: usize, last: Position) {
         if self.context.options.journal_queue_bytes.is_some() && self.context.view.level >= Level::FOURTH {
-            self.replicas[index].tap_restored();
+            self.replicas[index].tap_restored(last);
         }
     }
 
@@ -74,6 +74,17 @@ impl Copies for ShardCore {
             && view.record(partition).is_some_and(|record| record.in_sync.contains(view.me.slot))
             && self.replicas.owns(partition);
         self.replicas.get_mut(index).filter(|replica| is_in_sync && replica.holds_all())
+    }
+
+    fn give_spare(&mut self, partition: PartitionId, epoch: Epoch, copy: KeptCopy) -> bool {
+        let waits =
+            self.context.view.record(partition).is_some_and(|record| record.primary.is_none() && record.epoch == epoch);
+        if waits {
+            self.replace_spare(partition, copy)
+        } else {
+            self.outbox.discard(copy)
+        }
+        waits
     }
 
     fn table_bytes(&self) -> u64 {

@@ -120,7 +120,7 @@ impl Listings {
             None => lost().find(|partition| !skips_lost || gather.scan.wanted.contains(*partition)),
         };
         if let Some(lost) = lost {
-            return self.fail(id, Error::PartitionLost(lost), outbox);
+            return self.fail(id, context.no_copy(lost), outbox);
         }
         gather.begin_round(now, is_degraded, SURVIVORS_AWAITED_FOR);
         // Without a quorum, a node that was declared dead may be alive and have a copy.
@@ -196,7 +196,7 @@ pub(super) fn shard_part(now: Instant, scan: &Scan, context: &Context, replicas:
         let partition = replica.partition();
         // A stale replica may not know yet that it has left the in-sync set, so the view is asked, too.
         let may_answer = match scan.degraded {
-            true => replica.holds_all() && context.holds_in_sync(partition),
+            true => replica.holds_all() && context.view.readable(partition).contains(context.view.me.slot),
             false => now < context.serves_until(replica),
         };
         // Values of damaged records aren't returned.

@@ -116,7 +116,7 @@ use in_flight::{InFlightRequests, Origin, WaitingRequests, Work};
 use journal::ChangeQueue;
 use jumpgate_types::api::{ClusterCensus, Consistency, Error, FeedEvent, FeedPart, Operation, Request, Response};
 use jumpgate_types::base::rule::{Rule, is_enforced};
-use jumpgate_types::base::{InSyncChange, Instant, NodeId, Options, PartitionId, RequestId, ShardId, Slot};
+use jumpgate_types::base::{ClusterId, InSyncChange, Instant, NodeId, Options, PartitionId, RequestId, ShardId, Slot};
 use jumpgate_types::redis::{Delivery, Publication};
 use kept_copies::KeptCopies;
 use listings::Listings;
@@ -442,20 +442,32 @@ impl ShardCore {
     pub fn handle_view(&mut self, now: Instant, view: &Arc<View>) {
         let before = std::mem::replace(&mut self.context.view, Arc::clone(view));
         self.outbox.set_me(view.me);
+        let is_same_member = before.me == view.me && before.cluster == view.cluster;
+        let has_read_alone = before.cluster == ClusterId::NONE && before.readers.is_some();
+        if has_read_alone && !(is_same_member && view.readers.is_some()) {
+            self.take_back_lent();
+            self.forget_cluster();
+        }
         if view.has_ended {
             self.kept_copies.keep(self.replicas.take_all());
         }
-        if before.me != view.me || before.cluster != view.cluster {
+        if !is_same_member {
             self.forget_cluster();
         }
-        if before.me != view.me || before.cluster != view.cluster || before.generation != view.generation {
+        if !is_same_member || before.generation != view.generation {
             self.feed.cut_viewers(now, &self.context, &mut self.outbox);
             self.publications.cut_subscribers(now, &self.context, &mut self.outbox);
-            self.end_waiting_repeats();
+            self.end_waiting_repeats(|_| true);
         }
         self.open_partitions();
+        if before.revived != view.revived {
+            self.end_waiting_repeats(|partition| before.revived_in(partition) != view.revived_in(partition));
+            self.begin_revived(now, &before);
+        }
+        self.drop_needless_spares();
         self.verifier.maybe_begin(now, &self.context, &self.replicas);
-        self.update_records(now, &before);
+        let known = if is_same_member { Arc::clone(&before) } else { Arc::default() };
+        self.update_records(now, &known);
         if before.shortage != view.shortage {
             self.reconsider_learners(now);
         }

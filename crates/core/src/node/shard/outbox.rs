@@ -117,7 +117,7 @@ impl Outbox {
 
     /// Sends `message` to every shard of the nodes in `slots`, and of this node.
     pub(super) fn broadcast(&mut self, view: &View, slots: SlotSet, message: NodeMessage) {
-        for to in slots.iter().filter_map(|slot| view.registered(slot)).filter(|&node| node != view.me) {
+        for to in slots.iter().filter_map(|slot| view.reader(slot)).filter(|&node| node != view.me) {
             self.send(to, PeerMessage::EveryShard(message.clone()));
         }
         self.push(ShardOutput::EveryShard(message));

@@ -265,7 +265,8 @@ impl ShardCore {
         self.replicas.remove_stale(partition);
         let view = Arc::clone(&self.context.view);
         let Some(record) = view.record(partition) else { return };
-        let closed = self.feed.closed().max(view.version_floor);
+        let of_revival = view.revived.get(&partition).map(|(_, revival)| revival.version_floor);
+        let closed = self.feed.closed().max(view.version_floor).max(of_revival.unwrap_or_default());
         self.with_replica(now, partition, |replica, out| {
             // A new primary's versions must be above those that this shard's feed has closed, and above those of lost
             // writes.

@@ -62,8 +62,8 @@ impl ShardCore {
         }
         self.catch_up(now, partition);
         let record = self.context.view.table[partition.index()];
-        if record.is_lost() {
-            return self.outbox.reply(work.origin, Err(Error::PartitionLost(partition)));
+        if record.is_lost() && self.context.view.readable(partition).is_empty() {
+            return self.outbox.reply(work.origin, Err(self.context.no_copy(partition)));
         }
         if record.epoch < work.epoch_min {
             return self.wait(work);
@@ -309,6 +309,9 @@ impl ShardCore {
         {
             return self.answer_survivor(now, origin, partition, &forward);
         }
+        if is_repeat(&forward.request) && forward.epoch < self.context.view.revived_in(partition) {
+            return self.outbox.reply(origin, Err(repeat_in_doubt()));
+        }
         let Forward { request, hops, epoch: epoch_min, .. } = forward;
         self.route(now, Work { hops, epoch_min, ..Work::new(origin, request, deadline, Path::Configured) });
     }
@@ -400,14 +403,15 @@ impl ShardCore {
         }
     }
 
-    /// Ends the repeated runs that wait here, because the cluster was recovered or founded anew. The new cluster may
-    /// have a run's changes without its stored replies, so a repeat could execute the run twice.
-    pub(super) fn end_waiting_repeats(&mut self) {
-        let is_repeat =
-            |work: &Work| matches!(work.request.operation, Operation::Run(Attempt::Repeat | Attempt::LookUp, _));
-        for work in self.waiting.take_where(is_repeat) {
-            let error = Error::OutcomeUnknown("the cluster was recovered or founded anew".to_owned());
-            self.outbox.reply(work.origin, Err(error));
+    /// Ends the repeated runs that wait here for the partitions that `are_restored` by a recovery, a founding or a revival.
+    pub(super) fn end_waiting_repeats(&mut self, are_restored: impl Fn(PartitionId) -> bool) {
+        let view = &self.context.view;
+        let is_in_doubt = |work: &Work| {
+            let partition = work.request.operation.key().and_then(|key| view.partition_of(key.as_bytes()));
+            is_repeat(&work.request) && partition.is_none_or(&are_restored)
+        };
+        for work in self.waiting.take_where(is_in_doubt) {
+            self.outbox.reply(work.origin, Err(repeat_in_doubt()));
         }
     }
 
@@ -438,6 +442,15 @@ impl ShardCore {
         self.listings.sweep(now, &self.context, &mut self.outbox);
         self.censuses.sweep(now, &self.context, &mut self.outbox);
     }
+}
+
+const fn is_repeat(request: &Request) -> bool {
+    matches!(request.operation, Operation::Run(Attempt::Repeat | Attempt::LookUp, _))
+}
+
+/// A restored partition may have a run's changes without its stored replies, so a repeat could execute the run twice.
+fn repeat_in_doubt() -> Error {
+    Error::OutcomeUnknown("the cluster was recovered or founded anew".to_owned())
 }
 
 /// The reason for a client whose request has waited until its deadline.

@@ -359,7 +359,9 @@ impl Supervisor {
             is_placeholder(**node) || may_be_left_out && self.leadership.as_ref().is_some_and(is_silent)
         };
         let is_arriving = |slot: &Slot| {
-            let heard_at = self.standings.loading_at(*slot).max(self.joiners.get(slot).map(|joiner| joiner.since));
+            // A process that has told no release doesn't hear this node, and won't arrive.
+            let joiner = self.joiners.get(slot).filter(|joiner| self.releases.said_by(joiner.node).is_some());
+            let heard_at = self.standings.loading_at(*slot).max(joiner.map(|joiner| joiner.since));
             // A process is let in only once its slot has been silent for twice `down`.
             heard_at.is_some_and(|at| now.since(at) < FOUNDER_AWAITED_FOR + 2 * raft.timing().down)
         };
@@ -369,6 +371,7 @@ impl Supervisor {
             voters: voters().filter(|node| !is_absent(node)).map(founder).collect(),
             absent,
             arriving: absent.iter().filter(is_arriving).collect(),
+            survivors: self.standings.links.known_survivors(now),
             electorate,
             promise: state.promise(),
             led_for: self.leadership.as_ref().map_or(Duration::MAX, |leadership| now.since(leadership.began_at)),
@@ -502,10 +505,10 @@ impl Supervisor {
         leadership.changed_at = now;
     }
 
-    /// Proposes to give up lost data. Returns the entry's index, or `None` if the log accepts nothing now.
-    pub(super) fn accept_loss(&mut self, now: Instant, raft: &mut Raft) -> Option<LogIndex> {
+    /// Proposes a command that the supervisor doesn't track. Returns the entry's index, or `None` if the log accepts nothing now.
+    pub(super) fn propose(&self, now: Instant, raft: &mut Raft, command: &Command) -> Option<LogIndex> {
         self.leadership.as_ref()?;
-        propose(now, raft, &Command::AcceptLoss)
+        propose(now, raft, command)
     }
 
     /// Makes announced processes learners, if their slot has no live node.

@@ -163,7 +163,7 @@ fn a_tap_passes_on_whole_writes_only() {
     let run = || {
         let mut net = Net::with_lists(&[0, 1]);
         let (mut table, mut seen) = (net.replicas[1].table.clone(), Vec::new());
-        net.replicas[1].tap_restored();
+        net.replicas[1].tap_restored(Position::ZERO);
         net.order(0, LARGE_PUSH);
         for _ in 0..100 {
             net.deliver();

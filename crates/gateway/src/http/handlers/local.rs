@@ -150,7 +150,7 @@ async fn cluster(shared: &Shared, grant: &Grant) -> HandlerResult {
 
 fn damage(shared: &Shared, status: &ClusterStatus) -> Option<Damage> {
     // Skip the partition map while the cluster is healthy: the map is long, and the dashboard asks every second.
-    if status.quorum && status.partitions.lost == 0 {
+    if status.partitions.total == 0 || status.quorum && status.partitions.lost + status.partitions.unavailable == 0 {
         return None;
     }
     let locate = |database: Database| Some((database.number(), shared.core.locate(&Key::all_of(database))?));

@@ -162,6 +162,8 @@ pub(crate) struct Executor {
     pub(crate) gave_up: bool,
     /// Whether one of the commands that have arrived together has changed a key, or may have.
     pub(crate) has_written: bool,
+    /// When the first earlier write arrived that `WAITAOF` hasn't answered for.
+    pub(crate) unconfirmed_since: Option<Arrival>,
     /// Whether the client's last blocking command has had to wait.
     pub(super) has_waited: bool,
     /// The client's permissions and protocol, as of the current commands.
@@ -198,6 +200,7 @@ impl Executor {
             arrival: Arrival::now(),
             gave_up: false,
             has_written: false,
+            unconfirmed_since: None,
             has_waited: false,
             access: Access { may_write: false, may_flush: false, prefixes: Vec::new() },
             protocol: Protocol::default(),

@@ -456,6 +456,7 @@ fn a_stop_and_start_leaves_an_upgrade_unfinished() {
     stop_and_start_during_an_upgrade(Level::SECOND, FORMAT);
     stop_and_start_during_an_upgrade(Level::THIRD, FORMAT_WITH_LEVEL);
     stop_and_start_during_an_upgrade(Level::FOURTH, FORMAT_WITH_LEVEL);
+    stop_and_start_during_an_upgrade(Level::FIFTH, FORMAT_WITH_LEVEL);
 }
 
 fn stop_and_start_during_an_upgrade(earlier: Level, earlier_format: u32) {

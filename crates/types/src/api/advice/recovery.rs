@@ -6,10 +6,11 @@
 //! | isn't founded, and its files may lack writes | `accept-loss` |
 //! | has lost its majority, and some nodes have restarted with journals | `init --force` at one of them; the survivors follow |
 //! | has lost its majority otherwise | `unsafe-recover` |
-//! | runs, and has lost partitions | `accept-loss`, unless a journal still has them |
+//! | runs, and has partitions without a primary | `accept-loss`, once the nodes have searched their journals |
 
 use super::no_quorum::has_restarted;
-use crate::api::{AdminAction, FullStatus, Role};
+use crate::api::{AdminAction, ClusterStatus, FullStatus, Role};
+use crate::base::Level;
 
 /// What one node's status calls for.
 #[derive(Debug, PartialEq, Eq)]
@@ -20,6 +21,8 @@ pub enum Step {
     Ask(String),
     /// This operation, at the node with this URL, or else at the node that was asked.
     Do(AdminAction, Option<String>),
+    /// The cluster is taking a step of its own, as this sentence says.
+    Wait(String),
     /// No operation helps, for this reason.
     Refuse(String),
 }
@@ -32,7 +35,7 @@ pub fn step_for(FullStatus { status, kept, journal, .. }: &FullStatus) -> Step {
         let member = status.nodes.iter().find(|node| node.role == Role::Follower && status.cluster_id.is_empty());
         return match (member, &kept.waiting) {
             (Some(member), _) => Step::Ask(member.url.clone()),
-            (None, None) => Step::Refuse("the cluster is being founded: try again in a moment".to_owned()),
+            (None, None) => Step::Wait("the cluster is being founded".to_owned()),
             (None, Some(_)) if kept.waits_for.is_empty() => Step::Do(AdminAction::AcceptLoss, None),
             (None, Some(_)) => Step::Do(without(kept.waits_for.clone()), None),
         };
@@ -46,8 +49,17 @@ pub fn step_for(FullStatus { status, kept, journal, .. }: &FullStatus) -> Step {
             _ => Step::Do(AdminAction::UnsafeRecover, None),
         };
     }
+    if status.partitions.lost + status.partitions.unavailable == 0 {
+        return Step::Nothing;
+    } else if !journal.nodes.is_empty() && Level(status.level) >= Level::SIXTH {
+        return match journal.waiting.as_ref().map(|waiting| waiting.reading.join(", ")).as_deref() {
+            None => Step::Wait("the nodes are comparing their journals".to_owned()),
+            Some("") => Step::Do(AdminAction::AcceptLoss, None),
+            Some(names) => Step::Wait(format!("the journal of {names} is being read")),
+        };
+    }
     match journal.nodes.iter().find(|node| node.lost_partitions > 0) {
-        _ if status.partitions.lost == 0 => Step::Nothing,
+        _ if status.partitions.lost == 0 => Step::Refuse(silent_holders(status)),
         Some(holder) => Step::Refuse(format!(
             "the journal of {} still has {} of the lost partitions. To get them back, stop all nodes and start them again. To \
              give them up: jumpgate accept-loss",
@@ -55,4 +67,15 @@ pub fn step_for(FullStatus { status, kept, journal, .. }: &FullStatus) -> Step {
         )),
         None => Step::Do(AdminAction::AcceptLoss, None),
     }
+}
+
+/// What to do about partitions whose copies are all on silent nodes, where no journal can revive them.
+pub(super) fn silent_holders(status: &ClusterStatus) -> String {
+    let silent = status.nodes.iter().filter(|node| node.role == Role::Dead).map(|node| node.name.as_str());
+    format!(
+        "{} partitions have all their copies on nodes that don't answer ({}). Reconnect them. If they have ended, start them, on \
+         another machine if need be, and then run jumpgate recover",
+        status.partitions.unavailable,
+        silent.collect::<Vec<_>>().join(", ")
+    )
 }

@@ -209,6 +209,7 @@ impl Client {
             self.is_idle |=
                 self.buffer.is_empty() && self.skipping.is_none() && tokio::task::coop::has_budget_remaining();
         } else if std::mem::take(&mut self.is_idle) {
+            self.note_unconfirmed_writes();
             (self.executor.arrival, self.executor.gave_up, self.is_refused) = (Arrival::now(), false, false);
             if self.may_go_on_until.take().is_none_or(|until| until < Instant::now()) {
                 self.executor.has_written = false;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_commands::table::Spec;
+use jumpgate_types::redis::Failure;
 use tokio::time::{Instant, sleep};
 
 use super::socket::Goal;
@@ -14,8 +15,17 @@ use crate::telemetry::traffic::Verb;
 
 /// How often the journals are looked at. The control core renews their state about as often.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
+const IN_DOUBT: &str = "earlier writes of this connection may be lost: some keys have had no running copy since then. Later writes can be confirmed";
 
 impl Client {
+    /// Remembers when the current commands have arrived, if they have the first write that `WAITAOF` must answer for.
+    pub(super) fn note_unconfirmed_writes(&mut self) {
+        let executor = &mut self.executor;
+        if executor.has_written {
+            executor.unconfirmed_since.get_or_insert(executor.arrival);
+        }
+    }
+
     /// Waits until every write from before now is on the `wanted` disks, for `timeout_ms` unless that is 0, and answers.
     pub(super) async fn wait_for_disks(
         &mut self,
@@ -26,12 +36,27 @@ impl Client {
         let (shared, begun) = (Arc::clone(&self.shared), Instant::now());
         self.executor.long_work.end();
         self.shrink_buffer();
+        self.note_unconfirmed_writes();
         let reply = loop {
             // In this order, so that the writes seem no older than they are.
             let waited = begun.elapsed();
             let is_over = timeout_ms > 0 && waited >= Duration::from_millis(timeout_ms);
-            match on_disks(&shared.core.journal(), wanted[0], waited) {
+            let status = shared.core.journal();
+            let doubt = status.in_doubt_ms.map(Duration::from_millis);
+            if self
+                .executor
+                .unconfirmed_since
+                .take_if(|since| doubt.is_some_and(|age| age <= since.elapsed()))
+                .is_some()
+            {
+                break Err(Failure::generic(IN_DOUBT)).into();
+            }
+            match on_disks(&status, wanted[0], waited) {
                 Ok(found) if !is_over && (found[0] < wanted[0] || found[1] < wanted[1]) => {}
+                Ok(found) if found[0] > 0 => {
+                    self.executor.unconfirmed_since = None;
+                    break counts(found);
+                }
                 found => break found.map(counts).into(),
             }
             tokio::select! {

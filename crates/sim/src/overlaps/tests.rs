@@ -1,0 +1,346 @@
+//! The traps of a recovery from journals. Each story goes well, and goes wrong if its rule is broken.
+
+use jumpgate_types::api::{AdminAction, Response};
+use jumpgate_types::base::Instant;
+use jumpgate_types::base::rule::Rule;
+
+use super::*;
+use crate::majorities::{SERVES_WITHIN, leading};
+use crate::requests::node_name;
+use crate::scenario::{get, put};
+use crate::stories::{SECOND, assert_needed, set, tell};
+
+const CONFIRMED: &str = "that WAITAOF has confirmed";
+const UNSERVED: &str = "aren't served";
+
+fn two_copies(nodes: usize) -> WorldOptions {
+    WorldOptions { replicas: Some(2), ..Overlaps::of(nodes).world }
+}
+
+impl Operator<'_> {
+    fn slow_down_fills(&mut self) {
+        self.work(3);
+        self.world.network.bulk_delay = SECOND / 2;
+    }
+
+    fn work_ms(&mut self, ms: u64) {
+        self.work_until(Duration::from_millis(ms), |_| false);
+    }
+
+    /// The in-sync nodes of the first partition.
+    fn holders(&self) -> Vec<u8> {
+        leading(self.world).expect("a node leads").view().table[0].in_sync.iter().map(|slot| slot.0).collect()
+    }
+
+    fn expect(&mut self, is_true: bool, otherwise: &str) {
+        if !is_true && !self.world.is_broken() {
+            self.world.complain(otherwise.to_owned());
+        }
+    }
+
+    fn expect_all_served(&mut self) {
+        let is_served = self.work_until(SERVES_WITHIN, |world| world.unserved().is_empty());
+        self.expect(is_served, &format!("{:?} {UNSERVED}: {}", self.world.unserved(), self.world.advice_at(Slot(0))));
+        self.work_ms(300);
+    }
+
+    /// Cuts the power of all nodes, and starts all but the `absent` ones on sound disks.
+    fn reboot_without(&mut self, absent: &[u8]) -> SlotSet {
+        for slot in self.slots() {
+            self.cut_power(slot);
+            let host = &mut self.world.nodes[slot.index()].journal;
+            host.disk.stalled_until = Instant::ZERO;
+            host.hangs_until = Instant::ZERO;
+        }
+        let present = SlotSet::first(self.world.options.nodes).difference(set(absent));
+        present.iter().for_each(|slot| self.world.start(slot));
+        present
+    }
+
+    /// The same, but the `late` nodes start at last. No operator may be needed.
+    fn reboot_with_late(&mut self, late: &[u8]) {
+        let present = self.reboot_without(late);
+        self.expect_current_copies_served(present);
+        self.start(late);
+        self.expect_all_served();
+    }
+
+    /// Of three nodes, the first fails, and the others follow after `ms`. The second stays away, with the last copies.
+    fn lose_last_holder(&mut self, ms: u64) -> SlotSet {
+        self.slow_down_fills();
+        self.kill(&[0]);
+        self.work_ms(ms);
+        let present = self.reboot_without(&[1]);
+        self.world.network.calm();
+        present
+    }
+
+    /// Of three nodes, two reboot and found a cluster. They hear the third, which survives and hears nothing.
+    fn reboot_beside_deaf_survivor(&mut self) {
+        self.kill(&[0, 1]);
+        self.deafen(Slot(2));
+        self.start(&[0, 1]);
+        self.work(8);
+    }
+
+    fn expect_newer_files(&mut self, slot: Slot) {
+        let is_told = |world: &World| {
+            let nodes = world.full_status(Slot(0)).map(|answer| answer.journal.nodes).unwrap_or_default();
+            nodes.iter().any(|node| node.node == node_name(slot) && node.has_newer_files)
+                && world.nodes[slot.index()].journal.disk.set_aside > 0
+        };
+        let is_told = self.work_until(SERVES_WITHIN, is_told);
+        self.expect(is_told, "the newer files aren't set aside as such");
+    }
+}
+
+#[test]
+fn a_crash_and_a_pause_lose_no_write() {
+    assert_needed(Rule::OnlyCurrentCopiesContinue, "left the in-sync set", &two_copies(3), |operator| {
+        operator.slow_down_fills();
+        operator.kill(&[0]);
+        operator.work_ms(600);
+        operator.world.suspend(Slot(1), 5 * SECOND);
+        operator.start(&[0]);
+        operator.work(5);
+        operator.expect_all_served();
+        operator.expect(!operator.world.counts.contains_key("writes lost"), "writes are lost");
+    });
+}
+
+#[test]
+fn partitions_return_after_two_restarts_in_a_row() {
+    assert_needed(Rule::CurrentCopiesRevive, UNSERVED, &two_copies(3), |operator| {
+        operator.slow_down_fills();
+        for slot in [0, 1] {
+            operator.kill(&[slot]);
+            operator.start(&[slot]);
+            operator.work(1);
+        }
+        operator.expect_all_served();
+    });
+}
+
+#[test]
+fn no_write_is_confirmed_while_the_disks_call_a_dead_node_in_sync() {
+    assert_needed(Rule::ConfirmationsAwaitRecordedExits, CONFIRMED, &two_copies(3), |operator| {
+        operator.slow_down_fills();
+        operator.world.nodes[0].journal.hangs_until = Instant::FAR;
+        operator.work_ms(1800);
+        operator.kill(&[0]);
+        operator.world.nodes[2].journal.hangs_until = Instant::FAR;
+        operator.work_ms(600);
+        operator.reboot_with_late(&[1]);
+    });
+}
+
+#[test]
+fn the_old_snapshot_of_a_refilled_node_does_not_continue() {
+    assert_needed(Rule::CopiesCountFromTheirEntry, CONFIRMED, &two_copies(5), |operator| {
+        let refilled = operator.holders()[0];
+        operator.kill(&[refilled]);
+        operator.work(4);
+        let late = operator.holders();
+        operator.start(&[refilled]);
+        operator.world.nodes[usize::from(refilled)].journal.hangs_until = Instant::FAR;
+        operator.work(2);
+        operator.reboot_with_late(&late);
+    });
+}
+
+#[test]
+fn a_volume_that_was_rolled_back_does_not_continue() {
+    assert_needed(Rule::CopiesReachKnownCheckpoints, CONFIRMED, &two_copies(3), |operator| {
+        let snapshot = operator.disk(0).synced_part();
+        operator.work(8);
+        operator.kill(&[0]);
+        *operator.disk(0) = snapshot;
+        operator.world.histories.writes.distrust(operator.world.now, Slot(0), None);
+        operator.reboot_with_late(&[1]);
+    });
+}
+
+#[test]
+fn a_journal_that_confirmations_have_skipped_does_not_continue() {
+    assert_needed(Rule::LaggingJournalsAreNotCurrent, CONFIRMED, &two_copies(5), |operator| {
+        let holders = operator.holders();
+        operator.world.nodes[usize::from(holders[0])].journal.hangs_until = Instant::FAR;
+        operator.work(7);
+        operator.reboot_with_late(&holders[1..]);
+    });
+}
+
+#[test]
+fn founders_go_on_after_they_have_failed_before_their_first_checkpoint() {
+    assert_needed(Rule::TakenCopiesStayCurrent, UNSERVED, &two_copies(3), |operator| {
+        operator.slow_down_fills();
+        operator.reboot_without(&[2]);
+        operator.world.run_until(SERVES_WITHIN, |world| world.unserved().is_empty());
+        operator.world.nodes[0].journal.hangs_until = Instant::FAR;
+        operator.work(1);
+        operator.reboot_without(&[2]);
+        operator.expect_all_served();
+    });
+}
+
+#[test]
+fn a_partition_awaits_a_survivor_that_the_founders_hear() {
+    assert_needed(Rule::PartitionsAwaitHeardSurvivors, "without the survivor", &two_copies(3), |operator| {
+        operator.reboot_beside_deaf_survivor();
+        let waiting = operator.world.unserved().len();
+        operator.expect(waiting > 0, "partitions go on without the survivor");
+        operator.expect(waiting < operator.world.options.partitions.into(), "the other partitions wait, too");
+        operator.world.network.calm();
+        operator.expect_all_served();
+    });
+}
+
+#[test]
+fn a_survivor_keeps_its_copies_if_its_next_cluster_fails_at_once() {
+    assert_needed(Rule::SurvivorsKeepTheirCopies, "has lost a write", &two_copies(3), |operator| {
+        operator.disk(2).is_read_only = true;
+        (0..2).for_each(|slot| operator.disk(slot).stalled_until = operator.world.now + SECOND);
+        operator.work(1);
+        operator.reboot_beside_deaf_survivor();
+        operator.disk(2).is_read_only = false;
+        operator.world.network.calm();
+        let cluster = |world: &World, slot| {
+            world.node(Slot(slot)).filter(|node| node.view().settings.is_some()).map(|node| node.view().cluster)
+        };
+        assert!(operator.world.run_until(SERVES_WITHIN, |world| cluster(world, 2) == cluster(world, 0)));
+        operator.kill(&[0, 1]);
+        operator.start(&[0, 1]);
+        operator.expect_all_served();
+    });
+}
+
+#[test]
+fn a_majority_goes_on_beside_a_node_that_hears_nothing() {
+    for deaf in [Slot(0), Slot(2)] {
+        assert_needed(Rule::FoundersHearEachOther, UNSERVED, &two_copies(3), |operator| {
+            operator.deafen(deaf);
+            operator.reboot_without(&[]);
+            operator.expect_all_served();
+        });
+    }
+}
+
+#[test]
+fn all_nodes_go_on_if_half_of_them_have_lost_their_disks() {
+    assert_needed(Rule::HalfSufficeAsWitnesses, UNSERVED, &Overlaps::of(4).world, |operator| {
+        set(&[2, 3]).iter().for_each(|slot| operator.wipe(slot));
+        operator.reboot_without(&[]);
+        operator.expect_all_served();
+    });
+}
+
+#[test]
+fn confirmations_go_on_beside_a_waiting_partition_and_leave_out_its_last_writes() {
+    assert_needed(Rule::WaitingPartitionsCastDoubt, CONFIRMED, &two_copies(5), |operator| {
+        let holders = operator.holders();
+        operator.kill(&holders);
+        operator.work(6);
+        let leader = operator.world.leader().and_then(|slot| operator.world.full_status(slot)).expect("a node leads");
+        operator.expect(leader.journal.behind_ms.first().is_some_and(|ms| *ms < 2000), "nothing is confirmed");
+        operator.start(&holders);
+        operator.expect_all_served();
+    });
+}
+
+#[test]
+fn half_of_the_nodes_answer_all_reads_after_their_restarts() {
+    assert_needed(Rule::LoadedCopiesAnswerReads, "can't be read", &Overlaps::of(4).world, |operator| {
+        let keys: Vec<String> = (0..30).map(|number| format!("key-{number}")).collect();
+        for key in &keys {
+            assert!(matches!(operator.world.ask(Slot(0), put(key, key)), Some(Ok(_))));
+        }
+        operator.work(2);
+        operator.kill(&[2, 3]);
+        for restarted in [0, 1] {
+            operator.kill(&[restarted]);
+            operator.start(&[restarted]);
+            operator.work(5);
+            for (key, slot) in keys.iter().flat_map(|key| [(key, Slot(0)), (key, Slot(1))]) {
+                let answer = operator.world.ask(slot, get(key));
+                let is_read = matches!(&answer, Some(Ok(Response::Value(found))) if found.degraded && found.bytes == key.clone().into_bytes().into());
+                operator.expect(is_read, &format!("{key} can't be read at {slot}: {answer:?}"));
+            }
+        }
+        operator.start(&[2]);
+        operator.expect_all_served();
+    });
+}
+
+#[test]
+fn one_recover_restores_what_waits_and_the_last_holder_keeps_its_newer_files() {
+    assert_needed(Rule::NewerFilesAreSetAside, "files", &two_copies(3), |operator| {
+        let present = operator.lose_last_holder(1500);
+        let is_served = operator.expect_current_copies_served(present);
+        operator.expect(!is_served, "no partition waits for the last holder");
+        operator.recover(Slot(0));
+        operator.start(&[1]);
+        operator.expect_newer_files(Slot(1));
+    });
+}
+
+#[test]
+fn a_late_node_that_old_volumes_have_outvoted_calls_its_files_newer() {
+    assert_needed(Rule::NewerFilesAreSetAside, "files", &two_copies(3), |operator| {
+        let snapshots = [0, 1].map(|slot| operator.disk(slot).synced_part());
+        operator.work(8);
+        operator.kill(&[0, 1, 2]);
+        snapshots.into_iter().enumerate().for_each(|(slot, snapshot)| *operator.disk(slot) = snapshot);
+        // No running node can know what the volumes lack.
+        operator.world.histories.has_accepted_loss = true;
+        operator.start(&[0, 1]);
+        operator.expect_all_served();
+        operator.start(&[2]);
+        operator.expect_newer_files(Slot(2));
+    });
+}
+
+#[test]
+fn the_settings_accept_a_loss_only_up_to_their_limit() {
+    for (limit_ms, goes_on) in [(4000, true), (200, false)] {
+        let options = WorldOptions { accepted_loss_max: Some(Duration::from_millis(limit_ms)), ..two_copies(3) };
+        let complaints = tell(&options, 0, &|operator| {
+            operator.lose_last_holder(1500);
+            assert_eq!(operator.work_until(2 * SERVES_WITHIN, |world| world.unserved().is_empty()), goes_on);
+            operator.work(1);
+            let reported = operator.world.full_status(Slot(0)).expect("it runs").journal.revived.concat();
+            assert_eq!(reported.contains("accepted loss"), goes_on, "{reported}");
+        });
+        assert_eq!(complaints, "", "up to {limit_ms} ms");
+    }
+}
+
+#[test]
+fn recover_works_while_a_removed_node_is_still_configured() {
+    let complaints = tell(&two_copies(4), 0, &|operator| {
+        let leader = operator.world.leader().expect("a node leads");
+        operator.world.admin(leader, AdminAction::RemoveNode { node: node_name(Slot(3)) });
+        operator.work(8);
+        operator.reboot_without(&[1, 2, 3]);
+        operator.work(5);
+        operator.recover(Slot(0));
+    });
+    assert_eq!(complaints, "");
+}
+
+#[test]
+fn a_node_that_has_missed_a_compaction_of_the_log_sets_no_file_aside() {
+    let complaints = tell(&two_copies(3), 0, &|operator| {
+        operator.kill(&[2]);
+        let has_compacted = |world: &World| {
+            leading(world).and_then(|node| node.control().raft()).is_some_and(|raft| raft.snapshot_index().0 > 1000)
+        };
+        assert!((0..60).any(|_| {
+            operator.world.run(60 * SECOND);
+            has_compacted(operator.world)
+        }));
+        operator.start(&[2]);
+        assert!(operator.await_promises());
+        assert_eq!(operator.set_aside(), 0);
+    });
+    assert_eq!(complaints, "");
+}
