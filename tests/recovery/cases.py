@@ -3,6 +3,7 @@
 A case's docstring appears in --help. A sleep is always a part of the fault.
 """
 
+import contextlib
 import functools
 import re
 import shutil
@@ -12,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 from harness.tools import Failure
+from resp import Connection
 
 from ledger import LARGE, SMALL, Ledger, value_of
 from machines import DATABASES, Machines
@@ -84,7 +86,7 @@ def expect_advice(machines: Machines) -> None:
 
     def check() -> None:
         counts = machines.status(3)["partitions"]
-        expect(counts["lost"] + counts["unavailable"], f"the status counts no waiting partition: {counts}")
+        expect(counts["unavailable"] and not counts["lost"], f"waiting partitions don't count as unavailable: {counts}")
         lines = machines.tool(3, "status").splitlines()
         has_advice = any("jumpgate recover" in line and re.search(r"\bn2\b", line) for line in lines)
         expect(has_advice, "no line of `status` names n2 and `jumpgate recover`")
@@ -158,7 +160,7 @@ def holder_stays_dead(machines: Machines, ledger: Ledger) -> None:
 
 
 def status_explains(machines: Machines, ledger: Ledger) -> None:
-    """`status` lists the databases that wait, and says for whom; they return with it."""
+    """`status` lists the databases that wait, and their holder; they return with it."""
     crash_n2_while_n1_is_filled(machines, ledger)
     stranded = stranded_databases(machines)
     expect_refusals(ledger, stranded)
@@ -294,6 +296,46 @@ def two_fail_apart(machines: Machines, ledger: Ledger) -> None:
     ledger.check(3, all_but(stranded))
 
 
+def waitaof_in_doubt(machines: Machines, ledger: Ledger) -> None:
+    """WAITAOF confirms no write to a database that waits, and goes on for the others."""
+    with contextlib.closing(Connection(machines.standalone_port(3))) as writer:
+        expect(not writer.ask("SET", "unconfirmed", 1).error, "a healthy cluster refuses a write")
+        crash_n2_while_n1_is_filled(machines, ledger)
+        stranded = stranded_databases(machines)
+        expect_refusals(ledger, stranded)
+        writer.ask("SELECT", all_but(stranded)[0])
+
+        def check(words: str) -> None:
+            reply = writer.ask("WAITAOF", 1, 0, 5000)
+            expect(words in str(reply.error), f"WAITAOF answers {reply}, without {words!r}")
+
+        def check_confirmation() -> None:
+            reply = writer.ask("WAITAOF", 1, 0, 5000)
+            expect(not reply.error and int(reply.value[0].value) == 1, f"WAITAOF answers {reply}")
+
+        check("may be lost")
+        eventually(check_confirmation)
+        writer.ask("SELECT", stranded[0])
+        eventually(lambda: check("wait for a node"))
+
+
+def removed_holder(machines: Machines, ledger: Ledger) -> None:
+    """`node remove` warns that databases wait for the node, and `status` shows the way back."""
+    outdate_n1(machines, ledger)
+    machines.crash(2)
+    stranded = left_with_n2(machines)
+    machines.boot(1)
+    machines.wait(1, "/readyz")
+    expect_refusals(ledger, stranded)
+    plan = machines.tool(3, "node", "remove", "n2", "--wait", "--yes")
+    expect("wait for the journal of n2" in plan, f"the plan has no warning: {plan}")
+    eventually(lambda: expect("node add n2" in machines.tool(3, "status"), "`status` doesn't offer to add n2"), pause=1)
+    machines.boot(2)
+    eventually(lambda: machines.tool(3, "node", "add", "n2", "--yes"), pause=1)
+    machines.wait_until_all_serve(3)
+    ledger.check_keys(3)
+
+
 def all_fail_apart(machines: Machines, ledger: Ledger, seconds: float, confirms: bool = False) -> None:
     """Whether any partition has to wait depends on how far the failover and the filling get."""
     before = machines.holders(2)
@@ -397,6 +439,8 @@ CASES = [
     Case(half_down, nodes=4, keys=SMALL),
     Case(old_snapshot, keys=SMALL),
     Case(two_fail_apart),
+    Case(waitaof_in_doubt),
+    Case(removed_holder),
     Case(all_fail_quickly),
     Case(all_fail_in_a_fill),
     Case(all_fail_slowly),

@@ -25,7 +25,7 @@ pub(crate) const KNOWN_CIRCLES: &[KnownCircle] = &[
     ("crates/gateway/src/redis/pubsub", "dispatcher hub subscriber trackers",
         "the hub starts its dispatcher and owns the trackers, and both call the hub"),
     ("crates/sim/src", "backups bandwidth checks faults jobs journal_checks journals kept_checks planned_stop probes \
-        process redis releases requests resident scenario viewers world",
+        process recovery_checks redis releases requests resident scenario viewers world",
         "`World` owns the state of every workload and check, and each of them acts on the whole world"),
     ("crates/sim/src/jobs", "actors note",
         "a worker has a note, which is sent through the worker's gateway"),

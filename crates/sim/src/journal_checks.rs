@@ -281,8 +281,10 @@ impl World {
         let place = history.find(copy.table().digest()).unwrap_or(history.states.len());
         let is_there = |(slot, life, _): &(Slot, u64, Digest)| {
             let process = &self.nodes[slot.index()];
-            // An operator may give up a survivor that returns at the same moment.
-            let is_given_up = origin.as_ref().is_some_and(|origin| origin.is_agreed && !origin.taken.contains(*slot));
+            // An operator may give up a survivor that returns at the same moment. One that stands still can't be reached.
+            let is_silent = process.paused_until + Duration::from_millis(500) > self.now;
+            let is_given_up =
+                origin.as_ref().is_some_and(|origin| (origin.is_agreed || is_silent) && !origin.taken.contains(*slot));
             !is_given_up
                 && process.node.is_some()
                 && process.lives == *life

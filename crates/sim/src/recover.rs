@@ -71,9 +71,10 @@ impl Operator<'_> {
             return false;
         }
         self.world.count("partitions wait");
-        let asked =
-            leading(self.world).map(|node| node.view().me.slot).or(present.lowest()).expect("a node is present");
-        let advice = self.world.advice_at(asked);
+        let advice = match leading(self.world) {
+            Some(leader) => self.world.advice_at(leader.view().me.slot),
+            None => present.iter().map(|slot| self.world.advice_at(slot)).collect(),
+        };
         for partition in self.world.unserved() {
             let holders = self.world.histories.writes.current_copies(partition);
             if self.world.is_owed(partition, present) {

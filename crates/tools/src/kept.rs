@@ -14,8 +14,9 @@ A node sets a file of [cluster] keep or journal aside if the cluster may lack so
 `jumpgate status` names the nodes that have some. The node at --url deletes its own.
 
 To get at their data, copy the files of one node into an empty folder, without the ending `.aside`. Start a node with the
-same id and that folder, on a machine or in a container that can't reach the cluster. Run `jumpgate recover` there, and
-then `jumpgate export`.
+same id and that folder, on a machine or in a container that can't reach the cluster. If the node's address isn't one of
+that machine, add it: `ip address add ADDRESS/32 dev lo`. Run `jumpgate recover` there until it serves, and then
+`jumpgate export`.
 
 Examples:
   jumpgate delete-set-aside --dry-run --url http://127.0.0.1:7501     list its files

@@ -52,6 +52,10 @@ impl Recover {
             };
             self.operating.target.urls = url.map_or(self.operating.target.urls, |url| vec![url]);
             let before = self.status().await?;
+            if is_done && before.status.partitions.lost > 0 {
+                note("some partitions are lost. To give them up and use their keys again, run this command once more");
+                break;
+            }
             let is_for_one_node = action != AdminAction::AcceptLoss;
             let result = self.operating.carry_out(action, is_for_one_node).await.map(|_| ());
             // Only journals can bring back what is still missing. `--json` prints one report.

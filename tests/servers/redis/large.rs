@@ -66,9 +66,8 @@ async fn a_script_changes_more_keys_than_one_step_may_and_all_of_them_or_none() 
     assert!(failed.starts_with("!ERR ") && patiently(&mut client, &[b"DBSIZE"]).await == ":0", "{failed}");
     assert_eq!(patiently(&mut client, &[b"EVAL", format!("{fill} return 1").as_bytes(), b"0"]).await, ":1");
     assert_eq!(patiently(&mut client, &[b"DBSIZE"]).await, ":30000");
-    assert!(
-        patiently(&mut client, &[b"TTL", b"29999"]).await.starts_with(":8") || client.ask("TTL 1").await == ":9000"
-    );
+    let ttl = patiently(&mut client, &[b"TTL", b"29999"]).await;
+    assert!(ttl[1..].parse().is_ok_and(|seconds: u32| (8000..=9000).contains(&seconds)), "{ttl}");
 }
 
 #[tokio::test]

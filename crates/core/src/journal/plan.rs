@@ -512,10 +512,13 @@ impl Lineage<'_> {
                 wait.chosen = None;
                 continue;
             }
-            let copies = self.judged(&judge, partition).into_iter().filter(|copy| in_sync.contains(copy.slot()));
-            let taken: Vec<_> = copies.map(|copy| copy.taken).collect();
+            let copies = self.judged(&judge, partition);
+            let taken: Vec<_> =
+                copies.iter().map(|copy| copy.taken).filter(|copy| in_sync.contains(copy.slot)).collect();
+            // Whatever lies beyond a complete copy was never acknowledged.
+            let may_drop = lacks_files && !(choice.plan.is_certain && copies.iter().any(|copy| copy.is_complete));
             next.note_taken(partition, &taken, now);
-            if let Some(copy) = taken.first().filter(|_| lacks_files) {
+            if let Some(copy) = taken.first().filter(|_| may_drop) {
                 next.note_dropped(partition, copy.last, now);
             }
         }

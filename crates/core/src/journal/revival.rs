@@ -22,7 +22,7 @@ use crate::control::{Revival, Source};
 #[derive(Clone, Debug)]
 pub(crate) struct Candidates {
     pub(crate) record: PartitionRecord,
-    /// The holders in its last set, as far as they still belong to the cluster.
+    /// The holders in its last set. A removed one can be added again.
     pub(crate) holders: SlotSet,
     /// The node whose older copy was accepted.
     pub(crate) chosen: Option<Slot>,
@@ -136,7 +136,7 @@ pub(crate) fn describe_revivals(revivals: &[Revival], count: usize) -> Vec<Strin
     let sentence = |alike: &[Revival]| {
         let partitions: Vec<PartitionId> = alike.iter().map(|revival| revival.partition).collect();
         let (what, has_time) = kind(&alike[0]);
-        let text = format!("{} partitions, with {}, {what}", alike.len(), describe_keys(&partitions, count));
+        let text = format!("{} partition(s), with {}, {what}", alike.len(), describe_keys(&partitions, count));
         let until = describe_until(alike.iter().map(|revival| revival.complete_until_ms).min().flatten());
         if has_time { format!("{text}. Their data is {until}; later writes may be missing") } else { text }
     };

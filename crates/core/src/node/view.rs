@@ -381,20 +381,26 @@ impl Clocks {
 // the map lists each state once, and each partition has the index of its state.
 
 impl View {
+    /// Whether operators are told that `partition` is lost. It is only unavailable while a journal may bring it back.
+    pub(super) fn is_lost(&self, partition: PartitionId) -> bool {
+        self.record(partition).is_some_and(PartitionRecord::is_lost) && !self.awaited.contains(partition)
+    }
+
     /// The partition table. `names` are the nodes' names by slot.
     #[must_use]
     pub fn partition_map(&self, names: &[String]) -> PartitionMap {
         let mut places: BTreeMap<(Option<Slot>, SlotSet, SlotSet, bool), u16> = BTreeMap::new();
         let mut states = Vec::new();
-        let place = |record: &PartitionRecord| {
-            let state = (record.primary, record.in_sync, record.learners, record.is_lost());
+        let place = |(number, record): (u16, &PartitionRecord)| {
+            let is_lost = self.is_lost(PartitionId(number));
+            let state = (record.primary, record.in_sync, record.learners, is_lost);
             *places.entry(state).or_insert_with(|| {
-                states.push(state_of(record));
+                states.push(state_of(record, is_lost));
                 // There are at most as many states as partitions, so their indices fit, too.
                 (states.len() - 1) as u16
             })
         };
-        let partitions = self.table.iter().map(place).collect();
+        let partitions = (0..).zip(self.table.iter()).map(place).collect();
         PartitionMap {
             generation: self.generation.number(),
             index: self.applied.0,
@@ -420,18 +426,18 @@ impl View {
             in_sync: all(record.in_sync),
             learners: all(record.learners),
             owners: self.targets.owners(partition).iter().map(name).collect(),
-            lost: record.is_lost(),
+            lost: self.is_lost(partition),
         })
     }
 }
 
-fn state_of(record: &PartitionRecord) -> PartitionState {
+fn state_of(record: &PartitionRecord, lost: bool) -> PartitionState {
     let numbers = |slots: SlotSet| slots.iter().map(|slot| slot.0).collect();
     PartitionState {
         primary: record.primary.map(|slot| slot.0),
         in_sync: numbers(record.in_sync),
         learners: numbers(record.learners),
-        lost: record.is_lost(),
+        lost,
     }
 }
 

@@ -276,7 +276,7 @@ fn a_node_that_was_being_removed_stays_if_only_it_has_a_partition() {
         let removal = AdminAction::RemoveNode { node: "n4".to_owned() };
         operator.world.admin(leader(operator.world).expect("a node leads"), removal);
         operator.work_until(SERVES_WITHIN, |world| leading(world).is_some_and(|it| it.view().roster.slots.len() == 3));
-        operator.work_for(400);
+        operator.work_for(1200);
         operator.world.nodes[1].journal.hangs_until = Instant::ZERO;
         operator.cut_all_and_start_without(set(&[0]));
         operator.work(8);
@@ -371,7 +371,8 @@ fn a_key_that_a_clock_of_yesterday_has_revived_expires_once_the_clock_is_set() {
             run.replies[0].clone()
         };
         ask(operator.world, "SET {own} v EX 60");
-        operator.work(3);
+        // Without further writes both holders load the key. A copy that is filled gets only the time that is left.
+        operator.world.run(3 * SECOND);
         operator.kill(&[0, 1, 2]);
         operator.world.run(100 * SECOND);
         operator.world.nodes.iter_mut().for_each(|it| it.journal.clock_behind = 86_400 * SECOND);

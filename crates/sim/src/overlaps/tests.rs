@@ -344,3 +344,20 @@ fn a_node_that_has_missed_a_compaction_of_the_log_sets_no_file_aside() {
     });
     assert_eq!(complaints, "");
 }
+
+#[test]
+fn the_unacknowledged_writes_of_a_late_node_set_no_file_aside() {
+    for seed in 0..4 {
+        let complaints = tell(&two_copies(3), seed, &|operator| {
+            for slot in operator.slots() {
+                operator.world.signal(slot);
+                assert!(operator.work_until(SERVES_WITHIN, |world| world.node(slot).is_none()));
+                operator.work(2);
+            }
+            operator.reboot_with_late(&[2]);
+            assert!(operator.await_promises());
+            assert_eq!(operator.set_aside(), 0);
+        });
+        assert_eq!(complaints, "", "seed {seed}");
+    }
+}

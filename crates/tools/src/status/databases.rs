@@ -36,7 +36,7 @@ fn row(database: &DatabaseStatus, answer: &FullStatus) -> [String; 6] {
     let primary =
         database.primary.as_deref().map(|name| format!("{name}{}", if is_dead(name) { " (dead)" } else { "" }));
     let mut copies = database.in_sync.join(", ");
-    if !answer.status.quorum {
+    if !answer.status.quorum && !copies.is_empty() {
         copies += " before the outage";
     } else if !database.learners.is_empty() {
         copies += &format!("; filling {}", database.learners.join(", "));

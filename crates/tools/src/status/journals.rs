@@ -17,7 +17,8 @@ pub(super) fn lines(FullStatus { status, journal, .. }: &FullStatus) -> Vec<Stri
     let mut lines = Vec::new();
     if !nodes.is_empty() && !status.cluster_id.is_empty() {
         let reach = behind_ms.first().map_or("some partitions are on no disk".to_owned(), |behind_ms| {
-            format!("every write older than {} is on a disk", milliseconds(*behind_ms))
+            let but = if journal.waiting.is_some() { ", except in the partitions that wait" } else { "" };
+            format!("every write older than {} is on a disk{but}", milliseconds(*behind_ms))
         });
         let size = |it: &NodeJournal| {
             format!("{} {}{}", it.node, BinaryBytes(it.bytes), if it.is_rewriting { " (rewriting)" } else { "" })

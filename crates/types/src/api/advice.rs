@@ -67,6 +67,9 @@ pub fn lines(answer: &FullStatus) -> Vec<String> {
     }
     if let Some(waiting) = &journal.waiting {
         lines.push(format!("waiting: {}", waiting.describe()));
+        for node in status.nodes.iter().filter(|node| node.outside && waiting.awaited.contains(&node.name)) {
+            lines.push(format!("{0} was removed. To let it bring its copies: jumpgate node add {0}", node.name));
+        }
     } else if status.quorum && status.partitions.lost > 0 {
         let command = if journal.nodes.is_empty() { "accept-loss" } else { "recover" };
         lines.push(format!("to give lost partitions up and use their keys again: jumpgate {command}"));

@@ -71,14 +71,15 @@ impl WaitingPartitions {
     pub fn describe(&self) -> String {
         let [awaited, reading, without_copy] =
             [&self.awaited, &self.reading, &self.without_copy].map(|names| names.join(", "));
-        let mut sentences = vec![format!("{} partitions have no primary", self.partitions)];
+        let mut sentences = vec![format!("{} partition(s) have no primary", self.partitions)];
         if !awaited.is_empty() {
             sentences.push(format!(
-                "They wait for {awaited}, which held them last: start or reconnect it, and they return by themselves"
+                "They wait for {awaited}, which held them last: start or reconnect {awaited}, and they return by themselves"
             ));
         }
         if !without_copy.is_empty() {
-            sentences.push(format!("{without_copy} held some last, and has no current copy: if a volume is missing there, mount it and restart that node"));
+            sentences.push(format!("Some were last held by {without_copy}, where no current copy is left: if a volume is missing there, mount it \
+                 and restart the node"));
         }
         if !reading.is_empty() {
             sentences.push(format!(

@@ -8,6 +8,8 @@
 //!
 //! A journal that the log names as behind counts as having left.
 
+use std::collections::BTreeMap;
+
 use jumpgate_types::base::rule::{Rule, requires};
 use jumpgate_types::base::{Instant, PartitionId, Slot, SlotSet};
 
@@ -19,6 +21,8 @@ pub(super) struct Durability {
     partitions: Vec<Partition>,
     /// The journals that the log names as behind.
     behind: SlotSet,
+    /// When the log last said of each journal that it has caught up.
+    caught_up_at: BTreeMap<Slot, Instant>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -41,11 +45,12 @@ impl Durability {
     /// For a node that knows the in-sync sets of `view` from the instant `since` on.
     pub(super) fn new(view: &View, since: Instant) -> Self {
         let partitions = vec![Partition { left_at: since, safe_until: Instant::ZERO }; view.table.len()];
-        Self { partitions, behind: SlotSet::EMPTY }
+        Self { partitions, ..Self::default() }
     }
 
     /// Notes the copies that have left between two views. The journals of `behind` don't count any more.
     pub(super) fn note_view(&mut self, now: Instant, before: &View, view: &View, behind: SlotSet) {
+        self.caught_up_at.extend(self.behind.difference(behind).iter().map(|slot| (slot, now)));
         let fallen = behind.difference(std::mem::replace(&mut self.behind, behind));
         let mut note = |index: usize| {
             let staying = view.table[index].in_sync.difference(fallen);
@@ -62,6 +67,11 @@ impl Durability {
         } else {
             (0..view.table.len()).for_each(&mut note);
         }
+    }
+
+    /// Whether the copies under this `checkpoint` of a journal are current. After it was behind, that takes a new checkpoint.
+    pub(super) fn is_current(&self, slot: Slot, checkpoint: Instant) -> bool {
+        !self.behind.contains(slot) && self.caught_up_at.get(&slot).is_none_or(|at| *at <= checkpoint)
     }
 
     /// Remembers what is safe now. That stays true when the in-sync sets change.

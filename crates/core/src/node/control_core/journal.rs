@@ -453,7 +453,11 @@ impl ControlCore {
         // Add the disks, the most current first, and note the instant whenever every partition has gained another disk.
         let mut disks: Vec<(PartitionId, usize)> = partitions.map(|partition| (partition, 0)).collect();
         let mut instants = Vec::new();
-        for (_, note, until) in notes {
+        for (slot, note, until) in notes {
+            // A mended journal is about to be current. One that stays slow never is, but its disk has the writes.
+            if note.trouble.is_none() && !self.journals.durability.is_current(*slot, *until) {
+                continue;
+            }
             disks.iter_mut().for_each(|(partition, count)| *count += usize::from(note.partitions.contains(*partition)));
             if disks.iter().all(|(_, count)| *count > instants.len()) {
                 instants.extend(safe_until.map(|safe_until| safe_until.min(*until)));

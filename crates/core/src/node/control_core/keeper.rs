@@ -526,6 +526,8 @@ impl ControlCore {
         };
         // Every release with journals tells its levels to each process that it hears.
         let deaf = lasting(&|announced| self.has_journal() && self.releases.said_by(announced.node).is_none());
+        // A process that has just taken a new incarnation has answered under its last one.
+        let deaf = deaf.difference(self.majority.standings.recent(now).map(|(node, _)| node.slot).collect());
         let running = lasting(&|announced| announced.is_member);
         let too_old = lasting(&|announced| !self.can_resume(announced.node));
         let needed =
@@ -639,15 +641,20 @@ impl ControlCore {
     fn are_files_newer(&self) -> bool {
         let Some(holdings) = self.keeper.holdings() else { return false };
         let Some(judge) = self.judge() else { return false };
+        let origin = self.state().and_then(|state| state.origin());
         if !judge.clusters.contains(&holdings.cluster()) {
-            let origin = self.state().and_then(|state| state.origin());
             return origin
-                .is_some_and(|origin| origin.complete_until_ms.is_some_and(|until_ms| until_ms < holdings.unix_ms));
+                .and_then(|origin| origin.complete_until_ms)
+                .is_some_and(|until_ms| until_ms < holdings.unix_ms);
         }
-        holdings
-            .spares()
-            .filter_map(|(partition, spare)| judge.judge(partition, self.me.slot, spare))
-            .any(|copy| copy.is_abandoned)
+        // Founders with old volumes take their copies for complete, and don't know how long the cluster ran.
+        let has_run_on = origin.zip(holdings.newest).is_some_and(|(origin, newest)| {
+            origin.ancestors.last() == Some(&holdings.cluster()) && newest.clock_ms > origin.clock_ms + LOST_MS_MAX
+        });
+        // A copy that was being filled is in no journal.
+        let in_files = holdings.spares().filter(|(_, spare)| spare.copy.is_whole || self.keeper.file.is_some());
+        let mut judged = in_files.filter_map(|(partition, spare)| judge.judge(partition, self.me.slot, spare));
+        has_run_on || judged.any(|copy| copy.is_abandoned)
     }
 
     /// Tells operators what a founding with journals has lost, if this process has taken part in it.

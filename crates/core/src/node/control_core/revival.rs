@@ -271,7 +271,7 @@ impl ControlCore {
             let set = judge.last_sets.of(partition);
             let mut candidates = Candidates {
                 record: view.table[partition.index()],
-                holders: set.holders().intersection(view.roster.slots),
+                holders: set.holders(),
                 chosen: set.wait.and_then(|wait| wait.chosen),
                 up: view.up,
                 searching: view.up,
@@ -423,7 +423,10 @@ impl ControlCore {
         }
         let mut steps = describe_revivals(&revivals, self.view.table.len());
         steps.extend((!absent.is_empty()).then(|| {
-            format!("the writes that only {} has are given up. If it returns, it sets its files aside", names(absent))
+            format!(
+                "the writes that are only on {} are given up. A node that returns sets its files aside",
+                names(absent)
+            )
         }));
         if revivals.iter().any(|revival| revival.source == Source::Empty) {
             steps.push("a backup restores the keys of empty partitions: jumpgate import FILE --merge".to_owned());

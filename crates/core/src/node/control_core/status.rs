@@ -6,7 +6,7 @@ use jumpgate_types::api::{
     ClusterStatus, HealingStatus, HeldBackStatus, NodeStatus, PartitionCounts, PeerStatus, Role, TimingStatus,
     UpgradeStatus, VerificationStatus,
 };
-use jumpgate_types::base::{ClusterId, Instant, NodeId, Slot, Term, WhenFull};
+use jumpgate_types::base::{ClusterId, Instant, NodeId, PartitionId, Slot, Term, WhenFull};
 
 use super::Phase;
 use crate::control::{NodeKind, PeerReport};
@@ -60,11 +60,7 @@ impl ControlCore {
             quorum: self.has_quorum(now),
             table_index: view.applied.0,
             partitions: self.partition_counts(),
-            lost: (0..)
-                .zip(view.table.iter())
-                .filter(|(_, record)| record.is_lost())
-                .map(|(number, _)| number)
-                .collect(),
+            lost: (0..view.table.len() as u16).filter(|number| view.is_lost(PartitionId(*number))).collect(),
             healing: self.healing(now),
             replicas: settings.map_or(options.replicas, |settings| settings.replicas),
             replicas_auto: options.replicas_auto,
@@ -90,8 +86,8 @@ impl ControlCore {
         let replicas = view.settings.map_or(0, |settings| usize::from(settings.replicas));
         let misplaced = self.state().map_or(0, |state| state.misplaced() as u32);
         let mut counts = PartitionCounts { total: view.table.len() as u32, misplaced, ..PartitionCounts::default() };
-        for record in view.table.iter() {
-            if record.is_lost() {
+        for (partition, record) in (0..).map(PartitionId).zip(view.table.iter()) {
+            if view.is_lost(partition) {
                 counts.lost += 1;
             } else if record.primary.is_none() {
                 counts.unavailable += 1;

@@ -334,6 +334,15 @@ impl Member {
         let holds = table.iter().filter(|record| record.members().contains(slot)).count();
         let leads = table.iter().filter(|record| record.primary == Some(slot)).count();
         let mut steps = change.steps(name, holds, leads);
+        let sets = self.state.last_sets().filter(|_| options.journal_queue_bytes.is_some());
+        let sets = sets.into_iter().flat_map(|last_sets| last_sets.sets.iter());
+        let waiting = sets.filter(|set| set.wait.is_some() && set.holders().contains(slot)).count();
+        if matches!(change, Change::Remove) && waiting > 0 {
+            steps.push(format!(
+                "warning: {waiting} partition(s) wait for the journal of {name}. Start it first, or give up its last writes \
+                 with jumpgate recover"
+            ));
+        }
         if after.replicas != before.replicas {
             steps.push(format!("each value gets {} copies instead of {}", after.replicas, before.replicas));
         }

@@ -43,7 +43,8 @@ pub(crate) fn counts(counts: [u64; 2]) -> Reply {
 
 /// The Unix time in seconds before which every write is on a disk; 0 if there is none.
 fn last_save(status: &JournalStatus) -> u64 {
-    status.behind_ms.first().map_or(0, |behind_ms| (micros_now() / 1000).saturating_sub(*behind_ms) / 1000)
+    let behind_ms = status.behind_ms.first().filter(|_| status.waiting.is_none());
+    behind_ms.map_or(0, |behind_ms| (micros_now() / 1000).saturating_sub(*behind_ms) / 1000)
 }
 
 /// The fields of `INFO persistence` at the node `name`, after `loading`.

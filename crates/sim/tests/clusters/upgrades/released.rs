@@ -66,12 +66,15 @@ const RENAMED: [(&str, &str); 4] = [
     (" has_doubtful_files: ", " has_suspect_files: "),
 ];
 
+/// A later field that a released message leaves empty.
+const NOT_ON_THE_WIRE: &str = ", evidence: Evidence { last_sets: None, survivor: None, provenances: [] }";
+
 /// Decodes a message, compares its meaning, and encodes it again.
 fn decoded<T: Encode + Decode<()> + Debug>(digits: &str, says: &str) -> T {
     let bytes = from_hex(digits);
     let message: T = codec::decode(&bytes).unwrap_or_else(|error| panic!("{says} isn't understood: {error}"));
     let says = RENAMED.iter().fold(says.to_owned(), |says, (old, new)| says.replace(old, new));
-    assert_eq!(format!("{message:?}"), says, "the bytes {digits} mean something else");
+    assert_eq!(format!("{message:?}").replace(NOT_ON_THE_WIRE, ""), says, "the bytes {digits} mean something else");
     assert_eq!(encoded(&message), bytes, "{says} is written in another way");
     message
 }
