@@ -209,6 +209,11 @@ def half_connected(machines: Machines, ledger: Ledger) -> None:
             machines.wait_until_all_serve(node)
             ledger.increment_each(node)
             ledger.check(node)
+        try:
+            output = machines.tool(3, "recover", "--yes")
+        except Failure as refusal:
+            output = str(refusal)
+        expect("n3 is only cut off" in output, f"`recover` at n3 doesn't refuse a second cluster: {output}")
     machines.wait_until_all_serve(3)
     ledger.check(3)
 

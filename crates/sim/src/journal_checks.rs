@@ -66,8 +66,10 @@ struct History {
     seq: Seq,
     /// The effects that the last write still lacks.
     left: u16,
-    /// [`Histories::run_ms`] at the last commit.
+    /// The time for which the partition was served, up to its last commit.
     run_ms: u64,
+    /// The part of [`Histories::run_ms`] that lay between two of its primaries.
+    unserved_ms: u64,
     states: Vec<State>,
     /// The times of day from the first write that the last founding has lost, to that founding.
     lost: Option<Range<u64>>,
@@ -101,6 +103,7 @@ pub(super) struct CommitTime {
 
 impl History {
     fn note_state(&mut self, at: CommitTime) {
+        let at = CommitTime { run_ms: at.run_ms - self.unserved_ms, ..at };
         let digest = self.table.digest();
         if self.states.last().is_none_or(|last| last.digest != digest) {
             self.states
@@ -167,8 +170,9 @@ impl Histories {
         if status.epoch < history.epoch || matches!(status.role, ReplicaRole::None | ReplicaRole::Learner) {
             return None;
         }
-        if copy.is_serving() {
+        if copy.is_serving() && history.epoch < status.epoch {
             history.epoch = status.epoch;
+            history.unserved_ms = self.run_ms - history.run_ms;
         }
         let mut entries = copy.ring().after(history.seq).into_iter().flatten().peekable();
         let mut repeated = None;
@@ -188,7 +192,7 @@ impl Histories {
                 let states = history.states.len();
                 history.note_state(CommitTime { unix_ms, run_ms: self.run_ms, number: self.writes.next_number() });
                 if history.states.len() > states {
-                    history.run_ms = self.run_ms;
+                    history.run_ms = self.run_ms - history.unserved_ms;
                     self.writes.note_commit(history.cluster, copy, unix_ms, processes);
                 }
             }
@@ -237,7 +241,9 @@ impl World {
         let Some(node) = &self.nodes[slot.index()].node else { return };
         for (partition, history) in &mut self.histories.partitions {
             let copy = replica(node, *partition).filter(|_| node.view().cluster == history.cluster);
-            let copy = copy.filter(|copy| copy.holds_all() && copy.uncommitted() > 0);
+            // A learner that has caught up may be in sync by an entry that isn't committed.
+            let is_whole = |copy: &Replica| copy.holds_all() || history.find(copy.table().digest()).is_some();
+            let copy = copy.filter(|copy| is_whole(copy) && copy.uncommitted() > 0);
             let digest = copy.and_then(|copy| copy.clone().take_copy()).map(|copy| copy.table.digest());
             // A delete may lead back to an earlier digest.
             let is_new = |digest: &Digest| history.find(*digest).is_none_or(|it| history.states[it].ended.is_some());

@@ -22,7 +22,7 @@ use jumpgate_types::base::{Instant, Rng, Slot, SlotSet};
 use super::power_cuts::{ANSWERS_WITHIN, Operator, is_on_all_disks};
 use super::requests::node_name;
 use super::restarts::start_if_ended;
-use super::scenario::{Outcome, outcome_of};
+use super::scenario::{Outcome, outcome_of, why_not_whole};
 use super::world::{World, WorldOptions};
 
 /// How long a majority may take to serve.
@@ -68,6 +68,10 @@ impl Operator<'_> {
     fn round_with_absences(&mut self) {
         if !self.await_promises() {
             return;
+        }
+        if self.world.histories.has_full_disk {
+            // The copies of a mended journal are current from its next checkpoint on.
+            self.work_until(Duration::from_secs(2), |_| false);
         }
         let is_gentle = self.rng.below(3) > 0;
         let histories = &mut self.world.histories;
@@ -119,7 +123,10 @@ impl Operator<'_> {
                     )
                 })
                 .collect();
-            self.world.complain(format!("majority: the disks are healthy, and don't all get the promise: {reports:?}"));
+            let state = why_not_whole(self.world);
+            self.world.complain(format!(
+                "majority: the disks are healthy, and don't all get the promise: {state}, {reports:?}"
+            ));
         }
         !self.world.is_broken()
     }

@@ -80,6 +80,8 @@ impl Operator<'_> {
         self.work_for(2000);
         self.world.network.calm();
         self.start_in_any_order(absent);
+        // A new process shows that the last one in its slot has ended, and that may cost a partition its primary.
+        self.work_until(Duration::from_millis(500), |_| false);
         if !self.expect_current_copies_served(all) && !self.world.is_broken() {
             self.recover(Slot(0));
         }

@@ -33,6 +33,8 @@ const ON_DISK_AFTER: Duration = Duration::from_secs(4);
 pub(super) struct WriteLedger {
     writes: BTreeMap<PartitionId, Vec<Write>>,
     count: u64,
+    /// Earlier writes may have been on a disk that was damaged, so their confirmations are void.
+    confirmable_from: u64,
     /// The in-sync nodes under each partition's last primary.
     holders: BTreeMap<PartitionId, Vec<Holder>>,
     /// The log entry that `holders` follows from.
@@ -119,8 +121,8 @@ impl WriteLedger {
     }
 
     /// Takes all confirmations back, because a disk has lost synced data in a way that no node can notice.
-    pub(super) fn forget_confirmations(&mut self) {
-        self.writes.values_mut().flatten().for_each(|write| write.is_confirmed = false);
+    pub(super) const fn forget_confirmations(&mut self) {
+        self.confirmable_from = self.count;
     }
 }
 
@@ -259,17 +261,18 @@ impl World {
             self.nodes[holder.life.slot.index()].lives != holder.life.number
                 && on_disk.is_some_and(|kept| self.histories.last_in(partition, kept.table.digest()) < first)
         };
-        let wrong = if lost.iter().any(|write| write.is_confirmed) {
-            "that WAITAOF has confirmed".to_owned()
-        } else if let Some(holder) = holders.iter().find(|holder| takes_part(&holder.life)) {
-            format!("although the process of {}, which was in sync, takes part", holder.life.slot)
-        } else if let Some((life, _)) = witnesses().find(|(_, in_sync)| in_sync.intersection(continuing).is_empty())
-            && !holders.iter().any(has_no_more)
-        {
-            format!("that {} has, and continues with {continuing:?}, which had left the in-sync set", life.slot)
-        } else {
-            return;
-        };
+        let wrong =
+            if lost.iter().any(|write| write.is_confirmed && write.number >= self.histories.writes.confirmable_from) {
+                "that WAITAOF has confirmed".to_owned()
+            } else if let Some(holder) = holders.iter().find(|holder| takes_part(&holder.life)) {
+                format!("although the process of {}, which was in sync, takes part", holder.life.slot)
+            } else if let Some((life, _)) = witnesses().find(|(_, in_sync)| in_sync.intersection(continuing).is_empty())
+                && !holders.iter().any(has_no_more)
+            {
+                format!("that {} has, and continues with {continuing:?}, which had left the in-sync set", life.slot)
+            } else {
+                return;
+            };
         if !is_agreed {
             self.complain(format!("recovery: {partition} has lost a write {wrong}"));
         }

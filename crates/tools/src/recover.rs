@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use jumpgate_types::api::advice::recovery::{Step, step_for};
-use jumpgate_types::api::{AdminAction, FullStatus};
+use jumpgate_types::api::{AdminAction, ClusterStatus, FullStatus};
 
 use super::output::{note, printable};
 use super::{Failure, Operating};
@@ -15,6 +15,8 @@ const STEPS_MAX: usize = 3;
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// How long such a step may take. A node reads many gigabytes of its journal in this time.
 const OWN_STEP_TAKES_MAX: Duration = Duration::from_secs(300);
+/// How long a missing node's gateway gets to show that it lives.
+const MISSING_ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// The time in which all founders hear what the first leader waits for.
 const SPREADS_WITHIN: Duration = Duration::from_millis(500);
 
@@ -25,7 +27,8 @@ For a cluster that doesn't go on by itself, because nodes or their data are gone
 can be started. This command then chooses among `init --force`, `unsafe-recover` and `accept-loss`, shows what that
 costs, and asks. It asks again if a further cost is known only after the missing nodes are left out.
 
-Danger: if a missing node is only cut off, it may go on with others. Then there are two clusters.
+Danger: if a missing node is only cut off, it may go on with others. Then there are two clusters. The command
+refuses if it can reach such a node.
 
 Examples:
   jumpgate recover --dry-run --url http://127.0.0.1:7501      show the plan
@@ -57,6 +60,9 @@ impl Recover {
                 break;
             }
             let is_for_one_node = action != AdminAction::AcceptLoss;
+            if is_for_one_node {
+                self.refuse_if_others_serve(&before.status).await?;
+            }
             let result = self.operating.carry_out(action, is_for_one_node).await.map(|_| ());
             // Only journals can bring back what is still missing. `--json` prints one report.
             if result.is_ok() && (self.operating.dry_run || self.operating.json || before.journal.nodes.is_empty()) {
@@ -75,6 +81,27 @@ impl Recover {
             note("the cluster serves all partitions: there is nothing to do");
             Ok(())
         })
+    }
+
+    /// Fails if the node with this `status` is only cut off from a working cluster. It would found a second one.
+    async fn refuse_if_others_serve(&self, status: &ClusterStatus) -> Result<(), Failure> {
+        let target = &self.operating.target;
+        let credentials = target.credentials()?;
+        for node in status.nodes.iter().filter(|node| node.name != status.node) {
+            let Ok(client) = target.client_of(vec![node.url.clone()], &credentials) else { continue };
+            let Ok(Ok(answer)) = tokio::time::timeout(MISSING_ANSWER_WITHIN, client.full_status()).await else {
+                continue;
+            };
+            if answer.status.name == status.name && answer.status.quorum && answer.status.partitions.total > 0 {
+                let why = format!(
+                    "nothing was done: the cluster works at {}, and {} is only cut off from it. Check the network and the \
+                     firewalls between the nodes",
+                    node.url, status.node
+                );
+                return Err(Failure::Failed(printable(&why).to_string()));
+            }
+        }
+        Ok(())
     }
 
     /// The next step, once the cluster has finished its own.

@@ -515,10 +515,9 @@ impl Lineage<'_> {
             let copies = self.judged(&judge, partition);
             let taken: Vec<_> =
                 copies.iter().map(|copy| copy.taken).filter(|copy| in_sync.contains(copy.slot)).collect();
-            // Whatever lies beyond a complete copy was never acknowledged.
-            let may_drop = lacks_files && !(choice.plan.is_certain && copies.iter().any(|copy| copy.is_complete));
             next.note_taken(partition, &taken, now);
-            if let Some(copy) = taken.first().filter(|_| may_drop) {
+            // Even a survivor's copy may lack writes: no founder may know that it was expelled.
+            if let Some(copy) = taken.first().filter(|_| lacks_files) {
                 next.note_dropped(partition, copy.last, now);
             }
         }

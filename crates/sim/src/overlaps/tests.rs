@@ -346,18 +346,17 @@ fn a_node_that_has_missed_a_compaction_of_the_log_sets_no_file_aside() {
 }
 
 #[test]
-fn the_unacknowledged_writes_of_a_late_node_set_no_file_aside() {
-    for seed in 0..4 {
-        let complaints = tell(&two_copies(3), seed, &|operator| {
-            for slot in operator.slots() {
-                operator.world.signal(slot);
-                assert!(operator.work_until(SERVES_WITHIN, |world| world.node(slot).is_none()));
-                operator.work(2);
-            }
-            operator.reboot_with_late(&[2]);
-            assert!(operator.await_promises());
-            assert_eq!(operator.set_aside(), 0);
-        });
-        assert_eq!(complaints, "", "seed {seed}");
-    }
+fn newer_files_stay_although_no_founder_knows_that_its_survivor_was_expelled() {
+    assert_needed(Rule::NewerFilesAreSetAside, "files", &two_copies(3), |operator| {
+        operator.world.nodes[0].journal.hangs_until = Instant::FAR;
+        operator.split_off(&[1]);
+        operator.work(2);
+        operator.kill(&[0, 2]);
+        operator.world.nodes[0].journal.hangs_until = Instant::ZERO;
+        operator.world.network.calm();
+        operator.start(&[0]);
+        operator.expect_all_served();
+        operator.start(&[2]);
+        operator.expect_newer_files(Slot(2));
+    });
 }

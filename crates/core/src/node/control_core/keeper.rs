@@ -525,11 +525,11 @@ impl ControlCore {
             lasting.filter(|announced| is_it(announced)).map(|announced| announced.node.slot).collect()
         };
         // Every release with journals tells its levels to each process that it hears.
-        let deaf = lasting(&|announced| self.has_journal() && self.releases.said_by(announced.node).is_none());
+        let untold = lasting(&|announced| self.has_journal() && self.releases.said_by(announced.node).is_none());
         // A process that has just taken a new incarnation has answered under its last one.
-        let deaf = deaf.difference(self.majority.standings.recent(now).map(|(node, _)| node.slot).collect());
+        let deaf = untold.difference(self.majority.standings.recent(now).map(|(node, _)| node.slot).collect());
         let running = lasting(&|announced| announced.is_member);
-        let too_old = lasting(&|announced| !self.can_resume(announced.node));
+        let too_old = lasting(&|announced| !self.can_resume(announced.node)).difference(untold);
         let needed =
             bootstrap.electorate().unwrap_or_else(|| SlotSet::first(self.options.slots).difference(self.outside()));
         let absent = bootstrap.silent(now).intersection(needed);
@@ -647,14 +647,10 @@ impl ControlCore {
                 .and_then(|origin| origin.complete_until_ms)
                 .is_some_and(|until_ms| until_ms < holdings.unix_ms);
         }
-        // Founders with old volumes take their copies for complete, and don't know how long the cluster ran.
-        let has_run_on = origin.zip(holdings.newest).is_some_and(|(origin, newest)| {
-            origin.ancestors.last() == Some(&holdings.cluster()) && newest.clock_ms > origin.clock_ms + LOST_MS_MAX
-        });
         // A copy that was being filled is in no journal.
         let in_files = holdings.spares().filter(|(_, spare)| spare.copy.is_whole || self.keeper.file.is_some());
         let mut judged = in_files.filter_map(|(partition, spare)| judge.judge(partition, self.me.slot, spare));
-        has_run_on || judged.any(|copy| copy.is_abandoned)
+        judged.any(|copy| copy.is_abandoned)
     }
 
     /// Tells operators what a founding with journals has lost, if this process has taken part in it.

@@ -322,7 +322,8 @@ impl ControlCore {
         let has_lasted = self.revivals.unserved.values().any(|waiting| now.since(waiting.since) >= logged_after);
         let why =
             self.revivals.waiting.as_ref().filter(|_| has_lasted).map(WaitingPartitions::describe).unwrap_or_default();
-        if std::mem::replace(&mut self.revivals.logged, why.clone()) != why && !why.is_empty() {
+        let may_log = reading.is_empty() || self.revivals.logged.is_empty();
+        if may_log && std::mem::replace(&mut self.revivals.logged, why.clone()) != why && !why.is_empty() {
             let keys = describe_keys(&partitions, self.view.table.len());
             let event = JournalEvent::PartitionsWait(format!("{keys} can't be served: {why}"));
             self.outputs.push_back(ControlOutput::Event(ControlEvent::Journal(event)));
