@@ -377,10 +377,11 @@ impl Lineage<'_> {
             let may_continue = self.may_continue(files, (&judge, is_exact), partition, &copies);
             let best = copies.iter().max_by_key(|copy| copy.rank()).filter(|_| may_continue || !may_wait);
             add_partition(&mut plan, partition, *holders, best, &copies);
-            // A node that was being removed stays if only it has a copy to fall back on.
-            let whole: SlotSet = copies.iter().filter(|copy| copy.spare.copy.is_whole).map(Judged::slot).collect();
-            if forbids(Rule::LastHoldersStay, best.is_none() && whole.is_subset(outside)) {
-                outside = outside.difference(whole);
+            // A node that was being removed stays if only it has the best copy to fall back on.
+            let rank = copies.iter().map(Judged::rank).max();
+            let fallbacks: SlotSet = copies.iter().filter(|copy| Some(copy.rank()) == rank).map(Judged::slot).collect();
+            if forbids(Rule::LastHoldersStay, best.is_none() && fallbacks.is_subset(outside)) {
+                outside = outside.difference(fallbacks);
             }
             let list = if may_continue { &mut fresh } else { &mut stale };
             list.extend(best.map(|best| (partition, best.checkpoint_among(&copies))));

@@ -271,19 +271,27 @@ fn founders_keep_their_votes_when_announcements_get_lost() {
 fn a_node_that_was_being_removed_stays_if_only_it_has_a_partition() {
     let options = WorldOptions { replicas: Some(2), partitions: 32, ..options(4) };
     assert_needed(Rule::LastHoldersStay, "is lost", &options, |operator| {
-        // The removal reaches the other disks, but the copies that it moves to the second node don't reach that node's.
+        let written_until_ms = operator.world.unix_ms();
+        operator.work(2);
+        // The removal reaches the other journals, but the copies that it moves to the second node don't reach that node's.
         operator.world.nodes[1].journal.hangs_until = Instant::FAR;
+        let promises = [2, 3].map(|slot| (slot, operator.disk(slot).list().expect("the disk works").promise));
         let removal = AdminAction::RemoveNode { node: "n4".to_owned() };
         operator.world.admin(leader(operator.world).expect("a node leads"), removal);
         operator.work_until(SERVES_WITHIN, |world| leading(world).is_some_and(|it| it.view().roster.slots.len() == 3));
-        operator.work_for(1200);
+        operator.work(1);
+        operator.kill(&[0, 1, 2, 3]);
         operator.world.nodes[1].journal.hangs_until = Instant::ZERO;
-        operator.cut_all_and_start_without(set(&[0]));
+        // The cut takes the new promise, so the fourth node is still a founder.
+        for (slot, promise) in promises {
+            operator.disk(slot).write_promise(&promise).expect("the disk works");
+        }
+        operator.start(&[1, 2, 3]);
         operator.work(8);
         // Only the first node has current copies now. Without it, the removed node's are the best that are left.
         operator.recover(Slot(1));
         let journal = operator.world.full_status(Slot(1)).expect("it runs").journal;
-        if journal.loss_at_start.is_none_or(|loss| loss.complete_until_ms.is_none()) {
+        if journal.loss_at_start.is_none_or(|loss| loss.complete_until_ms < Some(written_until_ms)) {
             operator.world.complain("a partition is lost".to_owned());
         }
     });
