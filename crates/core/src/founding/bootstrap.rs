@@ -17,8 +17,7 @@
 //!
 //! That changes if the processes hold [promises](crate::control::Promise). Then the founders are the slots of the
 //! electorate, and a majority of holders may leave out the nodes that they don't [all hear](super::Hearing).
-//! Each of those gets a *placeholder*: a voter that
-//! never answers, until a process of its slot takes the vote over.
+//! Each of those gets a *placeholder*: a voter that never answers, until a process of its slot takes the vote over.
 //!
 //! If a configured node is gone for good, an operator says so ([`Bootstrap::force`]). Announcements spread the named
 //! slots, and every process leaves them out unless it hears one of them. Only the operator can know that these nodes

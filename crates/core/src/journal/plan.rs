@@ -488,7 +488,7 @@ impl Lineage<'_> {
         // The holders have failed before their first checkpoints. Waiting is useless if no node can have anything newer.
         let may_know_more = |copy: &Judged| {
             let provenance = copy.spare.provenance;
-            provenance.is_damaged || provenance.is_overtaken || copy.taken.last > best.taken.last
+            provenance.is_damaged || provenance.had_newer_writes || copy.taken.last > best.taken.last
         };
         is_recent
             && best.spare.copy.is_whole

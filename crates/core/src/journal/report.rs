@@ -99,7 +99,7 @@ pub struct Provenance {
     /// Whether the node's files are damaged, so that they may have had more.
     pub is_damaged: bool,
     /// Whether the process had newer writes in an incomplete copy.
-    pub is_overtaken: bool,
+    pub had_newer_writes: bool,
 }
 
 /// A copy that a node could contribute, and that no replica uses.

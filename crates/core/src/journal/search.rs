@@ -47,7 +47,7 @@ pub(super) fn best_copy(
             .unwrap_or_default(),
         survived: of_kept.filter(|_| chain.is_empty()).and_then(|kept| kept.provenance.survived),
         is_damaged: surveys.iter().any(Survey::hides_data),
-        is_overtaken: of_kept.is_some_and(|kept| rank(&LoadedCopy { is_whole: true, ..kept.copy }) > rank(best)),
+        had_newer_writes: of_kept.is_some_and(|kept| rank(&LoadedCopy { is_whole: true, ..kept.copy }) > rank(best)),
     };
     Some((Spare { copy: LoadedCopy { checkpoint, ..*best }, provenance, is_loaded: false }, chain.clone()))
 }

@@ -361,7 +361,7 @@ impl ControlEvent {
     fn describe_upgrade(&self, options: &Options) -> String {
         match self {
             // Release 0.1.0 names no release, and neither does a process that hears nothing.
-            Self::TooOld { node, release, level } if (release.major, release.minor) == (0, 1) => format!(
+            Self::TooOld { node, release, level } if *release == Release::FIRST => format!(
                 "{name} asks to join, and doesn't answer. Either it can't hear this node: check its firewall. Or {name} runs \
                  release {release}, which is too old for this cluster (level {level}): start it with the release of the other nodes",
                 name = options.name(node.slot)

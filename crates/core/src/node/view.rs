@@ -21,7 +21,7 @@ use jumpgate_types::codec::Envelope;
 use super::faults::FaultWatch;
 use super::memory_limit::DataLimit;
 use super::{Rooms, Shortage};
-use crate::control::{Revived, Roster, Settings, is_settled};
+use crate::control::{Revival, Revived, Roster, Settings, is_settled};
 use crate::placement::{KeyPlaces, PartitionSet, PlacementMap};
 
 /// How many election timeouts a node waits for a leader before it answers degraded reads. An election with a split
@@ -132,6 +132,11 @@ impl View {
         self.revived.get(&partition).map_or(Epoch::ZERO, |(epoch, _)| *epoch)
     }
 
+    /// The revivals in a `later` state that this view doesn't know, each with the epoch that it has begun.
+    pub(super) fn new_revivals<'a>(&'a self, later: &'a Revived) -> impl Iterator<Item = (Epoch, Revival)> {
+        later.values().copied().filter(|(epoch, revival)| self.revived_in(revival.partition) != *epoch)
+    }
+
     /// The history in which `key` is written at the moment; `None` while no cluster is known.
     #[must_use]
     pub fn place_of(&self, key: &[u8]) -> Option<Place> {
@@ -208,8 +213,7 @@ impl View {
     }
 
     /// Whether a frame with this envelope may reach the shards. It must come from a known node of this cluster or one of the
-    /// [`Readers`], and be
-    /// addressed to this incarnation.
+    /// [`Readers`], and be addressed to this incarnation.
     ///
     /// # Errors
     /// The reason for the refusal, as metrics name it.

@@ -242,9 +242,9 @@ impl ControlCore {
             _ if view.settings.is_none() => None,
             Some(revived) if *revived == view.revived => None,
             Some(revived) => {
-                let new = revived.iter().filter(|(partition, (epoch, _))| view.revived_in(**partition) != *epoch);
-                new.map(|(partition, _)| self.revivals.unserved.get(partition).map_or(now, |waiting| waiting.since))
-                    .max()
+                let waits =
+                    view.new_revivals(revived).map(|(_, revival)| self.revivals.unserved.get(&revival.partition));
+                waits.map(|wait| wait.map_or(now, |wait| wait.since)).max()
             }
             None => Some(now),
         };

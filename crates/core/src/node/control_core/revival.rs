@@ -180,8 +180,7 @@ impl ControlCore {
             self.revivals.abandonments += 1;
         }
         if view.revived != before.revived {
-            let new = view.revived.iter().filter(|(partition, (epoch, _))| before.revived_in(**partition) != *epoch);
-            let revivals: Vec<Revival> = new.map(|(_, (_, revival))| *revival).collect();
+            let revivals: Vec<Revival> = before.new_revivals(&view.revived).map(|(_, revival)| revival).collect();
             let events = describe_revivals(&revivals, view.table.len()).into_iter().map(JournalEvent::Revived);
             self.outputs.extend(events.map(|event| ControlOutput::Event(ControlEvent::Journal(event))));
         }

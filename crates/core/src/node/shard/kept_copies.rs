@@ -148,9 +148,9 @@ impl ShardCore {
     /// Prepares the replicas that were named as primaries by revivals since the view `before`. Call it before they get their records.
     pub(super) fn begin_revived(&mut self, now: Instant, before: &View) {
         let view = Arc::clone(&self.context.view);
-        for (&partition, &(epoch, revival)) in view.revived.iter() {
-            let is_new = before.revived_in(partition) != epoch
-                && self.replicas.of(partition).is_some_and(|replica| replica.status().epoch < epoch);
+        for (epoch, revival) in before.new_revivals(&view.revived) {
+            let partition = revival.partition;
+            let is_new = self.replicas.of(partition).is_some_and(|replica| replica.status().epoch < epoch);
             if !is_new || revival.node != view.me {
                 continue;
             }
