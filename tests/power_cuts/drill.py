@@ -109,7 +109,11 @@ class Drill:
         bound = PROCESS_BOUND if kind.has_power and not kind.strikes_again else POWER_BOUND
         bound += waited if waited > USUAL_WAIT else 0
         due = max(killed_at - bound, complete_until or 0)
-        missing = sorted(write for load in self.loads for write in insist(self.nodes, load.space, load.check, due))
+        must_keep_all = survivor and self.nodes.size == 3
+        # A job that was popped at the kill is held for seconds. The loads wait for those that must come back.
+        awaited_before = math.inf if must_keep_all else due
+        checks = [insist(self.nodes, load.space, load.check, awaited_before) for load in self.loads]
+        missing = sorted(itertools.chain(*checks))
         loss = max(0, killed_at - missing[0].acknowledged_at) if missing else 0
         named = complete_until and killed_at - complete_until
         if late := [write for write in missing if write.acknowledged_at < due]:
@@ -117,7 +121,7 @@ class Drill:
             lines = [f"  {killed_at - at:.3f} s before the kill: {what}" for at, what in late[:10]]
             heading = f"{kind.name}: {len(late)} acknowledged writes are missing. The last {bound:.3f} s may be lost{claim}"
             raise Failure("\n".join([heading, *lines]))
-        if survivor and self.nodes.size == 3 and missing:
+        if must_keep_all and missing:
             raise Failure(f"{kind.name}: the survivor had {len(missing)} writes that are missing now, such as {missing[0].what}")
         self.nodes.start_dead()
         self.nodes.wait_until_ready()
