@@ -27,13 +27,18 @@ class Disk:
         # What is safe: the inode of each name, and the bytes of each inode.
         self.names, self.synced = {}, {}
         self.syncs = 0
+        self.allowed_aside = set()
+
+    def allow_setting_aside(self):
+        """The node may set aside the files that it has now."""
+        self.allowed_aside |= {f"{name}.aside" for name in self.sizes()}
 
     def sizes(self):
-        """Of each file but the promise. The node may be running."""
+        """Of each file but the promise, and those that are rightly set aside. The node may be running."""
         sizes = {}
         for file in self.folder.iterdir():
             with contextlib.suppress(FileNotFoundError):
-                if file.suffix != ".promise":
+                if file.suffix != ".promise" and file.name not in self.allowed_aside:
                     sizes[file.name] = file.stat().st_size
         return sizes
 

@@ -123,6 +123,9 @@ class Drill:
             raise Failure("\n".join([heading, *lines]))
         if must_keep_all and missing:
             raise Failure(f"{kind.name}: the survivor had {len(missing)} writes that are missing now, such as {missing[0].what}")
+        if absentee and not survivor:
+            # Its disk may have synced later than those with which the cluster has gone on.
+            self.nodes.disks[absentee].allow_setting_aside()
         self.nodes.start_dead()
         self.nodes.wait_until_ready()
         self.measure_folders()

@@ -13,7 +13,8 @@ The drill fails if:
     processes died. If a busy machine held a client up for over 0.3 s just then, that wait is added;
   - one is missing from before `journal.loss_at_start.complete_until_ms` of /v1/cluster;
   - a version repeats, or a time to live hasn't counted the outage;
-  - a file is set aside, or a folder has over six times its node's data and 32 MiB;
+  - a file is set aside, except by a node that returns late after a cut of all nodes;
+  - a folder has over six times its node's data and 32 MiB;
   - nodes that are left alone keep old files. They are left alone at the end, and when a folder has over 6 files.
 
 It needs cc, and a program that is linked dynamically. Exit status: 0 passed, 1 failed, 2 wrong usage.
