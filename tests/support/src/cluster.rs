@@ -12,7 +12,7 @@ use jumpgate_types::base::{Level, Slot};
 use tokio::runtime::{self, Handle, Runtime};
 
 use crate::http::Http;
-use crate::wait::until;
+use crate::wait::{bounded, until};
 
 /// Fixed times in place of the short defaults, so that a busy machine causes no failover.
 pub const fn slow_timing(election_ms: u64, lease_ms: u64, down_ms: u64) -> TimingConfig {
@@ -207,7 +207,7 @@ impl InProcess {
     /// Ends a node without handing anything over.
     pub async fn stop_node(&mut self, node: usize) {
         let server = self.servers[node].take().expect("the node runs");
-        self.runtime.spawn(server.stop()).await.expect("the node stops");
+        self.runtime.spawn(bounded("the node stops", server.stop())).await.expect("the node stops");
     }
 
     /// Like [`Self::stop_node`], for several nodes at once and for tests that aren't async.
@@ -259,7 +259,7 @@ impl Drop for InProcess {
 
 /// Stops `servers` at the same time, and waits for all.
 fn stop(runtime: &Handle, servers: impl Iterator<Item = Server>) {
-    let stops: Vec<_> = servers.map(|server| runtime.spawn(server.stop())).collect();
+    let stops: Vec<_> = servers.map(|server| runtime.spawn(bounded("the node stops", server.stop()))).collect();
     for stopped in stops {
         runtime.block_on(stopped).expect("the node stops");
     }

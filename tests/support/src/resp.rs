@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufStream};
 use tokio::net::TcpStream;
 
-/// One connection.
+use crate::wait::bounded;
+
+/// One connection. A server that neither reads nor answers fails the test.
 pub struct Resp<S = TcpStream> {
     stream: BufStream<S>,
 }
@@ -44,14 +46,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Resp<S> {
 
     pub async fn send_raw(&mut self, bytes: &[u8]) {
         // If the server has closed the connection, the next read shows it.
-        let _ = self.stream.write_all(bytes).await;
-        let _ = self.stream.flush().await;
+        let _ = bounded("the server reads", self.stream.write_all(bytes)).await;
+        let _ = bounded("the server reads", self.stream.flush()).await;
     }
 
     /// The next answer; `closed` if there is none.
     pub async fn answer(&mut self) -> String {
         let mut line = Vec::new();
-        let read = self.stream.read_until(b'\n', &mut line).await;
+        let read = bounded("the server answers", self.stream.read_until(b'\n', &mut line)).await;
         let line = String::from_utf8_lossy(&line).trim_end().to_owned();
         if read.is_err() || line.is_empty() {
             return "closed".to_owned();
@@ -66,7 +68,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> Resp<S> {
             "$" | "*" if count() < 0 => "nil".to_owned(),
             "$" => {
                 let mut text = vec![0; count() as usize + 2];
-                self.stream.read_exact(&mut text).await.expect("a string");
+                bounded("the answer ends", self.stream.read_exact(&mut text)).await.expect("a string");
                 format!("{:?}", String::from_utf8_lossy(&text[..text.len() - 2]))
             }
             "*" | "~" => format!("[{}]", self.answers(count()).await.join(", ")),
