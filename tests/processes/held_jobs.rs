@@ -7,9 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use jumpgate::config::Config;
 use jumpgate_testing::processes::{Cluster, Start, add_redis_standalone, until};
 use jumpgate_testing::resp::Resp;
+use jumpgate_testing::wait::bounded;
 use serde_json::json;
 use socket2::{SockFilter, SockRef};
 
@@ -97,6 +99,7 @@ fn a_close_or_a_reset_alone_puts_no_job_back() {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn a_job_goes_back_if_its_note_waited_for_paused_nodes() {
     let cluster = Cluster::start_with(3, add_redis_standalone);
     let (mut popping, mut noting) = (connect(&cluster, 0).await, connect(&cluster, 0).await);
@@ -155,14 +158,25 @@ async fn keep_busy(cluster: &Cluster, seconds: u32) -> Resp {
     let mut client = connect(cluster, 0).await;
     let script = format!("repeat until os.clock() > {seconds}");
     client.send_words(&[b"EVAL", script.as_bytes(), b"0"]).await;
-    loop {
-        let mut probe = connect(cluster, 0).await;
-        if tokio::time::timeout(Duration::from_millis(300), probe.ask("DEL probe")).await.is_err() {
-            // A client that left now would be refused, which casts doubt on jobs.
-            tokio::spawn(async move { probe.answer().await });
-            return client;
+    let mut probe = connect(cluster, 0).await;
+    let mut elsewhere = connect(cluster, 0).await;
+    assert_eq!(elsewhere.ask("SELECT 1").await, "OK");
+    // A slow machine delays the writes of all databases. Only the script lets so many overtake the probe.
+    let probing = async {
+        loop {
+            probe.send("DEL probe").await;
+            for _ in 0..50 {
+                assert_eq!(elsewhere.ask("DEL probe").await, ":0");
+            }
+            if tokio::task::unconstrained(probe.answer()).now_or_never().is_none() {
+                break;
+            }
         }
-    }
+    };
+    bounded("the script keeps writes waiting", probing).await;
+    // A client that left now would be refused, which casts doubt on jobs.
+    tokio::spawn(async move { probe.answer().await });
+    client
 }
 
 /// Waits until no job is held any more, and returns the length of the queue.

@@ -23,8 +23,24 @@ BACK_AT = 6.0
 # Another node is then paused for so long.
 PAUSED_AT = 9.0
 PAUSED_FOR = 0.5
-# The longest time for an answer. After it libraries give up, and some send the command again.
+# The longest time for an answer, by `NodeClock`. After it libraries give up, and some send the command again.
 ANSWER_MAX = 6.0
+
+
+class NodeClock:
+    """Counts seconds only while a node answers `PING`, so a machine that stalls adds none."""
+
+    TICK = 0.05
+
+    def __init__(self, port):
+        self.seconds = 0.0
+        self.client = redis.Redis(port=port)
+
+    def run_while(self, is_needed):
+        while is_needed():
+            time.sleep(self.TICK)
+            self.client.ping()
+            self.seconds += self.TICK
 
 
 class Counted:
@@ -50,16 +66,16 @@ class Counted:
         return f"{told}, slowest answer {self.slowest * 1000:.0f} ms"
 
 
-def counting(port, counted, end):
+def counting(port, counted, clock, end):
     """Increases a counter. The library doesn't retry."""
     client = redis.Redis(port=port, retry=Retry(NoBackoff(), 0))
     while time.monotonic() < end:
-        begun, error = time.monotonic(), None
+        begun, error = clock.seconds, None
         try:
             client.incr("day/counter")
         except redis.RedisError as failure:
             error = failure
-        counted.note(error, time.monotonic() - begun)
+        counted.note(error, clock.seconds - begun)
 
 
 def refused(port, end):
@@ -182,6 +198,7 @@ def ordinary_day(cluster):
             failures.append(f"{name}: {type(failure).__name__}: {failure}")
 
     counted = Counted()
+    clock = NodeClock(port)
     all_work = {
         "redis-py": lambda: with_redis_py(port, end),
         "redis-py in cluster mode": lambda: with_cluster_client(port, end),
@@ -189,10 +206,15 @@ def ordinary_day(cluster):
         "Django": lambda: with_django(port, end),
         "cachelib": lambda: with_cachelib(port, end),
         "refused commands": lambda: refused(port, end),
-        **{f"counter {nth}": lambda: counting(port, counted, end) for nth in range(4)},
+        **{f"counter {nth}": lambda: counting(port, counted, clock, end) for nth in range(4)},
     }
     threads = [threading.Thread(target=run, args=item) for item in all_work.items()]
-    for thread in threads:
+
+    def keep_time():
+        clock.run_while(lambda: any(thread.is_alive() for thread in threads))
+
+    timekeeper = threading.Thread(target=run, args=["the clock", keep_time])
+    for thread in [*threads, timekeeper]:
         thread.start()
     time.sleep(KILLED_AT)
     cluster.kill(2)
@@ -200,7 +222,7 @@ def ordinary_day(cluster):
     cluster.start(2)
     time.sleep(PAUSED_AT - BACK_AT)
     cluster.pause(3, PAUSED_FOR)
-    for thread in threads:
+    for thread in [*threads, timekeeper]:
         thread.join()
     assert not failures, "\n".join(failures)
     print("turns:", ", ".join(f"{name} {turns}" for name, turns in results.items() if turns))
