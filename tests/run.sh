@@ -5,13 +5,13 @@
 #   tests/run.sh --include-ignored    those too
 #   tests/run.sh raft::               the tests whose names contain this
 #
-# `cargo test --workspace` runs the same tests, one program after another. But tests with sockets mostly wait, and simulations only
+# `cargo test` runs the same tests, one program after another. But tests with sockets mostly wait, and simulations only
 # need processors. So here the simulations run meanwhile, at the lowest priority, where they don't delay a node's heartbeats.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 case ${1:-} in -h | --help) exec sed -n '2,/^set /s/^# \?//p' tests/run.sh ;; esac
 
-cargo_test=(cargo test --locked --workspace --exclude jumpgate-faults)
+cargo_test=(cargo test --locked)
 logs=$(mktemp -d)
 simulations=""
 trap '[ -z "$simulations" ] || kill -- "-$simulations" 2>/dev/null; rm -rf "$logs"' EXIT
@@ -22,7 +22,7 @@ trap 'exit 143' TERM
 "${cargo_test[@]}" --no-run --message-format json-render-diagnostics |
     sed -n 's|.*"manifest_path":"\([^"]*\)/Cargo.toml".*"profile":{[^}]*"test":true}.*"executable":"\([^"]*\)".*|\1\t\2|p' |
     sort >"$logs/programs"
-with_sockets=$'/(clients/rust|crates/gateway|crates/tools|tests/support)\t'
+with_sockets=$'/(clients/rust|crates/gateway|crates/tools|tests/support|tools/faults)\t'
 awk -F '\t' -v root="$(pwd -P)" -v others="$with_sockets" -v logs="$logs" \
     '{ print >(logs ($1 == root || $0 ~ others ? "/with-sockets" : "/without-sockets")) }' "$logs/programs"
 

@@ -1,7 +1,10 @@
-//! The packages of the workspace: which may depend on which, and the one that `cargo install --git` finds.
+//! The packages of the workspace: which may depend on which, and what cargo's plain commands do with them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
 
 /// The folders below `folder` whose packages have programs. Like cargo, this doesn't follow links.
 fn packages_with_programs(folder: &Path) -> Vec<PathBuf> {
@@ -57,4 +60,35 @@ fn crates_depend_only_on_the_layers_below_them() {
             assert!(!dependencies.contains_key(*name), "{package} depends on {name}");
         }
     }
+}
+
+fn cargo(arguments: &[&str]) -> String {
+    let mut command = Command::new(env!("CARGO"));
+    command.args(arguments).arg("--locked").current_dir(env!("CARGO_MANIFEST_DIR"));
+    let output = command.output().expect("cargo starts");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).expect("cargo prints text")
+}
+
+#[test]
+fn plain_cargo_test_covers_every_package_with_tests() {
+    let metadata = cargo(&["metadata", "--no-deps", "--format-version", "1"]);
+    let metadata: Value = serde_json::from_str(&metadata).expect("JSON");
+    let list = |value: &Value| value.as_array().expect("a list").clone();
+    let covered = list(&metadata["workspace_default_members"]);
+    for package in list(&metadata["packages"]) {
+        let has_tests = list(&package["targets"]).iter().any(|target| target["test"] == true);
+        assert!(!has_tests || covered.contains(&package["id"]), "{} is no default member", package["name"]);
+    }
+}
+
+/// Cargo gives a library the features that any package of the same build asks for.
+#[test]
+fn only_tests_turn_on_the_switches_of_the_simulator() {
+    let with_switches = |edges| {
+        let tree = cargo(&["tree", "--workspace", "--exclude", "jumpgate-benches", "-e", edges, "-f", "{p} ,{f},"]);
+        tree.lines().find(|line| line.contains(",sim,")).map(str::to_owned)
+    };
+    assert_eq!(with_switches("normal,build"), None);
+    assert!(with_switches("normal,build,dev").is_some());
 }

@@ -38,6 +38,8 @@
 //! must be one leader. Every partition must be complete and usable, every acknowledged value must be there, and all
 //! copies must be equal. An order of all operations on each key must explain every answer.
 
+#![cfg(feature = "sim")]
+
 mod backups;
 mod bandwidth;
 mod bit_rot;
