@@ -39,6 +39,9 @@ pub(super) fn introduction(config: &Config) -> String {
         text +=
             &format!("those that expect a Sentinel ask {address} for {}\n", config.gateway.sentinel_names.join(" or "));
     }
+    if cfg!(debug_assertions) {
+        text += "this build is slow, and not for measuring: `cargo build --release` makes the fast one\n";
+    }
     let data = match (&config.cluster.journal, &config.cluster.keep) {
         (Some(_), _) => "; its data stays in the journal's folder",
         (None, Some(_)) => "; its data stays in the folder of [cluster] keep",

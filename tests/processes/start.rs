@@ -34,6 +34,7 @@ fn dev_is_a_cluster_that_says_where_it_is_and_ends_when_it_is_told() {
         let mut dev = Process::start(program(&["dev", "--port", &first.to_string()]), &scratch, "dev");
         until("dev says what to try", || dev.output().contains("     curl ").then_some(()));
         let output = dev.output();
+        assert_eq!(output.contains("not for measuring"), cfg!(debug_assertions), "{output}");
         let mut terms: Vec<u64> = leader_lines(&output).into_iter().map(|(term, _)| term).collect();
         assert!(output.contains(" of 3 nodes)"), "{output}");
         assert!(!terms.is_empty(), "no leader was named: {output}");
