@@ -566,6 +566,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "takes long: run with --include-ignored"]
     fn a_cut_after_long_trouble_with_disks_waits_for_an_operator() {
         let cases = [
             (Rule::LateJournalsAreNoWitnesses, 3, 3),
@@ -654,6 +655,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "takes long: run with --include-ignored"]
     fn restarted_nodes_keep_their_journals_in_use_while_a_survivor_has_the_only_other_copy_in_memory() {
         for seed in 0..4 {
             let complaints = tell_in(PowerCuts::of(4).world, seed, |operator| {
@@ -669,6 +671,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "takes long: run with --include-ignored"]
     fn journals_that_wait_to_be_set_aside_are_not_deleted_after_another_restart() {
         let (slot, set_aside) = (Slot(1), std::cell::Cell::new(0));
         for seed in 0..4 {
@@ -758,6 +761,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "takes long: run with --include-ignored"]
     fn a_journal_from_before_a_forced_recovery_is_set_aside_although_its_node_dies_while_it_joins() {
         for after_ms in (0..80).step_by(10) {
             let complaints = tell(5, after_ms, |operator| {
@@ -789,6 +793,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "takes long: run with --include-ignored"]
     fn a_journal_from_before_a_forced_recovery_is_set_aside_after_a_start_of_all_nodes() {
         assert_set_aside_at_the_next_founding(false, |operator| {
             force_recovery(operator);
@@ -805,6 +810,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "takes long: run with --include-ignored"]
     fn a_journal_from_before_a_forced_recovery_is_set_aside_although_only_kept_files_know_of_that() {
         for were_stopped in [false, true] {
             assert_set_aside_at_the_next_founding(true, |operator| {

@@ -347,6 +347,7 @@ fn nodes_that_may_not_open_their_files_wait_and_leave_them_alone() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn deleted_files_that_return_in_folders_that_can_t_be_synced_override_nothing() {
     for seed in 0..4 {
         let complaints = tell(&options(3), seed, &|operator| {

@@ -328,6 +328,7 @@ fn recover_works_while_a_removed_node_is_still_configured() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_node_that_has_missed_a_compaction_of_the_log_sets_no_file_aside() {
     let complaints = tell(&two_copies(3), 0, &|operator| {
         operator.kill(&[2]);

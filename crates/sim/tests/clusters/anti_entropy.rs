@@ -100,6 +100,7 @@ fn a_record_that_an_effect_should_have_deleted_goes_away() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn damage_is_repaired_within_two_intervals_under_writes() {
     let mut world = formed(5, 3);
     (0..6).for_each(|_| world.add_client());

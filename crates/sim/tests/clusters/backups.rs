@@ -11,6 +11,8 @@ use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::codec;
 use jumpgate_types::redis::Attempt;
 
+use crate::killing_seeds::killing_seed;
+
 fn back_up(seed: u64) -> Outcome {
     let mut scenario = Scenario { has_job_queue: seed % 4 == 3, ..Scenario::of(3 + seed as usize % 3) };
     scenario.world.backups = true;
@@ -18,6 +20,12 @@ fn back_up(seed: u64) -> Outcome {
 }
 
 #[test]
+fn one_seed_with_backups_goes_well() {
+    assert_eq!(back_up(0).complaints, [""; 0]);
+}
+
+#[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn snapshots_are_of_one_moment_and_restore_what_clients_had() {
     let outcomes: Vec<Outcome> = (0..24).map(back_up).collect();
     outcomes.iter().zip(0..).for_each(|(outcome, seed)| assert_eq!(outcome.complaints, [""; 0], "seed {seed}"));
@@ -29,8 +37,7 @@ fn snapshots_are_of_one_moment_and_restore_what_clients_had() {
 #[test]
 fn the_rules_of_snapshots_are_noticed_when_broken() {
     for rule in Rule::OF_BACKUPS.into_iter().filter(|rule| *rule != Rule::RingsAwaitBackupSnapshots) {
-        let is_noticed = (0..100).any(|seed| !with_broken(rule, || back_up(seed)).complaints.is_empty());
-        assert!(is_noticed, "{rule:?} is broken, and all goes well");
+        killing_seed(rule, 100, |seed| !back_up(seed).complaints.is_empty());
     }
 }
 

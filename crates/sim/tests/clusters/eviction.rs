@@ -72,6 +72,7 @@ fn taken(world: &World) -> Vec<u64> {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn files_and_recently_read_keys_survive_writes_of_ten_times_the_capacity() {
     let mut world = cache();
     let files: Vec<String> =
@@ -101,6 +102,7 @@ fn files_and_recently_read_keys_survive_writes_of_ten_times_the_capacity() {
 
 /// One value takes the room of dozens: its write waits a little, and others go on.
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn large_values_make_small_ones_go_a_few_at_a_time() {
     let mut world = cache();
     let mut nth = 0;
@@ -117,6 +119,7 @@ fn large_values_make_small_ones_go_a_few_at_a_time() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_full_cache_goes_on_when_a_node_dies_and_has_all_copies_when_it_is_back() {
     let mut world = cache();
     let mut nth = 0;
@@ -318,6 +321,7 @@ fn a_write_is_refused_if_only_files_are_left() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn each_broken_rule_loses_new_values_or_refuses_writes() {
     for rule in Rule::OF_FULL_CACHES {
         let harm = with_broken(rule, || match rule {
@@ -366,6 +370,7 @@ fn a_cache_evicts_no_queue_in_a_database() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_slow_script_is_not_executed_again_before_there_is_room_for_it() {
     let mut world = cache_with(WorldOptions { evict_in_databases: EvictInDatabases::All, ..WorldOptions::default() });
     for round in 0..100 {

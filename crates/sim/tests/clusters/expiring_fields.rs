@@ -91,6 +91,7 @@ fn fields_that_nobody_reads_are_removed_in_steps() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn across_failovers_no_field_comes_back_and_a_group_gets_each_entry_once() {
     for seed in 0..6 {
         with_tiny_trees(|| {

@@ -8,9 +8,10 @@ use jumpgate_sim::{Cut, World, is_whole};
 use jumpgate_types::api::{
     AdminAction, AdminRequest, Consistency, Key, Operation, Precondition, PutMode, Request, Response,
 };
-use jumpgate_types::base::rule::{Rule, with_broken};
+use jumpgate_types::base::rule::Rule;
 use jumpgate_types::base::{Slot, Version};
 
+use crate::killing_seeds::killing_seed;
 use crate::support::formed;
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -207,6 +208,7 @@ fn pauses(nodes: usize, seed: u64) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_node_that_stood_still_is_heard_again_by_every_viewer() {
     for seed in 0..4 {
         assert_eq!(pauses(3 + seed as usize % 3, seed), Vec::<String>::new(), "seed {seed}");
@@ -248,6 +250,7 @@ fn writes_to_a_partition_that_was_lost_are_shown() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn changes_in_flight_when_a_viewer_disconnects_are_shown_when_it_returns() {
     for seed in 0..4 {
         assert_eq!(absences(3 + seed as usize % 3, seed), Vec::<String>::new(), "seed {seed}");
@@ -255,6 +258,7 @@ fn changes_in_flight_when_a_viewer_disconnects_are_shown_when_it_returns() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn each_viewer_sees_everything_despite_deaths() {
     for seed in 0..4 {
         assert_eq!(deaths(3 + seed as usize % 3, seed), Vec::<String>::new(), "seed {seed}");
@@ -269,6 +273,7 @@ fn connections_that_break_take_no_change_along() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_viewer_may_go_on_at_any_node() {
     for seed in 0..4 {
         assert_eq!(wanderings(3, seed), Vec::<String>::new(), "seed {seed}");
@@ -314,22 +319,9 @@ fn a_cursor_of_another_cluster_is_a_gap() {
 #[test]
 fn broken_rules_of_the_feed_are_noticed() {
     for rule in Rule::OF_FEED {
-        let is_noticed = |seed| {
-            let outcome = std::panic::catch_unwind(|| {
-                with_broken(rule, || {
-                    [
-                        deaths(3, seed),
-                        breaks(3, seed),
-                        wanderings(3, seed),
-                        absences(3, seed),
-                        pauses(3, seed),
-                        losses(3, seed),
-                    ]
-                    .concat()
-                })
-            });
-            outcome.map_or(true, |found| !found.is_empty())
-        };
-        assert!((0..20).any(is_noticed), "{rule:?} was not noticed");
+        killing_seed(rule, 20, |seed| {
+            let stories = [deaths, breaks, wanderings, absences, pauses, losses];
+            std::panic::catch_unwind(|| stories.iter().any(|story| !story(3, seed).is_empty())).unwrap_or(true)
+        });
     }
 }

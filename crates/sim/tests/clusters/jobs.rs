@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use jumpgate_sim::{Outcome, Scenario, World, WorldOptions, is_whole};
 use jumpgate_types::api::{Idempotency, Operation, Request, Response};
-use jumpgate_types::base::rule::{Rule, with_broken};
+use jumpgate_types::base::rule::Rule;
 use jumpgate_types::base::{Rng, Slot};
 use jumpgate_types::redis::{
     Access, Attempt, BlockedClient, Blocking, Call, Protocol, Reply, Run, Step, Ticket, TicketId, Words,
 };
 
+use crate::killing_seeds::killing_seed;
 use crate::support::{PATIENCE, formed};
 
 const SEEDS: u64 = 16;
@@ -20,6 +21,12 @@ fn run(seed: u64) -> Outcome {
 }
 
 #[test]
+fn one_seed_with_a_job_queue_goes_well() {
+    assert_eq!(run(0).complaints, [""; 0]);
+}
+
+#[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn every_acknowledged_job_is_delivered_whatever_fails() {
     let mut delivered = 0;
     for seed in 0..SEEDS {
@@ -47,8 +54,7 @@ fn kill_each_node(seed: u64) -> String {
 #[test]
 fn each_rule_of_job_queues_is_needed() {
     for (rule, words) in Rule::OF_JOBS.into_iter().zip(["neither queued", "still queued or held", "isn't woken"]) {
-        let seed = (0..SEEDS).find(|seed| with_broken(rule, || kill_each_node(*seed)).contains(words));
-        let seed = seed.unwrap_or_else(|| panic!("{rule:?} is broken, and all goes well"));
+        let seed = killing_seed(rule, SEEDS, |seed| kill_each_node(seed).contains(words));
         assert_eq!(kill_each_node(seed), "", "seed {seed}");
     }
 }
@@ -69,13 +75,13 @@ fn each_rule_of_noted_jobs_is_needed() {
     let [kill, fill]: [fn(u64) -> String; 2] = [kill_each_node, fill_and_drain];
     let cases = [(kill, lost), (kill, lost), (fill, lost), (fill, stuck)];
     for (rule, (run, words)) in Rule::OF_NOTED_JOBS.into_iter().zip(cases) {
-        let seed = (0..2 * SEEDS).find(|seed| with_broken(rule, || run(*seed)).contains(words));
-        let seed = seed.unwrap_or_else(|| panic!("{rule:?} is broken, and all goes well"));
+        let seed = killing_seed(rule, 2 * SEEDS, |seed| run(seed).contains(words));
         assert_eq!(run(seed), "", "{rule:?}, seed {seed}");
     }
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_queue_that_has_filled_the_nodes_drains() {
     for seed in 0..4 {
         assert_eq!(fill_and_drain(seed), "", "seed {seed}");
@@ -124,6 +130,7 @@ fn fill_and_drain_beside_long_scripts(seed: u64) -> String {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn no_job_comes_twice_beside_long_scripts() {
     for seed in 0..4 {
         assert_eq!(beside_long_scripts(seed), "", "seed {seed}");
@@ -131,6 +138,7 @@ fn no_job_comes_twice_beside_long_scripts() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn no_job_is_lost_if_nodes_die_beside_long_scripts() {
     for seed in 0..4 {
         let mut world = with_long_scripts(None, seed);
@@ -152,8 +160,7 @@ fn each_rule_of_waiting_jobs_is_needed() {
     let [healthy, full]: [fn(u64) -> String; 2] = [beside_long_scripts, fill_and_drain_beside_long_scripts];
     let cases = [(healthy, "twice"), (healthy, "twice"), (full, "neither queued")];
     for (rule, (run, words)) in Rule::OF_WAITING_JOBS.into_iter().zip(cases) {
-        let seed = (0..4 * SEEDS).find(|seed| with_broken(rule, || run(*seed)).contains(words));
-        let seed = seed.unwrap_or_else(|| panic!("{rule:?} is broken, and all goes well"));
+        let seed = killing_seed(rule, 4 * SEEDS, |seed| run(seed).contains(words));
         assert_eq!(run(seed), "", "{rule:?}, seed {seed}");
     }
 }
@@ -186,6 +193,7 @@ fn a_lapse_of_the_lease_does_not_restart_the_time_of_a_hold() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn held_jobs_outlast_a_stop_of_all_nodes_and_a_rolling_restart() {
     for seed in 0..4 {
         let mut world = World::new(WorldOptions { keeps: true, ..WorldOptions::default() }, seed);

@@ -1,7 +1,9 @@
 //! Journals: power cuts at any instant, and the rules that keep their losses small.
 
 use jumpgate_sim::{Majorities, Outcome, Overlaps, PowerCuts, Scenario};
-use jumpgate_types::base::rule::{Rule, with_broken};
+use jumpgate_types::base::rule::Rule;
+
+use crate::killing_seeds::killing_seed;
 
 fn cut_power(seed: u64) -> Outcome {
     PowerCuts::of(3 + seed as usize % 3).run(seed)
@@ -19,6 +21,14 @@ fn count(outcomes: &[Outcome], what: &str) -> u64 {
 }
 
 #[test]
+fn one_seed_of_each_scenario_with_journals_goes_well() {
+    for outcome in [cut_power(0), Majorities::of(3).run(0), Overlaps::of(3).run(0), write_journals(0)] {
+        assert_eq!(outcome.complaints, [""; 0]);
+    }
+}
+
+#[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn power_cuts_lose_seconds_and_tear_nothing() {
     let outcomes: Vec<Outcome> = (0..40).map(cut_power).collect();
     outcomes.iter().zip(0..).for_each(|(outcome, seed)| assert_eq!(outcome.complaints, [""; 0], "seed {seed}"));
@@ -37,6 +47,7 @@ fn power_cuts_lose_seconds_and_tear_nothing() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_majority_goes_on_while_the_other_nodes_are_absent() {
     let outcomes: Vec<Outcome> = (0..30).map(|seed| Majorities::of(3 + seed as usize % 3).run(seed)).collect();
     outcomes.iter().zip(0..).for_each(|(outcome, seed)| assert_eq!(outcome.complaints, [""; 0], "seed {seed}"));
@@ -48,6 +59,7 @@ fn a_majority_goes_on_while_the_other_nodes_are_absent() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn overlapping_faults_lose_no_promised_write() {
     let outcomes: Vec<Outcome> = (0..30).map(|seed| Overlaps::of(3 + seed as usize % 3).run(seed)).collect();
     outcomes.iter().zip(0..).for_each(|(outcome, seed)| assert_eq!(outcome.complaints, [""; 0], "seed {seed}"));
@@ -57,6 +69,7 @@ fn overlapping_faults_lose_no_promised_write() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn journal_snapshots_of_all_operations_are_points_of_their_history() {
     let outcomes: Vec<Outcome> = (0..12).map(write_journals).collect();
     outcomes.iter().zip(0..).for_each(|(outcome, seed)| assert_eq!(outcome.complaints, [""; 0], "seed {seed}"));
@@ -67,7 +80,6 @@ fn journal_snapshots_of_all_operations_are_points_of_their_history() {
 fn the_rules_that_every_cut_needs_are_noticed_when_broken() {
     let rare = [Rule::UnrecordedRunsCount, Rule::EarlierLossesCount, Rule::LoadedCopiesAreContinued];
     for rule in Rule::OF_JOURNALS.into_iter().filter(|rule| !rare.contains(rule)) {
-        let is_noticed = (0..150).any(|seed| !with_broken(rule, || cut_power(seed)).complaints.is_empty());
-        assert!(is_noticed, "{rule:?} is broken, and all goes well");
+        killing_seed(rule, 150, |seed| !cut_power(seed).complaints.is_empty());
     }
 }

@@ -146,6 +146,7 @@ fn compete(seed: u64, owns_for: Duration) -> (usize, bool) {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_lock_never_has_two_owners() {
     for seed in 0..10 {
         let (taken, has_two) = compete(seed, OWNED_FOR);

@@ -1,6 +1,6 @@
 //! Tests of single nodes and of simulated clusters. They are one program, because linking each of them would take long.
 //!
-//! `cargo test -p jumpgate-sim simulation::` runs the tests of one file.
+//! `cargo test --test clusters simulation::` runs the tests of one file.
 
 mod anti_entropy;
 mod backups;
@@ -17,6 +17,7 @@ mod idempotency;
 mod jobs;
 mod journal;
 mod keep;
+mod killing_seeds;
 mod large_partitions;
 mod large_runs;
 mod locks;
@@ -33,3 +34,7 @@ mod support;
 mod targets;
 mod timing;
 mod upgrades;
+
+/// The simulator allocates much, which this does faster than the system's allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -58,6 +58,7 @@ fn record(world: &World, nth: usize) -> PartitionRecord {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn remembered_writes_are_forgotten_without_new_writes() {
     let mut world = formed(WorldOptions { memory_bytes: Some(128 << 10), ..WorldOptions::default() });
     let write = |nth: u64| {
@@ -208,6 +209,7 @@ fn of_three_full_nodes_two_have_the_reserve_to_hold_everything() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn the_copies_of_dead_nodes_do_not_fill_the_survivors_beyond_their_reserve() {
     let mut world = formed(larger(5));
     let count = fill(&mut world, 100);
@@ -267,6 +269,7 @@ fn filled_to_its_budget(nodes: usize, partitions: usize, first: usize) -> (u64, 
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn data_fills_the_budget_however_it_is_spread_and_survives_a_death_with_two_copies() {
     for (nodes, partitions, first) in
         [(3, 0, 0), (3, 1, 0), (3, 2, 1), (3, 2, 5), (3, 3, 9), (4, 1, 0), (5, 1, 0), (5, 2, 3)]
@@ -277,6 +280,7 @@ fn data_fills_the_budget_however_it_is_spread_and_survives_a_death_with_two_copi
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_partition_beyond_the_floor_takes_every_write_through_a_rolling_restart() {
     let mut world = formed(with_budget(3));
     let keys = &keys_beside(&world, 0..1)[..340];
@@ -537,6 +541,7 @@ fn huge_overwrite(mebibytes: usize, is_at_primary: bool) -> Result<Reply, Error>
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_huge_run_that_only_overwrites_needs_room_too() {
     assert!(huge_overwrite(14, true).is_ok_and(|reply| is_oom(&reply)));
     assert!(matches!(huge_overwrite(14, false), Err(Error::Busy(_))), "it isn't even sent");
@@ -727,6 +732,7 @@ fn a_copy_that_does_not_fit_is_not_begun_until_it_does() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn each_broken_rule_of_real_limits_does_harm() {
     for rule in Rule::OF_REAL_LIMITS {
         let is_harmful = with_broken(rule, || match rule {

@@ -458,6 +458,7 @@ fn two_copies_and_a_learner_that_counts() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn three_copies_and_a_primary_that_dies() {
     report("three copies", THREE_COPIES);
 }
@@ -491,6 +492,7 @@ const BROKEN: [(Rule, Bound); 9] = [
 ];
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn broken_rules_are_found() {
     let mut missed: Vec<Rule> = Vec::new();
     for (rule, bound) in BROKEN {

@@ -17,6 +17,12 @@ fn with_outage(seed: u64) -> Outcome {
 }
 
 #[test]
+fn one_seed_with_an_outage_goes_well() {
+    assert_eq!(with_outage(0).complaints, [""; 0]);
+}
+
+#[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn no_command_is_executed_twice_in_outages_of_up_to_90_seconds() {
     let outcomes: Vec<Outcome> = (0..16).map(with_outage).collect();
     outcomes.iter().zip(0..).for_each(|(outcome, seed)| assert_eq!(outcome.complaints, [""; 0], "seed {seed}"));

@@ -12,7 +12,11 @@ use jumpgate_types::api::{
 use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::base::{Blob, Slot, SlotSet};
 
+use crate::killing_seeds::killing_seed;
+
 const PATIENCE: Duration = Duration::from_secs(10);
+/// For each size of cluster. The step `seeds` of `.ci/run` runs many more.
+const SEEDS: u64 = 3;
 
 fn formed(nodes: usize, seed: u64) -> World {
     let mut world = World::new(WorldOptions { nodes, ..WorldOptions::default() }, seed);
@@ -468,6 +472,7 @@ fn run(seeds: std::ops::Range<u64>, nodes: usize) {
 
 /// `JUMPGATE_REPLICA_SEEDS=5000` tries more, which takes minutes. Do that after changes of the protocol.
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn the_copies_of_one_partition_keep_their_promises_and_converge() {
     let seeds = std::env::var("JUMPGATE_REPLICA_SEEDS").map_or(200, |seeds| seeds.parse().expect("a number"));
     let [acked, reads, promotions, admitted] = jumpgate_core::replica::simulation::run_all(0..seeds);
@@ -476,26 +481,33 @@ fn the_copies_of_one_partition_keep_their_promises_and_converge() {
 }
 
 #[test]
+fn the_copies_of_one_partition_converge_in_a_few_seeds() {
+    let [acked, ..] = jumpgate_core::replica::simulation::run_all(0..10);
+    assert!(acked > 100, "only {acked} writes were acknowledged");
+}
+
+#[test]
 fn three_nodes_survive_faults() {
-    run(0..200, 3);
+    run(0..SEEDS, 3);
 }
 
 #[test]
 fn four_nodes_survive_faults() {
-    run(0..150, 4);
+    run(0..SEEDS, 4);
 }
 
 #[test]
 fn five_nodes_survive_faults() {
-    run(0..150, 5);
+    run(0..SEEDS, 5);
 }
 
 #[test]
 fn seven_nodes_survive_faults() {
-    run(0..100, 7);
+    run(0..SEEDS, 7);
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_seed_tells_the_same_story_twice() {
     for nodes in [3, 4, 5, 7] {
         let scenario = Scenario::of(nodes);
@@ -505,6 +517,11 @@ fn a_seed_tells_the_same_story_twice() {
         assert_eq!(traces, again, "{nodes} nodes");
         assert!(traces.iter().collect::<std::collections::BTreeSet<_>>().len() == 5, "{traces:?}");
     }
+}
+
+#[test]
+fn the_first_seed_tells_the_same_story_twice() {
+    assert_eq!(Scenario::of(3).run(0).trace, Scenario::of(3).verbose().run(0).trace);
 }
 
 /// The number of variants of an enum: a decoder names the last one when it meets a higher number.
@@ -579,10 +596,6 @@ fn broken_rules_of_collections_are_noticed() {
 
 fn assert_noticed(rules: &[Rule]) {
     for &rule in rules {
-        let noticed = (0..400).any(|seed| {
-            let scenario = Scenario::of([3, 4, 5][seed as usize % 3]);
-            !with_broken(rule, || scenario.run(seed)).complaints.is_empty()
-        });
-        assert!(noticed, "{rule:?} was not noticed in 400 seeds");
+        killing_seed(rule, 400, |seed| !Scenario::of(3 + seed as usize % 3).run(seed).complaints.is_empty());
     }
 }

@@ -300,6 +300,7 @@ fn a_former_primary_that_owns_nothing_stays_until_it_is_known_to_have_stopped() 
 /// A new primary without an ack from the former one evicts it when its lease is over. Only the lease from before this
 /// partition was given counts, even if others are given all the time.
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn giving_many_partitions_back_delays_none_of_them() {
     for seed in [73, 75, 76, 79] {
         let mut world = formed_with(3, 512, seed);

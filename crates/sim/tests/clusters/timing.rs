@@ -89,6 +89,7 @@ fn at_rest_the_times_stay_as_they_are() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn with_a_third_of_the_datagrams_lost_others_doubled_and_reordered_one_leader_leads_on() {
     for (nodes, seed) in [(3, 21), (5, 22)] {
         let mut world = formed(nodes, seed);
@@ -141,6 +142,7 @@ fn every_node_shows_the_state_of_all_nodes() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn on_slow_links_the_leader_stays_once_the_times_are_wide_enough() {
     for (nodes, seed) in [(3, 31), (5, 32)] {
         let mut world = formed(nodes, seed);
@@ -412,6 +414,7 @@ fn beside_a_node_that_starves(nodes: usize, seed: u64) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_node_that_gets_a_twentieth_of_a_processor_is_left_out_until_it_gets_more() {
     for (nodes, seed) in [(3, 91), (5, 92)] {
         assert_eq!(beside_a_node_that_starves(nodes, seed), [] as [String; 0], "{nodes} nodes, seed {seed}");

@@ -7,6 +7,8 @@ use jumpgate_types::api::{AdminAction, AdminRequest};
 use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::base::{Rng, Slot};
 
+use crate::killing_seeds::killing_seed;
+
 mod sequences;
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -97,6 +99,7 @@ fn finish(world: &mut World) {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn nothing_is_lost_when_all_nodes_are_stopped_and_started() {
     for (nodes, seeds) in [(3, 0..10), (5, 10..20)] {
         for seed in seeds {
@@ -116,11 +119,10 @@ fn a_breach_of_any_rule_of_it_is_noticed() {
         (Rule::KeptCopiesHaveAckedWrites, Mishap::None),
         (Rule::LongestKeptCopyCounts, Mishap::None),
     ] {
-        let is_noticed = |seed| {
-            with_broken(rule, || std::panic::catch_unwind(|| stop_and_start(3, seed, mishap)))
-                .map_or(true, |world| world.is_broken() || !is_whole(&world))
-        };
-        assert!((0..200).any(is_noticed), "{rule:?} isn't noticed");
+        killing_seed(rule, 200, |seed| {
+            let outcome = std::panic::catch_unwind(|| stop_and_start(3, seed, mishap));
+            outcome.map_or(true, |world| world.is_broken() || !is_whole(&world))
+        });
     }
 }
 

@@ -486,6 +486,12 @@ fn stop_and_start_during_an_upgrade(earlier: Level, earlier_format: u32) {
 }
 
 #[test]
+fn one_seed_with_restarts_goes_well() {
+    assert_eq!(Restarts::of(3).run(6).complaints, [""; 0]);
+}
+
+#[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn nodes_are_stopped_killed_and_started_at_any_instant() {
     for seed in 6..15 {
         let nodes = [3, 4, 5][seed as usize % 3];

@@ -145,6 +145,7 @@ fn longest_gap(world: &mut World, time: Duration) -> Duration {
 
 /// For links cut in one direction or both, for datagrams, streams or everything.
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn no_key_waits_for_a_second_whatever_way_is_cut() {
     type Ways = fn(Slot, Slot, Slot) -> Vec<(Slot, Slot)>;
     let shapes: [(&str, Ways); 7] = [

@@ -94,17 +94,20 @@ fn withstand_all(nodes: u8, node: u8, peer: Option<u8>) {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn keys_are_writable_within_a_second_whatever_the_leader_drops() {
     withstand_all(3, 0, None);
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn keys_are_writable_within_a_second_whatever_a_follower_drops() {
     withstand_all(3, 1, None);
 }
 
 /// It makes no difference which of two nodes has a rule about the other.
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn keys_are_writable_within_a_second_whatever_is_dropped_between_two_nodes() {
     withstand_all(3, 0, Some(1));
     withstand_all(3, 1, Some(2));

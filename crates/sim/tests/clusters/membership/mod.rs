@@ -574,6 +574,7 @@ fn cut(world: &mut World, from: Slot, to: Slot, pulse: bool, stream: bool) {
 /// A restarted process becomes a voter before it is registered. If it leads then, it has none of its slot's copies. A
 /// node that is silent at the same time must not lose its place because of that.
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_leader_that_is_not_registered_yet_is_no_witness() {
     let mut led_by_newcomer = 0;
     for seed in 0..40 {

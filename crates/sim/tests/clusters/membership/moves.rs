@@ -55,6 +55,7 @@ fn entries_and_changes(world: &World) -> (LogIndex, u64) {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn while_a_node_comes_or_goes_no_write_waits_and_the_log_stays_short() {
     let options = WorldOptions { nodes: 4, partitions: 128, ..WorldOptions::default() };
     let mut world = settled(options, 36);
@@ -81,6 +82,7 @@ fn while_a_node_comes_or_goes_no_write_waits_and_the_log_stays_short() {
 /// With one node less, each partition should have a copy less. Freeing them all keeps a processor busy for a while. A
 /// shard frees a few records at a time and serves clients in between.
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn superfluous_copies_are_dropped_little_by_little() {
     const AT_ONCE: usize = 160;
     let options = WorldOptions { nodes: 4, partitions: 128, shards: 1, ..WorldOptions::default() };
