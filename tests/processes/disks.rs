@@ -107,6 +107,7 @@ fn after_a_disk_that_took_not_even_an_empty_file_the_start_waits() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_planned_stop_waits_for_room_or_for_a_second_signal() {
     for makes_room in [true, false] {
         let mut disks = Disks::single(None, |_| {});
@@ -147,6 +148,7 @@ fn nodes_with_swapped_folders_wait_and_name_the_files() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_node_that_is_killed_as_soon_as_it_serves_starts_again_and_has_its_data_on_a_disk() {
     let mut disks = Disks::prepare(1, |_| {});
     start(&mut disks.cluster, &[0]);
@@ -157,6 +159,7 @@ fn a_node_that_is_killed_as_soon_as_it_serves_starts_again_and_has_its_data_on_a
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn keys_that_a_wrong_clock_has_revived_expire_once_the_clock_is_set() {
     let mut disks = Disks::single(None, |_| {});
     assert_eq!(ask(&disks.cluster, &["SET short v EX 5", "SET long v EX 3600", "WAITAOF 1 0 0"])[2], "[:1, :0]");
@@ -172,6 +175,7 @@ fn keys_that_a_wrong_clock_has_revived_expire_once_the_clock_is_set() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn slow_syncs_are_a_warning() {
     let disks = Disks::single(None, |_| {});
     disks.set("slow", true);

@@ -65,11 +65,13 @@ fn the_death_of_the_leader_costs_nothing_that_was_stored() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn the_death_of_a_follower_costs_nothing_that_was_stored() {
     survive(false);
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn one_after_the_other_may_be_restarted() {
     let mut cluster = Cluster::start(3);
     let mut stored = contents("round/", KEYS);

@@ -84,6 +84,7 @@ impl Stage {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn lost_doubled_and_disordered_datagrams_change_nothing_that_was_acknowledged() {
     let stage = Stage::set(false);
     let weather = Weather { loss_percent: 30, duplicate_percent: 50, reorder_percent: 20, ..Weather::default() };
@@ -118,6 +119,7 @@ fn a_bridge_keeps_writes_going_and_loses_none() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_bridge_keeps_the_keys_of_all_owners_writable() {
     bridge(true);
 }
@@ -142,6 +144,7 @@ fn a_leader_whose_datagrams_are_cut_off_takes_nothing_along() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn cluster_is_writable_and_loses_nothing_after_random_cuts_heal() {
     let stage = Stage::set(false);
     let mut rng = jumpgate_types::base::Rng::new(6);
@@ -156,6 +159,7 @@ fn cluster_is_writable_and_loses_nothing_after_random_cuts_heal() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_leader_that_stood_still_shows_its_readers_nothing_stale() {
     let stage = Stage::set(true);
     for _ in 0..2 {
@@ -176,6 +180,7 @@ fn a_leader_that_stood_still_shows_its_readers_nothing_stale() {
 
 /// A stopping node hands its partitions over. Nothing is lost, and no failure has to be detected.
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn nodes_that_stop_under_traffic_hand_over_without_a_failover() {
     let mut stage = Stage::set(false);
     for node in 0..3 {

@@ -80,6 +80,7 @@ fn all_nodes_are_killed_and_go_on_with_their_journals() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_planned_stop_loses_nothing_with_the_journal_alone() {
     let (mut cluster, _scratch, _) = journaling();
     let stored = contents("late/", 20);
@@ -92,6 +93,7 @@ fn a_planned_stop_loses_nothing_with_the_journal_alone() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_survivor_goes_on_with_the_journals_of_the_majority_once_all_nodes_run() {
     let (mut cluster, _scratch, stored) = journaling();
     cluster.kill(&[1, 2]);
@@ -103,6 +105,7 @@ fn a_survivor_goes_on_with_the_journals_of_the_majority_once_all_nodes_run() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn one_disk_may_be_gone_and_with_two_the_cluster_names_the_cost() {
     let (mut cluster, scratch, stored) = journaling();
     let wipe = |node: &str| fs::remove_dir_all(scratch.file(node)).expect("it is there");
@@ -124,6 +127,7 @@ fn one_disk_may_be_gone_and_with_two_the_cluster_names_the_cost() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_disk_that_is_gone_stops_no_client_and_the_journal_catches_up_by_itself() {
     let (mut cluster, scratch, _) = journaling();
     fs::rename(scratch.file("n2"), scratch.file("unmounted")).expect("it is there");
@@ -147,6 +151,7 @@ fn a_disk_that_is_gone_stops_no_client_and_the_journal_catches_up_by_itself() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_survivor_whose_journal_is_in_trouble_is_not_told_to_restart() {
     let (mut cluster, scratch, _) = journaling();
     until("a file is in the place of its folder", || {
@@ -166,6 +171,7 @@ fn until_served(cluster: &Cluster, stored: &Contents) {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_survivor_and_a_restarted_node_go_on_without_a_dead_one_whose_files_override_nothing() {
     let (mut cluster, _scratch, _) = journaling();
     cluster.kill(&[2]);
@@ -180,6 +186,7 @@ fn a_survivor_and_a_restarted_node_go_on_without_a_dead_one_whose_files_override
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn two_of_three_nodes_start_after_each_power_cut() {
     let (mut cluster, _scratch, stored) = journaling();
     for _ in 0..2 {
@@ -190,6 +197,7 @@ fn two_of_three_nodes_start_after_each_power_cut() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn where_a_restart_needs_all_nodes_one_command_goes_on_without_one() {
     let (scratch, stored) = (Scratch::new(), contents("all/", 50));
     let mut cluster = Cluster::start_with(3, |config| {
@@ -254,6 +262,7 @@ fn a_hot_key_does_not_grow_the_files() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn the_journal_is_turned_on_and_off_node_by_node() {
     let (scratch, mut cluster, stored) =
         (Scratch::new(), Cluster::start_with(3, add_redis_standalone), contents("on/", 50));

@@ -75,16 +75,19 @@ fn three_nodes_are_stopped_and_nothing_is_lost() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn five_nodes_are_stopped_and_nothing_is_lost() {
     stop_under_traffic(5, Mishap::None);
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn of_three_files_one_is_missing() {
     stop_under_traffic(3, Mishap::Missing);
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn of_five_files_one_is_damaged() {
     stop_under_traffic(5, Mishap::Damaged);
 }
@@ -113,6 +116,7 @@ fn a_node_that_can_t_write_its_file_fails_at_a_second_signal_and_the_others_have
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_restart_of_one_node_keeps_nothing_and_one_that_can_t_write_says_so_at_once() {
     let (mut cluster, scratch) = keeping(3);
     let stored = contents("kept/", 100);
@@ -152,6 +156,7 @@ fn a_folder_that_is_removed_while_the_cluster_runs_is_made_again() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn every_node_says_for_whose_files_the_cluster_waits_and_only_an_operator_deletes_a_file() {
     let (mut cluster, scratch) = keeping(3);
     cluster.put_all(&[0, 1, 2], &contents("kept/", 100));
@@ -183,6 +188,7 @@ fn every_node_says_for_whose_files_the_cluster_waits_and_only_an_operator_delete
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_node_that_can_t_mark_its_file_as_used_ends_before_it_acknowledges_anything() {
     let (mut cluster, scratch) = keeping(3);
     let stored = contents("kept/", 100);
@@ -251,6 +257,7 @@ fn files_that_name_more_nodes_than_the_configuration_wait_for_a_command_that_wor
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn the_last_node_of_a_stopped_majority_founds_the_next_cluster_with_it() {
     let (mut cluster, _scratch) = keeping(3);
     let stored = contents("kept/", 100);

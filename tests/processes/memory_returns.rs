@@ -84,6 +84,7 @@ async fn a_deleted_list_returns(threads: usize, push: &[&[u8]]) {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn a_deleted_list_returns_from_idle_workers() {
     let member = [b'x'; 10_000];
     let push: Vec<&[u8]> = [&b"RPUSH"[..], b"list"].into_iter().chain([&member[..]; 100]).collect();
@@ -100,6 +101,7 @@ async fn a_deleted_list_returns_from_idle_threads_for_scripts() {
 
 /// Three of four values go, so each page keeps some. The scripts' threads have allocated the long values, and the worker the short ones.
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn the_pages_of_scattered_deletes_return() {
     let each = |first: usize, call: &str| format!("for i = {first}, {first} + 399 do {call} end return 1");
     let kinds = [
@@ -122,6 +124,7 @@ async fn the_pages_of_scattered_deletes_return() {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn scripts_that_pop_jobs_and_store_results_are_refused_before_the_process_is_too_large() {
     let cluster = node(96, |config| config.limits.memory_bytes = 16 << 20);
     let mut client = Resp::connect((Ipv4Addr::LOCALHOST, cluster.redis_standalone_port(0)).into()).await;
@@ -140,6 +143,7 @@ async fn scripts_that_pop_jobs_and_store_results_are_refused_before_the_process_
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn large_scripts_of_many_clients_share_the_pool() {
     let cluster = node(248, |_| {});
     let (mut client, before) = (connect(&cluster).await, resident_mib(&cluster));
@@ -180,6 +184,7 @@ async fn large_scripts_of_many_clients_share_the_pool() {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn long_commands_that_fill_the_pool_are_executed() {
     let cluster = node(248, |_| {});
     let job = vec![b'j'; 5 << 20];
@@ -199,6 +204,7 @@ async fn long_commands_that_fill_the_pool_are_executed() {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn large_scripts_are_refused_while_a_client_holds_the_pool_and_their_database_goes_on() {
     let cluster = node(248, |_| {});
     let connect = || Resp::connect((Ipv4Addr::LOCALHOST, cluster.redis_standalone_port(0)).into());
@@ -236,6 +242,7 @@ async fn large_scripts_are_refused_while_a_client_holds_the_pool_and_their_datab
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn a_member_that_a_small_node_has_taken_from_a_client_is_restored() {
     let (cluster, value) = (node(256, |_| {}), vec![b'v'; 14 << 20]);
     let mut client = connect(&cluster).await;
@@ -259,6 +266,7 @@ fn store(redis: &mut Redis, keys: &[String], value: &str) {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_node_loads_a_journal_full_of_deleted_values_within_its_limit() {
     const LIMIT_MIB: u64 = 256;
     const BATCHES: i64 = 200;

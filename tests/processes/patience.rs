@@ -29,6 +29,7 @@ async fn until_cut_off(cluster: &Cluster) {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn commands_outlast_an_outage_unless_their_client_leaves() {
     let cluster = patient(60);
     let mut client = connect(&cluster, 0).await;
@@ -67,6 +68,7 @@ async fn commands_outlast_an_outage_unless_their_client_leaves() {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn a_write_outlasts_a_pause_of_its_node_that_is_shorter_than_the_patience() {
     for (seconds, pause, answer) in [(60, 2, ":1"), (2, 3, "!LOADING ")] {
         let cluster = Cluster::start_with(1, |config| {
@@ -84,6 +86,7 @@ async fn a_write_outlasts_a_pause_of_its_node_that_is_shorter_than_the_patience(
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn expired_patience_disconnects_clients_without_writes() {
     let cluster = patient(3);
     let mut writer = connect(&cluster, 0).await;

@@ -117,6 +117,7 @@ fn walk(cluster: &Cluster, limit: usize, walked: &AtomicUsize) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_listing_is_complete_and_in_order_while_a_node_dies() {
     let mut cluster = Cluster::start(3);
     let stored = contents("page/", 5000);

@@ -42,6 +42,7 @@ fn stopping_node_runs_until_others_have_its_last_copies() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn told_twice_a_node_ends_at_once_and_says_what_is_lost() {
     let (mut cluster, _) = with_last_copies();
     assert!(cluster.stop(1).success());

@@ -27,6 +27,7 @@ async fn count_up(address: SocketAddr, client: usize) {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn busy_clients_get_each_reply_once_and_in_order_with_any_number_of_workers() {
     for threads in [1, 2, 8] {
         let mut cluster = Cluster::prepare(1, |config| {

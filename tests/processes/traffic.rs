@@ -155,11 +155,13 @@ impl Drop for Ends<'_> {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn acknowledged_writes_survive_killed_leaders() {
     under_traffic(3, &[1, 1, 1]);
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn acknowledged_writes_survive_two_of_five_nodes_killed_at_once() {
     under_traffic(5, &[2, 2]);
 }

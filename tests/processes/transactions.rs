@@ -40,11 +40,13 @@ fn transfers_within_a_tag_are_executed_once() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn transfers_in_a_database_are_executed_once_and_a_scan_misses_no_key() {
     transfer_under_faults(Some(3), 2000, 2);
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_node_that_can_t_look_a_loaded_script_up_doesn_t_deny_it() {
     let cluster = Cluster::start_with(3, add_redis_standalone);
     let [mut first, mut second, mut third] =

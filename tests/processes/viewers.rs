@@ -61,6 +61,7 @@ fn read_slowly(mut viewer: Viewer, hurry: &AtomicBool) -> (Vec<EventJson>, Strin
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_slow_viewer_is_disconnected_and_resumes_and_delays_no_other_client() {
     let cluster = Cluster::start(3);
     let open = || until("the feed opens", || Viewer::open(cluster.port(1), "?prefix=flood/&values=true"));

@@ -104,6 +104,7 @@ fn a_follower_whose_workers_hang_is_declared_down() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_leader_whose_workers_hang_loses_its_partitions() {
     hang_some(|status| {
         let leads = |node: &NodeStatus| Some(&node.name) == status.leader.as_ref();

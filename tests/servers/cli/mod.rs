@@ -42,7 +42,10 @@ impl Run {
 
 fn program(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_jumpgate"));
-    command.args(arguments).env_remove("JUMPGATE_URL").env_remove("JUMPGATE_NODE");
+    command.args(arguments);
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"JUMPGATE_")) {
+        command.env_remove(name);
+    }
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
@@ -241,6 +244,8 @@ fn a_write_is_sent_again_under_the_same_idempotency_key_after_its_connection_bro
     let put = run_command(program(&["put", "k", "v", "--url", &url, "--timeout", "2s"]), b"");
     assert_eq!(put.code, 1);
     assert!(put.stderr.contains("not known whether the write happened"), "{}", put.stderr);
+    // Without a second attempt, the server would wait for ever.
+    let _ = std::net::TcpStream::connect(&url["http://".len()..]);
     let keys = server.join().expect("the server saw both requests");
     assert!(keys[0].is_some() && keys[0] == keys[1], "{keys:?}");
 }

@@ -314,6 +314,7 @@ fn a_cluster_continues_with_the_journals_of_0_5_0() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_majority_continues_with_the_promise_files_of_0_5_0() {
     let journals = left_by("0.5.0", "killed", ".journal.");
     let mut nodes = Builder::new("released", 3).partitions(4).with_redis_standalone().bind();

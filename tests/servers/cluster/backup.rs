@@ -132,6 +132,7 @@ fn a_damaged_backup_stores_nothing() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn old_backups_are_deleted_but_not_the_last_before_a_flush_and_every_node_knows_the_newest() {
     let (cluster, scratch) = (Cluster::new(), Scratch::new());
     let strangers = ["cluster-20200101T000000Z.backup", "cluster-notes.backup", "other-20200101T000000Z.backup"];

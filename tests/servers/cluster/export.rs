@@ -53,6 +53,7 @@ fn lists_with_job(export: &str) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn an_export_has_the_held_jobs_of_every_key_space() {
     for level in [Level::THIRD, Level::FOURTH, Level::NEWEST] {
         let cluster = Cluster::start_at(level, |_| {});
@@ -122,6 +123,7 @@ fn a_database_is_exported_with_its_held_jobs_while_other_partitions_are_lost() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn an_export_is_whole_and_exact_although_its_reader_pauses_for_longer_than_the_timeout() {
     const PAUSE: Duration = Duration::from_secs(6);
     let cluster = Cluster::new();

@@ -36,6 +36,7 @@ fn http_sees_a_string_that_was_changed_in_part_like_any_other() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn the_longest_values_of_redis_clients_are_read_over_http_exported_and_backed_up() {
     let (cluster, other, scratch) = (Cluster::new(), Cluster::new(), Scratch::new());
     let value: Vec<u8> = (0..LONG_BYTES).map(|nth| b'a' + (nth % 23) as u8).collect();

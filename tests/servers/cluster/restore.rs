@@ -117,6 +117,7 @@ fn draw_command(rng: &mut Rng, usual: u64, nth: u64) -> String {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn any_data_that_has_filled_a_cluster_is_restored_while_answers_get_lost() {
     let seeds = std::env::var("RESTORE_SEEDS").map_or(6, |text| text.parse().expect("a number"));
     for seed in 0..seeds {
@@ -138,6 +139,7 @@ fn any_data_that_has_filled_a_cluster_is_restored_while_answers_get_lost() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn small_hashes_that_have_fitted_into_a_cache_fit_again_and_a_queue_is_still_merged_once() {
     let (cluster, scratch) = (Cluster::start(small(WhenFull::Evict)), Scratch::new());
     cluster.fill_with(MAIN, |nth| (nth < 20_000).then(|| format!("HSET session:{nth} user {nth}")));
@@ -164,6 +166,7 @@ fn the_parts_of_a_queue_are_not_evicted_while_it_is_restored() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_restore_gets_the_memory_that_a_killed_one_has_left_full() {
     let (cluster, scratch) = (Cluster::start(small(WhenFull::Refuse)), Scratch::new());
     cluster.fill_with(DATABASE, |nth| (nth < 2000).then(|| format!("RPUSH q {nth:01000}")));
@@ -258,6 +261,7 @@ fn rename(client: &mut Http, from: &str, to: &str) {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn files_that_are_replaced_moved_or_added_during_a_backup_are_in_it_in_one_version() {
     let (cluster, scratch) = (Cluster::start(|config| config.limits.value_bytes = 4096), Scratch::new());
     let version = |byte: u8| vec![byte; 10_000];

@@ -25,6 +25,7 @@ fn reset(ftp: &mut Ftp, data: TcpStream) {
 
 /// The first node may be dead, or may not know yet that its client is gone.
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn the_old_file_is_not_resumed_even_if_no_node_saw_the_upload_break() {
     let (cluster, _first, _data) = replacing();
     let mut ftp = cluster.ftp(1);

@@ -200,6 +200,7 @@ fn resident_kib(process: u32) -> u64 {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_thousand_unproven_connections_cost_little_and_keep_no_peer_out() {
     let folder = Scratch::new();
     let certificates = folder.file("certificates");

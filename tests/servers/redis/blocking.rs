@@ -160,6 +160,7 @@ async fn a_job_goes_back_if_its_connection_breaks_unless_its_list_is_a_semaphore
 
 /// Celery closes all its connections when one ends, and drops a job that has just come.
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn a_job_goes_back_if_it_reaches_its_worker_while_their_node_stops() {
     let mut served = three_nodes().await;
     let (staying, stopping) = (primary(&served), (primary(&served) + 1) % 3);

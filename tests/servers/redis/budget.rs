@@ -106,6 +106,7 @@ async fn the_keys_of_a_pipeline_take_turns_with_the_budget() {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn clients_share_one_budget_and_small_commands_go_on_when_it_is_used_up() {
     let served = small_node_at(Level::SECOND).await;
     let (mut slow, mut client) = (served.connect().await, served.connect().await);

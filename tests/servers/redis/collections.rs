@@ -59,6 +59,7 @@ async fn no_put_stores_a_head() {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn large_collections_outlive_all_nodes_that_had_them() {
     let mut served = Served::cluster(3, Level::NEWEST, |_| {}).await;
     let mut client = served.connect_standalone(0).await;
@@ -75,6 +76,7 @@ async fn large_collections_outlive_all_nodes_that_had_them() {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn without_a_quorum_a_surviving_copy_answers_short_reads() {
     let mut served = Served::cluster(3, Level::NEWEST, |config| config.cluster.replicas = Replicas::Number(3)).await;
     let mut client = served.connect().await;

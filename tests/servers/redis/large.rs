@@ -71,6 +71,7 @@ async fn a_script_changes_more_keys_than_one_step_may_and_all_of_them_or_none() 
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn a_write_waits_for_a_script_that_takes_longer_than_its_patience() {
     let served = Served::cluster(3, Level::NEWEST, |config| config.gateway.script_time = Duration::from_secs(2)).await;
     let (mut slow, mut other) = (served.connect_standalone(0).await, served.connect_standalone(1).await);

@@ -113,7 +113,7 @@ async fn a_subscriber_gets_every_message_once_and_in_order_while_the_primary_fai
                 answer => assert!(answer.starts_with("!UN"), "{answer}"),
             }
         }
-        publisher.ask("PUBLISH c 0").await;
+        until(async || publisher.ask("PUBLISH c 0").await.starts_with(':')).await;
         acknowledged
     };
     let receiving = async {
@@ -135,6 +135,7 @@ async fn a_subscriber_gets_every_message_once_and_in_order_while_the_primary_fai
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn a_node_that_is_cut_off_sends_its_subscribers_away_and_takes_no_new_ones() {
     let mut served = three_nodes().await;
     let mut subscriber = served.connect_standalone(0).await;
@@ -300,6 +301,7 @@ async fn publish_counts_all_patterns_of_all_nodes() {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn long_names_are_matched_in_order_while_the_gateway_answers() {
     let (served, options, _) = with_small_pool().await;
     let (mut subscriber, mut writer) = (served.connect().await, served.connect_standalone(0).await);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use jumpgate_gateway::access::{self, Access, Role};
 use jumpgate_gateway::{GatewayOptions, Guard};
+use jumpgate_testing::wait::bounded;
 use jumpgate_types::base::Level;
 
 use super::budget::{eval, pipeline, transaction};
@@ -21,7 +22,8 @@ async fn nobody_sees_a_later_command_of_a_pipeline_before_an_earlier_one_of_its_
     let add = async |node| {
         let mut client = served.connect_to(node).await;
         for _ in 0..30 {
-            while client.ask("SET {t}lock 1 NX").await != "OK" {}
+            let locking = async { while client.ask("SET {t}lock 1 NX").await != "OK" {} };
+            bounded("the lock is free", locking).await;
             let number: u32 = client.ask("GET {t}n").await.trim_matches('"').parse().unwrap_or(0);
             assert_eq!(
                 pipeline(&mut client, &format!("SET {{t}}n {}\nDEL {{t}}lock\n", number + 1)).await,

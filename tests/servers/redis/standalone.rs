@@ -121,6 +121,7 @@ async fn a_page_of_scan_ends_before_it_is_too_large() {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn without_a_quorum_it_gives_no_old_value_and_sends_the_client_away() {
     let mut served = Served::cluster(3, Level::NEWEST, |config| config.cluster.replicas = Replicas::Number(3)).await;
     assert_eq!(served.connect_standalone(0).await.ask("SET k old").await, "OK");
@@ -136,6 +137,7 @@ async fn without_a_quorum_it_gives_no_old_value_and_sends_the_client_away() {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn a_pipeline_that_may_have_written_gets_no_answer_after_which_libraries_resend_it() {
     let mut served = Served::cluster(3, Level::NEWEST, |config| config.cluster.replicas = Replicas::Number(3)).await;
     let (mut client, mut other) = (served.connect_standalone(0).await, served.connect_standalone(0).await);

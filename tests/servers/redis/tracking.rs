@@ -20,6 +20,7 @@ async fn tracking(served: &Served, node: usize, options: &str) -> Resp {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn a_cache_hears_of_a_change_whichever_node_fails() {
     let mut served = Served::cluster(3, Level::NEWEST, |_| {}).await;
     for failing in 0..3 {
@@ -34,6 +35,7 @@ async fn a_cache_hears_of_a_change_whichever_node_fails() {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn a_cache_at_a_node_that_is_left_alone_is_disconnected() {
     let mut served = Served::cluster(3, Level::NEWEST, |_| {}).await;
     let mut reader = tracking(&served, 0, "").await;

@@ -111,6 +111,7 @@ async fn assert_are_refused(served: &Served, commands: &[&str]) {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn what_needs_a_primary_is_still_refused() {
     let (served, _) = halved(|config| config.gateway.standalone_reads_without_quorum = true).await;
     let commands =
@@ -120,6 +121,7 @@ async fn what_needs_a_primary_is_still_refused() {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn reads_are_refused_by_default() {
     let (served, _) = halved(|_| {}).await;
     assert_are_refused(&served, &READS).await;

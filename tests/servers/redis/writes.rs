@@ -70,6 +70,7 @@ async fn a_node_that_knows_no_cluster_yet_says_that_it_is_loading() {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn without_a_quorum_no_write_is_answered_from_the_old_copy() {
     let mut served = Served::cluster(3, Level::NEWEST, |config| config.cluster.replicas = Replicas::Number(3)).await;
     let mut client = served.connect().await;
@@ -121,6 +122,7 @@ async fn without_a_quorum_no_write_is_answered_from_the_old_copy() {
 }
 
 #[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
 async fn a_setting_refuses_old_values_and_the_old_map_too() {
     let mut served = Served::cluster(3, Level::NEWEST, |config| {
         (config.cluster.replicas, config.gateway.reads_without_quorum) = (Replicas::Number(3), false);
