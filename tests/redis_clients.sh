@@ -6,6 +6,8 @@
 # It installs redis-py, Django, Celery and others from PyPI into a temporary folder. It also needs redis-cli, redis-benchmark and
 # redis-server 7.0 (Debian package redis-tools), Laravel (php-cli, php-redis, php-laravel-framework) and Sidekiq (ruby-sidekiq).
 # REDIS_8 may name a redis-server 8 (conda-forge has one), for the newer commands.
+#
+# With the right to make network namespaces, JOBS programs run at once, each with its own ports: by default one for each processor.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
@@ -14,31 +16,61 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 export PYTHONDONTWRITEBYTECODE=1
-python3 tests/redis_clients/compare.py "$jumpgate"
-python3 tests/redis_clients/compare_pubsub.py "$jumpgate"
-python3 tests/redis_clients/compare_blocking.py "$jumpgate"
-python3 tests/redis_clients/compare_sentinel.py "$jumpgate"
+python3 -m venv "$work/venv"
+"$work/venv/bin/pip" install -q --disable-pip-version-check -r tests/redis_clients/requirements.txt
+
+jobs_max=${JOBS:-$(nproc)}
+isolated=(unshare --net sh -c 'ip link set lo up && exec "$@"' sh)
+if ! "${isolated[@]}" true 2>/dev/null; then
+    jobs_max=1
+    isolated=()
+fi
+
+# run PROGRAM ARGUMENT...: prints its output in one piece, and notes a failure.
+run() {
+    local log=$work/${1##*/}.log started=$SECONDS outcome=passed
+    # A job of a script would ignore Ctrl-C, and so would the servers that it starts.
+    if ! env --default-signal=INT,QUIT "${isolated[@]}" timeout --foreground --signal INT --kill-after 10 600 \
+        "$work/venv/bin/python" "tests/redis_clients/$1" "$jumpgate" "${@:2}" >"$log" 2>&1; then
+        outcome=FAILED
+        printf '\nFAILED: %s\n%s\n' "$1" "$(tail -n 10 "$log")" >>"$work/failed"
+    fi
+    printf '\n-- %s %s in %d s\n%s\n' "$1" "$outcome" $((SECONDS - started)) "$(<"$log")"
+}
+
+start() {
+    while [ "$(jobs -pr | wc -l)" -ge "$jobs_max" ]; do sleep 0.1; done
+    run "$@" &
+}
+
+start applications/scenarios.py
+start applications/sentinel_failover.py
+start applications/shared_cluster.py
+start applications/large_calls.py --entries 12000
+start compare.py
+start compare_pubsub.py
+start compare_blocking.py
+start compare_sentinel.py
 if [ -x "${REDIS_8:-}" ]; then
-    python3 tests/redis_clients/compare_newer.py "$jumpgate" "$REDIS_8"
+    start compare_newer.py "$REDIS_8"
 else
     echo "REDIS_8 names no redis-server of release 8, so compare_newer.py is left out"
 fi
-python3 tests/redis_clients/held_jobs.py "$jumpgate"
-python3 tests/redis_clients/lagging_subscriber.py "$jumpgate"
-python3 tests/redis_clients/round_trip.py "$jumpgate" --keys 2000
-python3 tests/redis_clients/backups.py "$jumpgate"
-python3 tests/redis_clients/import_export.py "$jumpgate"
-python3 tests/redis_clients/following.py "$jumpgate"
-python3 tests/redis_clients/redis_names.py "$jumpgate"
-python3 tests/redis_clients/laravel.py "$jumpgate"
+start held_jobs.py
+start lagging_subscriber.py
+start round_trip.py --keys 2000
+start backups.py
+start import_export.py
+start following.py
+start redis_names.py
+start laravel.py
+start clients.py "$work"
+start replica_port.py
+start caches.py
+start cluster_clients.py
+wait
 
-python3 -m venv "$work/venv"
-"$work/venv/bin/pip" install -q --disable-pip-version-check -r tests/redis_clients/requirements.txt
-"$work/venv/bin/python" tests/redis_clients/clients.py "$jumpgate" "$work"
-"$work/venv/bin/python" tests/redis_clients/replica_port.py "$jumpgate"
-"$work/venv/bin/python" tests/redis_clients/caches.py "$jumpgate"
-"$work/venv/bin/python" tests/redis_clients/cluster_clients.py "$jumpgate"
-"$work/venv/bin/python" tests/redis_clients/applications/scenarios.py "$jumpgate"
-"$work/venv/bin/python" tests/redis_clients/applications/sentinel_failover.py "$jumpgate"
-"$work/venv/bin/python" tests/redis_clients/applications/shared_cluster.py "$jumpgate"
-"$work/venv/bin/python" tests/redis_clients/applications/large_calls.py "$jumpgate" --entries 12000
+if [ -s "$work/failed" ]; then
+    cat "$work/failed"
+    exit 1
+fi
