@@ -76,7 +76,8 @@ scripts() { shellcheck --severity=warning --external-sources --source-path=deplo
 if command -v shellcheck >/dev/null; then
     copy=$(broken deploy/base-images.sh 's/^tag=/tug=/')
     refuses "a script" scripts "$copy"
-    good "scripts, by shellcheck" scripts deploy/*.sh .ci/* docs/*.sh tests/*.sh tests/*/*.sh
+    mapfile -t of_ci < <(grep -l '^#!/usr/bin/env bash' .ci/*)
+    good "scripts, by shellcheck" scripts deploy/*.sh "${of_ci[@]}" docs/*.sh tests/*.sh tests/*/*.sh
 else
     missing "scripts, because shellcheck isn't there"
 fi

@@ -26,9 +26,13 @@ class Restart(NamedTuple):
 
 
 RESTARTS = {
-    "journal": Restart("seven of eight values of 4 KB give way to values of 16 KB; all nodes are killed, and start again", 4096, 16_384),
+    "journal": Restart(
+        "seven of eight values of 4 KB give way to values of 16 KB; all nodes are killed, and start again", 4096, 16_384
+    ),
     "journal-small": Restart("the same with values of 300 bytes and 1 KB", 300, 1000),
-    "journal-survivor": Restart("like `journal`, but the primary lives on, and reads its journal beside its data", 4096, 16_384, True),
+    "journal-survivor": Restart(
+        "like `journal`, but the primary lives on, and reads its journal beside its data", 4096, 16_384, True
+    ),
 }
 
 
