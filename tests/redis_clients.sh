@@ -63,6 +63,8 @@ start backups.py
 start import_export.py
 start following.py
 start redis_names.py
+start redis_saves.py
+start redis_settings.py
 start laravel.py
 start clients.py "$work"
 start replica_port.py

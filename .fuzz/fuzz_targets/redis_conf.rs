@@ -11,7 +11,7 @@ fuzz_target!(|input: &[u8]| {
     let options = options.trim_end_matches('\0').split(' ').filter(|_| !options.is_empty());
     let arguments: Vec<String> = ["redis.conf"].into_iter().chain(options).map(str::to_owned).collect();
     if let Ok(conf) = RedisConf::of_arguments(&arguments, &|_| Ok(file.to_vec())) {
-        assert!(conf.port != Some(0) || conf.socket.is_some());
+        assert!(conf.has_tcp() || conf.socket.is_some());
         assert!(conf.password.is_none_or(|password| !password.is_empty()));
     }
 });

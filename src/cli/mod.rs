@@ -100,6 +100,7 @@ impl CommandLine {
     /// Parses the command line of this process. Exits if it is wrong, or asks for help.
     #[must_use]
     pub fn of_process() -> Self {
+        crate::server::allow_subcommands();
         RedisName::of_process().map_or_else(parse_or_exit, Self::RedisName)
     }
 

@@ -3,32 +3,43 @@
 //! A setting is taken, or ignored and named, or refused. It is refused if data could be lost without it, or a client could get
 //! in. A name that Redis doesn't have is refused too, because it may be a mistyped `requirepass`.
 
+mod save_points;
+mod tls;
+
 use std::path::{Path, PathBuf};
 
-use jumpgate_types::base::text;
+use jumpgate_commands::renames::Renames;
+use jumpgate_commands::table;
+use jumpgate_types::base::text::{self, NotText};
 use jumpgate_types::redis::unquoted_words;
 use ring::digest::{SHA256, digest};
 
+pub(crate) use self::save_points::SavePoints;
+use self::tls::{TlsPort, TlsSettings};
+
 /// How deep files may include each other.
 const DEPTH_MAX: usize = 8;
+const ONE_VALUE: &str = "it needs exactly one value";
 
 /// The settings that can be ignored. One that ends with `-` stands for all that begin so.
 const IGNORED: &str = "acl-pubsub-default acllog-max-len active- activedefrag activerehashing always-show-logo aof- aof_rewrite_cpulist array- \
     auto-aof- availability-zone bgsave-cpulist bgsave_cpulist bind-source-addr bio-cpulist bio_cpulist busy-reply-threshold client- cluster- \
-    commandlog- crash- daemonize databases disable-thp dual-channel- dynamic-hz enable- events-per-io-thread extended-redis-compatibility \
+    commandlog- crash- databases disable-thp dual-channel- dynamic-hz enable- events-per-io-thread extended-redis-compatibility \
     hash- hide-user-data-from-log hll-sparse-max-bytes hz ignore-warnings io-threads io-threads- jemalloc-bg-thread key-memory-histograms latency- \
-    lazyfree- lfu- list- locale-collate log- logfile lookahead lua- masterauth masteruser max-new- maxmemory-clients maxmemory-eviction-tenacity \
+    lazyfree- lfu- list- locale-collate log- lookahead lua- masterauth masteruser max-new- maxmemory-clients maxmemory-eviction-tenacity \
     maxmemory-samples min-replicas-max-lag min-slaves-max-lag no-appendfsync-on-rewrite notify-keyspace-events oom-score-adj oom-score-adj-values \
-    pidfile prefetch-batch-max-size primaryauth primaryuser proc-title-template propagation-error-behavior proto-max-bulk-len rdb- rdbchecksum \
+    prefetch-batch-max-size primaryauth primaryuser proc-title-template propagation-error-behavior proto-max-bulk-len rdb- rdbchecksum \
     rdbcompression repl- replica- sanitize-dump-payload server-cpulist server_cpulist set- shutdown- slave- slowlog- socket-mark-id \
-    stop-writes-on-bgsave-error stream- supervised syslog- tcp- timeout tls- tracking-table-max-keys zset- \
+    stop-writes-on-bgsave-error stream- syslog- tcp- timeout tls- tracking-table-max-keys zset- \
     gopher-enabled import-mode key-load-delay mptcp rdma- slot-migration- unixsocketgroup use-exit-on-panic vset- watchdog-period";
 
+/// The settings that take a list of words. All others take one, but for `user` and `rename-command`.
+const LISTS: &str = "bind client-output-buffer-limit latency-tracking-info-percentiles oom-score-adj-values rdma-bind save \
+    shutdown-on-sigint shutdown-on-sigterm";
+
 /// The settings that are refused, with the reason.
-const REFUSED: [(&str, &str); 6] = [
+const REFUSED: [(&str, &str); 4] = [
     ("user aclfile", "jumpgate has tokens in place of ACL rules; use requirepass, or JUMPGATE_SECURITY_TOKENS_FILE"),
-    ("rename-command", "the command would stay usable under its own name"),
-    ("tls-port", "set port, JUMPGATE_SECURITY_TLS_CERT and JUMPGATE_SECURITY_TLS_KEY instead"),
     ("replicaof slaveof", "one node has no replicas; `jumpgate import --follow` copies a running Redis"),
     (
         "cluster-enabled sentinel min-replicas-to-write min-slaves-to-write",
@@ -79,6 +90,26 @@ pub struct RedisConf {
     pub log_level: Option<&'static str>,
     /// The names of the settings that have no effect, each once.
     pub ignored: Vec<String>,
+    /// `save`
+    pub(crate) save_points: Option<SavePoints>,
+    /// `shutdown-on-sigint` and `shutdown-on-sigterm`: whether these signals save. `None` leaves it to the other settings.
+    pub(crate) signals_save: [Option<bool>; 2],
+    /// `rename-command`
+    pub(crate) renames: Renames,
+    /// `daemonize`
+    pub(crate) is_daemon: bool,
+    /// `supervised`: whether systemd is told when the server is ready.
+    pub(crate) is_supervised: bool,
+    /// `pidfile`
+    pub(crate) pid_file: Option<PathBuf>,
+    /// `logfile`
+    pub(crate) log_file: Option<PathBuf>,
+    /// Whether `bind` is empty, so that there is no TCP.
+    pub(crate) binds_nothing: bool,
+    pub(crate) tls: Option<TlsPort>,
+    tls_settings: TlsSettings,
+    /// Whether any `requirepass` has had a password.
+    names_password: bool,
 }
 
 impl RedisConf {
@@ -92,11 +123,19 @@ impl RedisConf {
             conf.take_file(file.as_ref(), read_file, 0)?;
             rest = &rest[1..];
         }
+        if let [options @ .., last] = rest
+            && last == "-"
+        {
+            conf.take_file(last.as_ref(), read_file, 0)?;
+            rest = options;
+        }
         while let [option, after @ ..] = rest {
             let line = option.strip_prefix("--").ok_or("only one file can be named, before all options")?;
-            let mut words = words_in(line).ok_or("an option has a quote that isn't closed")?;
+            let mut words = words_in(line.as_bytes()).map_err(|why| format!("in an option, {why}"))?;
             // As in Redis 7, the first value may begin with `--`, unless the option can do without one.
-            let is_taken = words.len() == 1 && !["save", "sentinel"].contains(&line) && !after.is_empty();
+            let is_taken = words.len() == 1
+                && !["save", "sentinel"].iter().any(|name| name.eq_ignore_ascii_case(line))
+                && !after.is_empty();
             let count =
                 after.iter().enumerate().take_while(|(nth, it)| *nth == 0 && is_taken || !it.starts_with("--")).count();
             words.extend_from_slice(&after[..count]);
@@ -106,21 +145,40 @@ impl RedisConf {
         if conf.is_append_only && conf.syncs_always {
             return Err("appendfsync always: no write waits for a disk here, so a power cut loses a second or two; everysec accepts that".to_owned());
         }
-        if conf.port == Some(0) && conf.socket.is_none() {
-            return Err("port 0 without unixsocket leaves nothing to listen on".to_owned());
+        if conf.names_password && conf.password.is_none() {
+            return Err(
+                "requirepass: an empty one follows a password, as if a variable were not set; remove one of them"
+                    .to_owned(),
+            );
+        }
+        conf.tls = conf.tls_settings.port().map_err(|why| format!("tls-port: {why}"))?;
+        if !conf.has_tcp() && conf.socket.is_none() {
+            return Err("port 0 or an empty bind, without unixsocket, leaves nothing to listen on".to_owned());
         }
         Ok(conf)
     }
 
+    /// Whether clients can connect by TCP.
+    #[must_use]
+    pub fn has_tcp(&self) -> bool {
+        !self.binds_nothing && (self.port != Some(0) || self.tls.is_some())
+    }
+
     fn take_file(&mut self, path: &Path, read_file: ReadFile<'_>, depth: usize) -> Result<(), String> {
         let (bytes, name) = (read_file(path)?, text::file_name(path));
-        let text = text::read(&bytes).map_err(|error| format!("{name}:{}: {error}", error.line()))?;
+        // Redis reads bytes, so a comment may be in any encoding that has ASCII in it.
+        if let Err(error @ NotText::Utf16) = text::read(&bytes) {
+            return Err(format!("{name}:1: {error}"));
+        }
+        let bytes = text::unmarked(&bytes);
         // A comment must end at a lone carriage return too, or it would hide a `requirepass`.
-        let lines = text.lines().flat_map(|line| line.split('\r')).map(str::trim);
-        for (line, number) in lines.zip(1..).filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
-            let words =
-                words_in(line).ok_or_else(|| "a quote isn't closed, or something follows it directly".to_owned());
-            words
+        let lines =
+            bytes.split(|byte| *byte == b'\n').flat_map(|line| line.trim_ascii_end().split(|byte| *byte == b'\r'));
+        for (line, number) in
+            lines.map(trimmed).zip(1..).filter(|(line, _)| !line.is_empty() && !line.starts_with(b"#"))
+        {
+            words_in(line)
+                .map_err(str::to_owned)
                 .and_then(|words| self.take(&words, read_file, depth))
                 .map_err(|why| format!("{name}:{number}: {why}"))?;
         }
@@ -138,10 +196,20 @@ impl RedisConf {
             None => {}
         }
         let result = match (name.as_str(), &values[..]) {
+            (name, values) if swallows_option(name, values) => {
+                Err("it has another setting among its values, as if a variable were not set".to_owned())
+            }
             ("include", [path]) if depth < DEPTH_MAX => {
-                self.take_file(path.as_ref(), read_file, depth + 1).map(|()| true)
+                // Redis has changed into `dir` by now. Release 0.5.0 looked where it was started.
+                let in_folder = self.folder.as_ref().map(|folder| folder.join(path));
+                let read = |named: &Path| match in_folder.as_ref().filter(|_| named == Path::new(path)) {
+                    Some(in_folder) => read_file(in_folder).or_else(|_| read_file(named)),
+                    None => read_file(named),
+                };
+                self.take_file(path.as_ref(), &read, depth + 1).map(|()| true)
             }
             ("include", _) => Err("it needs one file, which doesn't include itself".to_owned()),
+            (name, values) if is_list(name) => self.take_list(name, values).map_err(str::to_owned),
             (name, values) => self.take_value(name, values).map_err(str::to_owned),
         };
         let is_ignorable = |known: &str| known == name || known.ends_with('-') && name.starts_with(known);
@@ -149,12 +217,13 @@ impl RedisConf {
         let letters = name.trim_end_matches("-ipv4").trim_end_matches("-ipv6");
         let is_shown =
             name.len() <= 64 && letters.bytes().all(|byte| byte.is_ascii_lowercase() || b"-_".contains(&byte));
-        match result.map_err(|why| format!("{name}: {why}"))? {
+        match result.map_err(|why| if is_shown { format!("{name}: {why}") } else { why })? {
             true => {}
             false if !is_shown => return Err("this is no setting of Redis".to_owned()),
             false if !IGNORED.split(' ').any(is_ignorable) => {
                 return Err(format!("{name}: this is no setting of Redis"));
             }
+            false if values.len() != 1 && !is_list(&name) => return Err(format!("{name}: {ONE_VALUE}")),
             false if self.ignored.contains(&name) => {}
             false => self.ignored.push(name),
         }
@@ -170,21 +239,59 @@ impl RedisConf {
         matches!(rules[..], ["default", "on", login, "~*", "+@all"] if login == "nopass" || !hash.is_empty() && login == format!("#{hash}"))
     }
 
+    /// Like [`Self::take_value`], for one of [`LISTS`]. A value may have several words, with quotes of their own.
+    fn take_list(&mut self, name: &str, values: &[&str]) -> Result<bool, &'static str> {
+        let mut words = values.iter().map(|value| words_in(value.as_bytes())).collect::<Result<Vec<_>, _>>()?.concat();
+        words.retain(|word| !word.is_empty());
+        let has = |flag: &str| words.iter().any(|word| word.eq_ignore_ascii_case(flag));
+        match name {
+            "bind" => {
+                self.binds_nothing = words.is_empty();
+                self.bind = words;
+            }
+            "save" => {
+                let SavePoints(added) = SavePoints::parse(&words.join(" "))?;
+                self.never_saves = added.is_empty();
+                let earlier = self.save_points.take().filter(|_| !self.never_saves).map(|points| points.0);
+                self.save_points = Some(SavePoints([earlier.unwrap_or_default(), added].concat()));
+            }
+            "shutdown-on-sigint" | "shutdown-on-sigterm" => {
+                self.signals_save[usize::from(name.ends_with("term"))] =
+                    (has("save") || has("nosave")).then(|| has("save"));
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
     /// Takes a setting that has an effect. Returns whether `name` is one.
     fn take_value(&mut self, name: &str, values: &[&str]) -> Result<bool, &'static str> {
-        let one = || if let [value] = values { Ok(*value) } else { Err("it needs exactly one value") };
+        let one = || if let [value] = values { Ok(*value) } else { Err(ONE_VALUE) };
         let filled = || one().map(|value| Some(value.to_owned()).filter(|value| !value.is_empty()));
         let choice = |choices: &[&str], wrong| {
             choices.iter().position(|it| one().is_ok_and(|value| it.eq_ignore_ascii_case(value))).ok_or(wrong)
         };
         let is_yes = || choice(&["no", "yes"], "write yes or no").map(|nth| nth == 1);
-        let all = || values.iter().flat_map(|value| value.split_ascii_whitespace());
+        let port = || one()?.parse().map_err(|_| "write a number up to 65535");
         match name {
-            "port" => self.port = Some(one()?.parse().map_err(|_| "write a number up to 65535")?),
-            "bind" if all().next().is_none() => return Err("it needs an address; port 0 turns TCP off"),
-            "bind" => self.bind = all().map(str::to_owned).collect(),
+            "port" => self.port = Some(port()?),
+            "tls-port" => self.tls_settings.port = port()?,
+            _ if tls::NAMES.contains(&name) => _ = self.tls_settings.values.insert(name.to_owned(), one()?.to_owned()),
+            "daemonize" => self.is_daemon = is_yes()?,
+            "supervised" => {
+                self.is_supervised = choice(&["no", "upstart", "systemd", "auto"], "write systemd, auto or no")? >= 2
+            }
+            "pidfile" => self.pid_file = filled()?.map(PathBuf::from),
+            "logfile" => self.log_file = filled()?.map(PathBuf::from),
+            "rename-command" => match values {
+                [old, new] => self.renames.rename(old, new, is_command)?,
+                _ => return Err("it needs a command, and its new name or \"\""),
+            },
             "protected-mode" => self.is_protected = Some(is_yes()?),
-            "requirepass" => self.password = filled()?,
+            "requirepass" => {
+                self.password = filled()?;
+                self.names_password |= self.password.is_some();
+            }
             "unixsocket" => self.socket = filled()?.map(PathBuf::from),
             "unixsocketperm" => {
                 let mode = u32::from_str_radix(one()?, 8).ok().filter(|mode| *mode <= 0o777);
@@ -196,10 +303,6 @@ impl RedisConf {
             "appendfilename" => self.aof_name = filled()?,
             "appendonly" => self.is_append_only = is_yes()?,
             "appendfsync" => self.syncs_always = choice(&["always", "everysec", "no"], "write everysec or no")? == 0,
-            "save" if all().count() % 2 == 1 || all().any(|it| it.parse::<u64>().is_err()) => {
-                return Err("write pairs of numbers, or \"\"");
-            }
-            "save" => self.never_saves = all().next().is_none(),
             "maxmemory" => self.memory_bytes = bytes_in(one()?).ok_or("write a size such as 512mb")?,
             "maxmemory-policy" => {
                 self.evicts_all = match one()?.to_ascii_lowercase().split_once('-') {
@@ -225,8 +328,30 @@ impl RedisConf {
     }
 }
 
-fn words_in(line: &str) -> Option<Vec<String>> {
-    unquoted_words(line.as_bytes())?.into_iter().map(|word| String::from_utf8(word).ok()).collect()
+fn is_list(name: &str) -> bool {
+    LISTS.split(' ').any(|list| list == name)
+}
+
+/// Whether Redis has a command with this name.
+fn is_command(name: &str) -> bool {
+    table::find(name.as_bytes()).is_some() || table::alternative(name.as_bytes()).is_some()
+}
+
+/// Whether the setting `name` has taken a password for a value of its own, or a list has taken any option.
+fn swallows_option(name: &str, values: &[&str]) -> bool {
+    let has = |text| values.iter().any(|value| value.to_ascii_lowercase().contains(text));
+    name != "requirepass" && has("--requirepass")
+        || is_list(name) && (has("requirepass") || values.iter().any(|value| value.starts_with("--")))
+}
+
+/// `line` without the spaces around it. Text from a web page may have others than those of ASCII.
+fn trimmed(line: &[u8]) -> &[u8] {
+    str::from_utf8(line).map_or(line.trim_ascii(), |line| line.trim().as_bytes())
+}
+
+fn words_in(line: &[u8]) -> Result<Vec<String>, &'static str> {
+    let words = unquoted_words(line).ok_or("a quote isn't closed, or something follows it directly")?;
+    words.into_iter().map(|word| String::from_utf8(word).map_err(|_| "a word is not UTF-8")).collect()
 }
 
 /// A size in Redis' units: `1k` is 1000, and `1kb` 1024.
@@ -289,7 +414,14 @@ mod tests {
             ("a.conf", "user default on nopass ~* &* +@all -flushall", "a.conf:1: user"),
             ("a.conf", "requirepass Secret1 # ours", "a.conf:1: requirepass: it needs exactly one"),
             ("a.conf", "requirepass\nSecret1", "a.conf:1: requirepass"),
-            ("a.conf", "rename-command FLUSHALL \"\"", "rename-command"),
+            ("a.conf", "rename-command FLUSHAL Secret1", "rename-command: there is no such command"),
+            ("a.conf", "hz 10 requirepass Secret1", "hz: it needs exactly one"),
+            ("a.conf --requirepass _", "requirepass Secret1", "an empty one follows"),
+            ("--databases --requirepass Secret1", "", "--databases: it has another setting"),
+            ("--logfile --requirepass=Secret1", "", "--logfile: it has another setting"),
+            ("--client-output-buffer-limit --aclfile a", "", "it has another setting"),
+            ("--tls-port 1 --tls-cert-file a --tls-key-file b", "", "tls-auth-clients no"),
+            ("--tls-port 1 --tls-auth-clients no --tls-protocols TLSv1.3", "", "remove tls-protocols"),
             ("a.conf", "include a.conf", "doesn't include itself"),
         ] {
             let error = read(arguments, file.as_bytes()).err().unwrap_or_default();

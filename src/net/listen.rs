@@ -86,15 +86,28 @@ pub fn unix(what: &str, path: &Path, mode: Option<u32>) -> Result<UnixListener, 
 pub fn tcp(what: &str, address: &str) -> Result<TcpListener, BindError> {
     bind(what, address, |at| {
         let (socket, at) = socket_for(at, Type::STREAM, Protocol::TCP)?;
-        // Connections of an earlier process may still be closing on this port. This option doesn't share the port
-        // with another listener.
-        #[cfg(unix)]
-        socket.set_reuse_address(true)?;
-        socket.set_nonblocking(true)?;
-        socket.bind(&at.into())?;
-        socket.listen(BACKLOG)?;
-        Ok(socket.into())
+        listen_at(socket, at)
     })
+}
+
+/// Like [`tcp`], for exactly this address: `[::]` doesn't include those of IPv4.
+pub(crate) fn tcp_exactly(at: SocketAddr) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(at), Type::STREAM, Some(Protocol::TCP))?;
+    if at.is_ipv6() {
+        socket.set_only_v6(true)?;
+    }
+    listen_at(socket, at)
+}
+
+fn listen_at(socket: Socket, at: SocketAddr) -> io::Result<TcpListener> {
+    // Connections of an earlier process may still be closing on this port. This option doesn't share the port
+    // with another listener.
+    #[cfg(unix)]
+    socket.set_reuse_address(true)?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&at.into())?;
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
 }
 
 /// Binds `address` (`host:port`; 0 for a free port) for datagrams, otherwise like [`tcp`].

@@ -31,6 +31,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use jumpgate_commands::renames::Renames;
 use jumpgate_core::node::message::PeerMessage;
 use jumpgate_core::node::{ControlEvent, HostAction, Load, Resident, View};
 use jumpgate_gateway::pool::Pool;
@@ -113,6 +114,7 @@ pub struct Engine {
     pool: Arc<Pool>,
     events: EventSink,
     host: OnceLock<Arc<dyn Host>>,
+    renames: OnceLock<Arc<Renames>>,
     resident_gauge: OnceLock<ResidentGauge>,
     /// The last measurement of the process. Only a wasteful one wakes its receiver.
     usage: watch::Sender<Usage>,
@@ -170,6 +172,7 @@ impl Engine {
             rejections: Rejections::default(),
             events,
             host: OnceLock::new(),
+            renames: OnceLock::new(),
             resident_gauge: OnceLock::new(),
             usage: watch::Sender::default(),
             kept: ArcSwap::default(),
@@ -213,6 +216,27 @@ impl Engine {
     #[must_use]
     pub fn memory_bytes_max(&self) -> u64 {
         self.view.load().memory_bytes_max(&self.options)
+    }
+
+    /// Raises the limit for data to at least `bytes`, until this is called with 0. The node must know its cluster.
+    pub(crate) fn set_loading_bytes(&self, bytes: u64) {
+        self.view.load().loading_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Sets the names by which scripts call commands, once.
+    pub(crate) fn set_renames(&self, renames: Arc<Renames>) {
+        self.renames.get_or_init(|| renames);
+    }
+
+    /// How many puts and deletes this node's tables have applied.
+    pub(crate) fn changes(&self) -> u64 {
+        let of_shard = |locked: &LockedShard| {
+            let state = locked.lock();
+            let replicas = (0..state.shard.view().table.len() as u16)
+                .filter_map(|partition| state.shard.replica(PartitionId(partition)));
+            replicas.map(|replica| replica.table().changes()).sum::<u64>()
+        };
+        self.shards.iter().map(of_shard).sum()
     }
 
     pub(crate) fn options(&self) -> &Options {

@@ -115,7 +115,7 @@ pub(crate) fn single(mut config: Config, format: LogFormat) -> Result<(), Server
 }
 
 /// Binds the only node of `config`, and notes the ports that it has got.
-pub(super) fn bind_alone(config: &mut Config) -> Result<Sockets, ServerError> {
+fn bind_alone(config: &mut Config) -> Result<Sockets, ServerError> {
     let node = &mut config.nodes[0];
     (node.bind_pulse.port, node.bind_stream.port) = (0, 0);
     let sockets = Sockets::bind(config, Slot(0))?;

@@ -4,8 +4,6 @@
 //! its files.
 
 use std::io::{self, IsTerminal as _};
-use std::os::unix::process::CommandExt as _;
-use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
@@ -27,18 +25,6 @@ pub(super) fn survive() -> Result<(), ServerError> {
 /// experiments would keep its ports and its memory unseen.
 pub(super) fn survive_while_terminal_is_open() -> Result<(), ServerError> {
     listen(io::stdout().is_terminal()).map_err(ServerError::system("waiting for signals"))
-}
-
-/// Makes a child that the node depends on ignore SIGHUP. The signal often goes to all processes of a group or a service.
-#[allow(unsafe_code, reason = "the standard library has no safe way to do that")]
-pub(super) fn ignore_in(child: &mut Command) {
-    // SAFETY: `signal` may be called between `fork` and `exec`, and this call installs no handler.
-    unsafe {
-        child.pre_exec(|| {
-            libc::signal(libc::SIGHUP, libc::SIG_IGN);
-            Ok(())
-        });
-    }
 }
 
 fn listen(mut needs_terminal: bool) -> io::Result<()> {

@@ -82,6 +82,11 @@ impl MemoryPlan {
         self.budget_bytes.unwrap_or(self.data_bytes)
     }
 
+    /// All that the process has beside the program itself.
+    pub(super) fn usable_bytes(&self) -> u64 {
+        self.process_bytes_max().map_or(UNKNOWN_ROOM_BYTES, room)
+    }
+
     /// The gauge that tells the node its resident size; `None` if the process's limit isn't known.
     pub(super) fn gauge(&self) -> Option<crate::runtime::ResidentGauge> {
         super::resident_size::gauge(self.process.as_ref()?, self.nodes as usize)

@@ -27,7 +27,8 @@
 //! | `metrics` | `/metrics` |
 //! | `stdout`, `access_notice`, `startup_warnings` | what a starting node prints and logs |
 //! | `dev`, `check` | `jumpgate dev` and `single`; `jumpgate check` |
-//! | `redis_server`, `redis_files` | the program under the name `redis-server`; the files that Redis has left in its folder |
+//! | `redis_server` | the program under the name `redis-server` |
+//! | `subcommand`, `rdb_export` | the node's own imports and exports, each in a process of its own |
 //!
 //! The other files read and write the kept data and the journal.
 
@@ -51,7 +52,7 @@ mod memory_plan;
 mod metrics;
 mod open_files;
 mod private_files;
-mod redis_files;
+mod rdb_export;
 mod redis_server;
 mod renewal;
 mod resident_size;
@@ -60,6 +61,7 @@ mod sockets;
 mod startup_warnings;
 mod stdout;
 mod streams;
+mod subcommand;
 mod tokens;
 mod workers;
 
@@ -75,20 +77,24 @@ pub(crate) use dev::{add_redis_sentinel, single};
 use jumpgate_core::node::{ControlCore, Ending};
 use jumpgate_gateway::pool::Pool;
 use jumpgate_gateway::service::Core;
-use jumpgate_gateway::{Gateway, GatewayOptions, Guard, Neighbours, PeerGateway, RedisAddress, ReplicaPort, Subnets};
+use jumpgate_gateway::{
+    Gateway, GatewayOptions, Guard, Neighbours, PeerGateway, ProcessOptions, RedisAddress, ReplicaPort, Subnets,
+};
 use jumpgate_types::base::{self, Incarnation, NodeId, Options, Slot, limits};
 use jumpgate_types::codec::frame::Frame;
 use jumpgate_types::codec::{Keyring, NameHash};
 use keep::Keeper;
 use memory_plan::MemoryPlan;
 use metrics::Numbers;
-pub(crate) use redis_files::RedisFiles;
-pub(crate) use redis_server::{RedisServer, redis_server};
+use rdb_export::Exporter;
+pub(crate) use redis_server::{RedisFolder, RedisServer, RedisSockets, redis_server};
 use sockets::ClientSockets;
 pub use sockets::Sockets;
 use stdout::LeaderLines;
 use streams::{PeerStreams, Plane, StreamSocket, Trust};
+pub(crate) use subcommand::allow_subcommands;
 use thiserror::Error;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -215,7 +221,9 @@ impl Server {
     ) -> Result<Self, ServerError> {
         let clients = std::mem::take(&mut sockets.clients);
         let (server, options) = Self::start_without_clients(options, config, memory, sockets, events)?;
-        server.serve_clients(config, options, clients).map(|()| server)
+        let mut process = ProcessOptions::default();
+        process.exporter = Some(Exporter::new(config, &server, &options, None));
+        server.serve_clients(config, options, process, clients).map(|()| server)
     }
 
     /// Starts all but the gateway. Returns the options for [`Self::serve_clients`], too.
@@ -290,13 +298,14 @@ impl Server {
         &self,
         config: &Config,
         options: GatewayOptions,
+        process: ProcessOptions,
         sockets: ClientSockets,
     ) -> Result<(), ServerError> {
         let (listeners, ftp) = sockets.register().map_err(ServerError::system("watching the gateway's listeners"))?;
         if let Some(listener) = ftp {
             ftp::start(listener, config, self.core(), options.clone(), self.gateway_shutdown.clone(), &self.gateway)?;
         }
-        self.gateway.spawn(Gateway::serve_on(listeners, self.core(), options, self.gateway_shutdown.clone()));
+        self.gateway.spawn(Gateway::serve_in(process, listeners, self.core(), options, self.gateway_shutdown.clone()));
         Ok(())
     }
 
@@ -317,11 +326,16 @@ impl Server {
         self.pulse.ended().await;
     }
 
-    /// Answers clients first, then stops the node.
-    pub async fn stop(self) {
+    /// Answers the requests under way, and closes all connections of clients.
+    async fn close_gateway(&self) {
         self.gateway_shutdown.cancel();
         self.gateway.close();
         self.gateway.wait().await;
+    }
+
+    /// Answers clients first, then stops the node.
+    pub async fn stop(self) {
+        self.close_gateway().await;
         self.pulse.stop().await;
         host::blocking(move || self.keeper.iter().for_each(|keeper| keeper.close())).await;
         self.shutdown.cancel();
@@ -583,13 +597,12 @@ fn guarantee(config: &Config) -> String {
 
 /// Waits for a SIGINT or SIGTERM that comes after this call. A server calls this before it starts, because the first
 /// process of a container never gets a signal that it has no handler for.
-fn stop_signal() -> io::Result<impl Future<Output = ()>> {
-    use tokio::signal::unix::{SignalKind, signal};
+fn stop_signal() -> io::Result<impl Future<Output = SignalKind>> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     Ok(async move {
         tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
+            _ = interrupt.recv() => SignalKind::interrupt(),
+            _ = terminate.recv() => SignalKind::terminate(),
         }
     })
 }
@@ -602,11 +615,11 @@ async fn until_told_again() -> io::Result<()> {
 }
 
 /// Waits for `signal`, and runs `beside` meanwhile.
-async fn until_signalled_beside(signal: impl Future<Output = ()>, beside: impl Future<Output = ()>) {
+async fn until_signalled_beside(signal: impl Future, beside: impl Future<Output = ()>) {
     let mut signal = std::pin::pin!(signal);
     tokio::select! {
-        () = &mut signal => {}
-        () = beside => signal.await,
+        _ = &mut signal => {}
+        () = beside => drop(signal.await),
     }
 }
 

@@ -1,156 +1,284 @@
-//! Runs one node in the place of `redis-server`. Clients get in only after the files that Redis has left are loaded.
+//! Runs one node in the place of `redis-server`.
+//!
+//! ```text
+//! the journal, or Redis' files ─▶ clients, and saves ─▶ SIGTERM or SHUTDOWN ─▶ no clients ─▶ the last save ─▶ the node stops
+//! ```
+//!
+//! | file | job |
+//! |---|---|
+//! | `sockets` | listens on the addresses of `bind` |
+//! | `launch` | `daemonize`, `logfile`, `pidfile` and `supervised` |
+//! | `saves` | decides when to save |
+//! | `folder` | chooses the file to load, and puts a save in place |
+//! | `data_file`, `known_files` | one of Redis' files; the list of those that belong to the journal |
 
-use std::os::unix::process::CommandExt as _;
-use std::path::Path;
+mod data_file;
+mod folder;
+mod known_files;
+mod launch;
+mod saves;
+mod sockets;
+
+use std::io;
+use std::net::TcpListener;
 use std::pin::pin;
-use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use jumpgate_gateway::access::{self, Access, Role};
+use jumpgate_commands::renames::Renames;
 use jumpgate_gateway::service::Core as _;
-use jumpgate_gateway::{Gateway, GatewayOptions, Guard};
-use jumpgate_tools::run_to_end;
+use jumpgate_gateway::{GatewayOptions, ProcessOptions};
 use jumpgate_types::base::Slot;
-use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
-use tracing::Level;
+use tokio::signal::unix::SignalKind;
+use tokio::time::{sleep, timeout};
+use tracing::{Level, warn};
 
+use self::data_file::DataFile;
+pub(crate) use self::folder::RedisFolder;
+use self::folder::Source;
+use self::launch::Launch;
+use self::saves::Saves;
+pub(crate) use self::sockets::RedisSockets;
 use super::memory_plan::MemoryPlan;
-use super::redis_files::RedisFiles;
+use super::rdb_export::Exporter;
 use super::sockets::ClientSockets;
 use super::stdout::LeaderLines;
-use super::{LogFormat, Server, ServerError, dev, hangup, open_files, options, stop_signal, workers};
+use super::{
+    LogFormat, Server, ServerError, Sockets, dev, hangup, open_files, options, stop_signal, subcommand,
+    until_told_again, workers,
+};
 use crate::config::Config;
+use crate::config::redis_conf::RedisConf;
 use crate::logging::{self, Lines};
-use crate::net::listen;
 use crate::runtime::EventSink;
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// How long the journal may take to have the loaded data without a warning.
 const SYNC_PATIENCE: Duration = Duration::from_secs(30);
+/// Redis loads this much before it first answers `LOADING`. So the launchers of small servers don't expect that answer.
+const SILENT_LOAD_BYTES: u64 = 2 << 20;
+/// How long clients wait for the node to be ready. A node that waits for its operator has to answer then.
+const READY_PATIENCE: Duration = Duration::from_secs(3);
+/// How long a stop waits for clients. Most of a container's ten seconds are for the last save.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the node needs beside its configuration.
 pub(crate) struct RedisServer {
-    pub(crate) files: RedisFiles,
-    /// The password of all clients.
-    pub(crate) password: Option<String>,
+    pub(crate) conf: RedisConf,
+    pub(crate) folder: Arc<RedisFolder>,
+    /// Whether clients of other machines are refused.
+    pub(crate) is_protected: bool,
     /// Whether HTTP is served, too.
     pub(crate) has_http: bool,
-    pub(crate) log: (LogFormat, Level),
+    pub(crate) log_format: LogFormat,
 }
 
-/// Runs the only node of `config` until SIGINT or SIGTERM.
-pub(crate) fn redis_server(mut config: Config, redis: RedisServer) -> Result<(), ServerError> {
-    let RedisServer { files, password, has_http, log: (format, level) } = redis;
-    let _log = logging::start_logging(format, level);
+/// Runs the only node of `config` until SIGINT, SIGTERM or `SHUTDOWN`. No other thread may run yet.
+pub(crate) fn redis_server(config: &Config, sockets: RedisSockets, redis: RedisServer) -> Result<(), ServerError> {
+    // These two may refuse the start, which a daemon could no longer tell its launcher.
+    let source = redis.folder.prepare()?;
+    let sockets = sockets.complete(config)?;
+    let launch = Launch::begin(&redis.conf, &redis.folder.path, config.redis_socket(Slot(0)));
+    let launch = launch.map_err(ServerError::system("going into the background"))?;
+    let level = redis.conf.log_level.and_then(|level| level.parse().ok()).unwrap_or(Level::WARN);
+    let _log = logging::start_logging(redis.log_format, level);
     hangup::survive()?;
-    let mut sockets = dev::bind_alone(&mut config)?;
-    let mut clients = std::mem::take(&mut sockets.clients);
-    clients.gateway.take_if(|_| !has_http);
     let (out, _printed) = Lines::to_stdout();
-    let print = |line: &str| out.print(&format.printed(line));
-    let (to_load, notes) = files.prepare()?;
-    notes.iter().for_each(|note| print(note));
     open_files::raise();
-    let memory = MemoryPlan::find(&config, 1);
-    memory.log("the node");
-    workers::run(workers::count(&config, 1), async {
-        let mut signal = pin!(stop_signal().map_err(ServerError::system("waiting for signals"))?);
-        let leaders = LeaderLines::to(out.clone(), format);
+    let result = workers::run(workers::count(config, 1), redis.run(config, sockets, source, &launch, out));
+    // A launcher starts the next server when the file with the process ID is gone, so the folder's lock goes first.
+    drop(redis);
+    drop(launch);
+    result
+}
+
+impl RedisServer {
+    async fn run(
+        &self,
+        config: &Config,
+        mut sockets: Sockets,
+        source: Source<'_>,
+        launch: &Launch,
+        out: Lines,
+    ) -> Result<(), ServerError> {
+        let signal = stop_signal().map_err(ServerError::system("waiting for signals"))?;
+        let print = |line: &str| out.print(&self.log_format.printed(line));
+        let mut clients = std::mem::take(&mut sockets.clients);
+        clients.gateway.take_if(|_| !self.has_http);
+        let introduction = self.introduction(config, &clients);
+        let memory = MemoryPlan::find(config, 1);
+        memory.log("the node");
+        let leaders = LeaderLines::to(out.clone(), self.log_format);
         let events: EventSink = Arc::new(move |event, options| leaders.tell(event, options));
-        let (server, gateway) =
-            Server::start_without_clients(options(&config, Slot(0), &memory), &config, &memory, sockets, events)?;
-        if let Some(password) = &password {
-            gateway.guard.replace(only(password)?);
-        }
-        if let Some(path) = to_load {
-            print(&format!("loading {}", path.display()));
+        let (server, mut gateway) =
+            Server::start_without_clients(options(config, Slot(0), &memory), config, &memory, sockets, events)?;
+        let (saves, process) = self.equip(config, &server, &mut gateway)?;
+        let mut told_to_stop = pin!(async {
             tokio::select! {
-                loaded = load(&server, gateway.clone(), path) => loaded?,
-                // The next start loads the file again.
-                () = &mut signal => return Ok(()),
+                kind = signal => self.conf.signals_save[usize::from(kind == SignalKind::terminate())],
+                shutdown = saves.shutdown.wait() => shutdown.saves,
             }
-            files.note_loaded().map_err(ServerError::system("noting that Redis' files are loaded"))?;
+        });
+        let mut waiting = Some(clients);
+        let let_in = |clients| server.serve_clients(config, gateway.clone(), process.clone(), clients);
+        if let Source::File(file) = source {
+            let others = self.folder.files().into_iter().filter(|other| *other != file && !other.parts().is_empty());
+            others.for_each(|other| print(&format!("{} isn't read", other.path.display())));
+            print(&format!("loading {}", file.path.display()));
+            let bytes: u64 = file.parts().iter().flat_map(|part| part.metadata()).map(|part| part.len()).sum();
+            // FTP has no way to make its clients wait.
+            waiting.take_if(|clients| bytes > SILENT_LOAD_BYTES && clients.ftp.is_none()).map(let_in).transpose()?;
+            tokio::select! {
+                loaded = self.load(file, &server, &gateway, &memory) => loaded?,
+                // The next start loads the file again.
+                _ = &mut told_to_stop => return Ok(()),
+            }
         }
-        let servers = vec![server];
-        servers[0].serve_clients(&config, gateway, clients)?;
-        let told = async {
-            dev::until_ready(&servers).await;
-            print(&introduction(&config, password.is_some(), has_http));
+        _ = timeout(READY_PATIENCE, dev::until_ready(std::slice::from_ref(&server))).await;
+        // Without `appendonly`, a manifest is as old as Redis would leave it.
+        if self.conf.is_append_only
+            && let Err(error) = self.folder.aof.set_notice(true)
+        {
+            warn!(
+                "{} can't be written, so Redis wouldn't notice that it is old: {error}",
+                self.folder.aof.path.display()
+            );
+        }
+        saves.on_loaded(matches!(source, Source::Journal));
+        waiting.map(let_in).transpose()?;
+        let serving = async {
+            dev::until_ready(std::slice::from_ref(&server)).await;
+            print(&introduction);
+            launch.notify("STATUS=Ready to accept connections\nREADY=1\n");
+            Arc::clone(&saves).save_when_due().await;
         };
-        super::until_signalled_beside(signal, told).await;
-        dev::stop(servers, &config).await
-    })
-}
-
-/// Full access for the clients with this password, and none for others.
-fn only(password: &str) -> Result<Access, ServerError> {
-    let line = access::line("default", Role::Admin, &[], password).map_err(ServerError::Refused)?;
-    Access::parse(line.as_bytes()).map_err(|error| ServerError::Refused(error.to_string()))
-}
-
-/// Runs `jumpgate import` for `path`, through a gateway that only it can use. Returns when the journal has the keys.
-async fn load(server: &Server, options: GatewayOptions, path: &Path) -> Result<(), ServerError> {
-    dev::until_ready(std::slice::from_ref(server)).await;
-    let (token, listener) =
-        (access::token_of(rand::random()), listen::tcp("the import of Redis' files", "127.0.0.1:0")?);
-    let url = format!("http://{}", listener.local_addr().map_err(ServerError::system("reading a socket's address"))?);
-    let sockets = ClientSockets { gateway: Some(listener), ..ClientSockets::default() }.register();
-    let (listeners, _) = sockets.map_err(ServerError::system("watching the gateway's listeners"))?;
-    let options = GatewayOptions { guard: Arc::new(Guard::new(only(&token)?)), tls: None, http: true, ..options };
-    let closing = CancellationToken::new();
-    let gateway = tokio::spawn(Gateway::serve_on(listeners, server.core(), options, closing.clone()));
-    let imported = import(path, &url, &token).await.map_err(ServerError::system("running `jumpgate import`"));
-    closing.cancel();
-    _ = gateway.await;
-    if !imported? {
-        return Err(ServerError::Refused(format!(
-            "{} can't be loaded whole, as the lines above say. It stays as it is. If memory is short, raise maxmemory. If a command \
-             is the cause, run BGREWRITEAOF in Redis first. To start without the file, move it away",
-            path.display()
-        )));
+        let asked = tokio::select! {
+            asked = told_to_stop => asked,
+            () = serving => None,
+        };
+        launch.notify("STOPPING=1\n");
+        let saved = self.save_at_end(&server, &saves, asked, print).await;
+        dev::stop(vec![server], config).await.and(saved)
     }
+
+    /// Gives the node Redis' password and names of commands, and makes the services for its gateway.
+    fn equip(
+        &self,
+        config: &Config,
+        server: &Server,
+        gateway: &mut GatewayOptions,
+    ) -> Result<(Arc<Saves>, ProcessOptions), ServerError> {
+        if let Some(password) = &self.conf.password {
+            gateway.guard.replace(subcommand::only(password).map_err(ServerError::Refused)?);
+        }
+        gateway.drain_timeout = DRAIN_TIMEOUT;
+        // Saves have their own, so that they don't wait for a slow `redis-cli --rdb`.
+        let exporter = || Exporter::new(config, server, gateway, Some(&self.folder.path));
+        let points = self.conf.save_points.clone().unwrap_or_default();
+        let saves = Arc::new(Saves::new(Arc::clone(&self.folder), exporter(), Arc::clone(&server.engine), points));
+        let mut process = ProcessOptions::default();
+        process.exporter = Some(exporter());
+        process.redis_server = Some(Arc::<Saves>::clone(&saves));
+        process.renames = Arc::new(self.conf.renames.clone());
+        process.is_protected = self.is_protected;
+        process.loading = Some(saves.loading.clone());
+        server.engine.set_renames(Arc::clone(&process.renames));
+        Ok((saves, process))
+    }
+
+    /// Imports `file`. Returns when the journal has its keys.
+    async fn load(
+        &self,
+        file: &DataFile,
+        server: &Server,
+        gateway: &GatewayOptions,
+        memory: &MemoryPlan,
+    ) -> Result<(), ServerError> {
+        dev::until_ready(std::slice::from_ref(server)).await;
+        // Redis loads its files whatever `maxmemory` says, too.
+        server.engine.set_loading_bytes(memory.usable_bytes());
+        let importing = async {
+            let mut command = subcommand::command("import")?;
+            command.args((*file != self.folder.rdb).then_some("--append-only"));
+            command.arg(file.manifest().filter(|manifest| manifest.exists()).as_ref().unwrap_or(&file.path));
+            command.env(Renames::VARIABLE, self.conf.renames.to_variable());
+            subcommand::run(command, server.core(), gateway).await
+        };
+        if !importing.await.map_err(ServerError::system("running `jumpgate import`"))?.success() {
+            return Err(ServerError::Refused(format!(
+                "{} can't be loaded whole, as the lines above say. It stays as it is. If memory is short, give the process more. If a \
+                 command is the cause, run BGREWRITEAOF in Redis first. To start without the file, move it away",
+                file.path.display()
+            )));
+        }
+        server.engine.set_loading_bytes(0);
+        until_journal_is_synced(server).await;
+        self.folder.note_loaded().map_err(ServerError::system("noting that Redis' files are loaded"))
+    }
+
+    /// Sends the clients away and saves, if the stop has `asked` for that, or the settings do.
+    async fn save_at_end(
+        &self,
+        server: &Server,
+        saves: &Saves,
+        asked: Option<bool>,
+        print: impl Fn(&str),
+    ) -> Result<(), ServerError> {
+        saves.running.cancel();
+        if !saves.saves_at_end(asked) {
+            return Ok(());
+        }
+        print(&format!("saving {} before the end", self.folder.rdb.path.display()));
+        let saving = async {
+            server.close_gateway().await;
+            saves.save_at_end().await
+        };
+        let saved = tokio::select! {
+            saved = saving => saved,
+            Ok(()) = until_told_again() => Err(io::Error::other("a second signal has ended the save")),
+        };
+        saved.map(|()| print("DB saved on disk")).map_err(ServerError::system(match self.folder.journal {
+            Some(_) => "Redis' files lack the last writes, which are only in the journal",
+            None => "Redis' files lack the last writes",
+        }))
+    }
+
+    /// Where clients get in, and where the data is. Scripts wait for Redis' words in the last line.
+    fn introduction(&self, config: &Config, clients: &ClientSockets) -> String {
+        let plain = clients.more_standalone.iter().flat_map(TcpListener::local_addr).map(|at| at.to_string());
+        let secured = clients.tls_standalone.iter().flat_map(TcpListener::local_addr).map(|at| format!("{at} (TLS)"));
+        let socket = config.redis_socket(Slot(0)).map(|path| path.display().to_string());
+        let places: Vec<String> = plain.chain(secured).chain(socket).collect();
+        let is_locked = self.conf.password.is_some() || config.security.tokens_file.is_some();
+        let access = if is_locked { "with a password" } else { "without a password" };
+        let data = match &self.folder.journal {
+            Some(journal) => format!("in memory, and in {}", journal.display()),
+            None => "only in memory".to_owned(),
+        };
+        let http = match self.has_http {
+            true => format!("; `jumpgate status` and the dashboard are at {}", config.nodes[0].advertise),
+            false => String::new(),
+        };
+        format!(
+            "jumpgate {} serves as one Redis server at {}, {access}\nits data is {data}{http}\nReady to accept connections",
+            env!("CARGO_PKG_VERSION"),
+            places.join(" and ")
+        )
+    }
+}
+
+/// Waits until the journal, if there is one, has all writes so far.
+async fn until_journal_is_synced(server: &Server) {
     let (loaded_at, mut has_warned) = (Instant::now(), false);
     loop {
         // In this order, so that the writes seem no older than they are.
         let (age, journal) = (loaded_at.elapsed(), server.engine.journal());
         if server.keeper.is_none() || journal.behind_ms.first().is_some_and(|ms| Duration::from_millis(*ms) <= age) {
-            return Ok(());
+            return;
         }
         if age > SYNC_PATIENCE && !std::mem::replace(&mut has_warned, true) {
-            tracing::warn!("clients get in once the journal has the loaded keys, and it doesn't have them yet");
+            warn!("clients get in once the journal has the loaded keys, and it doesn't have them yet");
         }
         sleep(LOOK_EVERY).await;
     }
-}
-
-/// Returns whether the import has stored all. It is a process of its own, so that its memory is free afterwards.
-async fn import(path: &Path, url: &str, token: &str) -> std::io::Result<bool> {
-    let mut command = Command::new(std::env::current_exe()?);
-    command.arg0("jumpgate").args(["import", "--url", url, "--timeout", "60s", "--standalone", "--"]).arg(path);
-    hangup::ignore_in(&mut command);
-    Ok(run_to_end(command.env("JUMPGATE_TOKEN", token).env_remove("JUMPGATE_CACERT")).await?.success())
-}
-
-/// Where clients get in, and where the data is. Scripts wait for Redis' words in the last line.
-fn introduction(config: &Config, has_password: bool, has_http: bool) -> String {
-    let node = &config.nodes[0];
-    let tcp = node.redis_standalone.iter().map(ToString::to_string);
-    let places: Vec<String> = tcp.chain(config.redis_socket(Slot(0)).map(|path| path.display().to_string())).collect();
-    let access =
-        if has_password || config.security.tokens_file.is_some() { "with a password" } else { "without a password" };
-    let data = config
-        .journal_folder(Slot(0))
-        .map_or_else(|| "only in memory".to_owned(), |it| format!("in memory, and in {}", it.display()));
-    let http = if has_http {
-        format!("; `jumpgate status` and the dashboard are at {}", node.advertise)
-    } else {
-        String::new()
-    };
-    format!(
-        "jumpgate {} serves as one Redis server at {}, {access}\nits data is {data}{http}\nReady to accept connections",
-        env!("CARGO_PKG_VERSION"),
-        places.join(" and ")
-    )
 }

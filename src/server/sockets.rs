@@ -31,6 +31,8 @@ pub(super) struct ClientSockets {
     pub(super) redis_sentinel: Option<TcpListener>,
     pub(super) redis_replica: Option<TcpListener>,
     pub(super) redis_socket: Option<UnixListener>,
+    pub(super) more_standalone: Vec<TcpListener>,
+    pub(super) tls_standalone: Vec<TcpListener>,
 }
 
 impl ClientSockets {
@@ -44,6 +46,10 @@ impl ClientSockets {
         all.redis_sentinel = register(self.redis_sentinel)?;
         all.redis_replica = register(self.redis_replica)?;
         all.redis_socket = self.redis_socket.map(tokio::net::UnixListener::from_std).transpose()?;
+        let register_all =
+            |listeners: Vec<_>| listeners.into_iter().map(tokio::net::TcpListener::from_std).collect::<io::Result<_>>();
+        all.more_standalone = register_all(self.more_standalone)?;
+        all.tls_standalone = register_all(self.tls_standalone)?;
         Ok((all, self.ftp))
     }
 }

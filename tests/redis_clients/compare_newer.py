@@ -18,11 +18,12 @@ from compare import contrast, line
 from resp import Connection, Reply, to_bytes
 from servers import Cluster, RealServer
 
-SEEDS = 30
+SEEDS = 40
 COMMANDS_PER_SEED = 300
 # Replies that are compared in any order, in groups of so many elements; and those that count down, with their units.
 UNORDERED = {"HGETALL": 2, "HKEYS": 1}
-TIMED = {"HTTL": 1000, "HPTTL": 1, "HEXPIRETIME": 1000, "HPEXPIRETIME": 1}
+TIMED = {"TTL": 1000, "HTTL": 1000, "HPTTL": 1, "HEXPIRETIME": 1000, "HPEXPIRETIME": 1}
+DIGEST_OF_HELLO = "9555e8555c62dcfd"
 LIBRARY = """#!lua name=%s
 local function add(keys, args) return redis.call('INCRBY', keys[1], args[1]) end
 redis.register_function('add%d', add)
@@ -118,6 +119,45 @@ class Commands:
             pick([["XPENDING", "x", pick("gh")], ["XRANGE", "x", "-", "+"]]),
         ])
 
+    def on_trims(self) -> list:
+        pick = self.pick
+        if self.random.random() < 0.85:
+            return self.on_deletions()
+        self.added += 1
+        threshold = pick([["MAXLEN", pick([0, 3, 10])], ["MINID", "=", max(self.added - pick([2, 20]), 0)]])
+        rule = [pick(["KEEPREF", "DELREF", "acked", "ACKED"]), *self.maybe("DELREF", share=0.05)]
+        options = pick([threshold + rule, rule + threshold])
+        return pick([["XTRIM", "x", *options], ["XADD", "x", *options, f"{self.added}-1", "f", "v"]])
+
+    def on_counters(self) -> list:
+        pick = self.pick
+        key, kind, numbers = pick([
+            ("i", "BYINT", [0, 1, 7, -3, 20, -20, 2**63 - 1, -(2**63), 1.5]),
+            ("f", "BYFLOAT", [0, 0.5, -2.25, "1e1", -20, "inf", "-inf", "x"]),
+        ])
+        expiry = pick([["EX", 9000], ["PXAT", 2**42], ["EXAT", 1], ["PERSIST"], ["PX", 0]])
+        options = [self.maybe(name, pick(numbers)) for name in ("LBOUND", "UBOUND")]
+        options += [self.maybe(kind, pick(numbers), share=0.8), self.maybe("SATURATE", share=0.5), self.maybe(*expiry)]
+        options += [self.maybe("ENX", share=0.15), self.maybe(*pick(options), share=0.1)]
+        self.random.shuffle(options)
+        increx = ["INCREX", pick([key] * 20 + ["small"]), *(word for option in options for word in option)]
+        return pick([increx, increx, increx, ["GET", key], ["TTL", key]])
+
+    def on_combinations(self) -> list:
+        pick = self.pick
+        key = pick([*"aabbc", "small"])
+        sets = [2, pick("yz"), pick("sz"), *self.maybe("WEIGHTS", 2, pick([-1, 0.5, "inf"])), "AGGREGATE", "count"]
+        condition = [pick(["IFDEQ", "IFDNE"]), pick([DIGEST_OF_HELLO, DIGEST_OF_HELLO.upper(), "z" * 16, "12"])]
+        value = pick(["hello", self.random.randbytes(pick([1, 9, 300]))])
+        return pick([
+            ["SET", pick("abc"), value],
+            pick([["SET", key, value, *condition, *self.maybe("NX", share=0.1)], ["DELEX", pick("abc"), *condition]]),
+            ["BITOP", pick(["DIFF", "DIFF1", "andor", "ONE"]), "d", key, *self.random.sample("abce", pick([0, 1, 3]))],
+            pick([["DIGEST", key], ["GET", "d"]]),
+            pick([["ZADD", pick("yz"), pick([0, 5, "inf"]), pick("klm")], ["SADD", "s", pick("klm")]]),
+            pick([[pick(["ZUNION", "ZINTER"]), *sets, "WITHSCORES"], [pick(["ZUNIONSTORE", "ZINTERSTORE"]), "y", *sets]]),
+        ])
+
     def on_others(self):
         described = self.pick(["SET a b", "GET a", "MSET a b c d", "RENAME a b", "LPUSH a b", "ZUNIONSTORE a 2 b c", "EVAL x 1 a", "DEL a"])
         keys, expiry = self.random.sample("abcd", 2), self.pick([[], ["KEEPTTL"], ["EX", 0], ["EXAT", 1], ["EXAT", 2**32], ["PX", "x"]])
@@ -163,7 +203,8 @@ def compare_commands(ports, seed):
     connections, commands = [Connection(port) for port in ports], Commands(seed)
     for connection in connections:
         connection.pipeline([["HELLO", 2 + seed % 2], ["FLUSHALL"], ["FUNCTION", "FLUSH"], ["SET", "n", 1], ["HSET", "small", "a", 1, "b", 2]])
-    draw = [commands.on_places, commands.on_fields, commands.on_places, commands.on_fields, commands.on_functions, commands.on_others, commands.on_deletions][seed % 7]
+    families = "places fields places fields functions others deletions trims counters combinations".split()
+    draw = getattr(commands, f"on_{families[seed % len(families)]}")
     for _ in range(COMMANDS_PER_SEED):
         words = draw()
         ask_both(connections, *(commands.spoiled(words) if words[0][0] in "GH" else words))

@@ -14,6 +14,7 @@ import tempfile
 
 from checks import expect, until
 from import_export import PASSWORD, Stage, certificates
+from resp import encode
 from round_trip import fill
 from servers import Cluster, free_port
 
@@ -92,9 +93,11 @@ def each_command_counts_once_whatever_breaks(stage):
     follower = follow(stage, server.url)
     follower.until_it_says("going on at offset")
     write()
-    # The source forgets its stream, as in a restart.
-    server.client.pipeline([["REPLICAOF", "127.0.0.1", free_port() + 1], ["REPLICAOF", "NO", "ONE"]] * 2)
+    # The source's backlog overflows while the link is broken.
+    follower.process.send_signal(signal.SIGSTOP)
+    server.client.pipeline([["CLIENT", "KILL", "TYPE", "replica"], *[["SET", "long", "x" * 100_000]] * 150])
     write()
+    follower.process.send_signal(signal.SIGCONT)
     follower.until_it_says("loaded anew")
     follower.until_it_says("caught up", 1 + follower.log.read_text().partition("loaded anew")[0].count("caught up"))
     follower.cut_over()
@@ -126,6 +129,63 @@ def a_source_that_has_lost_its_keys_takes_none_with_it(stage):
     stage.redis("--repl-diskless-sync-delay", "2", port=server.port).client.ask("SET", "heartbeat", 1)
     follower.ends(1, "The cluster keeps its 100 keys")
     follow(stage, server.url).ends(1, "The cluster keeps its 100 keys")
+
+
+def a_restarted_source_is_followed_only_with_the_same_data(stage: Stage) -> None:
+    server = stage.redis(*AT_ONCE)
+    again = (*AT_ONCE, "--dir", str(server.file.parent))
+    server.client.pipeline([["RPUSH", "jobs", "old"], ["SAVE"]])
+    follower = follow(stage, server.url)
+    follower.until_it_says("caught up")
+    server.stop()
+    server = stage.redis(*again, port=server.port)
+    follower.until_it_says("caught up", 2)
+    server.client.pipeline([["SAVE"], ["RPUSH", "jobs", *range(1000)], ["WAIT", 1, 0]])
+    server.stop()
+    stage.redis(*again, port=server.port)
+    follower.ends(1, "older data")
+    follow(stage, server.url).ends(1, "older data")
+    expect(stage.databases.ask("LLEN", "jobs").value, b"1001")
+
+
+def each_wait_of_the_source_is_answered(stage: Stage) -> None:
+    server = stage.redis(*AT_ONCE)
+    follow(stage, server.url).until_it_says("caught up")
+    # The acknowledgements that come unasked, four in a second, would need far longer than `until` waits.
+    server.client.send([["INCR", "n"], ["WAIT", 1, 0]] * 1000)
+    until("the last write", lambda: stage.databases.ask("GET", "n").value == b"1000")
+
+
+def slow_commands_share_no_time_limit(stage: Stage) -> None:
+    members = [word for nth in range(20_000) for word in (nth, nth)]
+    commands = [["ZADD", "a", *members], *[["ZUNIONSTORE", "sum", 2, "sum", "a"]] * 250]
+    file = pathlib.Path(stage.folder(), "slow.aof")
+    file.write_bytes(encode(commands))
+    stage.run(0, "import", file)
+    expect(stage.databases.ask("ZSCORE", "sum", 1).value, b"250")
+    stage.databases.ask("FLUSHALL")
+    file.write_bytes(encode([commands[0], ["MULTI"], *commands[1:] * 20, ["EXEC"]]))
+    stage.run(1, "import", file, says=["the transaction of ZUNIONSTORE sum"])
+
+
+def a_full_cache_says_that_it_is_full(stage: Stage) -> None:
+    limits = {"MEMORY": "24MiB", "WHEN_FULL": "evict", "EVICT_IN_DATABASES": "all"}
+    variables = {f"JUMPGATE_LIMITS_{name}": value for name, value in limits.items()}
+    cache = Cluster(stage.cluster.program, stage.folder(), has_faults=False, variables=variables)
+    stage.stack.callback(cache.stop)
+    stage.url = cache.url(1)
+    server = stage.redis(*AT_ONCE)
+    follower = follow(stage, server.url)
+    follower.until_it_says("caught up")
+    for first in range(0, 400_000, 80_000):
+        server.client.ask("MSET", *(word for nth in range(first, first + 80_000) for word in (nth, "x" * 50)))
+    follower.ends(1, "raise [limits] memory")
+
+
+def a_dry_run_names_the_commands_that_are_missing(stage: Stage) -> None:
+    server = stage.redis()
+    server.client.pipeline([["SET", "a", 1], ["MOVE", "a", 1], ["SWAPDB", 0, 1], ["CLIENT", "LIST"]])
+    stage.run(0, "import", server.url, "--dry-run", says=["jumpgate lacks: MOVE, SWAPDB\n"])
 
 
 def the_move_ends_only_with_all_writes(stage):
@@ -189,10 +249,17 @@ def main(program, server_program=None):
                 each_command_counts_once_whatever_breaks,
                 what_cannot_be_followed_is_named,
                 a_source_that_has_lost_its_keys_takes_none_with_it,
+                a_restarted_source_is_followed_only_with_the_same_data,
+                each_wait_of_the_source_is_answered,
+                slow_commands_share_no_time_limit,
+                a_full_cache_says_that_it_is_full,
+                a_dry_run_names_the_commands_that_are_missing,
                 the_move_ends_only_with_all_writes,
                 tls_and_a_password_are_taken,
                 an_append_only_file_is_replayed,
             ):
+                if os.environ.get("ONLY", "") not in test.__name__:
+                    continue
                 with contextlib.ExitStack() as stack:
                     test(Stage(cluster, server_program, stack))
                 print(f"ok: {test.__name__}", flush=True)

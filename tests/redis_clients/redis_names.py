@@ -3,53 +3,14 @@
     python3 tests/redis_clients/redis_names.py JUMPGATE [REDIS_SERVER]
 """
 
-import contextlib
 import hashlib
 import os
-import pathlib
 import socket
-import subprocess
-import sys
-import tempfile
 
-from checks import check, expect, until
+from checks import expect, until
+from redis_folder import READY, Folder, kill, run_all
 from resp import Connection
-from servers import RealServer, free_port
-
-
-class Folder:
-    """Redis' folder, and links to the program under Redis' names."""
-
-    def __init__(self, program, server_program, stack):
-        self.stack, self.server_program, self.port = stack, server_program, str(free_port() + 1)
-        self.links = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        self.data = self.links / "data"
-        self.data.mkdir()
-        for name in ("redis-server", "valkey-cli"):
-            (self.links / name).symlink_to(os.path.realpath(program))
-
-    def left_by_redis(self, commands, *options):
-        real = RealServer(self.data, *options, program=self.server_program)
-        Connection(real.port).pipeline(commands)
-        real.stop()
-        return self.files_of_redis()
-
-    def files_of_redis(self):
-        return {file: file.read_bytes() for file in self.data.rglob("*") if file.suffix in (".rdb", ".aof", ".manifest")}
-
-    def start(self, *options, says="Ready to accept connections"):
-        log = self.links / "log"
-        with open(log, "wb") as file:
-            command = [self.links / "redis-server", *options, *["--port", self.port] * ("--port" not in options)]
-            process = subprocess.Popen(command, cwd=self.data, stdout=file, stderr=file)
-        self.stack.callback(lambda: (process.kill(), process.wait()))
-        until("the start", lambda: process.poll() is not None or "Ready" in log.read_text())
-        check(f"whether {log.read_text()!r} has {says!r}", says in log.read_text(), True)
-        return process
-
-    def cli(self, *words):
-        done = subprocess.run([self.links / "valkey-cli", "-p", self.port, *words], capture_output=True, text=True, check=False)
-        return done.returncode, done.stdout.strip()
+from servers import RealServer
 
 
 def redis_files_are_loaded_once_and_stay(folder):
@@ -63,9 +24,9 @@ def redis_files_are_loaded_once_and_stay(folder):
     expect(folder.cli("-a", "s3cret", "lpop", "jobs"), (0, "old"))
     server.terminate()
     expect(server.wait(), 0)
-    folder.start(*options, says="isn't read or updated")
+    folder.start(*options)
     expect(folder.cli("-a", "s3cret", "--raw", "lrange", "jobs", "0", "-1"), (0, "new"))
-    expect(folder.files_of_redis(), files)
+    expect(folder.files_of_redis("before-jumpgate"), files)
 
 
 def a_damaged_file_is_named_at_every_start(folder):
@@ -115,17 +76,77 @@ def a_job_that_a_worker_leaves_in_its_socket_goes_back(folder):
     expect(cli("blpop", "jobs", "1"), "")
 
 
-def main(program, server_program=None):
-    for test in (
-        redis_files_are_loaded_once_and_stay,
-        a_damaged_file_is_named_at_every_start,
-        no_file_is_passed_over,
-        a_job_that_a_worker_leaves_in_its_socket_goes_back,
-    ):
-        with contextlib.ExitStack() as stack:
-            test(Folder(program, server_program, stack))
-        print(f"ok: {test.__name__}", flush=True)
+def a_file_is_known_by_its_content(folder: Folder) -> None:
+    [(dump, backup)] = folder.left_by_redis([["SET", "a", "old"], ["SAVE"]]).items()
+    server = folder.start("--appendonly", "yes")
+    folder.cli("set", "a", "new")
+    folder.stop(server)
+    os.utime(dump, (2**32, 2**32))
+    folder.stop(folder.start("--appendonly", "yes"))
+    for moved, value in ((dump, "new"), (folder.data / "jumpgate", "old")):
+        dump.write_bytes(backup)
+        os.utime(dump, (0, 0))
+        expect(folder.start("--appendonly", "yes", says=f"{moved} away").wait(), 2)
+        moved.rename(folder.links / value)
+        server = folder.start("--appendonly", "yes")
+        expect(folder.cli("get", "a"), (0, value))
+        kill(server)
+
+
+def a_journal_that_is_put_back_after_a_failed_load_stays(folder: Folder) -> None:
+    server = folder.start()
+    folder.cli("set", "a", "1")
+    folder.stop(server)
+    journal = folder.data / "jumpgate"
+    (folder.data / "dump.rdb").write_bytes(b"REDIS0009")
+    journal.rename(folder.links / "good")
+    folder.start(says="can't be loaded")
+    journal.rename(folder.links / "partial")
+    (folder.links / "good").rename(journal)
+    (folder.data / "dump.rdb").unlink()
+    folder.start()
+    expect(folder.cli("get", "a"), (0, "1"))
+
+
+def a_full_cache_starts_and_evicts_afterwards(folder: Folder) -> None:
+    cache = ("--maxmemory", "8mb", "--maxmemory-policy", "allkeys-lru")
+    writes = [["SET", f"key:{nth}", os.urandom(200), "EX", 900] for nth in range(40_000)]
+    folder.left_by_redis([*writes, ["SAVE"]], *cache)
+    keys = folder.ask_copy(folder.data / "dump.rdb", "DBSIZE")
+    folder.stop(folder.start(*cache))
+    folder.start(*cache)
+    client = folder.connect()
+    expect(client.ask("DBSIZE").value, keys)
+    for first in range(0, 20_000, 100):
+        expect({reply.value for reply in client.pipeline(writes[first : first + 100])}, {b"OK"})
+    expect(int(client.ask("DBSIZE").value) < int(keys), True)
+
+
+def clients_are_told_of_a_long_load_which_saves_nothing(folder: Folder) -> None:
+    files = folder.left_by_redis([*(["SET", nth, os.urandom(40)] for nth in range(100_000)), ["SAVE"]])
+    server = folder.spawn(folder.ours, "--port", folder.port)
+    until("the load", lambda: "loading" in folder.said())
+    commands = [["PING"], ["SET", "a", 1], ["BGSAVE"], ["SAVE"], ["INFO"]]
+    client = folder.connect()
+    client.send([*commands, ["SHUTDOWN", "SAVE"]])
+    *refused, info = (client.read() for _ in commands)
+    expect([reply.error for reply in refused], ["LOADING Redis is loading the dataset in memory"] * 4)
+    expect((b"\nloading:1" in info.value, server.wait(), folder.files_of_redis() == files), (True, 0, True))
+    folder.spawn(folder.ours, "--port", folder.port)
+    until("the load", lambda: "loading" in folder.said())
+    client = folder.connect()
+    until("its end", lambda: not client.ask("PING").error and READY in folder.said())
+    expect(client.ask("DBSIZE").value, b"100000")
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    run_all(
+        redis_files_are_loaded_once_and_stay,
+        a_damaged_file_is_named_at_every_start,
+        no_file_is_passed_over,
+        a_file_is_known_by_its_content,
+        a_journal_that_is_put_back_after_a_failed_load_stays,
+        a_full_cache_starts_and_evicts_afterwards,
+        clients_are_told_of_a_long_load_which_saves_nothing,
+        a_job_that_a_worker_leaves_in_its_socket_goes_back,
+    )

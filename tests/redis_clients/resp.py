@@ -22,6 +22,14 @@ def to_bytes(word):
     return word if isinstance(word, bytes) else str(word).encode()
 
 
+def encode(commands: list) -> bytes:
+    parts = []
+    for words in commands:
+        parts.append(b"*%d\r\n" % len(words))
+        parts.extend(b"$%d\r\n%s\r\n" % (len(word), word) for word in map(to_bytes, words))
+    return b"".join(parts)
+
+
 def show(word):
     """A word as redis-cli reads it, without the middle of a long one."""
     if len(word) > 1500:
@@ -49,11 +57,7 @@ class Connection:
         return [self.read() for _ in commands]
 
     def send(self, commands):
-        parts = []
-        for words in commands:
-            parts.append(b"*%d\r\n" % len(words))
-            parts.extend(b"$%d\r\n%s\r\n" % (len(word), word) for word in map(to_bytes, words))
-        self.socket.sendall(b"".join(parts))
+        self.socket.sendall(encode(commands))
 
     def read(self):
         line = self.file.readline()

@@ -17,7 +17,7 @@ use crate::draft::Draft;
 use crate::edit::{Condition, Edit, Record, StringEdit};
 use crate::events::EventClass;
 use crate::number;
-use crate::spec::{FILL, Handler, L3, ONE, READ, Spec, row};
+use crate::spec::{FILL, Handler, L3, L6, ONE, READ, Spec, row};
 
 /// Redis' strings have at most 512 MiB. A read beyond our own limit finds zeros, as it does there.
 const OFFSET_MAX: u64 = (1 << 32) - 1;
@@ -200,6 +200,14 @@ enum Operator {
     Or,
     Xor,
     Not,
+    /// The bits of the first source that no other has.
+    Diff,
+    /// The bits of the other sources that the first lacks.
+    Diff1,
+    /// The bits of the first source that another has, too.
+    AndOr,
+    /// The bits that exactly one source has.
+    One,
 }
 
 fn bitop(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
@@ -209,14 +217,26 @@ fn bitop(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
         b"XOR" => Operator::Xor,
         b"NOT" if args.count() == 4 => Operator::Not,
         b"NOT" => return Err(Failure::generic("BITOP NOT must be called with a single source key.")),
+        b"DIFF" | b"DIFF1" | b"ANDOR" if args.count() == 4 => {
+            let name = args.text(1).to_ascii_uppercase();
+            return Err(Failure::generic(format!("BITOP {name} must be called with at least two source keys.")));
+        }
+        b"DIFF" => Operator::Diff,
+        b"DIFF1" => Operator::Diff1,
+        b"ANDOR" => Operator::AndOr,
+        b"ONE" => Operator::One,
         _ => return Err(Failure::syntax()),
     };
+    if matches!(operator, Operator::Diff | Operator::Diff1 | Operator::AndOr | Operator::One) {
+        draft.check_command(&format!("bitop {}", args.text(1)), L6)?;
+    }
     let sources = (3..args.count()).map(|nth| Ok(draft.string(&args.key(nth)?)?.unwrap_or_default()));
     let sources: Vec<Blob> = sources.collect::<Result<_, Failure>>()?;
     let length = sources.iter().map(|source| source.len()).max().unwrap_or(0);
     let target = args.key(2)?;
     if length > 0 {
-        draft.spend(sources.iter().map(|source| source.len() / BYTES_PER_WORK).sum(), length)?;
+        let buffers = if operator == Operator::One { 2 } else { 1 };
+        draft.spend(sources.iter().map(|source| source.len() / BYTES_PER_WORK).sum(), buffers * length)?;
         let record = Record { value: operator.combine(&sources, length).into(), content_type: None, ttl: None };
         draft.edit(&target, &Edit::Store { record: Box::new(record), condition: Condition::Always })?;
         draft.notify(EventClass::String, "set", &target);
@@ -230,17 +250,43 @@ impl Operator {
     /// Shorter sources count as if zeros followed them.
     fn combine(self, sources: &[Blob], length: usize) -> Vec<u8> {
         let mut result = vec![0; length];
+        let Some((first, others)) = sources.split_first() else { return result };
         if matches!(self, Self::And | Self::Not) {
             result[..sources.iter().map(|source| source.len()).min().unwrap_or(0)].fill(0xFF);
         }
-        for source in sources {
-            let pairs = result.iter_mut().zip(source.iter());
-            match self {
-                Self::And => pairs.for_each(|(byte, other)| *byte &= other),
-                Self::Or => pairs.for_each(|(byte, other)| *byte |= other),
-                Self::Xor | Self::Not => pairs.for_each(|(byte, other)| *byte ^= other),
+        match self {
+            Self::And => fold(&mut result, sources, |byte, other| byte & other),
+            Self::Or => fold(&mut result, sources, |byte, other| byte | other),
+            Self::Xor | Self::Not => fold(&mut result, sources, |byte, other| byte ^ other),
+            Self::Diff => {
+                result[..first.len()].copy_from_slice(first);
+                fold(&mut result, others, |byte, other| byte & !other);
+            }
+            Self::Diff1 => {
+                fold(&mut result, others, |byte, other| byte | other);
+                fold(&mut result, &sources[..1], |byte, first| byte & !first);
+            }
+            Self::AndOr => {
+                fold(&mut result[..first.len()], others, |byte, other| byte | other);
+                fold(&mut result, &sources[..1], |byte, first| byte & first);
+            }
+            Self::One => {
+                let mut seen = vec![0; length];
+                for source in sources {
+                    for ((once, seen), new) in result.iter_mut().zip(&mut seen).zip(source.iter()) {
+                        *once = (*once & !new) | (new & !*seen);
+                        *seen |= new;
+                    }
+                }
             }
         }
         result
+    }
+}
+
+/// Combines `result` with each of `sources`, byte by byte, as far as that source reaches.
+fn fold(result: &mut [u8], sources: &[Blob], combine: impl Fn(u8, u8) -> u8) {
+    for source in sources {
+        result.iter_mut().zip(source.iter()).for_each(|(byte, other)| *byte = combine(*byte, *other));
     }
 }

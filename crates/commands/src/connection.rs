@@ -6,7 +6,7 @@ use jumpgate_types::redis::{ErrorCode, Failure, Protocol};
 use crate::args::Args;
 use crate::flags::CommandFlags;
 use crate::keys::select;
-pub use crate::spec::{ConnectionCommand, LocalCommand, PersistenceCommand, SessionCommand};
+pub use crate::spec::{ConnectionCommand, LocalCommand, PersistenceCommand, ProcessCommand, SessionCommand, Shutdown};
 use crate::spec::{EVERY, Handler, L1, L4, NO_KEYS, Spec, local, row};
 
 /// The release of Redis that has these commands. Libraries use it to select features.
@@ -28,7 +28,7 @@ pub(crate) static COMMANDS: &[Spec] = &[
         Handler::Connection(parse_auth)).flagged(CommandFlags::SENTINEL.union(CommandFlags::SECRET_ARGUMENTS)),
     row("bgrewriteaof", L4, 1, "admin noscript", NO_KEYS, "admin slow dangerous", "server", "1.0.0", "Rewrites this node's journal",
         Handler::Connection(|_| local(LocalCommand::Persistence(PersistenceCommand::BgRewriteAof)))),
-    row("bgsave", L4, -1, "admin noscript", NO_KEYS, "admin slow dangerous", "server", "1.0.0", "Rewrites this node's journal",
+    row("bgsave", L4, -1, "admin noscript", NO_KEYS, "admin slow dangerous", "server", "1.0.0", "Rewrites this node's journal, or the dump.rdb of redis-server",
         Handler::Connection(parse_bgsave)),
     row("client", L1, -2, "", NO_KEYS, "slow connection", "connection", "2.4.0", "Names, lists or closes connections",
         Handler::Connection(|args| session(SessionCommand::Client(args.iter_from(1).map(Blob::from).collect()))))
@@ -70,15 +70,23 @@ pub(crate) static COMMANDS: &[Spec] = &[
         REDIRECT),
     row("readwrite", L1, 1, ANYTIME, NO_KEYS, "fast connection", "cluster", "3.0.0", "Changes nothing: every node executes any command",
         REDIRECT),
+    row("replconf", L1, -1, ADMIN, NO_KEYS, "admin slow dangerous", "server", "3.0.0", "Prepares a SYNC",
+        Handler::Connection(parse_replconf)),
     row("reset", L1, 1, ANYTIME, NO_KEYS, "fast connection", "connection", "6.2.0", "Resets the connection",
         Handler::Connection(|_| session(SessionCommand::Reset))).flagged(CommandFlags::ALLOW_SUBSCRIBED),
     row("role", L1, 1, "noscript loading stale fast", NO_KEYS, "admin fast dangerous", "server", "2.8.12", "Answers master: every node takes writes",
         Handler::Connection(|_| local(LocalCommand::Role))).flagged(CommandFlags::SENTINEL),
+    row("save", L1, 1, "admin noscript", NO_KEYS, "admin slow dangerous", "server", "1.0.0", "Writes the dump.rdb of redis-server",
+        Handler::Connection(|_| process(ProcessCommand::Save))),
     row("select", L1, 2, "loading stale fast", NO_KEYS, "fast connection", "connection", "1.0.0", "Selects a database",
         Handler::Connection(|args| session(SessionCommand::Select(select(args.space, args.integer(1)?)?))))
         .flagged(CommandFlags::SELECTS_DATABASE),
+    row("shutdown", L1, -1, ADMIN, NO_KEYS, "admin slow dangerous", "server", "1.0.0", "Stops redis-server",
+        Handler::Connection(parse_shutdown)),
     row("slowlog", L1, -2, ADMIN, NO_KEYS, "admin slow dangerous", "server", "2.2.12", "Lists the slow commands of this node's clients",
         Handler::Connection(|args| local(LocalCommand::Slowlog(texts(args))))),
+    row("sync", L1, 1, "admin noscript", NO_KEYS, "admin slow dangerous", "server", "1.0.0", "Sends an RDB file to redis-cli --rdb",
+        Handler::Connection(|_| process(ProcessCommand::Sync))),
     row("time", L1, 1, "loading stale fast", NO_KEYS, "fast", "server", "2.6.0", "Returns the node's time",
         Handler::Connection(|_| local(LocalCommand::Time))),
     row("unwatch", L1, 1, ANYTIME, NO_KEYS, "fast transaction", "transactions", "2.2.0", "Stops watching",
@@ -103,6 +111,18 @@ const fn session(command: SessionCommand) -> Result<ConnectionCommand, Failure> 
     Ok(ConnectionCommand::Session(command))
 }
 
+fn process(command: ProcessCommand) -> Result<ConnectionCommand, Failure> {
+    local(LocalCommand::Process(command))
+}
+
+/// The answer to a replica, which sends the command `name`.
+#[must_use]
+pub fn no_replicas(name: &str) -> Failure {
+    Failure::generic(format!(
+        "unknown command '{name}': nodes replicate by themselves; `redis-cli --rdb` at the standalone port writes an RDB file"
+    ))
+}
+
 /// The arguments after the name.
 fn texts(args: Args<'_>) -> Vec<String> {
     (1..args.count()).map(|nth| args.text(nth)).collect()
@@ -118,6 +138,31 @@ fn parse_bgsave(args: Args<'_>) -> Result<ConnectionCommand, Failure> {
         return Err(Failure::syntax());
     }
     local(LocalCommand::Persistence(PersistenceCommand::BgSave))
+}
+
+/// Only the two forms that `redis-cli --rdb` sends are known.
+fn parse_replconf(args: Args<'_>) -> Result<ConnectionCommand, Failure> {
+    match (args.upper(1).as_slice(), args.upper(2).as_slice(), args.count()) {
+        (b"CAPA", b"EOF", 3) => process(ProcessCommand::TakesEndMark),
+        (b"RDB-ONLY", b"1", 3) => process(ProcessCommand::WantsOnlyRdb),
+        _ => Err(no_replicas("REPLCONF")),
+    }
+}
+
+fn parse_shutdown(args: Args<'_>) -> Result<ConnectionCommand, Failure> {
+    let mut shutdown = Shutdown::default();
+    for nth in 1..args.count() {
+        match args.upper(nth).as_slice() {
+            b"SAVE" if shutdown.saves != Some(false) => shutdown.saves = Some(true),
+            b"NOSAVE" if shutdown.saves != Some(true) => shutdown.saves = Some(false),
+            b"FORCE" => shutdown.is_forced = true,
+            // These two concern the wait for replicas.
+            b"NOW" => {}
+            b"ABORT" if args.count() == 2 => return Err(Failure::generic("No shutdown in progress.")),
+            _ => return Err(Failure::syntax()),
+        }
+    }
+    process(ProcessCommand::Shutdown(shutdown))
 }
 
 fn parse_module(args: Args<'_>) -> Result<ConnectionCommand, Failure> {

@@ -36,6 +36,7 @@ use jumpgate_types::redis::{ErrorCode, EventClass, Failure, Publication, Reply, 
 use self::entries::Entries;
 use crate::edit::{Context, Edit, Record, State, StringEdit};
 use crate::level;
+use crate::renames::Renames;
 use crate::source::{DEADLINE_BYTES, DraftSource, Environment, Found, Halt, MemoryQuota, Query};
 
 /// The approximate overhead of a record in a table, besides its key, value and content type.
@@ -239,6 +240,9 @@ impl<'a> Draft<'a> {
         if edit.is_lookup() {
             self.count_lookup(length.is_some());
         }
+        if let Some(digest) = edit.digest() {
+            self.check_digest(key, digest)?;
+        }
         if let Some(reply) = self.maybe_edit_long(key, edit)? {
             return Ok(reply);
         }
@@ -328,7 +332,12 @@ impl<'a> Draft<'a> {
         self.step.is_one_command = false;
     }
 
-    /// Checks that a script may call the command `name`, which exists from the level `needed` on. Both the
+    /// See [`DraftSource::renames`].
+    pub(crate) fn renames(&self) -> Option<&Renames> {
+        self.source.renames()
+    }
+
+    /// Checks a script's command, or any command's option, that exists from the level `needed` on. Both the
     /// [source](DraftSource::check_command) and the cluster's level must allow it.
     pub(crate) fn check_command(&mut self, name: &str, needed: Level) -> Result<(), Failure> {
         self.source.check_command(name, needed)?;

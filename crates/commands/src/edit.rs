@@ -9,10 +9,14 @@ use jumpgate_types::api::{CollectionKind, ContentType, Key, Value, collection_le
 use jumpgate_types::base::Blob;
 use jumpgate_types::base::limits::TTL_MS_MAX;
 use jumpgate_types::redis::{Failure, Reply};
+use xxhash_rust::xxh3::xxh3_64;
 
 use self::string::SetReply;
 pub(crate) use self::string::StringEdit;
 use crate::number;
+
+/// The length of a digest.
+pub(crate) const DIGEST_DIGITS: usize = 16;
 
 /// The content of a key, and whether it has changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -143,6 +147,10 @@ pub enum Condition {
     Equal(Box<Blob>),
     /// The key is missing or has another value.
     Other(Box<Blob>),
+    /// The key's value has this digest.
+    EqualDigest(Box<Blob>),
+    /// The key is missing, or its value has another digest.
+    OtherDigest(Box<Blob>),
 }
 
 impl From<Value> for Record {
@@ -221,18 +229,28 @@ impl State {
 impl Condition {
     /// Whether it looks at the value.
     pub const fn compares(&self) -> bool {
-        matches!(self, Self::Equal(_) | Self::Other(_))
+        !matches!(self, Self::Always | Self::Missing | Self::Present)
     }
 
     /// Whether it holds for a key with this content.
     pub fn holds(&self, record: Option<&Record>) -> bool {
         match (self, record) {
-            (Self::Always, _) | (Self::Missing | Self::Other(_), None) | (Self::Present, Some(_)) => true,
-            (Self::Missing, Some(_)) | (Self::Present | Self::Equal(_), None) => false,
+            (Self::Always, _)
+            | (Self::Missing | Self::Other(_) | Self::OtherDigest(_), None)
+            | (Self::Present, Some(_)) => true,
+            (Self::Missing, Some(_)) | (Self::Present | Self::Equal(_) | Self::EqualDigest(_), None) => false,
             (Self::Equal(value), Some(record)) => record.value == **value,
             (Self::Other(value), Some(record)) => record.value != **value,
+            (Self::EqualDigest(digest) | Self::OtherDigest(digest), Some(record)) => {
+                digest.eq_ignore_ascii_case(digest_of(&record.value).as_bytes()) == matches!(self, Self::EqualDigest(_))
+            }
         }
     }
+}
+
+/// The reply of `DIGEST` for `value`.
+pub(crate) fn digest_of(value: &[u8]) -> String {
+    format!("{:0DIGEST_DIGITS$x}", xxh3_64(value))
 }
 
 impl Expiry {
@@ -292,6 +310,17 @@ impl Edit {
         match self {
             Self::String(StringEdit::Set(set)) => Some(&set.value),
             Self::Store { record, .. } => Some(&record.value),
+            _ => None,
+        }
+    }
+
+    /// The digest in the edit's condition, if that has one.
+    pub(crate) fn digest(&self) -> Option<&Blob> {
+        let (Self::Delete { condition } | Self::String(StringEdit::Set(string::Set { condition, .. }))) = self else {
+            return None;
+        };
+        match condition {
+            Condition::EqualDigest(digest) | Condition::OtherDigest(digest) => Some(digest),
             _ => None,
         }
     }

@@ -11,11 +11,14 @@ use crate::connection::{REDIS_VERSION, has_section};
 use crate::draft::Draft;
 use crate::flags::CommandFlags;
 use crate::keys::crosses_databases;
+use crate::renames::Resolved;
 use crate::script::{Flags, Halted, Host, Interpreter, ScriptCall, ScriptError};
 use crate::scripting::time;
 use crate::source::Halt;
 use crate::spec::{ConnectionCommand, Handler, LocalCommand, SessionCommand, Spec};
 use crate::{dispatch, table};
+
+const UNKNOWN: &str = "Unknown Redis command called from script";
 
 /// Runs a script. If it fails, the caller undoes its changes.
 pub(crate) fn eval(
@@ -72,7 +75,13 @@ struct Caller<'a, 'b> {
 
 impl Host for Caller<'_, '_> {
     fn call(&mut self, words: Words) -> Result<Reply, Halted> {
-        let reply = self.draft.spend(words.ranges().len(), 0).and_then(|()| self.execute(&words));
+        let reply = self.draft.spend(words.ranges().len(), 0).and_then(|()| {
+            match self.draft.renames().map(|renames| renames.resolve(Args::of(&words, KeySpace::Main))) {
+                None | Some(Resolved::Usual) => self.execute(&words),
+                Some(Resolved::Renamed(own)) => self.execute(&own),
+                Some(Resolved::Removed) => Err(Failure::generic(UNKNOWN)),
+            }
+        });
         self.draft.note_script_command();
         if self.draft.is_halted() { Err(Halted) } else { Ok(reply.into()) }
     }
@@ -97,7 +106,7 @@ impl Caller<'_, '_> {
         let args = Args::of(words, self.draft.space());
         let Some(spec) = table::find(args.get(0)) else {
             let instead = table::alternative(args.get(0)).map(|instead| format!(": {instead}")).unwrap_or_default();
-            return Err(Failure::generic(format!("Unknown Redis command called from script{instead}")));
+            return Err(Failure::generic(format!("{UNKNOWN}{instead}")));
         };
         if !spec.takes(args.count()) {
             return Err(Failure::generic("Wrong number of args calling Redis command from script"));

@@ -28,6 +28,8 @@ impl CommandFlags {
     pub const ADMIN: Self = Self::parse("admin");
     /// Scripts may not call the command.
     pub const NOSCRIPT: Self = Self::parse("noscript");
+    /// The command works while the data is loaded.
+    pub const LOADING: Self = Self::parse("loading");
 
     /// The command sends a message to the channel in its second argument.
     pub const PUBLISHES: Self = Self::hidden(0);

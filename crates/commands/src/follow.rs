@@ -17,6 +17,8 @@ use crate::{dispatch, internal, table};
 
 /// The name of a batch's first call. Its arguments are the expected mark and the next one, each empty for none.
 const NAME: &[u8] = b"jumpgate.follow";
+/// In the error of a batch, these words follow the command that has failed.
+pub const NOT_APPLIED: &str = "can't be applied";
 
 /// Commands for one database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,6 +29,8 @@ pub struct Batch {
     pub next: Option<Mark>,
     /// The commands, as the source has sent them.
     pub commands: Vec<Words>,
+    /// For each command, the offset and the selected database after it, or after its transaction. They aren't sent.
+    pub ends: Vec<(u64, u64)>,
 }
 
 impl Batch {
@@ -109,7 +113,7 @@ fn apply(words: &Words, draft: &mut Draft<'_>) -> Result<(), Failure> {
     };
     match reply {
         Ok(Reply::Error(failure)) | Err(failure) => {
-            Err(Failure::new(failure.code, format!("{} can't be applied: {}", describe(words), failure.detail)))
+            Err(Failure::new(failure.code, format!("{} {NOT_APPLIED}: {}", describe(words), failure.detail)))
         }
         Ok(_) => Ok(()),
     }

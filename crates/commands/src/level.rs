@@ -66,6 +66,24 @@ mod tests {
         );
     }
 
+    #[test]
+    fn the_options_of_redis_8_wait_for_level_6() {
+        for line in [
+            "set a 1 ifdne 0123456789abcdef",
+            "delex a ifdeq 0123456789abcdef",
+            "bitop one a b",
+            "zunion 1 z aggregate count",
+            "xadd x keepref 1-1 f v",
+            "xtrim x maxlen 0 acked",
+        ] {
+            let mut store = Store::new();
+            store.environment.level = Level::FIFTH;
+            assert!(show(&store.reply(line)).ends_with(UPGRADE), "{line}");
+            store.environment.level = Level::SIXTH;
+            assert!(!matches!(store.reply(line), Reply::Error(_)), "{line}");
+        }
+    }
+
     /// Takes a script's arguments for the one command that it calls.
     struct CallsArguments;
 

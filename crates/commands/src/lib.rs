@@ -28,6 +28,7 @@
 //! | | [`edit`], [`events`] | the effect of a command on one key, and its name in notifications |
 //! | | [`packed`] | the encoding of a run with very many changes |
 //! | basics | [`args`], [`script`] | a command's arguments; the interface of a script's interpreter |
+//! | | [`renames`] | the names that `rename-command` has given and taken |
 //! | | [`number`], [`double`], [`glob`], [`topics`] | numbers in values, scores, patterns of keys, and of channels |
 //!
 //! To add a command, add its row and its handler to the file of its family. Its level is the first that no
@@ -66,6 +67,7 @@ pub mod number;
 mod object;
 pub mod packed;
 pub mod pubsub;
+pub mod renames;
 pub mod run;
 pub mod script;
 pub mod scripting;

@@ -32,6 +32,22 @@ pub fn add(left: &str, right: &str) -> Option<String> {
     sum.is_finite().then(|| sum.to_string())
 }
 
+/// The difference of two decimal numbers, as [`add`] gives a sum.
+pub(crate) fn subtract(left: &str, right: &str) -> Option<String> {
+    match right.strip_prefix('-') {
+        Some(unsigned) => add(left, unsigned),
+        None => add(left, &format!("-{}", right.trim_start_matches('+'))),
+    }
+}
+
+/// Compares two texts that [`is_float`] accepts.
+pub(crate) fn is_less(left: &str, right: &str) -> bool {
+    match exact(left).zip(exact(right)) {
+        Some((left, right)) => left < right,
+        None => left.parse::<f64>().ok() < right.parse().ok(),
+    }
+}
+
 /// The error for an argument or a value that is no floating-point number.
 pub fn no_float() -> Failure {
     Failure::generic("value is not a valid float")

@@ -9,6 +9,7 @@ use jumpgate_types::redis::{Failure, Seen, Watch};
 
 use crate::edit::Record;
 use crate::packed::Packing;
+use crate::renames::Renames;
 
 /// Gives a draft read access to a partition, and a budget of work and memory. The data doesn't change while the draft is made.
 pub trait DraftSource {
@@ -24,6 +25,11 @@ pub trait DraftSource {
     /// With the reply to that call.
     fn check_command(&mut self, _name: &str, _needed: Level) -> Result<(), Failure> {
         Ok(())
+    }
+
+    /// The names by which scripts call commands, if they aren't the usual ones.
+    fn renames(&self) -> Option<&Renames> {
+        None
     }
 
     /// Answers a question about the data.

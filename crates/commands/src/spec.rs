@@ -20,8 +20,8 @@ use jumpgate_types::redis::{Failure, Reply};
 pub use self::fold::{ANSWER_BYTES_MAX, Fold};
 pub(crate) use self::parsed::local;
 pub use self::parsed::{
-    ConnectionCommand, KeyspaceCommand, LocalCommand, PersistenceCommand, PubSubQuery, Scan, SessionCommand,
-    SubscriptionChange,
+    ConnectionCommand, KeyspaceCommand, LocalCommand, PersistenceCommand, ProcessCommand, PubSubQuery, Scan,
+    SessionCommand, Shutdown, SubscriptionChange,
 };
 pub use self::wants::{Demand, Wants};
 use crate::args::Args;
@@ -235,6 +235,7 @@ pub(crate) const L1: Level = Level::FIRST;
 pub(crate) const L3: Level = Level::THIRD;
 pub(crate) const L4: Level = Level::FOURTH;
 pub(crate) const L5: Level = Level::FIFTH;
+pub(crate) const L6: Level = Level::SIXTH;
 
 pub(crate) const NO_KEYS: [i8; 3] = [0; 3];
 pub(crate) const ONE: [i8; 3] = [1, 1, 1];

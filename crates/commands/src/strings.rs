@@ -1,5 +1,7 @@
 //! Commands on strings: their rows and their syntax. Most of them are a [`StringEdit`].
 
+mod increx;
+
 use std::ops::Range;
 
 use jumpgate_types::base::Blob;
@@ -8,11 +10,13 @@ use jumpgate_types::redis::{Failure, Reply};
 use crate::args::Args;
 use crate::draft::Draft;
 pub use crate::edit::string::{Set, SetReply, StringEdit, reply_to_get};
-use crate::edit::{Condition, Edit, Expiry};
+use crate::edit::{Condition, Edit, Expiry, digest_of};
 use crate::flags::CommandFlags;
 use crate::keys::{invalid_time, milliseconds};
 use crate::number;
-use crate::spec::{EVERY, FILL, Fold, GROW, Handler, L1, L5, MoreKeys, NO_KEYS, ONE, PAIRS, READ, Spec, WRITE, row};
+use crate::spec::{
+    EVERY, FILL, Fold, GROW, Handler, L1, L5, L6, MoreKeys, NO_KEYS, ONE, PAIRS, READ, Spec, WRITE, row,
+};
 
 const TEXT_READ: &str = "read string fast";
 const TEXT_WRITE: &str = "write string fast";
@@ -30,6 +34,8 @@ pub(crate) static COMMANDS: &[Spec] = &[
         Handler::Edit(parse_delex)),
     row("delifeq", L1, 3, WRITE, ONE, TEXT_WRITE, "string", "9.0.0", "Deletes a key if it has this value",
         Handler::Edit(|args| Ok(Edit::Delete { condition: Condition::Equal(Box::new(args.value(2))) }))),
+    row("digest", L6, 2, READ, ONE, TEXT_READ, "string", "8.4.0", "Returns the XXH3 hash of a value",
+        Handler::Draft(digest)),
     row("get", L1, 2, READ, ONE, TEXT_READ, "string", "1.0.0", "Returns a value",
         Handler::Edit(|_| edit(StringEdit::Get))),
     row("getdel", L1, 2, WRITE, ONE, TEXT_WRITE, "string", "6.2.0", "Returns a value and deletes its key",
@@ -46,6 +52,8 @@ pub(crate) static COMMANDS: &[Spec] = &[
         Handler::Edit(|args| edit(StringEdit::IncrBy(args.integer(2)?)))),
     row("incrbyfloat", L1, 3, GROW, ONE, TEXT_WRITE, "string", "2.6.0", "Adds to a decimal number",
         Handler::Edit(parse_incrbyfloat)),
+    row("increx", L6, -2, GROW, ONE, TEXT_WRITE, "string", "8.8.0", "Adds to a number within bounds, and sets its expiry",
+        Handler::Draft(increx::execute)),
     row("mget", L1, -2, READ, EVERY, TEXT_READ, "string", "1.0.0", "Returns several values",
         Handler::Each(Fold::List, |_, _| Edit::String(StringEdit::Get))),
     row("mset", L1, -3, FILL, PAIRS, "write string slow", "string", "1.0.1", "Stores several values",
@@ -157,7 +165,7 @@ impl ExpiryOption {
     }
 }
 
-/// `IFEQ value` or `IFNE value` at `nth`.
+/// A condition with an argument, such as `IFEQ value`, at `nth`.
 fn parse_condition(args: Args<'_>, nth: usize) -> Result<Condition, Failure> {
     if nth + 1 >= args.count() {
         return Err(Failure::syntax());
@@ -165,7 +173,8 @@ fn parse_condition(args: Args<'_>, nth: usize) -> Result<Condition, Failure> {
     match args.upper(nth).as_slice() {
         b"IFEQ" => Ok(Condition::Equal(Box::new(args.value(nth + 1)))),
         b"IFNE" => Ok(Condition::Other(Box::new(args.value(nth + 1)))),
-        b"IFDEQ" | b"IFDNE" => Err(Failure::generic("there are no digests; IFEQ and IFNE compare values")),
+        b"IFDEQ" => Ok(Condition::EqualDigest(Box::new(args.value(nth + 1)))),
+        b"IFDNE" => Ok(Condition::OtherDigest(Box::new(args.value(nth + 1)))),
         _ => Err(Failure::syntax()),
     }
 }
@@ -203,6 +212,12 @@ fn parse_getex(args: Args<'_>) -> Result<Expiry, Failure> {
 }
 
 // ---- effects --------------------------------------------------------------------------------------------------------
+
+fn digest(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
+    let Some(value) = draft.string(&args.key(1)?)? else { return Ok(Reply::Null) };
+    draft.spend(value.len() / 1024, 0)?;
+    Ok(Reply::text(digest_of(&value)))
+}
 
 fn msetnx(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     set_all(args, draft, 1..args.count(), Some(false), Expiry::Forever)

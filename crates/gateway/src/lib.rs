@@ -56,6 +56,8 @@ pub use http::QUEUE_NAME_BYTES_MAX;
 pub use listen::{AllListeners, Gateway, Listeners};
 pub use shared::guard::Guard;
 pub use shared::options::{GatewayOptions, Neighbours, PeerGateway, RedisAddress, RedisPatience, ReplicaPort};
+#[doc(hidden)]
+pub use shared::process::{ProcessOptions, RdbExporter, RdbPiece, RedisProcess, SaveStatus};
 pub use shared::subnets::Subnets;
 pub use shared::tls::{Tls, TlsError, TlsFile, TlsIdentity, TlsPems};
 

@@ -29,6 +29,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::service::{BoxFuture, Core};
 use crate::shared::connection::{Connection, Permit, connection_bytes, connections_max, refuse, set_socket_options};
+use crate::shared::process::ProcessOptions;
 use crate::shared::{Shared, collector};
 use crate::tcp_state::UNIX_PEER;
 use crate::workers::client_tasks::ClientTask;
@@ -51,6 +52,10 @@ const REFUSALS_LOGGED_EVERY: Duration = Duration::from_secs(60);
 /// Refused connections that wait for their clients to close. Further ones are closed at once, which may reset them before their
 /// clients have read the refusal.
 const REFUSALS_MAX: usize = 64;
+/// The answer of a protected server to a client of another machine. Libraries compare its first words.
+const PROTECTED_REFUSAL: &[u8] =
+    b"-DENIED Redis is running in protected mode: without a password, only clients of its own \
+    machine get in. Start it with --requirepass, or with --protected-mode no\r\n";
 
 /// The HTTP and WebSocket gateway, and the one for Redis clients.
 #[derive(Debug)]
@@ -85,6 +90,10 @@ pub struct AllListeners {
     pub redis_replica: Option<TcpListener>,
     /// The standalone port as a Unix socket.
     pub redis_socket: Option<UnixListener>,
+    /// Further addresses of the standalone port.
+    pub more_standalone: Vec<TcpListener>,
+    /// Addresses of the standalone port at which only TLS is allowed.
+    pub tls_standalone: Vec<TcpListener>,
 }
 
 /// The protocol of a listener.
@@ -92,6 +101,8 @@ pub struct AllListeners {
 enum Protocol {
     Http,
     Redis(redis::Port, redis::Role),
+    /// The standalone port, only with TLS.
+    RedisOverTls,
     Sentinel,
 }
 
@@ -153,7 +164,7 @@ impl Gateway {
             redis_standalone,
             redis_sentinel,
             redis_replica,
-            redis_socket: None,
+            ..AllListeners::default()
         };
         Self::serve_on(all, core, options, shutdown)
     }
@@ -166,9 +177,22 @@ impl Gateway {
         options: GatewayOptions,
         shutdown: CancellationToken,
     ) -> BoxFuture<'static, ()> {
+        Self::serve_in(ProcessOptions::default(), listeners, core, options, shutdown)
+    }
+
+    /// Like [`Self::serve_on`], with the services of the node's `process`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn serve_in(
+        process: ProcessOptions,
+        listeners: AllListeners,
+        core: Arc<dyn Core>,
+        options: GatewayOptions,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let collecting = collector::run(Arc::clone(&core), options.clone(), shutdown.clone());
-            let acceptor = Acceptor::new(core, options, shutdown);
+            let acceptor = Acceptor::new(core, options, process, shutdown);
             acceptor.tracker.spawn(collecting);
             if listeners.redis_sentinel.is_some() {
                 acceptor.tracker.spawn(Arc::clone(&acceptor.sentinel).watch_master());
@@ -183,6 +207,14 @@ impl Gateway {
             ];
             let all = all.into_iter().filter_map(|(listener, protocol)| Some((Listener::Tcp(listener?), protocol)));
             let all = all.chain(listeners.redis_socket.map(|listener| (Listener::Unix(listener), standalone)));
+            let all = all
+                .chain(listeners.more_standalone.into_iter().map(|listener| (Listener::Tcp(listener), standalone)))
+                .chain(
+                    listeners
+                        .tls_standalone
+                        .into_iter()
+                        .map(|listener| (Listener::Tcp(listener), Protocol::RedisOverTls)),
+                );
             let accepting = all.map(|(listener, protocol)| acceptor.accept(listener, protocol));
             tokio::join!(join_all(accepting), acceptor.closing.run_until_cancelled(acceptor.give_back_memory()));
             acceptor.drain().await;
@@ -228,12 +260,17 @@ struct Acceptor {
 }
 
 impl Acceptor {
-    fn new(core: Arc<dyn Core>, mut options: GatewayOptions, closing: CancellationToken) -> Self {
+    fn new(
+        core: Arc<dyn Core>,
+        mut options: GatewayOptions,
+        process: ProcessOptions,
+        closing: CancellationToken,
+    ) -> Self {
         options.value_bytes_max = options.value_bytes_max.min(limits::VALUE_BYTES_MAX);
         options.key_bytes_max = options.key_bytes_max.min(limits::KEY_BYTES_MAX);
         options.head_bytes_max = options.head_bytes_max.max(http::HEAD_BYTES_MIN);
         let permits = Arc::new(Semaphore::new(options.connections_max.min(Semaphore::MAX_PERMITS)));
-        let shared = Arc::new(Shared::new(core, options));
+        let shared = Arc::new(Shared::new(core, options, process));
         let http = Arc::new(http::Server::new(&shared));
         let redis = Arc::new(redis::ServerState::new(&shared.pool));
         shared.redis_clients.get_or_init(|| Arc::clone(&redis) as _);
@@ -254,6 +291,11 @@ impl Acceptor {
     }
 
     async fn accept(&self, listener: Listener, protocol: Protocol) {
+        if let Some(loading) = self.shared.process.loading.as_ref().filter(|_| protocol == Protocol::Http)
+            && self.closing.run_until_cancelled(loading.cancelled()).await.is_none()
+        {
+            return;
+        }
         let mut back_off = BACK_OFF_MIN;
         loop {
             let accepted = tokio::select! {
@@ -286,9 +328,12 @@ impl Acceptor {
         if let Err(error) = set_socket_options(&stream, &self.shared.pool) {
             tracing::debug!(%peer, %error, "a connection's socket can't be tuned");
         }
+        if self.shared.process.is_protected && !peer.ip().to_canonical().is_loopback() {
+            return self.refuse(stream, PROTECTED_REFUSAL);
+        }
         let (permits, spares, refusal) = match protocol {
             Protocol::Http => (&self.permits, Some(&self.spares), http::REFUSAL),
-            Protocol::Redis(..) => (&self.permits, None, redis::REFUSAL),
+            Protocol::Redis(..) | Protocol::RedisOverTls => (&self.permits, None, redis::REFUSAL),
             Protocol::Sentinel => {
                 let has_place = self.sentinel_permits.available_permits() > 0;
                 (&self.sentinel_permits, has_place.then_some(&self.sentinel_spares), redis::REFUSAL)
@@ -299,32 +344,43 @@ impl Acceptor {
         let Some(permit) = permit.or_else(|| Permit::take(spares?, &self.shared.pool, 0)) else {
             self.shared.options.traffic.connections_refused.add();
             self.log_refusal();
-            if let Ok(permit) = Arc::clone(&self.refusals).try_acquire_owned() {
-                self.tracker.spawn(async move {
-                    refuse(stream, refusal).await;
-                    drop(permit);
-                });
-            } else if let Ok(mut stream) = stream.into_std() {
-                // The refusal fits into a new socket's buffer, so this write doesn't wait.
-                let _ = stream.write(refusal);
-            }
-            return;
+            return self.refuse(stream, refusal);
         };
         let connection = |permit| Connection::new(Arc::clone(&self.shared), peer.ip(), permit, &self.tracker);
+        let serve_redis = |stream, permit, port, allows_plain| {
+            let connection = Arc::new(connection(permit));
+            workers::spawn_connection(redis::serve(
+                stream,
+                peer,
+                connection,
+                Arc::clone(&self.redis),
+                port,
+                allows_plain,
+            ));
+        };
         match protocol {
             Protocol::Http => {
                 workers::spawn_connection(Arc::clone(&self.http).serve(stream, peer, connection(permit), is_spare))
             }
-            Protocol::Redis(port, role) => workers::spawn_connection(redis::serve(
-                stream,
-                peer,
-                Arc::new(connection(permit)),
-                Arc::clone(&self.redis),
-                (port, role),
-            )),
+            Protocol::Redis(port, role) => serve_redis(stream, permit, (port, role), self.shared.options.http),
+            Protocol::RedisOverTls => {
+                serve_redis(stream, permit, (redis::Port::Standalone, redis::Role::Master), false)
+            }
             Protocol::Sentinel => {
                 self.tracker.spawn(ClientTask::new(Arc::clone(&self.sentinel).serve(stream, peer, permit)));
             }
+        }
+    }
+
+    fn refuse(&self, stream: TcpStream, refusal: &'static [u8]) {
+        if let Ok(permit) = Arc::clone(&self.refusals).try_acquire_owned() {
+            self.tracker.spawn(async move {
+                refuse(stream, refusal).await;
+                drop(permit);
+            });
+        } else if let Ok(mut stream) = stream.into_std() {
+            // The refusal fits into a new socket's buffer, so this write doesn't wait.
+            let _ = stream.write(refusal);
         }
     }
 

@@ -46,8 +46,18 @@ pub struct FileWriter {
 impl FileWriter {
     /// Begins a file that is saved at `unix_ms`.
     pub fn begin(unix_ms: u64, out: &mut Vec<u8>) -> Self {
+        Self::with_version(VERSION, unix_ms, out)
+    }
+
+    /// Like [`Self::begin`], for a file that Redis 6 loads too, unless it has a stream, a library or a field that expires.
+    /// Later servers read all types that they know, whichever version the header names.
+    pub fn begin_for_redis_6(unix_ms: u64, out: &mut Vec<u8>) -> Self {
+        Self::with_version(VERSION_WITHOUT_STREAMS, unix_ms, out)
+    }
+
+    fn with_version(version: u16, unix_ms: u64, out: &mut Vec<u8>) -> Self {
         let (start, mut checksum) = (out.len(), CRC.digest());
-        out.extend(format!("REDIS{VERSION:04}").bytes());
+        out.extend(format!("REDIS{version:04}").bytes());
         out.push(FIELD);
         string(b"ctime", out);
         string((unix_ms / 1000).to_string().as_bytes(), out);

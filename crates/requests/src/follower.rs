@@ -20,6 +20,8 @@ use jumpgate_types::redis::Words;
 /// A round ends after this many commands or bytes, unless a transaction is open.
 const ROUND_COMMANDS: usize = 2000;
 const ROUND_BYTES: usize = 1 << 20;
+/// A batch is split into this many parts. Halves would often fail again, and each failure takes seconds.
+const PARTS: usize = 16;
 
 /// What the caller has to do about a command that went into no batch.
 #[derive(Debug, PartialEq, Eq)]
@@ -28,6 +30,8 @@ pub enum Aside {
     Library(Blob),
     /// Tell the user that a transaction wrote to several databases. Its parts are applied one by one.
     SplitTransaction,
+    /// Tell the source as soon as the next round is applied, because a client waits for that.
+    Acknowledge,
 }
 
 /// The state of one process that follows a Redis, or replays its append-only file.
@@ -47,7 +51,8 @@ pub struct Follower {
     settled: (u64, u64),
     /// The commands of the open transaction.
     transaction: Option<Vec<(Database, Words)>>,
-    gathered: BTreeMap<Database, Vec<Words>>,
+    /// The next batches, still without their marks.
+    gathered: BTreeMap<Database, Batch>,
     gathered_bytes: usize,
     /// The offset after the last command that no expiry can have caused, and that command.
     last_write: Option<(u64, Words)>,
@@ -153,7 +158,8 @@ impl Follower {
     /// Whether the next round should be sent before more commands are taken.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.gathered_bytes >= ROUND_BYTES || self.gathered.values().map(Vec::len).sum::<usize>() >= ROUND_COMMANDS
+        self.gathered_bytes >= ROUND_BYTES
+            || self.gathered.values().map(|batch| batch.commands.len()).sum::<usize>() >= ROUND_COMMANDS
     }
 
     /// Takes the next command, which has this many `bytes` in the stream.
@@ -166,6 +172,7 @@ impl Follower {
         let refusal = |why: &str| format!("{} can't be applied: {why}", describe(&words));
         let mut aside = None;
         match word(0).to_ascii_uppercase().as_slice() {
+            b"REPLCONF" if word(1).eq_ignore_ascii_case(b"GETACK") => aside = Some(Aside::Acknowledge),
             // Messages have no subscribers here yet, and clients load their scripts again.
             b"PING" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT" => {}
             b"SELECT" => {
@@ -221,7 +228,9 @@ impl Follower {
         }
         if self.place_in(database).is_none_or(|place| place.offset < self.read.0) {
             self.gathered_bytes += words.bytes().len();
-            self.gathered.entry(database).or_default().push(words);
+            let batch = self.gathered.entry(database).or_default();
+            batch.commands.push(words);
+            batch.ends.push(self.read);
         }
     }
 
@@ -265,11 +274,34 @@ impl Follower {
         self.gathered_bytes = 0;
         let (offset, selected) = self.settled;
         let here = self.stream.clone().map(|stream| Position { stream, offset, selected });
-        let batch = |(database, commands)| {
+        let batch = |(database, Batch { commands, ends, .. })| {
             let ahead = self.place_in(database).filter(|place| place.offset > offset).cloned();
-            (database, self.batch(database, ahead.or_else(|| here.clone()), commands))
+            (database, Batch { ends, ..self.batch(database, ahead.or_else(|| here.clone()), commands) })
         };
         gathered.into_iter().map(batch).collect()
+    }
+
+    /// Splits a batch that is too much for one step, between its transactions. `None` if it has only one.
+    ///
+    /// The first part expects the same mark as the whole, so only one of the two can be applied.
+    pub fn split(&mut self, whole: &Batch) -> Option<Vec<Batch>> {
+        let last = whole.next.as_ref().filter(|_| can_split(whole))?;
+        let transactions: Vec<_> = whole.ends.chunk_by(PartialEq::eq).collect();
+        let mut commands = whole.commands.iter().cloned();
+        let mut parts: Vec<Batch> = Vec::new();
+        for ends in transactions.chunks(transactions.len().div_ceil(PARTS)).map(<[_]>::concat) {
+            self.serial += 1;
+            let (offset, selected) = *ends.last()?;
+            let position = last.position.clone().map(|position| Position { offset, selected, ..position });
+            parts.push(Batch {
+                expected: parts.last().map_or(&whole.expected, |previous| &previous.next).clone(),
+                next: Some(Mark { serial: self.serial, position, ..last.clone() }),
+                commands: commands.by_ref().take(ends.len()).collect(),
+                ends,
+            });
+        }
+        parts.last_mut()?.next = Some(last.clone());
+        Some(parts)
     }
 
     fn batch(&mut self, database: Database, position: Option<Position>, commands: Vec<Words>) -> Batch {
@@ -278,12 +310,18 @@ impl Follower {
         let position = position.filter(|_| self.marks.values().all(|mark| mark.databases & !self.bits() == 0));
         let databases = self.bits() | 1 << database.number();
         let next = Mark { source: self.source.clone(), follower: self.id, serial: self.serial, databases, position };
-        Batch { expected: self.marks.get(&database).cloned(), next: Some(next), commands }
+        Batch { expected: self.marks.get(&database).cloned(), next: Some(next), commands, ends: Vec::new() }
     }
 
     fn bits(&self) -> u16 {
         self.marks.keys().fold(0, |bits, database| bits | 1 << database.number())
     }
+}
+
+/// Whether [`Follower::split`] can split `batch`.
+#[must_use]
+pub fn can_split(batch: &Batch) -> bool {
+    batch.ends.first() != batch.ends.last()
 }
 
 /// A `COPY` without its option `DB`, whose number may mean another database here.
@@ -338,6 +376,19 @@ mod tests {
         assert_eq!(round_after(&mut follower, "INCR a, MULTI, INCR b").as_deref(), Ok("0 at 1: a; 1 at 1:"));
         let rest = round_after(&mut follower, "SELECT 1, FLUSHALL, INCR c, EXEC");
         assert_eq!(rest.as_deref(), Ok("0 at 7: b FLUSHDB; 1 at 7: FLUSHDB c"));
+    }
+
+    #[test]
+    fn a_batch_is_split_only_between_transactions() {
+        let mut follower = at(&[0]);
+        for line in ["INCR a", "MULTI", "INCR b", "INCR c", "EXEC", "INCR d", "PING"] {
+            follower.take(line.split(' ').collect(), 1).expect("it can be applied");
+        }
+        let (_, whole) = follower.round(true).remove(0);
+        let parts = follower.split(&whole).expect("it has three transactions");
+        let size_and_offset = |part: &Batch| Some((part.commands.len(), part.next.clone()?.position?.offset));
+        assert_eq!(parts.iter().filter_map(size_and_offset).collect::<Vec<_>>(), [(1, 1), (2, 5), (1, 7)]);
+        assert_eq!(follower.split(&parts[1]), None);
     }
 
     #[test]

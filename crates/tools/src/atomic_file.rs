@@ -28,6 +28,13 @@ impl AtomicFile {
         Ok(Self { file: options.open(&written)?, written, wanted: wanted.to_owned() })
     }
 
+    /// Whether `name` is one that [`Self::beside`] makes.
+    #[must_use]
+    pub fn is_temporary(name: &str) -> bool {
+        let suffix = name.rsplit_once(".new-").map_or("", |(_, suffix)| suffix);
+        suffix.len() == 8 && suffix.bytes().all(|byte| byte.is_ascii_hexdigit())
+    }
+
     /// The open file, which can be read too.
     pub(super) const fn file(&self) -> &File {
         &self.file
@@ -59,6 +66,13 @@ impl AtomicFile {
         sync_folder_of(&self.wanted)
     }
 
+    /// Like [`Self::replace`], but fails for a file that is mounted on its own.
+    pub fn rename(self) -> io::Result<()> {
+        self.file.sync_all()?;
+        fs::rename(&self.written, &self.wanted)?;
+        sync_folder_of(&self.wanted)
+    }
+
     /// Like [`Self::replace`], but an existing file of more than twice its size is kept under another name,
     /// which is returned. Whenever the process or the machine dies, the old file has one of its two names. If the old
     /// file can't be kept, it isn't replaced.
@@ -75,8 +89,7 @@ impl AtomicFile {
             io::Error::new(error.kind(), format!("{why} ({error}). It stays; copy it, and empty or delete it"))
         })?;
         // Never overwrite in place, as `replace` may: both names of the old file would lose its content.
-        fs::rename(&self.written, &self.wanted)?;
-        sync_folder_of(&self.wanted).map(|()| Some(kept))
+        self.rename().map(|()| Some(kept))
     }
 
     /// Puts the temporary file in place, but fails if the file exists, even if it was made just now: a hard link never

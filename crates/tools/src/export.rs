@@ -91,6 +91,9 @@ pub struct Export {
     /// What to write
     #[arg(long, value_enum, default_value_t = Format::Json)]
     format: Format,
+    /// Write an RDB file with only the databases, and give it no end if anything is missing: for a node's own saves
+    #[arg(long, hide = true)]
+    standalone: bool,
     /// The cluster.
     #[command(flatten)]
     pub target: Target,

@@ -185,9 +185,12 @@ pub struct Import {
     /// Store its keys in the main key space, which the cluster port and HTTP serve; of a backup, restore only that
     #[arg(long, conflicts_with = "db")]
     main: bool,
-    /// Store the keys of a Redis Cluster in database 0, for a node that has only the standalone port
+    /// Load Redis' files into the empty node that takes Redis' place. The keys of a Redis Cluster go to database 0
     #[arg(long, hide = true)]
     standalone: bool,
+    /// The file is an append-only file, whatever its name
+    #[arg(long, hide = true)]
+    append_only: bool,
     /// After the keys of a running Redis, apply all its changes until Ctrl-C
     #[arg(long, requires = "file", conflicts_with_all = follow::CONFLICTS)]
     follow: bool,
@@ -231,14 +234,15 @@ impl Import {
         if self.unfollow {
             return follow::unfollow(&client, self.db).await;
         }
-        if self.follow || self.file.as_deref().is_some_and(follow::is_append_only) {
+        let is_first_load = self.standalone && self.file.as_deref().is_some_and(follow::is_snapshot);
+        if self.follow || self.has_commands() || is_first_load {
             return follow::run(&self, client, merge_upload).await;
         }
         let end = if self.merge_at == Some(MergeAt::Left) { ListEnd::Left } else { ListEnd::Right };
         let (merge, keeps_values) = (self.merge.then_some(end), self.create || self.merge);
         let (report, mut chunks) = self.open(files)?;
         if self.verify {
-            return verify::run(&client, report, chunks, self.choice().into).await;
+            return verify::run(&client, report, chunks, self.choice().into.as_slice()).await;
         }
         let dry_run = if self.dry_run { Some(DryRun::new(&client, &report, self.merge).await?) } else { None };
         if self.merge && dry_run.as_ref().is_none_or(DryRun::knows_cluster) {
@@ -257,6 +261,11 @@ impl Import {
         importer.finish(evicted)
     }
 
+    /// Whether the source is an append-only file.
+    fn has_commands(&self) -> bool {
+        self.append_only || self.file.as_deref().is_some_and(follow::is_append_only)
+    }
+
     fn choice(&self) -> Choice {
         let into = self.db.map(KeySpace::Database).or(self.main.then_some(KeySpace::Main));
         Choice { from: self.from_db, into, revives_fields: self.relative_ttl, is_standalone: self.standalone }
@@ -271,8 +280,9 @@ impl Import {
             }
             let server = Server::new(url, &self.tls, self.target.timeout)?;
             let report = Report::new(server.name.clone(), None, self.dry_run);
+            let is_dry_run = self.dry_run;
             let read = move |mut outlet: Outlet| {
-                let result = redis_server::import(&server, &mut outlet, choice);
+                let result = redis_server::import(&server, &mut outlet, choice, is_dry_run);
                 outlet.finish(result);
             };
             return Ok((report, Outlet::spawn(read)));

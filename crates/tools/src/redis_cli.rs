@@ -1,10 +1,14 @@
 //! The program under the name `redis-cli`: sends one command, for the health checks that were written for Redis' image.
 
+mod rdb_download;
+
 use std::ffi::OsString;
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use clap::{ArgAction, Parser};
+use jumpgate_commands::connection::REDIS_VERSION;
 use redis::{
     Client, Cmd, Connection, ConnectionAddr, ConnectionInfo, IntoConnectionInfo as _, RedisConnectionInfo, RedisError,
     Value,
@@ -14,11 +18,15 @@ use super::Failure;
 use super::import::PASSWORD;
 use super::output::{Output, note, one_line};
 
+/// Launchers take the first number for Redis' release.
+static VERSION: LazyLock<String> =
+    LazyLock::new(|| format!("{REDIS_VERSION} (jumpgate {})", env!("CARGO_PKG_VERSION")));
+
 /// Sends one command to a Redis port, and prints the reply. This is jumpgate: it has no prompt, and no other options
 #[derive(Debug, Parser)]
 #[command(
     name = "redis-cli",
-    version,
+    version = VERSION.as_str(),
     disable_help_flag = true,
     args_override_self = true,
     after_help = "\
@@ -26,6 +34,7 @@ As with Redis' own program, the exit code is 1 if the server can't be reached. W
 
 Examples:
   redis-cli ping
+  redis-cli --rdb backup.rdb
   REDISCLI_AUTH=… redis-cli -e -h redis -n 2 llen celery"
 )]
 struct RedisCli {
@@ -56,6 +65,9 @@ struct RedisCli {
     /// End with 1 after an error reply
     #[arg(short = 'e')]
     fails_on_error: bool,
+    /// Save all databases in this RDB file; `-` is stdout
+    #[arg(long, value_name = "FILE", conflicts_with = "words")]
+    rdb: Option<PathBuf>,
     /// Changes nothing, because there is no such warning
     #[arg(long)]
     no_auth_warning: bool,
@@ -63,7 +75,12 @@ struct RedisCli {
     #[arg(long, action = ArgAction::Help)]
     help: Option<bool>,
     /// The command and its arguments
-    #[arg(required = true, trailing_var_arg = true, allow_negative_numbers = true, value_name = "COMMAND")]
+    #[arg(
+        required_unless_present = "rdb",
+        trailing_var_arg = true,
+        allow_negative_numbers = true,
+        value_name = "COMMAND"
+    )]
     words: Vec<OsString>,
 }
 
@@ -78,14 +95,20 @@ pub fn run_redis_cli(arguments: Vec<OsString>) -> Result<(), Failure> {
             // Docker reserves the exit code 2 of a health check.
             std::process::exit(error.use_stderr().into())
         });
-    let (mut connection, logins) = cli.connect()?;
+    let (info, logins) = cli.server()?;
+    if let Some(path) = &cli.rdb {
+        return rdb_download::download(info.addr(), &logins, path);
+    }
+    let mut connection = connect(info)?;
+    let broken = |error| Failure::Failed(format!("the connection broke: {error}"));
     let mut ask = |words: &[&[u8]]| {
         let sent = connection.send_packed_command(&Cmd::new().arg(words).get_packed_command());
         sent.and_then(|()| connection.recv_response())
-            .map_err(|error| Failure::Failed(format!("the connection broke: {error}")))
     };
     for words in logins {
-        if let Value::ServerError(error) = ask(&words.iter().map(String::as_bytes).collect::<Vec<_>>())? {
+        if let Value::ServerError(error) =
+            ask(&words.iter().map(String::as_bytes).collect::<Vec<_>>()).map_err(broken)?
+        {
             // Redis' program goes on, too. The reply isn't shown, because it may have the password.
             note(&format!("{} failed: {}", words[0], error.code()));
             if words[0] == "SELECT" {
@@ -93,7 +116,10 @@ pub fn run_redis_cli(arguments: Vec<OsString>) -> Result<(), Failure> {
             }
         }
     }
-    let reply = ask(&cli.words.iter().map(|word| word.as_encoded_bytes()).collect::<Vec<_>>())?;
+    let reply = match ask(&cli.words.iter().map(|word| word.as_encoded_bytes()).collect::<Vec<_>>()) {
+        Err(error) if error.is_io_error() && cli.words[0].eq_ignore_ascii_case("shutdown") => return Ok(()),
+        reply => reply.map_err(broken)?,
+    };
     let (mut output, mut lines) = (Output::new(), Vec::new());
     add_lines(&reply, cli.raw || !std::io::stdout().is_terminal(), &mut lines);
     if cli.fails_on_error && matches!(reply, Value::ServerError(_)) {
@@ -103,8 +129,8 @@ pub fn run_redis_cli(arguments: Vec<OsString>) -> Result<(), Failure> {
 }
 
 impl RedisCli {
-    /// Connects. Also returns the commands that log in and select the database.
-    fn connect(&self) -> Result<(Connection, Vec<Vec<String>>), Failure> {
+    /// The server, and the commands that log in and select the database.
+    fn server(&self) -> Result<(ConnectionInfo, Vec<Vec<String>>), Failure> {
         let info: Result<ConnectionInfo, RedisError> = match (&self.socket, &self.url) {
             (Some(path), _) => ConnectionAddr::Unix(path.clone()).into_connection_info(),
             (None, Some(url)) => url.as_str().into_connection_info(),
@@ -121,11 +147,15 @@ impl RedisCli {
         let database = self.database.unwrap_or(settings.db());
         let logins =
             login.into_iter().chain((database != 0).then(|| vec!["SELECT".to_owned(), database.to_string()])).collect();
-        let address = info.addr().to_string();
-        let client = Client::open(info.set_redis_settings(RedisConnectionInfo::default().set_skip_set_lib_name()));
-        let connection = client.and_then(|client| client.get_connection());
-        Ok((connection.map_err(|error| Failure::Failed(format!("cannot connect to {address}: {error}")))?, logins))
+        Ok((info, logins))
     }
+}
+
+fn connect(info: ConnectionInfo) -> Result<Connection, Failure> {
+    let address = info.addr().to_string();
+    let client = Client::open(info.set_redis_settings(RedisConnectionInfo::default().set_skip_set_lib_name()));
+    let connection = client.and_then(|client| client.get_connection());
+    connection.map_err(|error| Failure::Failed(format!("cannot connect to {address}: {error}")))
 }
 
 /// Adds the lines of a reply, one for each item.

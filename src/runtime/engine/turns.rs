@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use jumpgate_commands::renames::Renames;
 use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::script::{Host, Interpreter, ScriptCall, ScriptError};
 use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, Query};
@@ -305,6 +306,10 @@ struct InTurn<'a> {
 impl DraftSource for InTurn<'_> {
     fn check(&mut self, key: &Key) -> Result<(), Failure> {
         self.turn.check(key)
+    }
+
+    fn renames(&self) -> Option<&Renames> {
+        self.engine.renames.get().map(Arc::as_ref)
     }
 
     fn ask(&mut self, query: Query) -> Result<Found, Halt> {

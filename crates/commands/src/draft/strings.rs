@@ -12,7 +12,7 @@ use jumpgate_types::base::{Blob, Level};
 use jumpgate_types::redis::{Failure, Reply};
 
 use super::{Draft, Entry};
-use crate::edit::{Edit, Record, State, StringEdit, string};
+use crate::edit::{DIGEST_DIGITS, Edit, Record, State, StringEdit, string};
 
 impl Draft<'_> {
     /// The length of the string of `key`. It counts as a hit or a miss.
@@ -86,6 +86,18 @@ impl Draft<'_> {
             long.write(at, value);
         }
         self.adopt_any(key, long.into_collection())
+    }
+
+    /// Prepares the comparison of `digest` with that of `key`. As in Redis, its length matters only if there is a string.
+    #[cold]
+    pub(super) fn check_digest(&mut self, key: &Key, digest: &[u8]) -> Result<(), Failure> {
+        self.check_command("ifdeq or ifdne", Level::SIXTH)?;
+        match self.read(key)?.filter(|record| record.kind().is_none()).map(Record::string_bytes) {
+            Some(_) if digest.len() != DIGEST_DIGITS => {
+                Err(Failure::generic(format!("must be exactly {DIGEST_DIGITS} hexadecimal characters")))
+            }
+            bytes => self.spend(bytes.unwrap_or(0) / 1024, 0),
+        }
     }
 
     /// Refuses a string of `bytes` if that is too large.

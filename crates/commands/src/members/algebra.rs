@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use jumpgate_collections::{Item, Set, SortedSet, Typed as _};
 use jumpgate_types::api::Key;
+use jumpgate_types::base::Level;
 use jumpgate_types::redis::{Failure, Reply};
 
 use super::{Member, collect_sorted_set, listing, sorted_if_integers, spend_on_copy, spend_on_search, store, texts};
@@ -39,12 +40,16 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights.
+    Count,
 }
 
 /// One of the sets, with the factor for its scores. A missing key is an empty one.
 struct Operand {
     members: Either,
     weight: f64,
+    /// Whether each score counts as 1.
+    ignores_scores: bool,
 }
 
 enum Either {
@@ -119,6 +124,10 @@ pub(crate) fn of_sorted_sets(
     let mut combination = Combination::new(operation);
     combination.read(args, draft, keys.clone(), true)?;
     combination.parse_options(args, keys.end, output)?;
+    if let Aggregate::Count = combination.aggregate {
+        draft.check_command("aggregate count", Level::SIXTH)?;
+        combination.operands.iter_mut().for_each(|operand| operand.ignores_scores = true);
+    }
     let has_scores = combination.has_scores;
     let mut result = combination.combine(draft)?;
     match output {
@@ -175,6 +184,7 @@ impl Combination {
                         b"SUM" => Aggregate::Sum,
                         b"MIN" => Aggregate::Min,
                         b"MAX" => Aggregate::Max,
+                        b"COUNT" => Aggregate::Count,
                         _ => return Err(Failure::syntax()),
                     };
                 }
@@ -227,7 +237,7 @@ impl Combination {
         'members: for (member, mut score) in smallest.weighted() {
             for other in others {
                 let Some(found) = other.find(draft, member)? else { continue 'members };
-                score = self.aggregate.of(score, found * other.weight);
+                score = self.aggregate.of(score, other.weigh(found));
             }
             draft.spend(1, RESULT_BYTES)?;
             result.push((member, score));
@@ -266,7 +276,7 @@ fn difference<'a>(draft: &mut Draft<'_>, first: &'a Operand, others: &[Operand])
 impl Aggregate {
     fn of(self, known: f64, new: f64) -> f64 {
         match self {
-            Self::Sum => or_zero(known + new),
+            Self::Sum | Self::Count => or_zero(known + new),
             Self::Min if new < known => new,
             Self::Max if new > known => new,
             Self::Min | Self::Max => known,
@@ -278,7 +288,7 @@ impl Operand {
     fn read(draft: &mut Draft<'_>, key: &Key, may_be_sorted: bool) -> Result<Self, Failure> {
         let is_sorted = may_be_sorted && draft.read(key)?.is_some_and(|it| it.kind() == Some(SortedSet::KIND));
         let members = if is_sorted { Either::Sorted(draft.view(key)?) } else { Either::Set(draft.view(key)?) };
-        Ok(Self { members, weight: 1.0 })
+        Ok(Self { members, weight: 1.0, ignores_scores: false })
     }
 
     fn len(&self) -> usize {
@@ -288,9 +298,13 @@ impl Operand {
         }
     }
 
+    fn weigh(&self, score: f64) -> f64 {
+        if self.ignores_scores { self.weight } else { score * self.weight }
+    }
+
     /// All members, with their scores times the weight.
     fn weighted(&self) -> Box<dyn Iterator<Item = Scored<'_>> + '_> {
-        let weigh = |score: f64| or_zero(score * self.weight);
+        let weigh = |score: f64| or_zero(self.weigh(score));
         match &self.members {
             Either::Set(set) => Box::new(set.range(0..set.len()).map(move |member| (member.bytes(), weigh(1.0)))),
             Either::Sorted(set) => Box::new(set.range(0..set.len()).map(move |(it, score)| (it.bytes(), weigh(score)))),

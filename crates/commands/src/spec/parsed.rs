@@ -30,8 +30,10 @@ pub enum LocalCommand {
     Role,
     /// `WAIT`, which returns the number of backups that have the client's last write.
     Wait,
-    /// A command about the journal.
+    /// A command about the data on disk.
     Persistence(PersistenceCommand),
+    /// A command for the node's process.
+    Process(ProcessCommand),
     /// `INFO`, with the names of sections.
     Info(Vec<String>),
     /// `CONFIG`
@@ -58,7 +60,31 @@ pub enum LocalCommand {
     Invalid(Failure),
 }
 
-/// A command about the journal.
+/// A command that the node's process carries out. It needs an admin, and can't be a part of a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProcessCommand {
+    /// `SAVE`
+    Save,
+    /// `SHUTDOWN`
+    Shutdown(Shutdown),
+    /// `REPLCONF capa eof`: the client takes a file that ends with a mark.
+    TakesEndMark,
+    /// `REPLCONF rdb-only 1`: the client wants a file, and no commands after it.
+    WantsOnlyRdb,
+    /// `SYNC`
+    Sync,
+}
+
+/// The options of `SHUTDOWN`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Shutdown {
+    /// `SAVE` or `NOSAVE`; `None` leaves it to the settings.
+    pub saves: Option<bool>,
+    /// `FORCE`: the server ends even if it can't save.
+    pub is_forced: bool,
+}
+
+/// A command about the data on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PersistenceCommand {
     /// `LASTSAVE`

@@ -17,7 +17,7 @@ const STILL_NEEDED: i64 = 2;
 
 /// What happens to an entry that is pending in a group, or that a group hasn't read yet.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum References {
+pub(super) enum References {
     /// `KEEPREF`: the entry is deleted, and stays pending.
     Keep,
     /// `DELREF`: the entry is deleted, and is no longer pending.
@@ -26,14 +26,19 @@ enum References {
     Respect,
 }
 
+impl References {
+    /// The rule that the argument at `nth` names.
+    pub(super) fn named(args: Args<'_>, nth: usize) -> Option<Self> {
+        let all = [("keepref", Self::Keep), ("delref", Self::Delete), ("acked", Self::Respect)];
+        all.into_iter().find_map(|(name, rule)| args.is(nth, name).then_some(rule))
+    }
+}
+
 /// The rule, and the positions of the IDs, in the arguments from `nth` on.
 fn parse(args: Args<'_>, mut nth: usize) -> Result<(References, Range<usize>), Failure> {
     let (mut references, mut positions) = (None, None);
     while nth < args.count() {
         match args.upper(nth).as_slice() {
-            b"KEEPREF" if references.is_none() => references = Some(References::Keep),
-            b"DELREF" if references.is_none() => references = Some(References::Delete),
-            b"ACKED" if references.is_none() => references = Some(References::Respect),
             b"IDS" if nth + 1 < args.count() => {
                 let count = args.at_least(nth + 1, 1, "Number of IDs must be a positive integer")?;
                 if count > args.count() - nth - 2 {
@@ -42,6 +47,7 @@ fn parse(args: Args<'_>, mut nth: usize) -> Result<(References, Range<usize>), F
                 positions = Some(nth + 2..nth + 2 + count);
                 nth += 1 + count;
             }
+            _ if references.is_none() => references = Some(References::named(args, nth).ok_or_else(Failure::syntax)?),
             _ => return Err(Failure::syntax()),
         }
         nth += 1;
@@ -93,6 +99,6 @@ fn delete_each(args: Args<'_>, draft: &mut Draft<'_>, group: Option<NameHash>) -
 }
 
 /// Whether a group hasn't read or acknowledged the entry with this ID.
-fn is_needed(stream: &Stream, groups: &[Group], id: StreamId) -> bool {
+pub(super) fn is_needed(stream: &Stream, groups: &[Group], id: StreamId) -> bool {
     groups.iter().any(|group| group.last_id < id || stream.find_pending(group.hash, id).is_some())
 }

@@ -1,8 +1,10 @@
-//! The options `MAXLEN`, `MINID` and `LIMIT` of `XADD` and `XTRIM`, and how many entries they remove.
+//! The options by which `XADD` and `XTRIM` trim a stream, and which entries they remove.
 
-use jumpgate_collections::{Stream, StreamId};
+use jumpgate_collections::{Group, Stream, StreamId};
+use jumpgate_types::base::Level;
 use jumpgate_types::redis::Failure;
 
+use super::deletion::{References, is_needed};
 use super::ids;
 use crate::args::Args;
 use crate::draft::Draft;
@@ -20,6 +22,7 @@ pub(super) struct Trim {
     is_approximate: bool,
     /// 0 is no limit.
     limit: Option<usize>,
+    references: Option<References>,
 }
 
 #[derive(Clone, Copy)]
@@ -35,6 +38,12 @@ impl Trim {
             usize::try_from(args.integer(nth)?)
                 .map_err(|_| Failure::generic(format!("The {name} argument must be >= 0.")))
         };
+        if self.references.is_none()
+            && let Some(references) = References::named(args, nth)
+        {
+            self.references = Some(references);
+            return Ok(Some(nth + 1));
+        }
         if nth + 1 >= args.count() {
             return Ok(None);
         }
@@ -59,7 +68,10 @@ impl Trim {
     }
 
     /// Refuses options that don't fit together.
-    pub(super) fn check(&self, needs_threshold: bool, draft: &Draft<'_>) -> Result<(), Failure> {
+    pub(super) fn check(&self, needs_threshold: bool, draft: &mut Draft<'_>) -> Result<(), Failure> {
+        if self.references.is_some() {
+            draft.check_command("keepref, delref or acked", Level::SIXTH)?;
+        }
         match (self.threshold, self.limit) {
             (None, Some(1..)) => Err(syntax("LIMIT cannot be used without specifying a trimming strategy")),
             (None, _) if needs_threshold => Err(syntax("XTRIM must be called with a trimming strategy")),
@@ -79,6 +91,16 @@ impl Trim {
             Some(Threshold::MinId(id)) => stream.len() - stream.entries(id..=StreamId::MAX).len(),
         };
         let count = if self.is_approximate { self.whole_blocks(stream, excess) } else { excess };
+        if count > 0 && self.references == Some(References::Respect) {
+            return self.remove_acknowledged(stream, count, draft);
+        }
+        if count > 0 && self.references == Some(References::Delete) {
+            let groups = groups_of(stream, draft)?;
+            draft.spend(count.saturating_mul(1 + groups.len()), count * size_of::<StreamId>())?;
+            for id in stream.range(0..count).map(|entry| entry.id).collect::<Vec<_>>() {
+                groups.iter().for_each(|group| _ = stream.acknowledge(group.hash, id));
+            }
+        }
         if count > 0 {
             // To find the cost, it reads what stays if that is the smaller part.
             draft.spend(count.min(stream.len() - count) / 16, 0)?;
@@ -88,6 +110,27 @@ impl Trim {
         Ok(count)
     }
 
+    /// Removes up to `count` of the oldest entries that no group needs, and returns their number.
+    fn remove_acknowledged(&self, stream: &mut Stream, count: usize, draft: &mut Draft<'_>) -> Result<usize, Failure> {
+        let groups = groups_of(stream, draft)?;
+        let read_by_all = groups.iter().map(|group| group.last_id).min().unwrap_or(StreamId::MAX);
+        let mut ids = Vec::new();
+        for entry in stream.entries(StreamId::MIN..=read_by_all) {
+            if ids.len() == count || matches!(self.threshold, Some(Threshold::MinId(kept)) if entry.id >= kept) {
+                break;
+            }
+            draft.spend(2 + groups.len(), size_of::<StreamId>())?;
+            ids.extend((!is_needed(stream, &groups, entry.id)).then_some(entry.id));
+        }
+        if !ids.is_empty() {
+            // Unlike `XDEL`, a trim doesn't raise the highest deleted ID.
+            let state = stream.state();
+            ids.iter().for_each(|id| _ = stream.remove(*id));
+            stream.set_state(state);
+        }
+        Ok(ids.len())
+    }
+
     fn whole_blocks(&self, stream: &Stream, excess: usize) -> usize {
         let most =
             Some(self.limit.unwrap_or(USUAL_LIMIT)).filter(|limit| *limit > 0).map_or(excess, |it| it.min(excess));
@@ -95,6 +138,12 @@ impl Trim {
         let rest_bytes: usize = stream.range(whole..most).map(|entry| entry.bytes()).sum();
         if most == stream.len() || rest_bytes >= BLOCK_BYTES { most } else { whole }
     }
+}
+
+fn groups_of(stream: &Stream, draft: &mut Draft<'_>) -> Result<Vec<Group>, Failure> {
+    let groups = stream.groups();
+    draft.spend(groups.len(), groups.len() * size_of::<Group>())?;
+    Ok(groups.collect())
 }
 
 fn syntax(why: &str) -> Failure {

@@ -27,6 +27,11 @@ impl DataLimit {
         Self { floor: options.memory_bytes_max_at(level), budget, elsewhere_bytes }
     }
 
+    /// The same with a floor of at least `bytes`.
+    pub(super) fn at_least(self, bytes: u64) -> Self {
+        Self { floor: self.floor.max(bytes), ..self }
+    }
+
     /// The limit for keys, values and their overhead.
     pub(super) fn bytes(self) -> u64 {
         self.floor.max(self.budget.saturating_sub(self.elsewhere_bytes))

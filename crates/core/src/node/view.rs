@@ -58,6 +58,8 @@ pub struct View {
     pub rooms: Arc<Rooms>,
     /// This node's last [`Load::elsewhere_bytes`](super::Load::elsewhere_bytes). It changes without a new view, too.
     pub elsewhere_bytes: Arc<AtomicU64>,
+    /// While Redis' files are loaded, the limit for data is at least this. The process sets it, without a new view.
+    pub loading_bytes: Arc<AtomicU64>,
     /// The leader, if this node knows one.
     pub leader: Option<NodeId>,
     /// Without a leader: the time from which this node answers degraded reads and refuses writes.
@@ -175,6 +177,7 @@ impl View {
 
     pub(super) fn memory_limit(&self, options: &Options) -> DataLimit {
         DataLimit::new(options, self.level, self.elsewhere_bytes.load(Ordering::Relaxed))
+            .at_least(self.loading_bytes.load(Ordering::Relaxed))
     }
 
     /// How many nodes must have a partition before a file with it may be deleted.

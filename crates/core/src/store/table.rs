@@ -76,6 +76,7 @@ pub struct Table {
     garbage: Option<Garbage>,
     /// Set while the table is one that was read from a file.
     pub(super) loaded: Option<Box<super::loaded::Loaded>>,
+    changes: u64,
 }
 
 impl Table {
@@ -142,6 +143,12 @@ impl Table {
     #[must_use]
     pub fn recent(&self) -> Option<&Recent> {
         self.recent.as_deref()
+    }
+
+    /// How many puts and deletes of records this table has [applied](Self::apply).
+    #[must_use]
+    pub const fn changes(&self) -> u64 {
+        self.changes
     }
 
     fn recent_mut(&mut self) -> &mut Recent {
@@ -255,8 +262,12 @@ impl Table {
                 let expires_at = ttl_ms.map(|left| received + Duration::from_millis(left));
                 let parts = Parts { value, content_type: content_type.as_ref(), version: *version, expires_at };
                 self.insert(key, parts, RecordHash::of_borrowed(key, parts));
+                self.changes += 1;
             }
-            Effect::Delete { key, version, .. } | Effect::Evict { key, version } => self.delete(key, *version),
+            Effect::Delete { key, version, .. } | Effect::Evict { key, version } => {
+                self.delete(key, *version);
+                self.changes += 1;
+            }
             Effect::Rows { version, id, changes } => self.apply_rows(*id, *version, changes),
             Effect::Packed { .. } => effect.unpacked().iter().for_each(|change| self.apply(received, change)),
             Effect::Run { version, run, .. } => self.recent_mut().replies.remember(received, *version, run),

@@ -3,6 +3,7 @@
 //! | file | what it holds |
 //! |---|---|
 //! | `options` | [`GatewayOptions`]: limits and time-outs |
+//! | `process` | [`ProcessOptions`]: what the node's process does for its gateway |
 //! | `submit` | how a request reaches the core |
 //! | `long_strings` | reads strings that are stored in pieces |
 //! | `connection` | an accepted connection, and its place within the connection limit |
@@ -35,6 +36,7 @@ pub(crate) mod options;
 pub(crate) mod pages;
 pub(crate) mod partition_keys;
 mod password_checks;
+pub(crate) mod process;
 mod submit;
 pub(crate) mod subnets;
 pub(crate) mod tls;
@@ -56,6 +58,7 @@ use self::known_queues::KnownQueues;
 use self::options::GatewayOptions;
 use self::pages::Pages;
 use self::partition_keys::PartitionKeys;
+use self::process::ProcessOptions;
 pub(crate) use self::submit::{Arrival, GRACE, SentWrite, is_degraded, no_quorum, wait, wait_longer};
 use self::unread::SentValues;
 use self::waiting_clients::ClientCounts;
@@ -76,6 +79,7 @@ const SEARCHES_MAX: usize = 8;
 pub(crate) struct Shared {
     pub(crate) core: Arc<dyn Core>,
     pub(crate) options: GatewayOptions,
+    pub(crate) process: ProcessOptions,
     pub(crate) pool: Arc<Pool>,
     pub(crate) log_budget: LogBudget,
     pub(crate) pages: Pages,
@@ -101,11 +105,12 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub(crate) fn new(core: Arc<dyn Core>, options: GatewayOptions) -> Self {
+    pub(crate) fn new(core: Arc<dyn Core>, options: GatewayOptions, process: ProcessOptions) -> Self {
         let pool = options.pool_or_new();
         Self {
             core,
             options,
+            process,
             log_budget: LogBudget::default(),
             pages: Pages::new(&pool),
             sent_values: SentValues::new(&pool),

@@ -52,16 +52,17 @@ fn batch_of(follower: &mut Follower, lines: &[&str]) -> Batch {
     follower.round(true).remove(0).1
 }
 
-/// Whether 60 increments add up, although batches are repeated and late, and followers and primaries die.
+/// Whether 60 increments add up, although batches are repeated, late and split, and followers and primaries die.
 fn applies_each_once(seed: u64) -> bool {
     let (mut world, mut rng, mut sent) = (formed(3, seed), Rng::new(seed), Vec::new());
     let mut follower = resumed(&mut world, 0);
     for id in 1..200 {
-        if follower.offset() == 60 {
+        let left = 60 - follower.offset() as usize;
+        if left == 0 {
             let is_sound = ask(&mut world, "GET n") == Reply::fixed("60");
             return is_sound && world.complaints().is_empty();
         }
-        let batch = batch_of(&mut follower, &["INCR n"; 2]);
+        let batch = batch_of(&mut follower, &["INCR n"; 2][..left.min(2)]);
         sent.push(batch.clone());
         match rng.below(12) {
             0 => fail_over(&mut world, |world| _ = send(world, &batch)),
@@ -70,6 +71,12 @@ fn applies_each_once(seed: u64) -> bool {
             4 => {
                 follower = resumed(&mut world, id);
                 continue;
+            }
+            // The whole arrives after its first part, and the other part later, if at all.
+            5 => {
+                let parts = follower.split(&batch).unwrap_or_default();
+                parts.iter().take(1).for_each(|first| _ = send(&mut world, first));
+                sent.extend(parts);
             }
             _ => {}
         }

@@ -2,6 +2,7 @@
 //!
 //! A snapshot is read twice, so it is stored in a temporary file until its keys are written.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use indicatif::BinaryBytes;
@@ -48,12 +49,15 @@ pub(super) async fn export(export: Export, check_library: CheckLibrary) -> Resul
     let head = Head { cluster: String::new(), began_at_ms: unix_ms() };
     let mut spool = BackupFile::create(&spool, head).map_err(|error| cannot_write(&folder, &error))?;
     let selection = Selection { space: export.db.map(KeySpace::Database), prefix: export.prefix.into_bytes() };
-    let only = match export.db {
-        Some(database) => Some(client.locate(&any_key_of(database)).await?.partition),
-        None => None,
-    };
-    let (mut rdb, mut fetcher) = (RdbExport::new(sink, only.is_none()), Fetcher::new(&client, &folder));
-    if only.is_none() && selection.prefix.is_empty() {
+    // `None` for all partitions.
+    let mut wanted: Option<BTreeSet<u16>> = None;
+    for database in Database::all().filter(|database| export.db.map_or(export.standalone, |only| only == *database)) {
+        wanted.get_or_insert_default().insert(client.locate(&any_key_of(database)).await?.partition);
+    }
+    let is_wanted = |key: &Key| selection.has(key) && !(export.standalone && key.space() == KeySpace::Main);
+    let mut rdb = RdbExport::new(sink, wanted.is_none(), export.standalone);
+    let mut fetcher = Fetcher::new(&client, &folder);
+    if export.db.is_none() && selection.prefix.is_empty() {
         for (name, code) in libraries(&client).await? {
             // Redis doesn't start with a file that has such a library.
             match check_library(&code) {
@@ -62,19 +66,22 @@ pub(super) async fn export(export: Export, check_library: CheckLibrary) -> Resul
             }
         }
     }
-    let mut next = Some(only.unwrap_or(0));
+    let mut next = wanted.as_mut().map_or(Some(0), BTreeSet::pop_first);
     while let Some(partition) = next {
         let whole = fetcher
             .fetch(partition, &mut spool, |file, snapshot| file.records(snapshot, &mut |_| {}).map(|()| snapshot));
         if let Some(snapshot) = whole.await? {
-            let read = spool.entries(snapshot, &|key| selection.has(key), &mut |entry| rdb.add(entry));
+            let read = spool.entries(snapshot, &is_wanted, &mut |entry| rdb.add(entry));
             read.map_err(|flaw| unreadable(&folder, &flaw)).and(rdb.written.clone())?;
             spool.discard(snapshot);
         }
-        next = Some(partition + 1).filter(|next| only.is_none() && fetcher.has(*next));
+        next = wanted.as_mut().map_or(Some(partition + 1).filter(|next| fetcher.has(*next)), BTreeSet::pop_first);
     }
     drop(fetcher);
-    rdb.finish(started)
+    match rdb.missing.first() {
+        Some(first) if export.standalone => Err(Failure::Failed(format!("the file would be incomplete: {first}"))),
+        _ => rdb.finish(started),
+    }
 }
 
 fn any_key_of(database: Database) -> Key {
@@ -82,9 +89,11 @@ fn any_key_of(database: Database) -> Key {
 }
 
 impl RdbExport {
-    fn new(sink: Sink, has_all_spaces: bool) -> Self {
+    fn new(sink: Sink, has_all_spaces: bool, is_for_redis_6: bool) -> Self {
         let mut unwritten = Vec::new();
-        let (writer, names) = (FileWriter::begin(unix_ms(), &mut unwritten), has_all_spaces.then(SharedNames::default));
+        let begin = if is_for_redis_6 { FileWriter::begin_for_redis_6 } else { FileWriter::begin };
+        let writer = begin(unix_ms(), &mut unwritten);
+        let names = has_all_spaces.then(SharedNames::default);
         Self {
             sink,
             writer,

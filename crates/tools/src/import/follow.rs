@@ -10,6 +10,7 @@
 //! | file | job |
 //! |---|---|
 //! | `databases` | sends the batches, loads the snapshot, and ends the following |
+//! | `short_strings` | turns the snapshot's short strings into commands |
 //! | `replica` | the course of `--follow`, from the first connection to Ctrl-C |
 //! | `link` | the connection to the source, with `PSYNC` |
 //! | `spool` | receives commands while earlier ones are applied, and connects again |
@@ -19,12 +20,14 @@ mod append_only;
 mod databases;
 mod link;
 mod replica;
+mod short_strings;
 mod spool;
 
-pub(super) use append_only::is_append_only;
+pub(super) use append_only::{is_append_only, is_snapshot};
 use databases::Databases;
 pub(super) use databases::unfollow;
 use jumpgate_client::client::Client;
+use jumpgate_commands::renames::Renames;
 use jumpgate_requests::follower::Follower;
 use jumpgate_types::api::{Database, KeySpace};
 
@@ -60,10 +63,14 @@ pub(super) async fn run(import: &Import, client: Client, merge_upload: MergeUplo
     // A later command may still save a field that has expired.
     let choice = Choice { from: only.map(|(from, _)| from), into, revives_fields: true, is_standalone: true };
     let follower = Follower::new(name.clone(), rand::random(), only);
-    let databases = Databases::new(name, client, follower, choice, (import.concurrency, merge_upload));
+    let mut databases = Databases::new(name, client, follower, choice, (import.concurrency, merge_upload));
     match server {
         Some(server) => replica::follow(server, databases).await,
-        None => append_only::replay(source, databases).await,
+        None => {
+            let renames = std::env::var(Renames::VARIABLE).ok().filter(|_| import.standalone);
+            databases.renames = renames.as_deref().and_then(Renames::of_variable).unwrap_or_default();
+            append_only::replay(source, import.has_commands(), databases).await
+        }
     }
 }
 

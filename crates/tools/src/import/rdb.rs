@@ -56,12 +56,17 @@ impl Snapshot {
         Ok(Self { file, counts, summary, bytes })
     }
 
-    /// Passes its keys on.
-    pub(super) fn import(mut self, outlet: &mut Outlet, choice: Choice) -> Result<(), Failure> {
+    /// Reads its keys. `sort` passes on what it finds, unless it stores that in another way.
+    pub(super) fn import(
+        &self,
+        outlet: &mut Outlet,
+        choice: Choice,
+        mut sort: impl FnMut(Found, &mut RedisKeys<'_>),
+    ) -> Result<(), Failure> {
         let mut keys = RedisKeys::begin(outlet, &self.counts, false, choice)?;
-        self.file.rewind().map_err(|error| Failure::Failed(format!("it cannot be read: {error}")))?;
+        (&self.file).rewind().map_err(|error| Failure::Failed(format!("it cannot be read: {error}")))?;
         let mut source = BufReader::with_capacity(READ_AHEAD_BYTES, &self.file);
-        read_start(&mut source, &mut |found| keys.take(found)).map(drop).map_err(Failure::Failed)
+        read_start(&mut source, &mut |found| sort(found, &mut keys)).map(drop).map_err(Failure::Failed)
     }
 }
 

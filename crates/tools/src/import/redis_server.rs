@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) use connection::PASSWORD;
 use connection::{Connection, Stop, array, number, text};
 pub(super) use connection::{Server, TlsOptions, is_url};
+use jumpgate_commands::table;
 use jumpgate_rdb::Found;
 use redis::{Value, cmd};
 use values::DatabaseReader;
@@ -36,8 +37,8 @@ struct Census {
     has_expiring_fields: bool,
 }
 
-/// Passes on all keys that `choice` asks for.
-pub(super) fn import(server: &Server, outlet: &mut Outlet, choice: Choice) -> Result<(), Failure> {
+/// Passes on all keys that `choice` asks for. A dry run also names the commands in use that jumpgate lacks.
+pub(super) fn import(server: &Server, outlet: &mut Outlet, choice: Choice, is_dry_run: bool) -> Result<(), Failure> {
     let mut first = server.connect()?;
     let info = text(first.ask(&cmd("INFO"))?)?;
     let says = |line: &str| info.lines().any(|it| it == line);
@@ -50,13 +51,22 @@ pub(super) fn import(server: &Server, outlet: &mut Outlet, choice: Choice) -> Re
         None => [(server.host.as_str(), server.port)].into(),
     };
     let (mut nodes, mut counts) = (Vec::new(), BTreeMap::new());
+    let mut lacking = BTreeSet::new();
     for address in primaries {
-        let databases = census(&mut server.connect_to(address)?)?;
+        let mut connection = server.connect_to(address)?;
+        let databases = census(&mut connection)?;
+        if is_dry_run && let Ok(statistics) = connection.ask(cmd("INFO").arg("commandstats")).and_then(text) {
+            lacking.extend(statistics.lines().filter_map(lacking_command_in));
+        }
         databases.iter().for_each(|(db, census)| *counts.entry(*db).or_default() += census.keys);
         nodes.push((address, databases));
     }
     let choice = Choice { from: choice.from.or(server.db), ..choice };
     let mut keys = RedisKeys::begin(outlet, &counts, slots.is_some(), choice)?;
+    if !lacking.is_empty() {
+        let names = Vec::from_iter(lacking).join(", ");
+        keys.take(Found::Remark(format!("its clients have used commands that jumpgate lacks: {names}")));
+    }
     if slots.is_none() && says("master_link_status:down") {
         keys.take(Found::Lost(
             "it is a replica without a link to its primary, so keys may be old or missing".to_owned(),
@@ -103,6 +113,13 @@ fn census(connection: &mut Connection) -> Result<BTreeMap<u64, Census>, Stop> {
     // A server that is loading its data would tell only a part of it, but refuses this.
     connection.ask(&cmd("DBSIZE"))?;
     Ok(text(connection.ask(cmd("INFO").arg("keyspace"))?)?.lines().filter_map(database_in).collect())
+}
+
+/// The command of a line such as `cmdstat_client|list:calls=3,…`, if jumpgate lacks it.
+fn lacking_command_in(line: &str) -> Option<String> {
+    let name = line.strip_prefix("cmdstat_")?.split([':', '|']).next()?;
+    // Only replicas send `PSYNC`, and an earlier `--follow` is one of them.
+    (table::find(name.as_bytes()).is_none() && name != "psync").then(|| name.to_ascii_uppercase())
 }
 
 /// The databases that have keys, by the text of `INFO`.

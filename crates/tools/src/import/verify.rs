@@ -119,12 +119,12 @@ struct Comparison {
     printed: Result<(), Failure>,
 }
 
-/// Compares the key spaces in which the source has keys, and the `chosen` one.
+/// Compares the key spaces in which the source has keys, and the `chosen` ones.
 pub(super) async fn run(
     client: &Client,
     mut report: Report,
     mut chunks: mpsc::Receiver<Vec<Line>>,
-    chosen: Option<KeySpace>,
+    chosen: &[KeySpace],
 ) -> Result<(), Failure> {
     let (began_at_ms, expected, output) = (unix_ms(), HashMap::new(), Output::new());
     let mut comparison = Comparison { began_at_ms, expected, equal: 0, different: 0, output, printed: Ok(()) };
@@ -141,7 +141,7 @@ pub(super) async fn run(
     }
     report.bar.finish_and_clear();
     report.ended_early()?;
-    let spaces: BTreeSet<KeySpace> = comparison.expected.keys().map(Key::space).chain(chosen).collect();
+    let spaces: BTreeSet<KeySpace> = comparison.expected.keys().map(Key::space).chain(chosen.iter().copied()).collect();
     read_cluster(client, &spaces, &mut |entry| comparison.compare(entry)).await?;
     let mut missing: Vec<Key> =
         comparison.expected.drain().filter(|(_, it)| !it.may_be_gone()).map(|(key, _)| key).collect();

@@ -64,6 +64,7 @@ impl Level {
             ],
             Self::SIXTH => &[
                 "with journals, a partition without a current copy waits alone, and returns by itself with a node that has one",
+                "DIGEST, INCREX, and the options that Redis 8 has added to SET, BITOP, XADD, XTRIM and ZUNION",
             ],
             _ => &[],
         }

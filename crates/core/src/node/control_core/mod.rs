@@ -770,6 +770,7 @@ impl ControlCore {
             shortage: self.shortage(),
             rooms: Arc::clone(self.room.rooms()),
             elsewhere_bytes: Arc::clone(&self.view.elsewhere_bytes),
+            loading_bytes: Arc::clone(&self.view.loading_bytes),
             leader,
             degraded_from,
             term: member.raft().term(),

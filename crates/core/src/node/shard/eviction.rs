@@ -70,6 +70,9 @@ pub(super) struct Payment<'a> {
     pub(super) steps: usize,
     /// The write that is about to begin, if there is one. Its keys aren't evicted.
     pub(super) write: Option<&'a Operation>,
+    /// When that write's draft was begun. Offers that were valid then still count. Otherwise a draft that takes longer than
+    /// offers last would wait for new ones at every attempt, and never learn that there is nothing to evict.
+    pub(super) drafted_at: Instant,
 }
 
 /// What a shard owes, what it has evicted, and what it could evict next.
@@ -217,7 +220,7 @@ impl Evictor {
 
     /// The payment that covers the debt and the waiting writes.
     const fn catch_up_payment(&self, short: SlotSet) -> Payment<'static> {
-        Payment { short, wanted: self.awaited, steps: STEPS_AT_ONCE_MAX, write: None }
+        Payment { short, wanted: self.awaited, steps: STEPS_AT_ONCE_MAX, write: None, drafted_at: Instant::FAR }
     }
 
     /// Schedules the next payment after one with this `progress`. Returns whether the waiting writes should be retried.
@@ -263,7 +266,7 @@ impl Evictor {
                 Oldest::None => (None, Duration::ZERO),
                 Oldest::Unknown => return ControlFlow::Break(self.go_on_soon(now)),
             };
-        if self.maybe_ask_for_offers(now, short, own_idle, context, outbox) {
+        if self.maybe_ask_for_offers(now, payment, own_idle, context, outbox) {
             return ControlFlow::Break(Progress::Waiting);
         }
         let best = self.offered(now).max();
@@ -322,13 +325,13 @@ impl Evictor {
     fn maybe_ask_for_offers(
         &mut self,
         now: Instant,
-        short: SlotSet,
+        &Payment { short, drafted_at, .. }: &Payment,
         own_idle: Duration,
         context: &Context,
         outbox: &mut Outbox,
     ) -> bool {
         let lasts = (own_idle / 4).clamp(OFFERS_LAST.0, OFFERS_LAST.1);
-        let counts = |poll: &Poll| short.is_subset(poll.short) && now.since(poll.at) < lasts;
+        let counts = |poll: &Poll| short.is_subset(poll.short) && now.min(drafted_at) < poll.at + lasts;
         if self.poll.as_ref().is_some_and(counts) {
             return false;
         }

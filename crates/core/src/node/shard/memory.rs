@@ -146,7 +146,7 @@ impl ShardCore {
             true => {
                 let added = bytes - replaced_bytes(&shard.replicas[index], operation) + RECORD_OVERHEAD_BYTES as u64;
                 match shard.evict_in_database(now, index, (space, operation), added, false) {
-                    Admission::Now => shard.evict_for(now, index, operation, bytes, false),
+                    Admission::Now => shard.evict_for(now, index, operation, bytes, None),
                     later => later,
                 }
             }
@@ -329,7 +329,7 @@ impl ShardCore {
                 && shard.fits_into_database(index, space, bytes);
             shard.replicas[index].pin(reads, fits);
             let admission = match shard.evict_in_database(now, index, (space, operation), bytes, reads.has_seen_all) {
-                Admission::Now => shard.evict_for(now, index, operation, bytes, reads.has_seen_all),
+                Admission::Now => shard.evict_for(now, index, operation, bytes, Some(reads)),
                 later => later,
             };
             shard.replicas[index].unpin();
@@ -337,15 +337,15 @@ impl ShardCore {
         })
     }
 
-    /// Evicts for a write that adds `bytes`, if memory is short. A run that `has_listed` keys is executed again after
-    /// an eviction, because its replies may name evicted keys.
+    /// Evicts for a write that adds `bytes`, if memory is short. A run whose `reads` have listed keys is executed again
+    /// after an eviction, because its replies may name evicted keys.
     fn evict_for(
         &mut self,
         now: Instant,
         index: usize,
         operation: &Operation,
         bytes: u64,
-        has_listed: bool,
+        reads: Option<&Reads>,
     ) -> Admission {
         let memory = self.memory();
         let replica = &self.replicas[index];
@@ -363,7 +363,10 @@ impl ShardCore {
         let overhead_bytes = (keys_of(operation).count() * RECORD_OVERHEAD_BYTES) as u64;
         let bytes = bytes - replaced_bytes(&self.replicas[index], operation) + overhead_bytes;
         let price = (bytes + bytes.min(self.memory().share(SURCHARGE_PERCENT_MAX))) as i64;
-        let payment = |short, wanted| Payment { short, wanted, steps: STEPS_BY_WRITE_MAX, write: Some(operation) };
+        let has_listed = reads.is_some_and(|reads| reads.has_seen_all);
+        let drafted_at = reads.map_or(now, |reads| reads.clock.now);
+        let payment =
+            |short, wanted| Payment { short, wanted, steps: STEPS_BY_WRITE_MAX, write: Some(operation), drafted_at };
         if too_full.is_empty() {
             self.evictor.charge(price);
             self.pay(now, payment(self.short_nodes(), 0));

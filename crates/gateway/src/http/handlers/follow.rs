@@ -2,10 +2,13 @@
 
 use bytes::Buf;
 use futures_util::Stream;
-use jumpgate_commands::follow::step_in;
+use jumpgate_commands::args::Args;
+use jumpgate_commands::follow::{NOT_APPLIED, step_in};
+use jumpgate_commands::renames::Resolved;
+use jumpgate_types::api::KeySpace;
 use jumpgate_types::api::follow::mark_key;
 use jumpgate_types::base::limits;
-use jumpgate_types::redis::Reply;
+use jumpgate_types::redis::{Failure, Reply};
 use tokio::task::spawn_blocking;
 use warp::Reply as _;
 
@@ -37,6 +40,12 @@ where
     let (bytes, charge) = body.read_within(BodyLimit::Value(BODY_BYTES_MAX), &shared.options, &shared.pool).await?;
     let step = spawn_blocking(move || step_in(&bytes)).await.map_err(|_| Problem::internal())?;
     let step = step.map_err(|why| Problem::bad_request(format!("the body is no batch: {why}")))?;
+    // A batch has the commands' own names, so it would be a way around `rename-command`.
+    let mut commands = step.calls().iter().map(|call| Args::of(&call.words, KeySpace::Main));
+    if let Some(renamed) = commands.find(|args| shared.process.renames.resolve(*args) != Resolved::Usual) {
+        let name = renamed.get(0).escape_ascii();
+        return Err(Failure::generic(format!("{name} {NOT_APPLIED}: the server has a rename-command for it")).into());
+    }
     call.confirm(shared)?;
     let reply = execute(shared, call, mark_key(database), step, &shared.restores).await;
     drop(charge);

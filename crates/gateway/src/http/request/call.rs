@@ -125,7 +125,7 @@ impl Call {
     /// Without a known leader only writes and the feed are refused, because every node answers reads without a quorum.
     pub(crate) fn redirect(&self, shared: &Shared) -> Result<(), Problem> {
         let leadership = shared.core.leadership();
-        if leadership.followers != FollowerMode::Redirect || leadership.is_leader {
+        if leadership.followers != FollowerMode::Redirect || leadership.is_leader || shared.process.never_redirects {
             return Ok(());
         }
         let Some(leader_url) = leadership.leader_url else {

@@ -15,6 +15,7 @@
 //! | `dispatch` | passes commands to the executor or the session |
 //! | `transaction` | `WATCH` and `EXEC` |
 //! | `wait_aof` | the command that waits for disks |
+//! | `process` | `SAVE`, `SHUTDOWN` and `SYNC`; renamed commands, and those during a load |
 //! | `blocked` | a blocking command |
 //! | `subscribed` | a subscriber |
 //! | `tracking` | a client that caches keys |
@@ -29,6 +30,7 @@ mod dispatch;
 mod inspected;
 mod memory;
 mod metrics;
+mod process;
 mod replies;
 mod socket;
 mod subscribed;
@@ -120,6 +122,11 @@ pub(super) struct Client {
     waited: Duration,
     /// Whether the client has named itself in a `CLIENT KILL`.
     has_killed_itself: bool,
+    /// Whether commands may be renamed, or the data may still be loading.
+    is_screened: bool,
+    /// What the client has said with `REPLCONF`.
+    takes_end_mark: bool,
+    wants_only_rdb: bool,
 }
 
 /// Whether the connection stays open.
@@ -178,6 +185,9 @@ impl Client {
             untimed_queued: Batch::default(),
             waited: Duration::ZERO,
             has_killed_itself: false,
+            is_screened: process::needs_screening(&shared.process),
+            takes_end_mark: false,
+            wants_only_rdb: false,
             shared,
         }
     }
@@ -380,6 +390,12 @@ impl Client {
         if let Some(refusal) = refusal {
             self.buffer = BytesMut::from(&self.buffer[length..]);
             return Some(Admission::Reply(None, self.session.refuse(refusal.into())));
+        }
+        if self.is_screened
+            && let Some(admission) = self.screen(length)
+        {
+            self.buffer.advance(length);
+            return Some(admission);
         }
         // A long command takes the buffer with it, so that its values aren't copied. The bytes after it move to a new
         // buffer.

@@ -44,6 +44,7 @@ pub(crate) async fn serve(
     connection: Arc<Connection>,
     server: Arc<ServerState>,
     port: (Port, Role),
+    allows_plain: bool,
 ) {
     let shared = Arc::clone(&connection.shared);
     let served = async {
@@ -51,7 +52,7 @@ pub(crate) async fn serve(
         let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
         let local = if peer == UNIX_PEER { peer } else { stream.local_addr()? };
         let addresses = [peer, local].map(|it| SocketAddr::new(it.ip().to_canonical(), it.port()));
-        let Some(socket) = accept(stream, peer, &shared).await else { return Ok(()) };
+        let Some(socket) = accept(stream, peer, &shared, allows_plain).await else { return Ok(()) };
         let serving = Client::new(&connection, server, socket, addresses, port, waker).serve();
         serving.await
     };
@@ -67,7 +68,7 @@ pub(crate) async fn serve(
 }
 
 /// Sets up a new connection, with TLS if the client begins that. `None` if the connection is over.
-pub(super) async fn accept(stream: TcpStream, peer: SocketAddr, shared: &Shared) -> Option<Socket> {
+pub(super) async fn accept(stream: TcpStream, peer: SocketAddr, shared: &Shared, allows_plain: bool) -> Option<Socket> {
     if peer == UNIX_PEER {
         // Its bytes never leave the machine, so it needs no TLS.
         return Some(Socket::Left(stream.into()));
@@ -77,7 +78,7 @@ pub(super) async fn accept(stream: TcpStream, peer: SocketAddr, shared: &Shared)
         tracing::debug!(%peer, %error, "a connection's socket can't be tuned");
     }
     // Connection pools connect long before their first command.
-    let refusal = (!shared.options.http).then_some(PLAIN_REFUSAL);
+    let refusal = (!allows_plain).then_some(PLAIN_REFUSAL);
     let accept_options = AcceptOptions { first_byte_timeout: shared.options.idle_timeout, has_alpn: false, refusal };
     tls::accept(stream, peer.ip(), shared, &accept_options).await
 }

@@ -28,7 +28,7 @@ use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol, Reply, TopicKi
 
 use super::acl;
 use crate::access::{Denied, Grant, Reach, Role};
-use crate::redis::execution::{REDIS_VERSION, disabled};
+use crate::redis::execution::{REDIS_VERSION, disabled, not_in_transaction};
 use crate::redis::inspection::{Activity, Description, Listed};
 use crate::redis::pubsub::names_key_events;
 use crate::redis::{self, Port};
@@ -265,6 +265,7 @@ impl Session {
             Command::Data(command) if command.on_keyspace() == Some(Ok(KeyspaceCommand::FlushAll)) => {
                 return Err(crosses_databases("FLUSHALL inside a transaction"));
             }
+            Command::Local(LocalCommand::Process(_)) => return Err(not_in_transaction()),
             // The answer to `EXEC` would lack some of the items that it announces.
             Command::Session(SessionCommand::Client(args)) if args[0].eq_ignore_ascii_case(b"reply") => {
                 return Err(Failure::generic("CLIENT REPLY inside MULTI is not allowed"));
@@ -616,6 +617,7 @@ fn allowed(grant: &Grant, command: &Command) -> Result<(), Denied> {
         Command::Local(LocalCommand::Persistence(PersistenceCommand::BgSave | PersistenceCommand::BgRewriteAof)) => {
             grant.may(Role::Admin)
         }
+        Command::Local(LocalCommand::Process(_)) => grant.may(Role::Admin),
         // These show the commands of all tokens, or end their connections.
         Command::Local(LocalCommand::Slowlog(_)) | Command::Session(SessionCommand::Monitor) => grant.may(Role::Admin),
         Command::Session(SessionCommand::Client(args)) if args[0].eq_ignore_ascii_case(b"kill") => {

@@ -1,5 +1,5 @@
-//! `CONFIG`: the node's settings under Redis' names. Only cluster.toml changes them, except for `notify-keyspace-events` and
-//! those of `SLOWLOG`.
+//! `CONFIG`: the node's settings under Redis' names. Only cluster.toml changes them, except for `notify-keyspace-events`,
+//! those of `SLOWLOG`, and the `save` of `redis-server`.
 
 use jumpgate_commands::glob::Pattern;
 use jumpgate_commands::number;
@@ -128,6 +128,7 @@ fn get(settings: &[Setting], patterns: &[String]) -> Reply {
 
 async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<Reply, Failure> {
     let (settings, mut flags, mut numbers) = (settings(shared, executor), None, Vec::new());
+    let mut save_points = None;
     for pair in pairs.chunks(2) {
         if pair[0].eq_ignore_ascii_case(EVENTS) {
             let invalid =
@@ -136,9 +137,17 @@ async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<R
         } else if let Some(setting) = SlowLogSetting::ALL.into_iter().find(|it| pair[0].eq_ignore_ascii_case(it.name()))
         {
             numbers.push((setting, slow_log_value(executor, setting, &pair[1])?));
+        } else if let Some(server) = &shared.process.redis_server
+            && pair[0].eq_ignore_ascii_case("save")
+            && is_admin(executor)
+        {
+            save_points = Some((server, &pair[1]));
         } else {
-            check_unchanged(&settings, &pair[0], &pair[1])?;
+            check_unchanged(shared, &settings, &pair[0], &pair[1])?;
         }
+    }
+    if let Some((server, text)) = save_points {
+        server.set_save_points(text).map_err(|why| Failure::generic(format!("CONFIG SET failed: 'save': {why}")))?;
     }
     // It concerns the subscribers of all tokens.
     let (hub, may_change) = (executor.hub(), executor.may_write_all());
@@ -160,15 +169,19 @@ fn slow_log_value(executor: &Executor, setting: SlowLogSetting, text: &str) -> R
         let (least, most) = range.into_inner();
         return Err(Failure::generic(format!("CONFIG SET failed: '{name}' takes an integer from {least} to {most}")));
     };
-    // Only an admin may flush every database.
-    if !(executor.access.may_flush && executor.may_write_all()) && value != executor.slow_log().setting(setting) {
+    if !is_admin(executor) && value != executor.slow_log().setting(setting) {
         return Err(Failure::new(ErrorCode::NoPerm, format!("'{name}' needs a token with the role admin")));
     }
     Ok(value)
 }
 
+/// Only an admin may flush every database.
+fn is_admin(executor: &Executor) -> bool {
+    executor.access.may_flush && executor.may_write_all()
+}
+
 /// Accepts a value that the setting already has. Programs set what they need when they start.
-fn check_unchanged(settings: &[Setting], name: &str, text: &str) -> Result<(), Failure> {
+fn check_unchanged(shared: &Shared, settings: &[Setting], name: &str, text: &str) -> Result<(), Failure> {
     let Some(Setting { name, value, source }) = settings.iter().find(|known| known.name.eq_ignore_ascii_case(name))
     else {
         let name: String = name.chars().filter(|it| !it.is_control()).take(NAME_CHARACTERS_MAX).collect();
@@ -179,8 +192,11 @@ fn check_unchanged(settings: &[Setting], name: &str, text: &str) -> Result<(), F
     if value.is_written(text) {
         return Ok(());
     }
-    let remedy = source
-        .map_or_else(|| "no setting changes that".to_owned(), |source| format!("change {source} in cluster.toml"));
+    let remedy = match source {
+        _ if shared.process.redis_server.is_some() => "it can't change while the server runs".to_owned(),
+        Some(source) => format!("change {source} in cluster.toml"),
+        None => "no setting changes that".to_owned(),
+    };
     Err(Failure::generic(format!("CONFIG SET failed: '{name}' is '{}'; {remedy}", value.text())))
 }
 
@@ -220,10 +236,13 @@ fn settings(shared: &Shared, executor: &Executor) -> Vec<Setting> {
         ),
         text(EVENTS, &executor.hub().flags(), None),
         bytes("proto-max-bulk-len", shared.string_bytes_max() as u64, "[limits] value"),
-        text("save", &"", None),
         text("stop-writes-on-bgsave-error", &"no", None),
         text("timeout", &0, None),
     ];
+    match &shared.process.redis_server {
+        Some(server) => settings.extend(server.settings().iter().map(|(name, value)| text(name, value, None))),
+        None => settings.push(text("save", &"", None)),
+    }
     settings.extend(FIXED.map(|(name, value)| text(name, &value, None)));
     let script_ms = options.script_time.as_millis();
     settings.extend(

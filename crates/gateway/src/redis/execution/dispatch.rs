@@ -170,7 +170,8 @@ impl Executor {
                 };
                 Ok(Reply::Number(i64::from(copies.saturating_sub(1))))
             }
-            LocalCommand::Persistence(command) => persistence::answer(&*shared.core, command),
+            LocalCommand::Persistence(command) => persistence::answer(shared, command),
+            LocalCommand::Process(_) => Err(not_in_transaction()),
             LocalCommand::Info(sections) => Ok(info::answer(shared, self, &sections).await),
             LocalCommand::Config(args) => Box::pin(config::answer(shared, self, &args, self.access.may_write)).await,
             LocalCommand::Slowlog(args) => self.slow_log().answer(&args),
@@ -188,6 +189,11 @@ impl Executor {
 /// Whether `command` is surely one step, so that its key events can name their author.
 pub(crate) fn can_name_author(command: &DataCommand) -> bool {
     command.keys.len() == 1 || command.keys.len() > 1 && command.space != KeySpace::Main
+}
+
+/// The answer to a command for the process after `MULTI`.
+pub(crate) fn not_in_transaction() -> Failure {
+    Failure::generic("Command not allowed inside a transaction")
 }
 
 async fn status(shared: &Shared) -> ClusterStatus {

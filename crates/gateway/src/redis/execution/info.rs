@@ -98,10 +98,8 @@ pub(super) async fn answer(shared: &Shared, executor: &mut Executor, sections: &
         memory(&mut info, shared, executor.space).await;
     }
     if info.begin("Persistence") {
-        info.add("loading", u8::from(has_hash_slots.is_none()));
-        persistence::fields(&shared.core.journal(), &status.node)
-            .iter()
-            .for_each(|(name, value)| info.add(name, value));
+        info.add("loading", u8::from(has_hash_slots.is_none() || shared.process.is_loading()));
+        persistence::fields(shared, &status.node).iter().for_each(|(name, value)| info.add(name, value));
     }
     if info.begin("Stats") {
         counts.stats.iter().for_each(|(name, count)| info.add(name, count));

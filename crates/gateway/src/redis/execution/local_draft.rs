@@ -4,11 +4,13 @@
 //! again with a larger part.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_commands::edit::{Record, State};
 use jumpgate_commands::level::check_command;
 use jumpgate_commands::pubsub;
+use jumpgate_commands::renames::Renames;
 use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::script::Interpreter;
 use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
@@ -51,6 +53,7 @@ struct Copies {
     refused: Option<Failure>,
     /// When its scripts must end.
     ends: Instant,
+    renames: Arc<Renames>,
 }
 
 /// Executes `step` on `records`, without its watches. What it builds counts against the executor's charge.
@@ -84,8 +87,15 @@ pub(super) async fn execute(
     };
     let has_runs = environment.level >= Level::THIRD;
     let replaces_primary = !has_runs || !records.is_empty();
-    let mut copies =
-        Copies { records, charge: executor.charge.take(), needed: None, replaces_primary, refused: None, ends };
+    let mut copies = Copies {
+        records,
+        charge: executor.charge.take(),
+        needed: None,
+        replaces_primary,
+        refused: None,
+        ends,
+        renames: Arc::clone(&shared.process.renames),
+    };
     let result;
     if has_script {
         let work = move |lua: &mut _| (copies.with_script(&run, environment, lua), copies);
@@ -149,6 +159,10 @@ impl DraftSource for Copies {
         let checked =
             if self.replaces_primary { check_command(name, needed, gateway_execution::LEVEL) } else { Ok(()) };
         checked.inspect_err(|failure| self.refused = Some(failure.clone()))
+    }
+
+    fn renames(&self) -> Option<&Renames> {
+        Some(&self.renames)
     }
 
     fn ask(&mut self, query: Query) -> Result<Found, Halt> {

@@ -21,7 +21,7 @@
 //! | `scripts`, `local_draft` | known scripts and `SCRIPT`; steps that the gateway executes itself |
 //! | `functions` | `FUNCTION`, and the libraries for `FCALL` |
 //! | `listing`, `cursors` | commands on all keys of the main key space, and the cursors of `SCAN` |
-//! | `persistence` | the commands about the journal |
+//! | `persistence` | the commands about the data on disk |
 //! | `info`, `config`, `describe` | `INFO`, `CONFIG` and `COMMAND` |
 //! | `statistics` | the counters of `INFO`, since `CONFIG RESETSTAT` |
 //! | `cluster` | the map of hash slots for clients of Redis Cluster, and redirections |
@@ -59,7 +59,7 @@ mod unread_replies;
 pub(super) use blocking::Registration;
 pub(super) use cluster::{disabled, id as node_id, is_cut_off, loading};
 pub(super) use command_charge::{CommandCharge, Refusal};
-pub(super) use dispatch::can_name_author;
+pub(super) use dispatch::{can_name_author, not_in_transaction};
 pub(super) use executor::Executor;
 pub(crate) use executor::ServerState;
 pub(super) use group::{Answered, GROUP_PARTS_MAX, Group};

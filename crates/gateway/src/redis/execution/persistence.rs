@@ -1,28 +1,51 @@
-//! Redis' commands about persistence, answered from the state of the journals.
+//! Redis' commands about persistence, answered from the state of the journals, or of the saves of `redis-server`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_commands::connection::PersistenceCommand;
 use jumpgate_types::api::{JournalStatus, NodeJournal};
 use jumpgate_types::redis::{Failure, Reply};
 
-use crate::service::Core;
+use crate::shared::Shared;
 use crate::shared::clock::micros_now;
+use crate::shared::process::SaveStatus;
 
+const SAVING: &str = "Background saving started";
 const NO_JOURNAL: &str =
     "nothing is on disk; `[cluster] journal` turns the journal on, and `jumpgate export` saves keys in a file";
 
 /// Answers a command without waiting.
-pub(super) fn answer(core: &dyn Core, command: PersistenceCommand) -> Result<Reply, Failure> {
-    let status = core.journal();
-    let started = match command {
-        PersistenceCommand::WaitAof { local, .. } => return on_disks(&status, local, Duration::ZERO).map(counts),
-        PersistenceCommand::LastSave if status.nodes.is_empty() => return Err(Failure::generic(NO_JOURNAL)),
-        PersistenceCommand::LastSave => return Ok(Reply::Number(last_save(&status) as i64)),
-        PersistenceCommand::BgSave => "Background saving started",
-        PersistenceCommand::BgRewriteAof => "Background append only file rewriting started",
-    };
-    if core.rewrite_journal() { Ok(Reply::status(started)) } else { Err(Failure::generic(NO_JOURNAL)) }
+pub(super) fn answer(shared: &Shared, command: PersistenceCommand) -> Result<Reply, Failure> {
+    let status = shared.core.journal();
+    let rewrite = |started| shared.core.rewrite_journal().then(|| Reply::status(started)).ok_or_else(no_journal);
+    match (command, &shared.process.redis_server) {
+        (PersistenceCommand::WaitAof { local, .. }, _) => on_disks(&status, local, Duration::ZERO).map(counts),
+        (PersistenceCommand::LastSave, Some(server)) => Ok(Reply::number(server.save_status().saved_at_s)),
+        (PersistenceCommand::LastSave, None) if status.nodes.is_empty() => Err(no_journal()),
+        (PersistenceCommand::LastSave, None) => Ok(Reply::number(last_save(&status))),
+        // The end of the earlier save would move `LASTSAVE`, although its file lacks the client's last writes.
+        (PersistenceCommand::BgSave, Some(server)) if server.save_status().under_way > 0 => {
+            Err(Failure::generic("Background save already in progress"))
+        }
+        (PersistenceCommand::BgSave, Some(server)) => {
+            drop(Arc::clone(server).save());
+            Ok(Reply::status(SAVING))
+        }
+        (PersistenceCommand::BgSave, None) => rewrite(SAVING),
+        (PersistenceCommand::BgRewriteAof, server) => {
+            // A second save is one that waits, and so will have the client's last writes.
+            let needs_save = |saves: SaveStatus| saves.is_append_only && saves.under_way < 2;
+            if let Some(server) = server.as_ref().filter(|server| needs_save(server.save_status())) {
+                drop(Arc::clone(server).save());
+            }
+            rewrite("Background append only file rewriting started")
+        }
+    }
+}
+
+fn no_journal() -> Failure {
+    Failure::generic(NO_JOURNAL)
 }
 
 /// The numbers of `WAITAOF` for the writes that are older than `age`: whether they are on one disk, and on how many more.
@@ -48,21 +71,33 @@ fn last_save(status: &JournalStatus) -> u64 {
 }
 
 /// The fields of `INFO persistence` at the node `name`, after `loading`.
-pub(super) fn fields(status: &JournalStatus, name: &str) -> Vec<(&'static str, String)> {
+pub(super) fn fields(shared: &Shared, name: &str) -> Vec<(&'static str, String)> {
+    let status = shared.core.journal();
     let own = status.nodes.iter().find(|node| node.node == name);
+    let saves = shared.process.redis_server.as_ref().map(|server| server.save_status());
+    let aof_saves = saves.filter(|saves| saves.is_append_only).unwrap_or_default();
     let flag = |is_set: bool| u8::from(is_set).to_string();
-    let is_rewriting = flag(own.is_some_and(|own| own.is_rewriting));
+    let health = |has_failed| if has_failed { "err" } else { "ok" }.to_owned();
+    let is_rewriting = own.is_some_and(|own| own.is_rewriting);
     let mut fields = vec![
         ("async_loading", flag(false)),
-        ("rdb_bgsave_in_progress", is_rewriting.clone()),
+        ("rdb_bgsave_in_progress", flag(saves.map_or(is_rewriting, |saves| saves.under_way > 0))),
         ("aof_enabled", flag(own.is_some())),
-        ("aof_rewrite_in_progress", is_rewriting),
+        ("aof_rewrite_in_progress", flag(is_rewriting || aof_saves.under_way > 0)),
     ];
+    let of_journal = own.map(|own| (own.trouble.is_some(), last_save(&status)));
+    if let Some((has_failed, saved_at_s)) = saves.map(|saves| (saves.has_failed, saves.saved_at_s)).or(of_journal) {
+        fields.extend([("rdb_last_bgsave_status", health(has_failed)), ("rdb_last_save_time", saved_at_s.to_string())]);
+    }
+    if let Some(SaveStatus { changes, count, .. }) = saves {
+        fields.extend([("rdb_changes_since_last_save", changes.to_string()), ("rdb_saves", count.to_string())]);
+    }
     if let Some(NodeJournal { bytes, trouble, .. }) = own {
-        let health = if trouble.is_some() { "err" } else { "ok" };
-        let statuses = ["rdb_last_bgsave_status", "aof_last_bgrewrite_status", "aof_last_write_status"];
-        fields.extend(statuses.map(|name| (name, health.to_owned())));
-        fields.extend([("rdb_last_save_time", last_save(status).to_string()), ("aof_current_size", bytes.to_string())]);
+        fields.extend([
+            ("aof_last_bgrewrite_status", health(trouble.is_some() || aof_saves.has_failed)),
+            ("aof_last_write_status", health(trouble.is_some())),
+            ("aof_current_size", bytes.to_string()),
+        ]);
     }
     fields
 }

@@ -229,6 +229,14 @@ impl Batch {
         });
     }
 
+    /// Like [`Self::push`], for a command that has arrived under another name. That name may be a secret.
+    pub(crate) fn push_renamed(&mut self, args: Args<'_>) {
+        self.count += 1;
+        if self.pending.len() < PENDING_MAX {
+            self.pending.push_back(PendingCommand::Excerpt(excerpt(args, WORDS_MAX, WORD_BYTES_MAX)));
+        }
+    }
+
     /// Removes the first `count` commands, which took `took` together. Logs them if their average duration is slow.
     pub(crate) fn finish(&mut self, count: usize, took: Duration, log: &SlowLog, client: &Listed) {
         let all_micros = took.as_secs().saturating_mul(1_000_000).saturating_add(took.subsec_micros().into());

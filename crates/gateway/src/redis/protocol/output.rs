@@ -110,6 +110,11 @@ impl Output {
         self.head(kind, count as i64);
     }
 
+    /// Writes bytes that are no reply, such as those of a file.
+    pub(crate) fn raw(&mut self, bytes: &[u8]) {
+        self.bytes.extend_from_slice(bytes);
+    }
+
     /// Writes a status that has no line break.
     pub(crate) fn status(&mut self, text: &[u8]) {
         self.line(b'+', text);

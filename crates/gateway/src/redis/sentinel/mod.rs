@@ -108,7 +108,9 @@ impl Sentinel {
     /// Serves one connection. `_permit` is its place within the limit.
     pub(crate) async fn serve(self: Arc<Self>, stream: TcpStream, peer: SocketAddr, _permit: Permit) {
         let served = async {
-            let Some(socket) = accept(stream, peer, &self.shared).await else { return Ok(()) };
+            let Some(socket) = accept(stream, peer, &self.shared, self.shared.options.http).await else {
+                return Ok(());
+            };
             let session = Session::new(self.clients.fetch_add(1, Ordering::Relaxed) + 1);
             let addresses = self.shared.options.addresses_for(peer.ip());
             Client { sentinel: &self, addresses, socket, session }.serve().await

@@ -297,7 +297,12 @@ fn following(primary: &mut Primary) {
         Mark { source: "redis".to_owned(), follower: 7, serial, databases: 9, position }
     };
     let batch = |expected: Option<u64>, next: Option<u64>| {
-        let batch = Batch { expected: expected.map(mark), next: next.map(mark), commands: vec![call("INCR a").words] };
+        let batch = Batch {
+            expected: expected.map(mark),
+            next: next.map(mark),
+            commands: vec![call("INCR a").words],
+            ..Batch::default()
+        };
         follow::step_in(&batch.to_body()).expect("it is a batch")
     };
     primary.command("SET occupied 1");

@@ -24,6 +24,16 @@ pub(in crate::import) fn is_append_only(path: &Path) -> bool {
     path.extension().is_some_and(|ending| ending == "aof") || !manifests_at(path).is_empty()
 }
 
+/// Whether the file at `path` begins as an RDB file.
+pub(in crate::import) fn is_snapshot(path: &Path) -> bool {
+    File::open(path).and_then(|file| begins_with_snapshot(&file)).unwrap_or(false)
+}
+
+fn begins_with_snapshot(file: &File) -> io::Result<bool> {
+    let mut start = Vec::new();
+    file.take(10).read_to_end(&mut start).map(|_| jumpgate_rdb::begins(&start))
+}
+
 fn manifests_at(path: &Path) -> Vec<PathBuf> {
     let in_folder = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
     // Redis writes a new manifest under a name that begins with `temp-`.
@@ -53,10 +63,11 @@ fn unreadable(path: &Path, error: &io::Error) -> String {
     format!("cannot read {}: {error}", path.display())
 }
 
-/// Imports all of `path`. After a failure the databases are empty again.
-pub(super) async fn replay(path: &Path, mut databases: Databases) -> Result<(), Failure> {
+/// Imports all of `path`: an append-only file if it `has_commands`, or else an RDB file.
+/// After a failure the databases are empty again.
+pub(super) async fn replay(path: &Path, has_commands: bool, mut databases: Databases) -> Result<(), Failure> {
     let started = Instant::now();
-    let replayed = replay_parts(path, &mut databases).await;
+    let replayed = replay_parts(path, has_commands, &mut databases).await;
     databases.bar.finish_and_clear();
     let is_ours = databases.follower.marks().values().all(|mark| databases.follower.recognizes(mark).1);
     let released = if is_ours { databases.release(replayed.is_ok()).await } else { Ok(0) };
@@ -70,22 +81,24 @@ pub(super) async fn replay(path: &Path, mut databases: Databases) -> Result<(), 
     output.flush()
 }
 
-async fn replay_parts(path: &Path, databases: &mut Databases) -> Result<(), Stop> {
+async fn replay_parts(path: &Path, has_commands: bool, databases: &mut Databases) -> Result<(), Stop> {
     let open = |path: PathBuf| File::open(&path).map_err(|error| unreadable(&path, &error));
     let mut files: Vec<File> =
         parts(path).and_then(|parts| parts.into_iter().map(open).collect()).map_err(Stop::Refused)?;
     let cannot = |error: io::Error| Stop::Refused(unreadable(path, &error));
     databases.read_marks().await?;
-    let (mut first, mut start) = (files[0].try_clone().map_err(cannot)?, Vec::new());
-    first.by_ref().take(10).read_to_end(&mut start).map_err(cannot)?;
+    let first = files[0].try_clone().map_err(cannot)?;
     let mut snapshot_bytes = 0;
-    if jumpgate_rdb::begins(&start) {
+    if begins_with_snapshot(&first).map_err(cannot)? {
         let checked = databases.while_marking(spawn_blocking(move || Snapshot::check(first))).await?;
         let snapshot = checked.expect("checking doesn't panic").map_err(Stop::Refused)?;
         snapshot_bytes = snapshot.bytes;
-        databases.load(snapshot).await?;
+        databases.load(snapshot.into()).await?;
     } else {
         databases.send_to_all(Follower::empty).await?;
+    }
+    if !has_commands {
+        return Ok(());
     }
     files[0].seek(SeekFrom::Start(snapshot_bytes)).map_err(cannot)?;
     let bytes: u64 = files.iter().filter_map(|file| Some(file.metadata().ok()?.len())).sum();

@@ -2,26 +2,31 @@
 
 use std::cell::Cell;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use indicatif::ProgressBar;
 use jumpgate_client::client::{Client, ClientError};
-use jumpgate_commands::follow::Batch;
-use jumpgate_rdb::commands::CommandReader;
-use jumpgate_requests::follower::{Aside, Follower};
-use jumpgate_types::api::Database;
+use jumpgate_commands::args::Args;
+use jumpgate_commands::follow::{Batch, NOT_APPLIED};
+use jumpgate_commands::renames::{Renames, Resolved};
+use jumpgate_rdb::commands::{CommandReader, describe};
+use jumpgate_requests::follower::{Aside, Follower, can_split};
 use jumpgate_types::api::follow::{BatchAnswer, Mark};
+use jumpgate_types::api::{Database, KeySpace};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::short_strings::{Group, ShortStrings};
 use crate::clock::unix_ms;
 use crate::failure::{explain, is_unknown_scope};
-use crate::import::Importer;
 use crate::import::lines::Outlet;
 use crate::import::rdb::Snapshot;
 use crate::import::redis_keys::Choice;
 use crate::import::report::Report;
+use crate::import::{Importer, verify};
 use crate::output::{Output, note, one_line};
 use crate::{Failure, MergeUpload};
 
@@ -58,6 +63,10 @@ pub(super) struct Databases {
     pub(super) is_patient: bool,
     /// The time of day at a primary, less that of this machine.
     pub(super) clock_ahead_ms: Cell<i64>,
+    /// Whether the source has asked for an acknowledgement.
+    pub(super) is_asked: bool,
+    /// The names that the source's commands have.
+    pub(super) renames: Renames,
     choice: Choice,
     importing: (u16, MergeUpload),
     marks_due_at: Instant,
@@ -81,6 +90,8 @@ impl Databases {
             bar,
             is_patient: false,
             clock_ahead_ms: Cell::new(0),
+            is_asked: false,
+            renames: Renames::default(),
             choice,
             importing,
             marks_due_at,
@@ -117,7 +128,7 @@ impl Databases {
 
     /// The mark of `database`, or else the number of its keys.
     async fn read_mark(&self, database: Database) -> Result<(Option<Mark>, u64), Stop> {
-        Ok(match self.send(database, &Batch::default()).await? {
+        Ok(match self.send(database, &Batch::default()).await.map_err(|error| self.stop_for(error, None))? {
             BatchAnswer::OtherMark(mark) => (mark, 0),
             BatchAnswer::Applied { keys, .. } | BatchAnswer::Occupied(keys) => (None, keys),
         })
@@ -139,21 +150,32 @@ impl Databases {
     }
 
     /// Replaces the keys of all databases by those of `snapshot`.
-    pub(super) async fn load(&mut self, snapshot: Snapshot) -> Result<(), Stop> {
+    pub(super) async fn load(&mut self, snapshot: Arc<Snapshot>) -> Result<(), Stop> {
         let new = self.free_places(snapshot.counts.keys().copied()).await?;
         self.follower.begin_at(None, 0, 0);
         self.send_to_all(Follower::empty).await?;
         self.claim(new).await?;
         let (choice, (concurrency, merge_upload)) = (self.choice, self.importing);
+        let (sender, groups) = mpsc::channel(1);
         let mut chunks = Outlet::spawn(move |mut outlet| {
-            let result = snapshot.import(&mut outlet, choice);
+            let mut strings = ShortStrings::new(sender);
+            let result = snapshot.import(&mut outlet, choice, |found, others| strings.sort(found, others));
+            strings.flush();
             outlet.finish(result);
         });
         let report = Report::new(self.name.clone(), None, false);
         let mut importer =
             Importer { keeps_expired: true, ..Importer::new(self.client.clone(), report, concurrency, merge_upload) };
-        self.while_marking(importer.store_all(&mut chunks)).await?;
-        importer.report.bar.finish_and_clear();
+        let bar = importer.report.bar.clone();
+        let others = async {
+            importer.store_all(&mut chunks).await;
+            // After a failure the reader would wait for room in this channel.
+            chunks.close();
+            Ok(())
+        };
+        let stored = tokio::try_join!(self.store_strings(groups, &bar), others);
+        bar.finish_and_clear();
+        importer.stored += stored?.0;
         importer.report.ended_early()?;
         if importer.failed + importer.report.lost() > 0 {
             return Err(self.failure("not all keys of its snapshot can be stored; see above").into());
@@ -166,6 +188,35 @@ impl Databases {
         // Until the marks have their place, a process that is killed would have to load the snapshot again.
         self.marks_due_at = Instant::now();
         Ok(())
+    }
+
+    /// Applies the commands of [`ShortStrings`], and returns the number of strings.
+    async fn store_strings(&mut self, mut groups: mpsc::Receiver<Group>, bar: &ProgressBar) -> Result<u64, Stop> {
+        let mut stored = 0;
+        while let Some(group) = self.while_marking(groups.recv()).await? {
+            let count = group.len() as u64 - 1;
+            for command in group {
+                self.follower.take(command, 1).map_err(Stop::Refused)?;
+                if self.follower.is_full() {
+                    self.send_round().await?;
+                }
+            }
+            bar.inc(count);
+            stored += count;
+        }
+        self.send_round().await.map(|()| stored)
+    }
+
+    /// Compares `snapshot` with the databases, and names the keys that differ.
+    pub(super) async fn compare(&mut self, snapshot: Arc<Snapshot>) -> Result<Result<(), Failure>, Stop> {
+        let choice = self.choice;
+        let chunks = Outlet::spawn(move |mut outlet| {
+            let result = snapshot.import(&mut outlet, choice, |found, keys| keys.take(found));
+            outlet.finish(result);
+        });
+        let spaces: Vec<KeySpace> = self.follower.marks().keys().copied().map(KeySpace::Database).collect();
+        let report = Report::new(self.name.clone(), None, false);
+        self.while_marking(verify::run(&self.client.clone(), report, chunks, &spaces)).await
     }
 
     /// Waits for `work`. Meanwhile the marks change, so that no other process takes the databases over.
@@ -186,7 +237,12 @@ impl Databases {
         while !self.follower.is_full()
             && let Some((words, bytes)) = reader.next_command().map_err(Stop::Refused)?
         {
+            let words = match self.renames.resolve(Args::of(&words, KeySpace::Main)) {
+                Resolved::Renamed(own) => own,
+                Resolved::Usual | Resolved::Removed => words,
+            };
             match self.follower.take(words, bytes).map_err(Stop::Refused)? {
+                Some(Aside::Acknowledge) => self.is_asked = true,
                 Some(Aside::Library(code)) => self.store_library(code.0).await?,
                 Some(Aside::SplitTransaction) if !std::mem::replace(&mut self.has_told_of_split, true) => {
                     self.tell("a transaction writes to several databases; here each database gets its part by itself");
@@ -194,18 +250,23 @@ impl Databases {
                 _ => {}
             }
         }
-        let (has_more, moves_all) = (self.follower.is_full(), Instant::now() >= self.marks_due_at);
+        let has_more = self.follower.is_full();
+        self.send_round().await.map(|()| has_more)
+    }
+
+    async fn send_round(&mut self) -> Result<(), Stop> {
+        let moves_all = Instant::now() >= self.marks_due_at;
         self.claim(self.follower.unclaimed()).await?;
         let round = self.follower.round(moves_all);
         self.send_all(round).await?;
         if moves_all {
             self.marks_due_at = Instant::now() + MARK_EVERY;
         }
-        Ok(has_more)
+        Ok(())
     }
 
     async fn store_library(&self, code: Bytes) -> Result<(), Stop> {
-        match self.repeating(|| self.client.store_library(code.clone(), true)).await {
+        match self.repeating(true, || self.client.store_library(code.clone(), true)).await {
             Ok(_) => Ok(()),
             Err(error) => Err(Stop::Refused(format!("FUNCTION LOAD can't be applied: {}", explain(&error)))),
         }
@@ -241,7 +302,7 @@ impl Databases {
         let answers = join_all(batches.iter().map(|(database, batch)| self.send(*database, batch))).await;
         let (mut all_keys, mut stop) = (0, None);
         for ((database, batch), answer) in batches.into_iter().zip(answers) {
-            match answer {
+            match self.maybe_send_in_parts(database, &batch, answer).await {
                 Ok(BatchAnswer::Applied { keys, .. }) => {
                     self.follower.on_mark(database, batch.next);
                     all_keys += keys;
@@ -276,32 +337,69 @@ impl Databases {
         self.failure(format!("database {database} {why}")).into()
     }
 
-    async fn send(&self, database: Database, batch: &Batch) -> Result<BatchAnswer, Stop> {
+    /// Sends `batch` again in parts, if its `answer` is an error. The commands of a batch share the time and the memory of one
+    /// step, which may be enough for each of them alone.
+    async fn maybe_send_in_parts(
+        &mut self,
+        database: Database,
+        batch: &Batch,
+        answer: Result<BatchAnswer, ClientError>,
+    ) -> Result<BatchAnswer, Stop> {
+        let error = match answer {
+            Ok(answer) => return Ok(answer),
+            Err(error) => error,
+        };
+        let Some(parts) = self.follower.split(batch) else { return Err(self.stop_for(error, Some(batch))) };
+        for part in parts {
+            let answer = self.send(database, &part).await;
+            match Box::pin(self.maybe_send_in_parts(database, &part, answer)).await? {
+                BatchAnswer::Applied { .. } if part.next != batch.next => self.follower.on_mark(database, part.next),
+                // The whole has been applied after all. An empty batch with its mark fetches its answer.
+                BatchAnswer::OtherMark(mark) if mark == batch.next => break,
+                last => return Ok(last),
+            }
+        }
+        let repeat = Batch { expected: batch.next.clone(), next: batch.next.clone(), ..Batch::default() };
+        self.send(database, &repeat).await.map_err(|error| self.stop_for(error, None))
+    }
+
+    async fn send(&self, database: Database, batch: &Batch) -> Result<BatchAnswer, ClientError> {
         let body = Bytes::from(batch.to_body());
-        let answer = self.repeating(|| self.client.follow(database, body.clone())).await;
+        let answer = self.repeating(!can_split(batch), || self.client.follow(database, body.clone())).await;
         if let Ok(BatchAnswer::Applied { unix_ms: there_ms, .. }) = answer {
             self.clock_ahead_ms.set(there_ms as i64 - unix_ms() as i64);
         }
-        answer.map_err(|error| match error {
+        answer
+    }
+
+    /// What it means that a `batch`, which can't be split, has got `error`.
+    fn stop_for(&self, error: ClientError, batch: Option<&Batch>) -> Stop {
+        match error {
             ClientError::Refused { problem, .. } if matches!(problem.status, 409 | 413) => {
-                Stop::Refused(problem.detail)
+                // The primary names a command that fails, but none that exceeds the limits of its step.
+                let unnamed = batch.filter(|_| !problem.detail.contains(NOT_APPLIED));
+                Stop::Refused(match unnamed.map_or(&[][..], |batch| &batch.commands) {
+                    [] => problem.detail,
+                    [only] => format!("{} {NOT_APPLIED}: {}", describe(only), problem.detail),
+                    [first, ..] => format!("the transaction of {} {NOT_APPLIED}: {}", describe(first), problem.detail),
+                })
             }
             ClientError::Refused { problem, .. } if problem.status == 507 => {
                 self.failure(format!("{}; raise [limits] memory", problem.detail)).into()
             }
             error => failure_of(error).into(),
-        })
+        }
     }
 
-    /// Sends a request that may be repeated, until the cluster gives an answer that waiting wouldn't change.
-    async fn repeating<T, F>(&self, request: impl Fn() -> F) -> Result<T, ClientError>
+    /// Sends a request. If it `may_wait`, it is repeated until the cluster gives an answer that waiting wouldn't change.
+    async fn repeating<T, F>(&self, may_wait: bool, request: impl Fn() -> F) -> Result<T, ClientError>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
         let mut has_told = false;
         loop {
             match request().await {
-                Err(error) if self.is_patient && may_pass(&error) => {
+                Err(error) if self.is_patient && may_wait && may_pass(&error) => {
                     if !std::mem::replace(&mut has_told, true) {
                         self.tell(&format!("waiting for the cluster: {error}"));
                     }

@@ -129,6 +129,17 @@ pub(super) async fn follow(server: Server, mut databases: Databases) -> Result<(
     })
 }
 
+/// Whether a source at `place`, with this `info`, has all commands up to `reached`. After a failover or a restart its stream
+/// has a new ID, and `info` may say where that has left the former one.
+fn includes(place: &Position, info: &str, reached: &Position) -> bool {
+    if place.stream == reached.stream {
+        return place.offset >= reached.offset;
+    }
+    field(info, "master_replid") == Some(&place.stream)
+        && field(info, "master_replid2") == Some(&reached.stream)
+        && field(info, "second_repl_offset").and_then(|offset| offset.parse().ok()) > Some(reached.offset)
+}
+
 /// Keeps asking the source for its offset, on a connection of its own.
 async fn watch_head(server: Arc<Server>, heads: watch::Sender<Option<Head>>) {
     let mut link = None;
@@ -253,10 +264,10 @@ impl Replica<'_> {
     /// Downloads and loads the snapshot, which is of the time of `place`.
     async fn load(&mut self, mut link: Link, place: Position) -> Result<Result<Spool, LinkError>, Stop> {
         let file = unnamed_file(&std::env::temp_dir()).map_err(|error| self.databases.failure(link::no_room(error)))?;
-        let is_same_history = self.databases.follower.places().is_some_and(|(_, last)| last.stream == place.stream);
+        let reached = self.databases.follower.places().map(|(_, last)| last);
         let keys = self.databases.send_to_all(Follower::sign_of_life).await?;
         self.databases.tell(match keys > 0 {
-            true => "it no longer has the commands that are missing here, so its snapshot is loaded anew; a larger repl-backlog-size prevents that",
+            true => "it no longer has the commands that are missing here, so its snapshot has to be loaded anew; a larger repl-backlog-size prevents that",
             false => "waiting for its snapshot",
         });
         let bar = self.show("{spinner} {bytes} of the snapshot, {elapsed}");
@@ -270,20 +281,44 @@ impl Replica<'_> {
         let snapshot = checked
             .expect("checking doesn't panic")
             .map_err(|why| self.databases.failure(format!("its snapshot: {why}")))?;
-        let wanted =
-            snapshot.counts.iter().filter(|(number, _)| self.databases.follower.place_of(**number) != Ok(None));
-        let left: u64 = wanted.map(|(_, count)| count).sum();
-        if !is_same_history && left < keys.div_ceil(2) {
-            let why = format!(
-                "it has only {left} keys, as after a restart without persistence. The cluster keeps its {keys} keys; FLUSHALL at the \
-                 cluster gives them up"
-            );
+        let snapshot = Arc::new(snapshot);
+        if keys > 0
+            && let Some(doubt) = self.doubt_about(&snapshot, &place, reached, keys).await?
+        {
+            let why = format!("{doubt}. The cluster keeps its {keys} keys; FLUSHALL at the cluster gives them up");
             return Err(self.databases.failure(why).into());
         }
         let selected = snapshot.summary.selected;
         self.databases.load(snapshot).await?;
         self.databases.follower.begin_at(Some(place.stream), place.offset, selected);
         Ok(Ok(spool))
+    }
+
+    /// Why `snapshot`, which is of the time of `place`, may lack writes that the databases have. They have so many `keys`, and
+    /// have `reached` that place in the source's stream, if they know one.
+    async fn doubt_about(
+        &mut self,
+        snapshot: &Arc<Snapshot>,
+        place: &Position,
+        reached: Option<Position>,
+        keys: u64,
+    ) -> Result<Option<String>, Stop> {
+        if let Some(reached) = &reached {
+            let asking = async { Link::open(&self.server).await?.info("replication").await };
+            let info = self.databases.while_marking(asking).await?.unwrap_or_default();
+            if includes(place, &info, reached) {
+                return Ok(None);
+            }
+        }
+        let wanted =
+            snapshot.counts.iter().filter(|(number, _)| self.databases.follower.place_of(**number) != Ok(None));
+        let left: u64 = wanted.map(|(_, count)| count).sum();
+        if left < keys.div_ceil(2) {
+            return Ok(Some(format!("it has only {left} keys, as after a restart without persistence")));
+        }
+        let differs = reached.is_some() && self.databases.compare(Arc::clone(snapshot)).await?.is_err();
+        let doubt = "it has restarted or failed over, perhaps to older data: its keys differ from the cluster's";
+        Ok(differs.then(|| doubt.to_owned()))
     }
 
     fn show(&mut self, template: &str) -> ProgressBar {
@@ -314,6 +349,9 @@ impl Replica<'_> {
                 state.acknowledged = self.databases.follower.offset().saturating_sub((!is_ending).into());
                 (state.received.offset, state.trouble.clone())
             };
+            if std::mem::take(&mut self.databases.is_asked) {
+                spool.acknowledge_now();
+            }
             let head = self.head.borrow().filter(|_| trouble.is_none());
             progress.note(self.databases, head, received, trouble);
             if self.is_complete(&mut progress, head)? {

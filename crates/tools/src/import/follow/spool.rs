@@ -32,6 +32,8 @@ pub(super) struct Spool {
 struct Shared {
     state: Mutex<State>,
     arrived: Notify,
+    /// An acknowledgement is due before its time.
+    asked: Notify,
 }
 
 /// What the receiving task and the applying one share.
@@ -53,12 +55,17 @@ impl Spool {
     pub(super) fn start(server: Arc<Server>, link: Link, place: Position) -> Result<Self, LinkError> {
         let file = unnamed_file(&std::env::temp_dir()).map_err(link::no_room)?;
         let state = State { file, written: 0, taken: 0, received: place, acknowledged: 0, trouble: None };
-        let shared = Arc::new(Shared { state: Mutex::new(state), arrived: Notify::new() });
+        let shared = Arc::new(Shared { state: Mutex::new(state), arrived: Notify::new(), asked: Notify::new() });
         Ok(Self { task: tokio::spawn(receive(server, link, Arc::clone(&shared))), shared })
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.shared.state()
+    }
+
+    /// Sends [`State::acknowledged`] to the source at once.
+    pub(super) fn acknowledge_now(&self) {
+        self.shared.asked.notify_one();
     }
 
     /// The next bytes. They are none if none arrive within `patience`.
@@ -147,6 +154,7 @@ async fn receive_until_broken(mut link: Link, shared: &Shared) -> LinkError {
                 shared.state().push(bytes).map(|()| bytes.len()).map_err(link::no_room)
             })),
             _ = ticks.tick() => None,
+            () = shared.asked.notified() => None,
         };
         let acknowledged = shared.state().acknowledged;
         let result = match pushed {

@@ -105,6 +105,9 @@ impl Client {
             {
                 return Box::pin(self.wait_for_disks(spec, [local, replicas], timeout_ms)).await;
             }
+            Command::Local(LocalCommand::Process(command)) => {
+                return Box::pin(self.run_in_process(spec, command)).await;
+            }
             Command::Session(SessionCommand::Subscriptions(change)) => self.change_subscriptions(change).await?,
             Command::Session(SessionCommand::Monitor) => self.begin_to_monitor().into(),
             Command::Local(LocalCommand::Ping(text)) if self.session.is_in_subscribed_mode() => {

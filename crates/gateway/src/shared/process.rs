@@ -1,0 +1,89 @@
+//! What the process around a gateway does for it: it makes RDB files, and may stand in the place of `redis-server`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use jumpgate_commands::connection::Shutdown;
+use jumpgate_commands::renames::Renames;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use crate::service::BoxFuture;
+
+/// The services and settings that a gateway gets from its process. The default has none.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct ProcessOptions {
+    /// For `redis-cli --rdb`.
+    pub exporter: Option<Arc<dyn RdbExporter>>,
+    /// Set if the program runs under the name `redis-server`.
+    pub redis_server: Option<Arc<dyn RedisProcess>>,
+    /// The names by which clients call commands.
+    pub renames: Arc<Renames>,
+    /// Whether Redis clients of other machines are refused, as by Redis' `protected-mode`.
+    pub is_protected: bool,
+    /// Until this is cancelled, Redis clients get `LOADING`, and HTTP clients wait.
+    pub loading: Option<CancellationToken>,
+    /// Whether a follower forwards all requests, because the client's token is valid only at this gateway.
+    pub never_redirects: bool,
+}
+
+impl ProcessOptions {
+    pub(crate) fn is_loading(&self) -> bool {
+        self.loading.as_ref().is_some_and(|loading| !loading.is_cancelled())
+    }
+}
+
+/// Makes RDB files with the keys of all databases.
+pub trait RdbExporter: Send + Sync {
+    /// Begins a file. Dropping the receiver ends the work.
+    fn export(self: Arc<Self>) -> mpsc::Receiver<RdbPiece>;
+}
+
+/// What an [`RdbExporter`] sends.
+#[derive(Debug)]
+pub enum RdbPiece {
+    /// The next bytes of the file.
+    Bytes(Bytes),
+    /// Whether the file is whole, or why not. Without this piece it isn't.
+    End(Result<(), String>),
+}
+
+/// The program under the name `redis-server`. Errors are texts for the client.
+pub trait RedisProcess: Send + Sync {
+    /// Saves the data, after any save that is under way. The save goes on if the future is dropped.
+    fn save(self: Arc<Self>) -> BoxFuture<'static, Result<(), String>>;
+
+    /// Begins to stop the process, unless the data has to be saved and can't be.
+    fn shut_down(self: Arc<Self>, shutdown: Shutdown) -> BoxFuture<'static, Result<(), String>>;
+
+    /// The state of the saves.
+    fn save_status(&self) -> SaveStatus;
+
+    /// Redis' settings about files, for `CONFIG GET`.
+    fn settings(&self) -> Vec<(&'static str, String)>;
+
+    /// `CONFIG SET save`
+    ///
+    /// # Errors
+    /// If `text` isn't pairs of numbers.
+    fn set_save_points(&self, text: &str) -> Result<(), String>;
+}
+
+/// The state of the saves of a [`RedisProcess`].
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct SaveStatus {
+    /// The number of saves that run or wait.
+    pub under_way: usize,
+    /// The number of saves that have succeeded.
+    pub count: u64,
+    /// When the last of them has ended, or else when the process has started, in seconds since 1970.
+    pub saved_at_s: u64,
+    /// Whether the last attempt has failed.
+    pub has_failed: bool,
+    /// How often keys have changed since the last successful save began.
+    pub changes: u64,
+    /// Whether a save also writes the append-only file.
+    pub is_append_only: bool,
+}
