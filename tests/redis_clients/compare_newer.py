@@ -151,7 +151,7 @@ class Commands:
         value = pick(["hello", self.random.randbytes(pick([1, 9, 300]))])
         return pick([
             ["SET", pick("abc"), value],
-            pick([["SET", key, value, *condition, *self.maybe("NX", share=0.1)], ["DELEX", pick("abc"), *condition]]),
+            pick([["SET", key, value, *self.maybe("NX", share=0.1), *condition], ["DELEX", pick("abc"), *condition]]),
             ["BITOP", pick(["DIFF", "DIFF1", "andor", "ONE"]), "d", key, *self.random.sample("abce", pick([0, 1, 3]))],
             pick([["DIGEST", key], ["GET", "d"]]),
             pick([["ZADD", pick("yz"), pick([0, 5, "inf"]), pick("klm")], ["SADD", "s", pick("klm")]]),
