@@ -9,6 +9,7 @@ import tempfile
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from links import Link
 from servers import Cluster, RealServer, free_port
 
 from .jumpgate import Jumpgate
@@ -47,7 +48,7 @@ class Launcher(contextlib.ExitStack):
         with open(self.folder() / f"{program}.log", "wb") as log:
             return self.enter_context(running(program, *words, stdout=log, stderr=log))
 
-    def jumpgate(self, program: str, wrapper: Sequence[str] = (), **settings: object) -> Jumpgate:
+    def jumpgate(self, program: str, wrapper: Sequence[str] = (), kind: type[Cluster] = Cluster, **settings: object) -> Jumpgate:
         """Three nodes with all their copies. A setting is named like its variable: `limits_memory`.
 
         A `wrapper` such as valgrind slows nodes down, so they then get long time limits.
@@ -55,7 +56,7 @@ class Launcher(contextlib.ExitStack):
         require(program, "build it with `cargo build --release`, or name another with --jumpgate")
         variables = {f"JUMPGATE_{name.upper()}": str(value) for name, value in settings.items()}
         try:
-            cluster = Cluster(program, self.folder(), has_faults=not wrapper, variables=variables, wrapper=wrapper)
+            cluster = kind(program, self.folder(), has_faults=not wrapper, variables=variables, wrapper=wrapper)
         except (OSError, subprocess.CalledProcessError) as error:
             reason = getattr(error, "stderr", b"").decode().strip() or error
             raise Failure(f"the nodes of {program} didn't start: {reason}") from error
@@ -80,6 +81,13 @@ class Launcher(contextlib.ExitStack):
         replica = self.redis(*REPLICATED, *options, "--replicaof", "127.0.0.1", master.port, program=program, wrapper=wrapper)
         wait_until(lambda: has_replica(master.port), f"the replica of {program}")
         return Redis([*master.servers, *replica.servers], master.port)
+
+    def redis_with_linked_replica(self) -> tuple[Redis, Link]:
+        master = self.redis(*REPLICATED)
+        link = self.enter_context(contextlib.closing(Link(master.port)))
+        replica = self.redis(*REPLICATED, "--replicaof", "127.0.0.1", link.port)
+        wait_until(lambda: has_replica(master.port), "the replica of redis-server")
+        return Redis([*master.servers, *replica.servers], master.port), link
 
     def redis_cluster(self, program: str) -> Redis:
         """Three masters with a replica each."""
