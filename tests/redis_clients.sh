@@ -56,6 +56,7 @@ if [ -x "${REDIS_8:-}" ]; then
 else
     echo "REDIS_8 names no redis-server of release 8, so compare_newer.py is left out"
 fi
+start pipelines.py
 start held_jobs.py
 start lagging_subscriber.py
 start round_trip.py --keys 2000

@@ -22,7 +22,7 @@ class Link:
         self.target = target
         self.delay = 0.0
         self.passed_bytes = 0
-        # The connection that takes `passed_bytes` beyond this is reset.
+        # The connection that takes `passed_bytes` beyond this is reset. Its receiver sees a plain end, as behind a proxy.
         self.reset_at: int | None = None
         self.listener = socket.create_server((HOST, 0))
         self.port: int = self.listener.getsockname()[1]
@@ -54,8 +54,7 @@ class Link:
                 self.passed_bytes += len(chunk)
                 if self.reset_at is not None and self.passed_bytes > self.reset_at:
                     self.reset_at = None
-                    for end in (source, sink):
-                        end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)
+                    source.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)
                     break
                 under_way.put((time.monotonic() + self.delay, chunk))
         under_way.put(None)

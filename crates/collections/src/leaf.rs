@@ -184,6 +184,18 @@ impl Leaf {
         self.count += 1;
     }
 
+    /// Calls `push` until that returns false, or the leaf has to be split. Returns whether it has to be.
+    pub(crate) fn fill(&mut self, mut push: impl FnMut(&mut Self) -> bool) -> bool {
+        self.bytes.reserve(sizes().leaf_bytes_max);
+        while push(self) {
+            if self.is_overfull() {
+                return true;
+            }
+        }
+        self.bytes = self.bytes.as_slice().into();
+        false
+    }
+
     pub(crate) fn remove(&mut self, index: usize) {
         if let Some(place) = self.large_place(index) {
             self.large.remove(place);

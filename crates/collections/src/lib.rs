@@ -15,6 +15,7 @@
 //! | `hash`, `list`, `set`, `sorted_set`, `stream` | the types that commands use |
 //! | `expiring_fields` | the deadlines of a hash's fields |
 //! | `long_string` | [`LongString`]: a string in pieces, which are rows too |
+//! | `set_algebra` | [`MergedSet`]: unions, intersections and differences of large sets |
 //! | `members` | finds a member of a hash, set or sorted set |
 //! | `page` | [`Page`]: members from a cursor on, for HTTP |
 //! | `collection` | [`Collection`]: a small or large collection, and a draft's changes to it |
@@ -39,6 +40,7 @@ mod page;
 mod row_changes;
 mod rows;
 mod set;
+mod set_algebra;
 mod sizes;
 mod sorted_set;
 mod stream;
@@ -57,6 +59,7 @@ pub use page::Page;
 pub use row_changes::RowChanges;
 pub use rows::{Row, RowHash, Rows, RowsPlace, Stamp};
 pub use set::Set;
+pub use set_algebra::{LargeSet, MergedSet};
 #[cfg(any(test, feature = "sim"))]
 pub use sizes::with_tiny_trees;
 pub use sorted_set::SortedSet;

@@ -90,6 +90,23 @@ impl RowChanges {
         self.bytes.len()
     }
 
+    /// How many of the last changes are worth [appending](Rows::append) to `rows`, once the others are applied.
+    #[must_use]
+    pub fn appended_to(&self, rows: &Rows) -> usize {
+        let count_min = sizes().leaf_items_max / 4 + 1;
+        if self.count() < count_min || rows.order.is_some() {
+            return 0;
+        }
+        let mut highest = rows.range(0..rows.len()).next_back().map_or(&[][..], |last| last.address);
+        let mut count = 0;
+        for (address, value) in self.iter() {
+            let is_higher = address > highest;
+            count = if is_higher && value.is_some() { count + 1 } else { 0 };
+            highest = if is_higher { address } else { highest };
+        }
+        if count < count_min { 0 } else { count }
+    }
+
     /// The address of each row, with its value unless it is deleted.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], Option<Item<'_>>)> + Clone {
         let mut rest = Item::from(&self.bytes);

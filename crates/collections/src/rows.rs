@@ -268,6 +268,22 @@ impl Rows {
         (rank, replaced)
     }
 
+    /// Stores rows whose addresses rise, and are above all that are here.
+    pub fn append<'a>(&mut self, mut rows: impl Iterator<Item = (&'a [u8], Item<'a>, Stamp)>) {
+        if self.order.is_some() {
+            return rows.for_each(|(address, value, stamp)| _ = self.put(address, value, stamp));
+        }
+        self.tree.append(|leaf| {
+            let Some((key, value, stamp)) = rows.next() else { return false };
+            let entry = Entry { key, note: &stamp.to_note(), value };
+            leaf.insert(leaf.len(), entry);
+            self.sum = self.sum.wrapping_add(stamp.hash.0);
+            self.bytes += entry.bytes();
+            self.value_bytes += value.len();
+            true
+        });
+    }
+
     /// Removes the row at `address`, and returns its stamp.
     pub fn remove(&mut self, address: &[u8]) -> Option<Stamp> {
         self.remove_ranked(address).1

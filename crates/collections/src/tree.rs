@@ -164,6 +164,16 @@ impl Tree {
         self.change(rank - after, split, &mut |leaf, index| leaf.insert(index + after, entry));
     }
 
+    /// Adds entries that belong at the end, with one descent for each leaf. `push` appends one to a leaf, or returns false.
+    pub(crate) fn append(&mut self, mut push: impl FnMut(&mut Leaf) -> bool) {
+        let mut has_more = true;
+        while has_more {
+            self.change(self.len().saturating_sub(1), Split::BeforeLast, &mut |leaf, _| {
+                has_more = leaf.fill(&mut push)
+            });
+        }
+    }
+
     /// Replaces the entry at `rank` by one that belongs there, too.
     pub(crate) fn replace(&mut self, rank: usize, entry: Entry<'_>) {
         self.change(rank, Split::InTheMiddle, &mut |leaf, index| {

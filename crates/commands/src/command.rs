@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use jumpgate_types::api::{Key, KeySpace};
-use jumpgate_types::base::hash_slot;
+use jumpgate_types::base::{Level, hash_slot};
 use jumpgate_types::redis::{Call, ErrorCode, Failure, Words};
 use smallvec::SmallVec;
 
@@ -106,8 +106,9 @@ impl DataCommand {
 
     /// For a `PUBLISH`, a key of the partition that orders the message. In a transaction with keys, the partition of those keys does.
     #[must_use]
-    pub fn channel_key(&self) -> Option<Key> {
-        if self.keys.is_empty() && self.spec.publishes() { pubsub::route(self.space, self.args().get(1)) } else { None }
+    pub fn channel_key(&self, level: Level) -> Option<Key> {
+        let route = || pubsub::route(self.space, self.args().get(1), self.args().is(0, "spublish"), level);
+        if self.keys.is_empty() && self.spec.publishes() { route() } else { None }
     }
 
     /// Whether the command calls a script.

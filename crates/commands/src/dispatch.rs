@@ -23,7 +23,7 @@ pub(crate) fn call(spec: &Spec, args: Args<'_>, draft: &mut Draft<'_>) -> Result
                 spec.key_positions(args)?.try_for_each(|nth| draft.check_string(args.get(nth + 1).len()))?;
             }
             let replies =
-                spec.key_positions(args)?.map(|nth| draft.edit_and_notify(&args.key(nth)?, &parse(args, nth)));
+                spec.key_positions(args)?.map(|nth| draft.edit_as_command(&args.key(nth)?, &parse(args, nth)));
             Ok(fold.combine(replies.collect::<Result<_, Failure>>()?, spec.is_write()))
         }
         Handler::Draft(handle) => handle(args, draft),

@@ -14,6 +14,7 @@
 //! | `collections` | opens and saves collections |
 //! | `field_expiry` | removes the expired fields of a hash |
 //! | `publications` | messages and key events |
+//! | `superseded` | keeps the changes of a run's transactions apart |
 //! | `changes` | turns a finished draft into the changes that the primary orders |
 
 mod changes;
@@ -22,6 +23,7 @@ mod entries;
 mod field_expiry;
 mod publications;
 mod strings;
+mod superseded;
 #[cfg(test)]
 mod tests;
 
@@ -63,6 +65,9 @@ pub struct Draft<'a> {
     kept: Vec<Entry>,
     /// [`Totals::changes`] at the last savepoint. An entry that hasn't changed since then is saved before its next change.
     kept_until: u32,
+    /// [`Totals::changes`] when a transaction last began or ended.
+    sealed_at: u32,
+    superseded: Vec<(Key, Entry)>,
     pub(crate) hits: u32,
     pub(crate) misses: u32,
     pub(crate) halt: Option<Halt>,
@@ -143,6 +148,8 @@ pub(crate) struct Totals {
     pub is_flushed: bool,
     pub changed_keys: usize,
     pub changed_bytes: usize,
+    /// How many of the changed keys are superseded states.
+    superseded: u32,
     /// The number of publications, and their size.
     published: usize,
     pub published_bytes: usize,
@@ -261,7 +268,7 @@ impl<'a> Draft<'a> {
         Ok(self.change(key, None, undo_length, |entry| edit.apply(&mut entry.state, context)))
     }
 
-    /// Applies `edit`, which is the command's only effect, and notes its key events.
+    /// Applies `edit`, which is the command's only effect on `key`, and notes its key events.
     pub(crate) fn edit_as_command(&mut self, key: &Key, edit: &Edit) -> Result<Reply, Failure> {
         if edit.is_read() && self.step.is_one_command && !self.entries.contains_key(key) {
             self.read_once(key, edit)
@@ -494,8 +501,11 @@ impl<'a> Draft<'a> {
         let before = stored_bytes.or(entry.stored_bytes());
         let (sent_before, had_deadline) = (entry.sent_bytes(), entry.has_deadline());
         let was_changed = std::mem::take(&mut entry.state.is_changed);
+        let sealed =
+            (was_changed && entry.changed_at <= self.sealed_at).then(|| (entry.state.record.clone(), entry.changed_at));
         let result = change(entry);
-        if entry.state.is_changed {
+        let is_changed = entry.state.is_changed;
+        if is_changed {
             entry.collection.take_if(|_| !entry.state.record.as_ref().is_some_and(Record::is_head));
             let after = entry.stored_bytes();
             let around = key.as_bytes().len() + RECORD_BYTES;
@@ -517,6 +527,9 @@ impl<'a> Draft<'a> {
         entry.state.is_changed |= was_changed;
         if before.is_none() && entry.state.record.is_some() {
             self.notify(EventClass::New, "new", key);
+        }
+        if let Some((record, changed_at)) = sealed.filter(|_| is_changed) {
+            self.keep_superseded(key, record, changed_at);
         }
         result
     }
@@ -542,6 +555,7 @@ impl<'a> Draft<'a> {
         let Totals { added_bytes, changed_bytes, .. } = self.totals;
         self.step.is_one_command
             && self.entries[key].state.is_changed
+            && self.entries[key].changed_at > self.sealed_at
             && changed_bytes.saturating_add(more) < self.environment.run_bytes_max / 2
             && (added_bytes.max(0) as u64).saturating_add(more as u64) <= self.environment.room.bytes
     }
@@ -574,6 +588,10 @@ impl Draft<'_> {
         let database = self.database()?;
         if !self.run.access.may_flush && !self.is_hidden() {
             return Err(denied("this needs a token with the role admin, and without prefixes"));
+        }
+        // A flush is the first change of its run, so an earlier transaction needs a run of its own.
+        if self.sealed_at > 0 {
+            return Err(self.halt(Halt::TooLong));
         }
         self.spend(1, size_of::<Undo>())?;
         self.undo.push(Undo::Flush(std::mem::take(&mut self.entries)));
@@ -648,6 +666,8 @@ impl<'a> Draft<'a> {
             undo,
             kept: Vec::new(),
             kept_until: 0,
+            sealed_at: 0,
+            superseded: Vec::new(),
             hits: 0,
             misses: 0,
             halt: None,
@@ -680,6 +700,11 @@ impl<'a> Draft<'a> {
     /// Whether the step has changed anything.
     pub(crate) const fn has_step_changes(&self) -> bool {
         self.totals.own_changes() > self.step.before.own_changes()
+    }
+
+    /// Whether the steps before this one have added to the store.
+    pub(crate) const fn has_grown_before_step(&self) -> bool {
+        self.step.before.growth() > 0
     }
 
     /// Whether a full node would refuse the step if it added bytes.
@@ -719,6 +744,7 @@ impl<'a> Draft<'a> {
             }
         }
         self.published.truncate(totals.published);
+        self.superseded.truncate(totals.superseded as usize);
         self.totals = totals;
     }
 

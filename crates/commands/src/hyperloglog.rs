@@ -1,9 +1,9 @@
 //! Commands on HyperLogLogs: strings that estimate how many different elements were added.
 //!
-//! Format, hash and estimator are those of Redis, so `GET` and `SET` move a value between the two. `PFCOUNT` uses the count
-//! that Redis has cached in a value, but caches none itself: that would make it a replicated write.
+//! Format, hash and estimator are those of Redis, so `GET` and `SET` move a value between the two.
 
 mod estimate;
+mod known_counts;
 mod sketch;
 mod sparse;
 
@@ -48,8 +48,9 @@ fn pfadd(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
 fn pfcount(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     if args.count() == 2
         && let Some(value) = draft.string(&args.key(1)?)?
-        && let Some(count) = Sketch::cached_count(&value)?
     {
+        draft.spend(PASS_WORK, 0)?;
+        let count = Sketch::cached_count(&value)?.map_or_else(|| known_counts::count(&value), Ok)?;
         return Ok(Reply::number(count));
     }
     Ok(Reply::number(estimate::count(&union(args, draft)?.registers)))
@@ -113,6 +114,8 @@ mod tests {
             pfadd a -> :0
             pfadd a x y z -> :1
             pfadd a z y -> :0
+            pfcount a -> :3
+            pfcount a -> :3
             get a -> HYLL\x01\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x80a\x84\x80X\xcd\x88E\xa0\x84\x08
             pfadd b z a-longer-element -> :1
             pfcount a b missing -> :4

@@ -1,7 +1,7 @@
 //! Publish and subscribe: the rows and their syntax. A primary publishes, and the client's own node keeps its subscriptions.
 
 use jumpgate_types::api::{Key, KeySpace};
-use jumpgate_types::base::{Blob, limits};
+use jumpgate_types::base::{Blob, Level, limits};
 use jumpgate_types::redis::{Failure, Message, Reply, TopicKind};
 
 use crate::args::Args;
@@ -50,9 +50,12 @@ pub(crate) static COMMANDS: &[Spec] = &[
 ];
 
 /// The key whose partition orders the messages to `channel`, unless they belong to a transaction or script with keys.
+/// Channels without a tag share one partition, so that a client's messages keep their order.
 #[must_use]
-pub fn route(space: KeySpace, channel: &[u8]) -> Option<Key> {
-    Key::in_space(space, &channel[..channel.len().min(limits::KEY_BYTES_MAX)]).ok()
+pub fn route(space: KeySpace, channel: &[u8], is_sharded: bool, level: Level) -> Option<Key> {
+    let name = &channel[..channel.len().min(limits::KEY_BYTES_MAX)];
+    let is_common = level >= Level::SIXTH && !is_sharded && !name.contains(&b'{');
+    Key::in_space(space, if is_common { b"channels" } else { name }).ok()
 }
 
 fn publish(args: Args<'_>, draft: &mut Draft<'_>, is_sharded: bool) -> Result<Reply, Failure> {

@@ -42,7 +42,8 @@ pub struct Outcome {
     pub replies: Vec<Reply>,
     /// Whether the database is emptied before the changes.
     pub is_flushed: bool,
-    /// The new state of each changed key. A key that is missing may have been missing before, too.
+    /// The new state of each changed key. A key that is missing may have been missing before, too. A key comes
+    /// several times if a transaction has begun or ended between its changes.
     pub changes: Vec<(Key, State)>,
     /// The changed rows of these keys' collections.
     pub rows: Vec<(CollectionId, ChangedRows)>,
@@ -128,6 +129,7 @@ fn execute_steps(
 ) -> Result<Outcome, Halt> {
     let mut replies = Vec::with_capacity(steps.len());
     let mut sizes = Sizes::default();
+    let mut follows_transaction = false;
     for step in steps {
         let is_first = replies.is_empty();
         if !is_first && (sizes.replies >= REPLY_BYTES_ENOUGH || draft.should_yield()) {
@@ -135,6 +137,10 @@ fn execute_steps(
         }
         let lookups = (draft.hits, draft.misses);
         draft.begin_step(matches!(step, Step::Call(Call { script: None, .. })));
+        let is_transaction = matches!(step, Step::Exec { calls, .. } if !follow::is_batch(calls));
+        if std::mem::replace(&mut follows_transaction, is_transaction) || is_transaction {
+            draft.seal_changes();
+        }
         let mut reply = execute_step(step, &mut draft, interpreter.as_deref_mut());
         if draft.environment().is_followed
             && let Err(refusal) = follow::check_writer(step, &draft)
@@ -205,7 +211,12 @@ impl Sizes {
     /// for the next run.
     fn add(&mut self, reply: Result<Reply, Failure>, draft: &mut Draft<'_>, is_first: bool) -> Option<Reply> {
         let stored_bytes = reply.as_ref().map_or(0, Reply::bytes).saturating_sub(REPLY_BYTES_FREE);
+        let was_done = reply.is_ok();
         let judged = reply.and_then(|reply| Ok((reply, draft.check_room(stored_bytes)?)));
+        // A cache evicts between runs, so the step may fit into the next one.
+        if was_done && judged.is_err() && draft.has_grown_before_step() {
+            return None;
+        }
         let added_bytes = judged.as_ref().ok().and_then(|(_, bytes)| *bytes);
         let reply = judged.map(|(reply, _)| reply);
         let reply = Reply::from(reply.inspect_err(|_| draft.undo_step()));

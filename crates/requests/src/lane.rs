@@ -20,9 +20,9 @@
 //! runs.
 //!
 //! A failed attempt is *uncounted*, which means that its time doesn't count against the deadline, if the primary was
-//! working on the run itself, was busy with an earlier script or large change, or had no free memory for the run.
+//! working on the run itself, was busy with other clients' writes, or had no free memory for the run.
 //! Otherwise one slow script would make the commands of all other clients fail. A lane gets about [`PATIENCE_MAX`] of
-//! uncounted time in all. Other clients may hold memory for long, so every attempt counts once a request has been
+//! uncounted time between two replies. Other clients may hold memory for long, so every attempt counts once a request has been
 //! refused for `REFUSED_FOR_MAX`.
 
 mod numbering;
@@ -74,7 +74,8 @@ const LOST_TURNS_MAX: u8 = 3;
 const REFUSED_FOR_MAX: Duration = Duration::from_secs(10);
 /// A request takes further steps until it has this many bytes, or [`STEPS_MAX`] steps.
 const BYTES_ENOUGH: usize = 1 << 20;
-const STEPS_MAX: usize = 1024;
+/// The most steps in one request.
+pub const STEPS_MAX: usize = 1024;
 /// An empty lane keeps the memory for this many steps.
 const STEPS_KEPT: usize = 64;
 
@@ -159,6 +160,8 @@ pub struct Lane {
     declined: Option<Failure>,
     /// The total time of the uncounted attempts.
     uncounted: Duration,
+    /// That time when the last replies came.
+    uncounted_at_reply: Duration,
     /// What the lane's requests have done.
     pub tally: Tally,
 }
@@ -220,7 +223,8 @@ struct Patient {
 impl Sent {
     /// Whether an attempt may have changed something.
     fn is_in_doubt(&self) -> bool {
-        self.idempotency.is_some() && self.error.as_ref().is_some_and(|error| error.outcome() == Outcome::Unknown)
+        let is_unknown = self.error.as_ref().is_some_and(|error| error.outcome() == Outcome::Unknown);
+        forbids(Rule::RunsInDoubtKeepTheirNumber, self.idempotency.is_some() && is_unknown)
     }
 
     /// The pause between `error` and the next attempt; `None` if no time is left for another attempt.
@@ -283,6 +287,7 @@ impl Lane {
             reads_without_quorum: false,
             declined: None,
             uncounted: Duration::ZERO,
+            uncounted_at_reply: Duration::ZERO,
             tally: Tally::default(),
         }
     }
@@ -293,6 +298,7 @@ impl Lane {
         self.replies.clear();
         (self.window, self.may_put, self.may_get) = (STEPS_MAX, key.space() == KeySpace::Main, true);
         (self.declined, self.uncounted, self.tally) = (None, Duration::ZERO, Tally::default());
+        self.uncounted_at_reply = Duration::ZERO;
         Arc::make_mut(&mut self.run).key = key;
     }
 
@@ -666,6 +672,7 @@ impl Lane {
             let detail = "the primary or the way to it has failed during a new script, so that isn't tried again";
             return self.give_up(Error::Busy(detail.to_owned()), numbering);
         }
+        self.uncounted_at_reply = self.uncounted;
         self.tally.copies = (copies > 0).then_some(copies).or(self.tally.copies);
         (self.tally.hits, self.tally.misses) = (self.tally.hits + hits, self.tally.misses + misses);
         if replies.len() < count || count == self.window {
@@ -736,7 +743,8 @@ impl Lane {
         sent.is_uncounted = sent.setbacks.note(now, &error, sent.is_uncounted);
         let may_repeat =
             (!sent.is_sent_once || error.outcome() != Outcome::Unknown) && sent.setbacks.lost_turns < LOST_TURNS_MAX;
-        sent.is_uncounted &= self.uncounted < PATIENCE_MAX && (sent.patient.is_some() || !sent.is_in_doubt());
+        sent.is_uncounted &=
+            self.uncounted < self.uncounted_at_reply + PATIENCE_MAX && (sent.patient.is_some() || !sent.is_in_doubt());
         // The time of this wait doesn't count against the request's deadline.
         if sent.is_uncounted && retry::is_transient(&error) && may_repeat {
             let pause = if lacks_memory(&error) { MEMORY_PAUSE } else { PAUSE };

@@ -95,6 +95,8 @@ pub struct WorldOptions {
     pub has_tiny_steps: bool,
     /// Whether shards gather writes for a moment before they send them.
     pub gathers: bool,
+    /// With this many uncommitted effects, a partition queues further writes.
+    pub tail_effects_max: usize,
 }
 
 impl Default for WorldOptions {
@@ -125,6 +127,7 @@ impl Default for WorldOptions {
             releases: Vec::new(),
             is_staggered: true,
             has_tiny_steps: false,
+            tail_effects_max: 256,
             gathers: false,
         }
     }
@@ -466,7 +469,7 @@ impl World {
                 false => WhenFull::Refuse,
             },
             requests_max: 1000,
-            tail_effects_max: 256,
+            tail_effects_max: self.options.tail_effects_max,
             // One or two chunks at a time.
             filling_bytes_max: 5000,
             // About twenty partitions a second.
@@ -636,6 +639,9 @@ impl World {
     /// Delivers the outputs of a node, checks it, and schedules its next timeout.
     pub(super) fn settle(&mut self, slot: Slot) {
         self.check_founding(slot);
+        if self.node(slot).is_some_and(|node| node.shards().iter().any(|shard| shard.has_ready_writes())) {
+            self.count("queued write begun after a commit");
+        }
         self.carry_out_actions(slot);
         // One payload for each peer and priority.
         let mut payloads: Vec<((NodeId, Priority), Payload)> = Vec::new();

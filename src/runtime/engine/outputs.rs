@@ -89,11 +89,18 @@ impl Engine {
         result
     }
 
-    /// For the shards' loop: runs a shard's due timers, and queues what it has gathered. Returns its next deadline.
+    /// For the shards' loop: begins a shard's queued writes, runs its due timers, and sends what it has gathered. Returns
+    /// its next deadline.
     pub(super) fn visit(&self, shard: ShardId) -> Instant {
         let (mut hold, mut deferred) = (self.hold(shard), Deferred::default());
+        if hold.state.shard.has_ready_writes() {
+            hold.state.shard.begin_queued_writes(hold.now);
+        }
         hold.state.handle_timeout(hold.now);
         self.carry(&mut hold, Writes::Send, &mut deferred);
+        if hold.state.shard.has_ready_writes() {
+            hold.locked.call_loop();
+        }
         let wake_at = hold.state.next_wake();
         hold.state.wake_at = wake_at;
         self.release(hold);
@@ -142,7 +149,9 @@ impl Engine {
     fn end_hold(&self, mut hold: Hold<'_>, writes: Writes, deferred: &mut Deferred) -> bool {
         self.carry(&mut hold, writes, deferred);
         // Decided under the lock. Otherwise the loop could go to sleep with an outdated deadline.
-        let calls_loop = hold.state.shard.has_gathered() || hold.state.next_wake() < hold.state.wake_at;
+        let shard = &hold.state.shard;
+        let calls_loop =
+            shard.has_gathered() || shard.has_ready_writes() || hold.state.next_wake() < hold.state.wake_at;
         self.release(hold);
         calls_loop
     }

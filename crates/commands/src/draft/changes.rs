@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use jumpgate_collections::{ChangedRows, Head};
+use jumpgate_collections::{ChangedRows, Head, LongString};
 use jumpgate_types::api::{CollectionId, Key};
 use jumpgate_types::base::rule::{Rule, is_enforced};
 
@@ -14,12 +14,13 @@ use crate::packed::{Change, Packer, Packing, Piece};
 type RowsOf = (CollectionId, ChangedRows);
 
 impl Draft<'_> {
-    /// The changed keys, in the order of their last changes, and the changed rows of their collections.
+    /// The new and the superseded states of keys, in the order of their changes, and the changed rows of their collections.
     pub(crate) fn into_changes(self) -> (Vec<(Key, State)>, Vec<RowsOf>) {
         let mut finish = self.finisher();
         let mut rows = Vec::new();
         let mut entries = self.entries.into_vec();
         entries.retain(|(_, entry)| entry.state.is_changed);
+        entries.extend(self.superseded);
         entries.sort_unstable_by_key(|(_, entry)| entry.changed_at);
         let mut changes = Vec::with_capacity(entries.len());
         for (key, entry) in &mut entries {
@@ -63,10 +64,13 @@ impl Draft<'_> {
         let first = self.environment.collection_number;
         let record_bytes_max = self.context().value_bytes_max;
         let cuts = first.is_some() && self.string_bytes_max() > record_bytes_max;
+        let may_cut = self.may_cut_strings();
         let mut numbers = first.unwrap_or(0)..;
         move |key, entry| {
             if cuts && entry.record_bytes() > Some(record_bytes_max) && !key.is_hold() {
                 entry.cut_above(record_bytes_max);
+            } else if may_cut && entry.is_renewed() {
+                entry.cut_above(LongString::whole_bytes_max());
             }
             let (collection, record) = entry.collection.take().zip(entry.state.record.as_mut())?;
             let (space, kind, changed);

@@ -1,7 +1,7 @@
 //! Strings in a draft, whether they are whole records or [long](LongString).
 //!
-//! A large string is cut into pieces when a part of it is changed, or when it is too large for a record. It stays in pieces until it
-//! is replaced. A string with a content type stays whole, because a head has no room for the content type.
+//! A large string is cut into pieces when a part of it is changed, when its expiry is renewed, or when it is too large for a record.
+//! It stays in pieces until it is replaced. A string with a content type stays whole, because a head has no room for that.
 
 use std::ops::Range;
 
@@ -109,15 +109,16 @@ impl Draft<'_> {
         if self.is_hidden() { self.context().value_bytes_max } else { self.environment.string_bytes_max }
     }
 
+    pub(super) fn may_cut_strings(&self) -> bool {
+        self.environment.level >= Level::FOURTH && self.environment.collection_number.is_some() && !self.is_hidden()
+    }
+
     /// Applies `edit` if the string of `key` is long, or becomes so. Otherwise it does nothing.
     pub(super) fn maybe_edit_long(&mut self, key: &Key, edit: &Edit) -> Result<Option<Reply>, Failure> {
         let record = self.entries[key].state.record.as_ref();
         let length = record.map_or(0, Record::string_bytes);
         let is_long = record.is_some_and(Record::is_long_string);
-        let may_become_long = record.is_none_or(|record| record.content_type.is_none())
-            && self.environment.level >= Level::FOURTH
-            && self.environment.collection_number.is_some()
-            && !self.is_hidden();
+        let may_become_long = record.is_none_or(|record| record.content_type.is_none()) && self.may_cut_strings();
         let written = match edit {
             Edit::String(StringEdit::Append(more)) => Some((length, more)),
             Edit::String(StringEdit::SetRange(at, new)) => Some((*at, new)),
@@ -178,6 +179,11 @@ impl Draft<'_> {
 }
 
 impl Entry {
+    /// Whether only an expiry was replaced by another. That usually happens again, and a long string then sends only its head.
+    pub(super) fn is_renewed(&self) -> bool {
+        !self.state.has_new_value && self.state.before.is_some() && self.has_deadline()
+    }
+
     /// Cuts a string into pieces if it has more than `bytes_max`.
     pub(super) fn cut_above(&mut self, bytes_max: usize) {
         let is_large = |record: &&mut Record| record.content_type.is_none() && record.value.len() > bytes_max;

@@ -4,7 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use jumpgate_collections::{Item, Set, SortedSet, Typed as _};
+use jumpgate_collections::{Item, LargeSet, MergedSet, Set, SortedSet, Typed as _};
 use jumpgate_types::api::Key;
 use jumpgate_types::base::Level;
 use jumpgate_types::redis::{Failure, Reply};
@@ -16,6 +16,10 @@ use crate::draft::Draft;
 
 /// About what a member takes in a map or a list of results, besides its bytes, which stay where they are.
 const RESULT_BYTES: usize = 48;
+/// Merging this many members is one unit of work.
+const MERGED_PER_WORK: usize = 16;
+/// A merge holds all members of its sets at once, also those that they share. Larger sets are searched, which takes less memory.
+const MERGED_MAX: usize = 1 << 16;
 
 /// How sets are combined.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,19 +91,37 @@ pub(crate) fn of_sets(
         combination.parse_options(args, keys.end, output)?;
     }
     combination.read(args, draft, keys, false)?;
+    if let Some(merged) = combination.merge(draft)? {
+        return finish_set(args, draft, output, merged.members(), |draft| {
+            draft.spend(merged.members().len() / 4, merged.members().map(|member| member.len()).sum())?;
+            Ok(merged.to_set())
+        });
+    }
     let result = combination.combine(draft)?;
-    match output {
-        Output::Count => Ok(Reply::number(result.len())),
-        Output::Members => {
-            let members = sorted_if_integers(result.len(), result.iter().map(|(member, _)| Item::from(*member)));
-            texts(draft, result.len(), members).map(Reply::Set)
+    finish_set(args, draft, output, result.iter().map(|(member, _)| Item::from(*member)), |draft| {
+        let mut set = Set::default();
+        for (member, _) in &result {
+            spend_on_copy(draft, member.len())?;
+            set.insert(member);
         }
+        Ok(set)
+    })
+}
+
+/// Counts, returns or stores the resulting `members`.
+fn finish_set<'a>(
+    args: Args<'_>,
+    draft: &mut Draft<'_>,
+    output: Output,
+    members: impl ExactSizeIterator<Item = Item<'a>> + Clone,
+    to_set: impl FnOnce(&mut Draft<'_>) -> Result<Set, Failure>,
+) -> Result<Reply, Failure> {
+    let count = members.len();
+    match output {
+        Output::Count => Ok(Reply::number(count)),
+        Output::Members => texts(draft, count, sorted_if_integers(count, members)).map(Reply::Set),
         Output::Store(event) => {
-            let mut set = Set::default();
-            for (member, _) in result {
-                spend_on_copy(draft, member.len())?;
-                set.insert(member);
-            }
+            let set = to_set(draft)?;
             store(draft, event, &args.key(1)?, set)
         }
     }
@@ -201,6 +223,27 @@ impl Combination {
         Ok(())
     }
 
+    /// The result, if all operands are large sets, and all of it is wanted.
+    fn merge(&self, draft: &mut Draft<'_>) -> Result<Option<MergedSet<'_>>, Failure> {
+        let sets: Option<Vec<LargeSet<'_>>> = self.operands.iter().map(Operand::as_large_set).collect();
+        let Some(mut sets) = sets.filter(|sets| !sets.is_empty() && self.limit == usize::MAX) else { return Ok(None) };
+        if self.operation == Operation::Intersection {
+            sets.sort_by_key(|set| set.count());
+        }
+        let (united, others) = sets.split_at(if self.operation == Operation::Union { sets.len() } else { 1 });
+        let count: usize = united.iter().map(|set| set.count()).sum();
+        if count > MERGED_MAX {
+            return Ok(None);
+        }
+        draft.spend(count / MERGED_PER_WORK, count * MergedSet::MEMBER_BYTES)?;
+        let mut merged = MergedSet::union(united);
+        for other in others {
+            draft.spend(merged.work_to_compare(*other), 0)?;
+            merged.retain(*other, self.operation == Operation::Intersection);
+        }
+        Ok(Some(merged))
+    }
+
     /// The resulting members, in no special order.
     fn combine(&mut self, draft: &mut Draft<'_>) -> Result<Vec<Scored<'_>>, Failure> {
         if self.operation != Operation::Difference {
@@ -296,6 +339,10 @@ impl Operand {
             Either::Set(set) => set.len(),
             Either::Sorted(set) => set.len(),
         }
+    }
+
+    const fn as_large_set(&self) -> Option<LargeSet<'_>> {
+        if let Either::Set(set) = &self.members { set.as_large() } else { None }
     }
 
     fn weigh(&self, score: f64) -> f64 {

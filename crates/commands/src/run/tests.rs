@@ -175,3 +175,27 @@ fn script_load_by_a_reader_evicts_only_the_oldest_script_of_readers() {
     let generation_and_found = [0, 1, 0, 1, 1].map(Reply::Number).to_vec();
     assert_eq!(ask(Request::Exists(&[0, 1, 2, 3].map(digest)), &reader), [Reply::List(generation_and_found)]);
 }
+
+/// The number of executed steps, and the changes as `key=value`.
+fn changes_of(steps: Vec<Step>) -> (usize, String) {
+    let outcome = crate::testing::Store::new().execute(steps).expect("the first step is short");
+    let shown = outcome.changes.iter().map(|(key, state)| {
+        let value = state.record.as_ref().map_or(&[][..], |record| &record.value[..1]);
+        format!("{}={}", key.name().escape_ascii(), value.escape_ascii())
+    });
+    (outcome.replies.len(), shown.collect::<Vec<_>>().join(" "))
+}
+
+#[test]
+fn each_transaction_of_a_run_has_changes_of_its_own() {
+    let steps = vec![step("INCR a"), exec(&["INCR a", "INCR a", "INCR b"]), exec(&["DEL a"]), step("INCR a"), step("INCR a")];
+    assert_eq!(changes_of(steps), (5, "a=1 a=3 b=1 a= a=2".to_owned()));
+}
+
+#[test]
+fn a_run_ends_where_it_would_hide_the_change_of_a_transaction() {
+    let large = format!("SET a {}", "1".repeat(100_000));
+    for later in ["APPEND a x", "SET a 2", "FLUSHDB"] {
+        assert_eq!(changes_of(vec![exec(&[&large]), step(later)]), (1, "a=1".to_owned()), "{later}");
+    }
+}

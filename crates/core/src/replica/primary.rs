@@ -556,13 +556,26 @@ impl Replica {
         floor.max(Version(unix_micros))
     }
 
+    /// Whether this is a primary that has as many uncommitted effects, or bytes of them, as it may.
+    #[must_use]
+    #[inline]
+    pub fn has_full_tail(&self) -> bool {
+        self.primary.as_deref().is_some_and(|primary| {
+            let bytes = primary.tail_bytes_besides_long_run(self.log.tail(), self.log.applied().seq);
+            self.uncommitted() >= self.options.tail_effects_max || bytes >= self.options.tail_bytes_max
+        })
+    }
+
+    /// Whether this is a primary that takes no write until it has committed or applied earlier ones.
+    #[must_use]
+    pub fn awaits_commits(&self) -> bool {
+        self.has_full_tail() || self.is_primary() && self.log.unapplied().is_some() && !self.has_packed_run()
+    }
+
     /// Whether the primary accepts writes now.
     pub(super) fn check_writable(&self) -> Result<(), Error> {
         let copies = self.record.copies();
         let copies_min = self.options.min_copies;
-        let is_tail_large = |primary: &Primary| {
-            primary.tail_bytes_besides_long_run(self.log.tail(), self.log.applied().seq) >= self.options.tail_bytes_max
-        };
         let unavailable = |detail: &str| Error::Unavailable { partition: self.partition, detail: detail.to_owned() };
         if !self.is_serving() {
             Err(unavailable("this node is not its primary"))
@@ -572,9 +585,7 @@ impl Replica {
             Err(Error::Busy(format!("{} is applying a large change", self.partition)))
         } else if self.withholds_writes() {
             Err(unavailable("this node is giving it to another one"))
-        } else if self.uncommitted() >= self.options.tail_effects_max
-            || self.primary.as_deref().is_some_and(is_tail_large)
-        {
+        } else if self.has_full_tail() {
             Err(Error::Busy(format!("{} has too many writes in flight", self.partition)))
         } else {
             Ok(())

@@ -9,7 +9,7 @@
 //! key, committed or not, so no run waits for the run before it. Its replies wait until all effects that it has read
 //! are committed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{ContentType, Database, Error, Idempotency, Key, KeySpace, Response};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, RequestId, Version, limits};
-use jumpgate_types::redis::{Attempt, Run, RunReplies};
+use jumpgate_types::redis::{Attempt, Run, RunReplies, Step};
 
 use super::collections::plan_rows;
 use super::ordered::{Current, Decided, RunClock};
@@ -348,6 +348,13 @@ impl Replica {
         is_new && self.table.reply_bytes() < REPLY_BYTES_MAX && self.check_writable().is_ok()
     }
 
+    /// Whether a run was executed, so that [`Self::answer_repeat`] has its replies.
+    #[must_use]
+    pub fn has_replies_for(&self, idempotency: &Idempotency) -> bool {
+        self.ordered().with_idempotency_key(&idempotency.key).is_some()
+            || matches!(self.table.recall(idempotency), Some(Recalled::Replies(_)))
+    }
+
     /// Answers a run that was executed before with its stored replies, or refuses a run that can't be executed now.
     /// Returns false if it has done neither, and the run is to be executed.
     pub fn answer_repeat(
@@ -417,7 +424,8 @@ impl Replica {
         let is_repeat = forbids(Rule::RepeatsAreRemembered, matches!(attempt, Attempt::Repeat | Attempt::LookUp));
         let flushed = run.key.space().database().filter(|_| is_flushed);
         let is_packed = !pieces.is_empty();
-        let mut effects = self.plan_run(now, reads.clock, flushed, plan_rows(now, &rows), changes);
+        let may_repeat_keys = run.steps.len() > 1 && run.steps.iter().any(|step| matches!(step, Step::Exec { .. }));
+        let mut effects = self.plan_run(now, reads.clock, flushed, plan_rows(now, &rows), changes, may_repeat_keys);
         if is_packed {
             effects.extend(plan_pieces(reads.clock, pieces));
         }
@@ -470,6 +478,7 @@ impl Replica {
         flushed: Option<Database>,
         rows: impl Iterator<Item = Decided>,
         changes: Vec<(Key, edit::State)>,
+        may_repeat_keys: bool,
     ) -> Vec<Decided> {
         let version = self.version_max;
         let delete =
@@ -481,13 +490,18 @@ impl Replica {
             effects.extend(self.ordered().holds_of(database).into_iter().map(delete));
         }
         effects.extend(rows);
+        // Whether each key exists after the changes so far. Only deletes depend on it.
+        let mut planned =
+            (may_repeat_keys && changes.iter().any(|(_, state)| state.record.is_none())).then(BTreeMap::new);
         for (key, state) in changes {
+            let exists = planned.as_mut().and_then(|planned| planned.insert(key.clone(), state.record.is_some()));
+            let is_held = || flushed.is_none() && self.ordered().held_version(&key).is_some();
             match state.record {
                 Some(edit::Record { value, content_type, ttl }) => {
                     let expires_at = ttl.map(|ttl| clock.base() + Duration::from_millis(ttl.ms()));
                     effects.push(Current { bytes: value, content_type, expires_at, version }.to_effect(now, key, None));
                 }
-                None if flushed.is_none() && self.ordered().held_version(&key).is_some() => effects.push(delete(key)),
+                None if exists.unwrap_or_else(is_held) => effects.push(delete(key)),
                 None => self.note_passing(&key),
             }
         }

@@ -87,12 +87,20 @@ impl Collections {
     pub(super) fn apply(&mut self, id: CollectionId, version: Version, changes: &RowChanges) {
         self.change(id, version, |collection| {
             let mut rest = changes.iter();
-            for nth in 0.. {
+            let appended = changes.appended_to(&collection.rows);
+            for nth in 0..changes.count() - appended {
                 if nth % FETCHED_AT_ONCE == 0 && changes.count() > nth + 1 {
                     collection.rows.prefetch(rest.clone().take(FETCHED_AT_ONCE));
                 }
                 let Some((address, value)) = rest.next() else { break };
                 collection.write(id, address, version, value.map(|value| (value, RowHash::of(address, &value))));
+            }
+            if appended > 0 {
+                collection.rows.append(rest.filter_map(|(address, value)| {
+                    let stamp = Stamp { version, hash: RowHash::of(address, &value?) };
+                    collection.sum = collection.sum.wrapping_add(RecordHash::of_row(id, stamp).0);
+                    Some((address, value?, stamp))
+                }));
             }
         });
     }

@@ -263,8 +263,9 @@ impl Ledger {
         }
         let (mut after, mut expected) = (before.clone(), versions(before));
         after.replay(&sent.steps, replies, &self.context(sent)).map_err(|why| wrong(&format!("in the model {why}")))?;
-        for effect in changes {
-            commits::apply(&mut expected, effect);
+        changes.iter().for_each(|effect| commits::apply(&mut expected, effect));
+        // Several transactions may have changed a key, and the last one counts.
+        for effect in changes.iter().rev() {
             if let Effect::Put { key, value, content_type, version, ttl_ms, .. } = &**effect
                 && let Some(entry) = after.entries.get_mut(key)
                 && (entry.ttl.is_some(), entry.version) == (ttl_ms.is_some(), None)

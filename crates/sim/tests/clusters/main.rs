@@ -38,3 +38,4 @@ mod upgrades;
 /// The simulator allocates much, which this does faster than the system's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+mod write_queues;

@@ -186,6 +186,18 @@ rules! {
     RepliesAwaitWhatTheySaw,
     /// Other writes are executed while a script has its turn.
     WritesAwaitTheTurn,
+    /// A partition with many uncommitted effects refuses further writes, so a flood gets errors.
+    WritesAwaitCommits,
+    /// Commands get new time while their partition commits nothing, so their clients wait for a minute.
+    StalledQueuesRefuse,
+    /// The confirmation of a job, or the repeat of a run, uses up its time behind other writes.
+    SettlementsAndRepeatsGoFirst,
+    /// The repeat of a committed run waits behind other writes, so its outcome stays unknown.
+    StoredRepliesSkipTheQueue,
+    /// A run that was kept busy gets a new number although an attempt may have been executed.
+    RunsInDoubtKeepTheirNumber,
+    /// The feed shows one change for several pipelined transactions on a key.
+    TransactionsStayApart,
     /// A key that a script has read expires or is evicted during its turn.
     TurnsPinTheirKeys,
     /// `WATCH` misses a key that came and went.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use jumpgate_requests::lane::EXTENSION;
 use jumpgate_types::api::{Key, Operation, Request};
 use jumpgate_types::base::{Epoch, Instant, NodeId, PartitionId, RequestId, SlotSet};
-use jumpgate_types::redis::{Blocking, Run, Step};
+use jumpgate_types::redis::{Attempt, Blocking, Run, Step};
 use rustc_hash::FxHashMap;
 
 use crate::replica::Changes;
@@ -102,6 +102,15 @@ impl Work {
     pub(super) fn is_repeatable(&self) -> bool {
         let Request { operation, once, .. } = &self.request;
         !operation.is_write() || once.is_some_and(|once| once.gateway_and_number().is_some())
+    }
+
+    pub(super) const fn is_run(&self) -> bool {
+        matches!(self.request.operation, Operation::Run(..))
+    }
+
+    /// Whether the request is a run of which an earlier attempt may have been executed.
+    pub(super) const fn is_repeat(&self) -> bool {
+        matches!(self.request.operation, Operation::Run(Attempt::Repeat | Attempt::LookUp, _))
     }
 
     /// Whether the request is a run with a script.

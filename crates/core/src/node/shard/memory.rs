@@ -464,7 +464,7 @@ fn deadline_bytes(replica: &Replica, operation: &Operation) -> u64 {
 }
 
 /// How many bytes `operation` adds at most, unless it is a run.
-fn stored_bytes(operation: &Operation) -> usize {
+pub(super) fn stored_bytes(operation: &Operation) -> usize {
     match operation {
         // Upload records are free: they are small, and deleting a file begins by writing one.
         Operation::Put { key, .. } if key.as_bytes().starts_with(UPLOADS.as_bytes()) => 0,

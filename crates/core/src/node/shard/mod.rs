@@ -30,6 +30,7 @@
 //! | `requests` | | executes, forwards, delays or refuses a request |
 //! | `validation` | | checks a request against the limits |
 //! | `in_flight` | [`InFlightRequests`], [`WaitingRequests`] | requests that have begun, and requests that can't begin yet |
+//! | `write_queues` | [`WriteQueues`] | writes that wait for a turn, or for earlier writes to be committed |
 //! | `detours` | [`Detours`] | chooses the next hop, and avoids links that may be broken |
 //! | `local_reads` | | reads that the primary answers without building a request |
 //! | `degraded` | | reads without a quorum |
@@ -95,6 +96,7 @@ mod unresponsive;
 mod validation;
 mod verify;
 mod waiters;
+mod write_queues;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -134,6 +136,7 @@ pub use turn_time::COMMAND_TIME_MAX;
 use unresponsive::Unresponsive;
 use verify::Verifier;
 use waiters::Waiters;
+use write_queues::WriteQueues;
 
 use super::message::{AnswerMessage, EvictionOrder, NodeMessage, PeerMessage, ShardMessage};
 use super::{ControlEvent, FillingLoad, Load, View};
@@ -230,6 +233,7 @@ pub struct ShardCore {
     // Requests.
     in_flight: InFlightRequests,
     waiting: WaitingRequests,
+    queues: WriteQueues,
     detours: Detours,
     declarations: Declarations,
     listings: Listings,
@@ -281,6 +285,7 @@ impl ShardCore {
             outbox: Outbox::new(id, &options),
             in_flight: InFlightRequests::default(),
             waiting: WaitingRequests::default(),
+            queues: WriteQueues::default(),
             detours: Detours::default(),
             declarations: Declarations::default(),
             listings: Listings::default(),
@@ -562,6 +567,7 @@ impl ShardCore {
             || !self.listings.is_empty()
             || !self.censuses.is_empty()
             || !self.turns.is_empty()
+            || !self.queues.is_empty()
             || self.outbox.has_unsent()
             || self.publications.has_listeners()
             || self.feed.needs_sweep();

@@ -281,7 +281,7 @@ impl ShardCore {
             self.outbox.discard(self.replicas.take_all());
         }
         // The requests of the turns have changed nothing, so they can wait for the next cluster.
-        self.turns.take_all().for_each(|work| self.wait(work));
+        self.turns.take_all().chain(self.queues.take_all()).for_each(|work| self.wait(work));
         self.replicas.forget();
         self.evictor.forget();
         self.verifier.stop();

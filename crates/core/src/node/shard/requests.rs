@@ -31,7 +31,7 @@ const ANSWER_TRAVELS_FOR: Duration = SWEEP_EVERY.saturating_mul(3);
 impl ShardCore {
     /// The number of requests that count against `requests_max`.
     pub(super) fn pending_requests(&self) -> usize {
-        self.in_flight.len() + self.waiting.len() + self.listings.len() + self.turns.queued()
+        self.in_flight.len() + self.waiting.len() + self.listings.len() + self.queues.len()
     }
 
     /// Executes, forwards, delays or refuses `work`. Each way ends in one reply, now or later.
@@ -54,7 +54,7 @@ impl ShardCore {
         if work.request.operation.level() > self.context.view.level {
             // Another node forwards a run only after the upgrade is finished, so this node's view will soon have the
             // new level.
-            let is_early = work.hops > 0 && matches!(work.request.operation, Operation::Run(..));
+            let is_early = work.hops > 0 && work.is_run();
             return if is_early { self.wait(work) } else { self.outbox.reply(work.origin, Err(needs_upgrade())) };
         }
         if let Err(error) = validation::check_places(partition, &work.request.operation, &self.context) {
@@ -137,7 +137,7 @@ impl ShardCore {
         let work = match &work.request.operation {
             Operation::Run(..) => return self.execute_run(now, partition, work, false),
             Operation::Get { .. } => Some(work),
-            _ => self.turns.maybe_queue(partition, work),
+            _ => self.maybe_queue(now, index, work),
         };
         let Some(work) = work else { return };
         match self.admit(now, index, &work) {
@@ -309,11 +309,12 @@ impl ShardCore {
         {
             return self.answer_survivor(now, origin, partition, &forward);
         }
-        if is_repeat(&forward.request) && forward.epoch < self.context.view.revived_in(partition) {
+        let Forward { request, hops, epoch: epoch_min, .. } = forward;
+        let work = Work { hops, epoch_min, ..Work::new(origin, request, deadline, Path::Configured) };
+        if work.is_repeat() && epoch_min < self.context.view.revived_in(partition) {
             return self.outbox.reply(origin, Err(repeat_in_doubt()));
         }
-        let Forward { request, hops, epoch: epoch_min, .. } = forward;
-        self.route(now, Work { hops, epoch_min, ..Work::new(origin, request, deadline, Path::Configured) });
+        self.route(now, work);
     }
 
     /// Lets `work` wait until it is retried, or refuses it as busy.
@@ -343,6 +344,7 @@ impl ShardCore {
         for (_, work) in self.waiting.take_due() {
             self.route(now, work);
         }
+        self.schedule_queued_writes(now);
     }
 
     /// Registers a request that has begun, and makes sure that a sweep will check its deadline.
@@ -405,10 +407,11 @@ impl ShardCore {
 
     /// Ends the repeated runs that wait here for the partitions that `are_restored` by a recovery, a founding or a revival.
     pub(super) fn end_waiting_repeats(&mut self, are_restored: impl Fn(PartitionId) -> bool) {
+        self.queues.take_all().for_each(|work| self.wait(work));
         let view = &self.context.view;
         let is_in_doubt = |work: &Work| {
             let partition = work.request.operation.key().and_then(|key| view.partition_of(key.as_bytes()));
-            is_repeat(&work.request) && partition.is_none_or(&are_restored)
+            work.is_repeat() && partition.is_none_or(&are_restored)
         };
         for work in self.waiting.take_where(is_in_doubt) {
             self.outbox.reply(work.origin, Err(repeat_in_doubt()));
@@ -423,12 +426,13 @@ impl ShardCore {
         self.sweep_degraded(now);
         self.outbox.resend_unsent(now, &self.context.view);
         self.sweep_turns(now);
+        self.sweep_queues(now);
         self.sweep_dropped_answers(now);
         self.in_flight.shrink();
         for id in self.in_flight.ids_where(|in_flight| now >= in_flight.deadline()) {
             let Some(in_flight) = self.in_flight.remove(id) else { continue };
             if let InFlight::Forwarded { work, .. } = &in_flight
-                && (work.path == Path::Direct || matches!(work.request.operation, Operation::Run(..)))
+                && (work.path == Path::Direct || work.is_run())
             {
                 self.detours.begin(now);
             }
@@ -442,10 +446,6 @@ impl ShardCore {
         self.listings.sweep(now, &self.context, &mut self.outbox);
         self.censuses.sweep(now, &self.context, &mut self.outbox);
     }
-}
-
-const fn is_repeat(request: &Request) -> bool {
-    matches!(request.operation, Operation::Run(Attempt::Repeat | Attempt::LookUp, _))
 }
 
 /// A restored partition may have a run's changes without its stored replies, so a repeat could execute the run twice.

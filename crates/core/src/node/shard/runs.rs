@@ -8,10 +8,10 @@
 //!                                                    └─▶ handle_turn_query, for each key
 //! ```
 //!
-//! During a turn, the partition's other writes wait in the order of their arrival. Reads, acks and other partitions go
-//! on. A turn that takes too long, or outlasts its epoch, is dropped and has changed nothing.
+//! During a turn, the partition's other writes [wait](super::write_queues). Reads, acks and other partitions go on.
+//! A turn that takes too long, or outlasts its epoch, is dropped and has changed nothing.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,19 +46,11 @@ use crate::store::Table;
 pub const HOLD_WORK_MAX: usize = 4096;
 /// Copying this many bytes counts as one unit of work.
 const BYTES_PER_WORK: usize = 1024;
-/// After a turn, the requests that have waited for it are begun until they have this many keys together. The rest is
-/// begun under later holds of the lock. A run counts as one key.
-const BEGUN_KEYS_MAX: usize = 2048;
-/// The pause before more of those requests are begun.
-const BEGUN_EVERY: Duration = Duration::from_millis(1);
 /// A turn is [long](super::long_runs) after this time.
-const LONG_AFTER: Duration = Duration::from_millis(100);
+pub(super) const LONG_AFTER: Duration = Duration::from_millis(100);
 /// The shard ends a turn this long after the turn's thread should have ended it. That only happens on a stalled
 /// machine.
 const STALLED_AFTER: Duration = Duration::from_millis(1200);
-/// A run that has waited for a turn is begun only with this much time left, so that its gateway hears of the
-/// extension before it gives up.
-const NOTICE_TIME: Duration = Duration::from_millis(30);
 /// The records of a run are prefetched if it has at least `start` steps, and for at most `end` steps. Fewer steps gain
 /// nothing, and the records of more would leave the processor's cache again before they are used.
 const PREFETCHED_STEPS: Range<usize> = 4..256;
@@ -134,19 +126,14 @@ impl HoldWork {
     }
 }
 
-/// The turns of a shard's partitions, and the writes that wait behind them.
+/// The turns of a shard's partitions.
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     active: BTreeMap<PartitionId, ActiveTurn>,
-    /// Queues whose turn has ended, and that were too long to begin under one hold of the lock. Later writes still wait
-    /// behind them.
-    backlogs: VecDeque<(PartitionId, VecDeque<Work>)>,
-    /// The number of requests in the queues of all turns and in the backlogs.
-    queued: usize,
     overruns: Overruns,
 }
 
-/// A run that another thread is executing, and the requests that wait for its end.
+/// A run that another thread is executing.
 #[derive(Debug)]
 struct ActiveTurn {
     number: RequestId,
@@ -156,20 +143,14 @@ struct ActiveTurn {
     reads: Reads,
     /// Whether nothing can be evicted for the run.
     is_full: bool,
-    queue: VecDeque<Work>,
     /// The time that the turn was given at its start. Each of its `queries` earns it some more.
     time: Duration,
     queries: u32,
 }
 
 impl Turns {
-    /// Whether there is neither a turn nor a backlog.
     pub(super) fn is_empty(&self) -> bool {
-        self.active.is_empty() && self.backlogs.is_empty()
-    }
-
-    pub(super) const fn queued(&self) -> usize {
-        self.queued
+        self.active.is_empty()
     }
 
     /// Whether a run has the turn of `partition`.
@@ -177,28 +158,9 @@ impl Turns {
         self.active.contains_key(&partition)
     }
 
-    /// Queues `work` if `partition` has an active turn or a backlog. Otherwise returns `work`, which may begin.
-    pub(super) fn maybe_queue(&mut self, partition: PartitionId, work: Work) -> Option<Work> {
-        let is_run = matches!(work.request.operation, Operation::Run(..));
-        let turn = self.active.get_mut(&partition).filter(|_| is_run || is_enforced(Rule::WritesAwaitTheTurn));
-        let backlog = self.backlogs.iter_mut().find(|(of, _)| *of == partition).map(|(_, queue)| queue);
-        let Some(queue) = turn.map(|turn| &mut turn.queue).or(backlog) else { return Some(work) };
-        // A settlement has less time than other writes, so in a queue that is always long it would never reach the front.
-        if work.is_settlement() {
-            queue.push_front(work);
-        } else {
-            queue.push_back(work);
-        }
-        self.queued += 1;
-        None
-    }
-
-    /// Drops all turns and backlogs. Returns their requests, none of which has changed anything.
+    /// Drops all turns. Returns their requests, none of which has changed anything.
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = Work> + use<> {
-        self.queued = 0;
-        let active = std::mem::take(&mut self.active).into_values();
-        let backlogs = std::mem::take(&mut self.backlogs).into_iter().flat_map(|(_, queue)| queue);
-        active.flat_map(|turn| [turn.work].into_iter().chain(turn.queue)).chain(backlogs)
+        std::mem::take(&mut self.active).into_values().map(|turn| turn.work)
     }
 
     /// The time that a turn of `run` gets.
@@ -228,48 +190,14 @@ impl Turns {
         self.active.get_mut(&id.partition).filter(|turn| turn.number == id.number)
     }
 
-    /// Ends the turn of `partition`. The requests in its queue count as queued until [`Self::dequeue`] takes them.
     fn end(&mut self, partition: PartitionId) -> Option<ActiveTurn> {
         self.active.remove(&partition)
     }
 
-    /// Takes the first request from the `queue` of an ended turn or a backlog.
-    fn dequeue(&mut self, queue: &mut VecDeque<Work>) -> Option<Work> {
-        queue.pop_front().inspect(|_| self.queued -= 1)
-    }
-
-    /// Puts back the rest of a `queue`: behind the partition's new turn, or else as a backlog. Returns whether it has become
-    /// a backlog.
-    fn requeue(&mut self, partition: PartitionId, mut queue: VecDeque<Work>) -> bool {
-        if let Some(turn) = self.active.get_mut(&partition) {
-            // Woken clients may have queued their tries meanwhile. Those came later than the requests in `queue`.
-            queue.append(&mut turn.queue);
-            turn.queue = queue;
-            return false;
-        }
-        let is_backlog = !queue.is_empty();
-        self.backlogs.extend(is_backlog.then_some((partition, queue)));
-        is_backlog
-    }
-
-    fn pop_backlog(&mut self) -> Option<(PartitionId, VecDeque<Work>)> {
-        self.backlogs.pop_front()
-    }
-
-    /// Extends the deadlines of long turns, and refuses overdue requests in the queues. Returns the turns that have stalled.
+    /// Extends the deadlines of long turns. Returns the turns that have stalled.
     fn sweep(&mut self, now: Instant, outbox: &mut Outbox) -> Vec<TurnId> {
-        let mut overdue = Vec::new();
         let mut stalled = Vec::new();
-        let mut take_overdue = |partition: PartitionId, queue: &mut VecDeque<Work>| {
-            if queue.iter().any(|work| now >= work.deadline) {
-                let late: VecDeque<Work>;
-                (late, *queue) = queue.drain(..).partition(|work| now >= work.deadline);
-                overdue.extend(late.into_iter().map(|work| (partition, work)));
-            }
-        };
-        self.backlogs.iter_mut().for_each(|(partition, queue)| take_overdue(*partition, queue));
         for (partition, turn) in &mut self.active {
-            take_overdue(*partition, &mut turn.queue);
             let begun = turn.reads.clock.now;
             if (begun + LONG_AFTER..turn.work.answer_by()).contains(&now) {
                 outbox.extend_deadline(now, &mut turn.work);
@@ -278,10 +206,6 @@ impl Turns {
             if now >= (begun + time_max).min(turn.work.answer_by()) {
                 stalled.push(TurnId { partition: *partition, number: turn.number });
             }
-        }
-        self.queued -= overdue.len();
-        for (partition, work) in overdue {
-            outbox.reply(work.origin, Err(kept_busy(partition)));
         }
         stalled
     }
@@ -353,15 +277,12 @@ impl ShardCore {
                 return self.outbox.reply(work.origin, Ok(Response::Run(replies)));
             }
         }
-        if !self.turns.is_empty() {
-            let Some(unqueued) = self.turns.maybe_queue(partition, work) else { return };
-            work = unqueued;
-        }
+        let Some(work) = self.maybe_queue(now, index, work) else { return };
         let replica = &self.replicas[index];
         if replica.holds_back_runs() || self.pace.must_wait_again(now, &work, replica, &self.context.view) {
             return self.wait(work);
         }
-        if self.maybe_answer_repeat(now, partition, &run, &work) {
+        if self.maybe_answer_repeat(now, partition, &work) {
             return;
         }
         // Checked before the draft, or a pop that is held back would copy its large job at every retry.
@@ -397,7 +318,7 @@ impl ShardCore {
         self.replicas[index].begin_turn();
         let reads = Reads::new(clock, ReadView::Ordered);
         let time = self.turns.time_for(clock.now, partition, &run, &self.context);
-        let active = ActiveTurn { number, work, epoch, reads, is_full, queue: VecDeque::new(), time, queries: 0 };
+        let active = ActiveTurn { number, work, epoch, reads, is_full, time, queries: 0 };
         self.turns.begin(partition, active);
         let turn = Turn { id: TurnId { partition, number }, run, environment, places, time };
         self.outbox.push(ShardOutput::Turn(Box::new(turn)));
@@ -445,8 +366,7 @@ impl ShardCore {
             return self.outbox.discard(result);
         }
         self.catch_up(now, partition);
-        let Some(ActiveTurn { work, epoch, reads, is_full, queue, time, queries, .. }) = self.turns.end(partition)
-        else {
+        let Some(ActiveTurn { work, epoch, reads, is_full, time, queries, .. }) = self.turns.end(partition) else {
             return;
         };
         let index = self.replicas.index_of(partition);
@@ -473,53 +393,14 @@ impl ShardCore {
                 self.finish_run(now, partition, work, reads, Outcome::failed(run::beyond_limits(halt)), is_full)
             }
         }
-        // No fields are removed during a turn. Without this, back-to-back turns could keep an expired field for ever,
-        // and caches would never hear that it has expired.
-        if was_of_client {
-            self.remove_expired_fields(now, index);
-        }
-        self.after_turn(now, partition, queue);
+        self.resume_writes(now, partition, was_of_client);
     }
 
-    /// Deletes expired keys, and then begins the requests in `queue` until one of them takes the next turn.
-    fn after_turn(&mut self, now: Instant, partition: PartitionId, mut queue: VecDeque<Work>) {
-        // No keys expire during a turn. Without this, back-to-back turns could keep an expired key for ever.
-        if self.replicas[partition].table().next_deadline() <= now {
-            let unix_micros = self.unix_micros(now);
-            self.with_replica(now, partition, |replica, out| replica.handle_timeout(now, unix_micros, out));
-        }
-        let mut keys = 0;
-        while !self.turns.is_taken(partition)
-            && requires(Rule::HoldsAreBounded, keys < BEGUN_KEYS_MAX)
-            && let Some(mut work) = self.turns.dequeue(&mut queue)
-        {
-            keys += if let Operation::Batch(parts) = &work.request.operation { parts.len() } else { 1 };
-            let is_run = matches!(work.request.operation, Operation::Run(..));
-            if is_run && work.deadline < now + NOTICE_TIME {
-                self.outbox.reply(work.origin, Err(kept_busy(partition)));
-                continue;
-            }
-            // A turn is normally extended after `LONG_AFTER`. In a long queue, that would be just too late for each
-            // script. Any other run would have too little time for its commit, and end with an unknown outcome.
-            if is_run && work.deadline < now + 2 * LONG_AFTER {
-                self.outbox.extend_deadline(now, &mut work);
-            }
-            self.route(now, work);
-        }
-        if self.turns.requeue(partition, queue) {
-            self.sweep_at = self.sweep_at.min(now + BEGUN_EVERY);
-        }
-        self.maybe_retry(now);
-    }
-
-    /// Ends turns that take too long, refuses overdue requests that wait for one, and goes on with a backlog.
+    /// Ends turns that take too long.
     pub(super) fn sweep_turns(&mut self, now: Instant) {
         for id in self.turns.sweep(now, &mut self.outbox) {
             let error = Cause::TurnExpired.error();
             self.handle_turn_end(now, id, Err(Halt::Refused(error)));
-        }
-        if let Some((partition, queue)) = self.turns.pop_backlog() {
-            self.after_turn(now, partition, queue);
         }
     }
 
@@ -591,7 +472,8 @@ impl ShardCore {
     /// Lets the replica answer a writing run without executing it: with the stored replies if the run was executed
     /// before, or with an error if the replica can't take the write now. Returns whether the replica has taken the
     /// request.
-    fn maybe_answer_repeat(&mut self, now: Instant, partition: PartitionId, run: &Run, work: &Work) -> bool {
+    pub(super) fn maybe_answer_repeat(&mut self, now: Instant, partition: PartitionId, work: &Work) -> bool {
+        let Operation::Run(_, run) = &work.request.operation else { return false };
         let idempotency = work.request.once.filter(|_| work.request.operation.is_write());
         let Some(idempotency) = idempotency.filter(|idempotency| !self.replicas[partition].is_ready_for(idempotency))
         else {
@@ -737,7 +619,7 @@ fn serves_in(replica: &Replica, epoch: Epoch) -> bool {
     replica.is_serving() && replica.status().epoch == epoch
 }
 
-/// The error for a request whose time ran out behind a turn or a large change. The request has not begun.
+/// The error for a request whose time ran out behind other clients' work. The request has not begun.
 pub(super) fn kept_busy(partition: PartitionId) -> Error {
     Cause::kept_busy(&format!("{partition} busy"))
 }

@@ -13,6 +13,7 @@
 //! | `socket` | reads and sends, within the time limits |
 //! | `memory` | reserves memory for long commands, transactions and long answers |
 //! | `dispatch` | passes commands to the executor or the session |
+//! | `pipelining` | takes as much of a pipeline as possible into one group |
 //! | `transaction` | `WATCH` and `EXEC` |
 //! | `wait_aof` | the command that waits for disks |
 //! | `process` | `SAVE`, `SHUTDOWN` and `SYNC`; renamed commands, and those during a load |
@@ -30,6 +31,7 @@ mod dispatch;
 mod inspected;
 mod memory;
 mod metrics;
+mod pipelining;
 mod process;
 mod replies;
 mod socket;
@@ -60,7 +62,7 @@ use super::receipts::Receipts;
 use super::session::{Admission, ReplyMode, Session, no_token};
 use crate::pool::{Charge, Purpose};
 use crate::redis::execution::{
-    Executor, Group, Refusal, ServerState, TimeSlice, can_name_author, no_quorum, not_tried,
+    Executor, Group, Refusal, ServerState, TimeSlice, WindowPlace, can_name_author, no_quorum, not_tried,
 };
 use crate::redis::inspection::{Batch, Listed, Monitor};
 use crate::redis::protocol::{Parser, ProtocolError};
@@ -98,6 +100,8 @@ pub(super) struct Client {
     begun: Option<Instant>,
     /// An empty group, kept for its memory.
     group: Option<Box<Group>>,
+    /// The place of the current group. It is given up before any wait for the client.
+    place: Option<WindowPlace>,
     /// Whether all commands that the client has sent are read.
     is_idle: bool,
     /// The bytes that the client has sent since the connection was last idle.
@@ -171,6 +175,7 @@ impl Client {
             outgoing: Outgoing::new(&shared.pool),
             begun: None,
             group: None,
+            place: None,
             is_idle: true,
             burst_bytes: 0,
             may_go_on_until: None,
@@ -261,9 +266,19 @@ impl Client {
         self.executor.gave_up &= self.executor.patience.is_set();
         (self.time_slice, self.executor.libraries) = (TimeSlice::begin(), None);
         let read_at = Instant::from_std(self.time_slice.begun());
+        let mut taken_bytes = self.buffer.len();
         loop {
             let length = match self.parser.next(&self.buffer) {
                 Ok(Some(length)) => length,
+                Ok(None) if self.may_read_on(&group, taken_bytes) => {
+                    let count @ 1.. = self.read_on(taken_bytes) else { break };
+                    taken_bytes += count;
+                    self.executor.join_round(count).await;
+                    if !self.place.as_mut().is_some_and(|place| place.try_grow(&self.buffer)) {
+                        self.run_timed_group(&mut group, 0).await?;
+                    }
+                    continue;
+                }
                 Ok(None) => break,
                 Err(error) => {
                     self.run_timed_group(&mut group, 0).await?;
@@ -274,6 +289,9 @@ impl Client {
                 }
             };
             self.begun = None;
+            if group.is_done() && self.needs_place(length) {
+                self.enter_window(&mut group).await;
+            }
             self.prepare_for_command(length).await;
             let parts = self.charge_parts();
             let refusal = parts.as_ref().and_then(|parts| self.refusal_of(parts));
@@ -378,7 +396,9 @@ impl Client {
                     }
                 }
             }
-            Admission::Execute(spec, command) => return Some((spec, command)),
+            Admission::Execute(spec, command) => {
+                return self.join_keyless(group, spec, command).map(|command| (spec, command));
+            }
         };
         group.add_reply(reply);
         None

@@ -445,6 +445,14 @@ impl Session {
         patience.of(self.grant.as_ref())
     }
 
+    /// The commands of the transaction, unless one was refused.
+    pub(super) fn queued_commands(&mut self) -> Option<&mut [Command]> {
+        self.multi
+            .as_mut()
+            .filter(|transaction| !transaction.is_broken)
+            .map(|transaction| &mut transaction.commands[..])
+    }
+
     /// Ends the transaction and returns its commands with their rows.
     pub(super) fn take_transaction(&mut self) -> Result<(Vec<&'static Spec>, Vec<Command>), Failure> {
         let transaction = self.multi.take().ok_or_else(|| Failure::generic("EXEC without MULTI"))?;

@@ -130,6 +130,11 @@ impl Executor {
         pipeline.reply(shared, self).await
     }
 
+    /// Whether `PING` gets `PONG` at once.
+    pub(crate) fn answers_ping(&self, shared: &Shared) -> bool {
+        self.port != Port::Standalone || !serves_no_database(shared)
+    }
+
     /// Executes a command that needs no key.
     pub(crate) async fn execute_locally(&mut self, shared: &Shared, command: LocalCommand) -> Result<Reply, Failure> {
         let is_standalone = self.port == Port::Standalone;

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use jumpgate_commands::command::DataCommand;
 use jumpgate_requests::lane::{Numbering, OpenRuns};
-use jumpgate_types::api::KeySpace;
-use jumpgate_types::api::{Error, Idempotency};
+use jumpgate_types::api::{Database, Error, Idempotency, KeySpace};
 use jumpgate_types::base::{self, PartitionId, Rng};
 use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol};
 use tokio::time::Instant;
@@ -25,6 +24,7 @@ use super::scripts::Scripts;
 use super::settlements::SharedHolds;
 use super::statistics::Statistics;
 use super::time_slice::Rounds;
+use super::window::Window;
 use crate::access::{Grant, Reach};
 use crate::pool::Pool;
 use crate::redis::inspection::{ClientList, Monitors, SlowLog};
@@ -54,6 +54,8 @@ pub(crate) struct ServerState {
     slow_log: SlowLog,
     monitors: Arc<Monitors>,
     rounds: Rounds,
+    /// For the main key space, and then for each database.
+    windows: Vec<Window>,
     begun: Instant,
 }
 
@@ -83,6 +85,7 @@ impl ServerState {
             slow_log: SlowLog::default(),
             monitors: Arc::default(),
             rounds: Rounds::new(),
+            windows: (0..=Database::all().count()).map(|_| Window::default()).collect(),
             begun: Instant::now(),
         }
     }
@@ -244,6 +247,10 @@ impl Executor {
 
     pub(crate) fn monitors(&self) -> &Arc<Monitors> {
         &self.server.monitors
+    }
+
+    pub(crate) fn window(&self, space: KeySpace) -> &Window {
+        &self.server.windows[space.database().map_or(0, |database| 1 + usize::from(database.number()))]
     }
 
     /// See [`Rounds::join`].

@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use jumpgate_commands::command::DataCommand;
 use jumpgate_commands::keyspace::KeyspaceCommand;
 use jumpgate_commands::table::{Handler, Spec};
-use jumpgate_requests::lane::Queued;
-use jumpgate_types::api::KeySpace;
+use jumpgate_requests::lane::{Queued, STEPS_MAX};
+use jumpgate_types::api::{Key, KeySpace};
 use jumpgate_types::base::Level;
 use jumpgate_types::redis::{Digest, Reply, Step};
 
@@ -18,11 +18,14 @@ use super::pipeline::{Pipeline, has_one_lane, needs_parts, route_of, share_lane}
 use super::single_lane::SingleLane;
 use crate::service::Core;
 use crate::shared::Shared;
+use crate::telemetry::traffic::Verb;
 
 /// Limits of a group: parts, bytes of commands, and bytes that they announce to build.
 pub(crate) const GROUP_PARTS_MAX: usize = 1000;
-const GROUP_BYTES_MAX: usize = 1 << 20;
+pub(crate) const GROUP_BYTES_MAX: usize = 1 << 20;
 const GROUP_ANNOUNCED_BYTES_MAX: usize = 16 << 20;
+/// A long group with one lane has as many steps as one request, and this many answers, of which most may be `QUEUED`.
+const LONG_GROUP_ANSWERS_MAX: usize = 4 * STEPS_MAX;
 /// An empty group keeps the memory for this many commands.
 const COMMANDS_KEPT: usize = 64;
 
@@ -38,6 +41,8 @@ pub(crate) struct Group {
     immediate: usize,
     /// The size of the commands.
     bytes: usize,
+    /// Whether the node has memory to spare for the commands.
+    pub(crate) may_be_long: bool,
 }
 
 /// What executes the commands. The first command chooses it.
@@ -52,7 +57,7 @@ enum Path {
 
 /// The cluster as the group's first command has found it.
 #[derive(Clone, Copy)]
-struct Cluster {
+pub(crate) struct Cluster {
     has_slots: bool,
     level: Level,
 }
@@ -64,15 +69,21 @@ enum Note {
         /// The command's script, if this gateway has never seen that script end.
         unproven: Option<Digest>,
     },
-    Immediate(Reply),
+    /// `EXEC`, and the commands that were queued for it.
+    Transaction { spec: &'static Spec, is_write: bool, queued: Vec<&'static Spec> },
+    /// It has its command's row unless that command is counted already.
+    Immediate(Option<&'static Spec>, Reply),
 }
 
 /// An answer, and the command that it is for.
 pub(crate) struct Answered {
     pub(crate) reply: Reply,
-    /// `None` if the command had its answer before it joined the group.
+    /// `None` if the command was refused or queued.
     pub(crate) spec: Option<&'static Spec>,
     pub(crate) is_write: bool,
+    pub(crate) verb: Verb,
+    /// For `EXEC`, the command of each item of the answer.
+    pub(crate) queued: Vec<&'static Spec>,
 }
 
 impl Group {
@@ -96,7 +107,12 @@ impl Group {
 
     /// Whether the group must be executed before another command is added.
     pub(crate) fn is_full(&self) -> bool {
-        self.len() >= GROUP_PARTS_MAX
+        let has_room_in_lane = || {
+            self.may_be_long
+                && matches!(self.path, Path::SingleLane(_))
+                && self.notes.len() < LONG_GROUP_ANSWERS_MAX.min(self.immediate + STEPS_MAX)
+        };
+        self.len() >= GROUP_PARTS_MAX && !has_room_in_lane()
             || self.bytes >= GROUP_BYTES_MAX
             || matches!(&self.path, Path::Gateway(group) if group.announced_bytes() >= GROUP_ANNOUNCED_BYTES_MAX)
     }
@@ -106,13 +122,13 @@ impl Group {
         let lane = &self.single.lane;
         match &self.path {
             Path::Undecided => true,
-            Path::SingleLane(Cluster { has_slots, .. }) => {
-                let channel = command.channel_key();
+            Path::SingleLane(Cluster { has_slots, level }) => {
+                let channel = command.channel_key(*level);
                 lane.is_done()
                     || !lane.may_write() && command.is_read()
                     || command.keys.iter().chain(&channel).all(|key| share_lane(key, lane.key(), *has_slots))
             }
-            Path::Pipeline(cluster, pipeline) => pipeline.may_go_with(command, cluster.has_slots),
+            Path::Pipeline(cluster, pipeline) => pipeline.may_go_with(command, cluster.has_slots, cluster.level),
             Path::Gateway(group) => group.may_go_with(command),
         }
     }
@@ -128,8 +144,42 @@ impl Group {
 
     /// Adds a command with an immediate answer.
     pub(crate) fn add_reply(&mut self, reply: Reply) {
-        self.notes.push_back(Note::Immediate(reply));
+        self.notes.push_back(Note::Immediate(None, reply));
         self.immediate += 1;
+    }
+
+    /// Adds a command that the connection has executed itself.
+    pub(crate) fn add_keyless(&mut self, spec: &'static Spec, reply: Reply) {
+        self.notes.push_back(Note::Immediate(Some(spec), reply));
+        self.immediate += 1;
+    }
+
+    /// Adds a transaction as one `step` in the lane of `route`. It comes with the rows of `EXEC` and of its commands.
+    pub(crate) fn add_transaction(
+        &mut self,
+        cluster: Cluster,
+        (spec, queued): (&'static Spec, Vec<&'static Spec>),
+        route: Key,
+        step: Queued,
+    ) {
+        self.notes.push_back(Note::Transaction { spec, is_write: !step.is_read, queued });
+        self.bytes += step.step.bytes();
+        match self.pipeline_for(cluster, &route, false) {
+            Some(pipeline) => pipeline.add_step(route, cluster.has_slots, step),
+            None => self.single.lane.push(step),
+        }
+    }
+
+    /// The cluster, if its primaries execute the commands.
+    #[inline]
+    pub(crate) fn cluster(&self, core: &dyn Core) -> Option<Cluster> {
+        match &self.path {
+            Path::Undecided => has_hash_slots(core)
+                .map(|has_slots| Cluster { has_slots, level: core.level() })
+                .filter(|cluster| cluster.level >= Level::THIRD),
+            Path::SingleLane(cluster) | Path::Pipeline(cluster, _) => Some(*cluster),
+            Path::Gateway(_) => None,
+        }
     }
 
     /// Adds a command. Returns the command if it must be executed by itself, after the group.
@@ -142,14 +192,7 @@ impl Group {
     ) -> Option<DataCommand> {
         let (spec, is_write, bytes) = (command.spec, !command.is_read(), command.call.words.bytes().len());
         let mut unproven = None;
-        let cluster = match &self.path {
-            Path::Undecided => has_hash_slots(core)
-                .map(|has_slots| Cluster { has_slots, level: core.level() })
-                .filter(|cluster| cluster.level >= Level::THIRD),
-            Path::SingleLane(cluster) | Path::Pipeline(cluster, _) => Some(*cluster),
-            Path::Gateway(_) => None,
-        };
-        match (cluster, spec.handler) {
+        match (self.cluster(core), spec.handler) {
             (None, Handler::Edit(_) | Handler::Each(..))
                 if command.space == KeySpace::Main && spec.exists_at_every_level() =>
             {
@@ -159,6 +202,7 @@ impl Group {
                 let can_join = match handler {
                     Handler::Edit(_) | Handler::Each(..) => true,
                     Handler::Keyspace(_) if command.on_keyspace() == Some(Ok(KeyspaceCommand::FlushAll)) => false,
+                    _ if spec.publishes() && self.has_lane_named_by(&command, cluster) => false,
                     _ => has_one_lane(&command, cluster.has_slots) && command.wants().is_none(),
                 };
                 if !can_join || command.is_script() && !executor.resolve_at_once(&mut command, &mut unproven) {
@@ -173,6 +217,16 @@ impl Group {
         None
     }
 
+    /// Whether the message of `publish` could overtake the change of a key that has the name of its channel.
+    fn has_lane_named_by(&self, publish: &DataCommand, Cluster { has_slots, level }: Cluster) -> bool {
+        let named = Key::in_space(publish.space, publish.args().get(1)).ok().zip(publish.channel_key(level));
+        named.filter(|(key, route)| !share_lane(key, route, has_slots)).is_some_and(|(key, _)| match &self.path {
+            Path::SingleLane(_) => share_lane(&key, self.single.lane.key(), has_slots),
+            Path::Pipeline(_, pipeline) => pipeline.has_lane_of(&key, has_slots),
+            Path::Undecided | Path::Gateway(_) => false,
+        })
+    }
+
     #[cold]
     fn add_in_gateway(&mut self, command: &DataCommand) {
         if !self.is_executed_in_gateway() {
@@ -185,44 +239,63 @@ impl Group {
 
     #[inline]
     fn add_for_primary(&mut self, cluster: Cluster, command: DataCommand, is_unproven: bool) {
-        let (Cluster { has_slots, level }, lane) = (cluster, &mut self.single.lane);
-        if let Path::Pipeline(_, pipeline) = &mut self.path {
-            return pipeline.add(command, has_slots, level, is_unproven);
-        }
+        let Cluster { has_slots, level } = cluster;
         let other_route =
-            command.keys.is_empty().then(|| command.channel_key().unwrap_or_else(|| route_of(command.space, [])));
+            command.keys.is_empty().then(|| command.channel_key(level).unwrap_or_else(|| route_of(command.space, [])));
         let route = other_route.as_ref().unwrap_or_else(|| &command.keys[0]);
+        match self.pipeline_for(cluster, route, needs_parts(&command, has_slots, level)) {
+            Some(pipeline) => pipeline.add(command, has_slots, level, is_unproven),
+            None => self.single.lane.push(Queued {
+                is_read: command.is_read(),
+                step: Step::Call(command.call),
+                is_unproven,
+            }),
+        }
+    }
+
+    /// Chooses the path for a further command with the key `route`. `None` stands for the single lane.
+    #[inline]
+    fn pipeline_for(&mut self, cluster: Cluster, route: &Key, has_parts: bool) -> Option<&mut Pipeline> {
         let is_first = matches!(self.path, Path::Undecided);
         if is_first {
-            lane.reset(route.clone());
+            self.single.lane.reset(route.clone());
             self.path = Path::SingleLane(cluster);
         }
-        if !needs_parts(&command, has_slots, level) && (is_first || share_lane(route, lane.key(), has_slots)) {
-            return lane.push(Queued { is_read: command.is_read(), step: Step::Call(command.call), is_unproven });
+        if matches!(self.path, Path::SingleLane(_))
+            && (has_parts || !is_first && !share_lane(route, self.single.lane.key(), cluster.has_slots))
+        {
+            let pipeline = Pipeline::beginning_with(std::mem::take(&mut self.single).lane, cluster.has_slots);
+            self.path = Path::Pipeline(cluster, Box::new(pipeline));
         }
-        let mut pipeline = Box::new(Pipeline::beginning_with(std::mem::take(&mut self.single).lane, has_slots));
-        pipeline.add(command, has_slots, level, is_unproven);
-        self.path = Path::Pipeline(cluster, pipeline);
+        if let Path::Pipeline(_, pipeline) = &mut self.path { Some(pipeline) } else { None }
     }
 
     /// The answer to the next command, if it is ready.
     #[inline]
     pub(crate) fn next_reply(&mut self, executor: &Executor) -> Option<Answered> {
-        let Note::Command { spec, is_write, unproven } = *self.notes.front()? else {
-            let Note::Immediate(reply) = self.notes.pop_front()? else { return None };
-            self.immediate -= 1;
-            return Some(Answered { reply, spec: None, is_write: false });
+        let reply = match (self.notes.front_mut()?, &mut self.path) {
+            (Note::Immediate(_, reply), _) => std::mem::replace(reply, Reply::Null),
+            (_, Path::Undecided | Path::SingleLane(_)) => self.single.lane.poll_reply()?,
+            (_, Path::Pipeline(_, pipeline)) => pipeline.next_reply()?,
+            (_, Path::Gateway(group)) => group.next_reply()?,
         };
-        let reply = match &mut self.path {
-            Path::Undecided | Path::SingleLane(_) => self.single.lane.poll_reply(),
-            Path::Pipeline(_, pipeline) => pipeline.next_reply(),
-            Path::Gateway(group) => group.next_reply(),
-        }?;
-        self.notes.pop_front();
-        if let Some(digest) = unproven {
-            executor.server.scripts.on_reply(&[digest], &reply);
-        }
-        Some(Answered { reply, spec: Some(spec), is_write })
+        Some(match self.notes.pop_front()? {
+            Note::Command { spec, is_write, unproven } => {
+                if let Some(digest) = unproven {
+                    executor.server.scripts.on_reply(&[digest], &reply);
+                }
+                let verb = if is_write { Verb::Put } else { Verb::Get };
+                Answered { reply, spec: Some(spec), is_write, verb, queued: Vec::new() }
+            }
+            Note::Transaction { spec, is_write, queued } => {
+                Answered { reply, spec: Some(spec), is_write, verb: Verb::Put, queued }
+            }
+            Note::Immediate(spec, _) => {
+                self.immediate -= 1;
+                let verb = if spec.is_some() { Verb::Other } else { Verb::Get };
+                Answered { reply, spec, is_write: false, verb, queued: Vec::new() }
+            }
+        })
     }
 
     /// Executes the next commands.
@@ -246,5 +319,6 @@ impl Group {
             self.notes = VecDeque::new();
         }
         self.bytes = 0;
+        self.may_be_long = false;
     }
 }

@@ -114,7 +114,9 @@ pub(super) async fn execute(
         Publication::KeyEvent(_) => None,
     });
     // Only a primary can publish.
-    let needed = copies.needed.or_else(|| pubsub::route(KeySpace::Main, &message?.channel));
+    let needed = copies
+        .needed
+        .or_else(|| pubsub::route(KeySpace::Main, &message?.channel, message?.is_sharded, shared.core.level()));
     match (result, needed) {
         (_, Some(key)) => Ok(Drafted::Needs(key)),
         (Ok(Outcome { mut replies, changes, hits, misses, .. }), None) => {

@@ -27,6 +27,7 @@
 //! | `cluster` | the map of hash slots for clients of Redis Cluster, and redirections |
 //! | `command_charge` | the memory of the values and answers that commands build |
 //! | `unread_replies` | the memory of replies that the client hasn't read yet |
+//! | `window` | limits how much of all clients' pipelines is under way |
 //! | `time_slice` | shares a worker thread among pipelines |
 //! | `long_work` | moves commands and replies with very many parts off the worker thread |
 
@@ -55,6 +56,7 @@ mod single_lane;
 mod statistics;
 mod time_slice;
 mod unread_replies;
+mod window;
 
 pub(super) use blocking::Registration;
 pub(super) use cluster::{disabled, id as node_id, is_cut_off, loading};
@@ -62,7 +64,7 @@ pub(super) use command_charge::{CommandCharge, Refusal};
 pub(super) use dispatch::{can_name_author, not_in_transaction};
 pub(super) use executor::Executor;
 pub(crate) use executor::ServerState;
-pub(super) use group::{Answered, GROUP_PARTS_MAX, Group};
+pub(super) use group::{Answered, GROUP_BYTES_MAX, GROUP_PARTS_MAX, Group};
 pub(super) use jumpgate_commands::connection::REDIS_VERSION;
 use jumpgate_types::redis::{ErrorCode, Failure};
 pub(super) use long_work::count_items;
@@ -70,6 +72,7 @@ pub(super) use pipeline::ask_committed;
 pub(super) use settlements::Settlements;
 pub(super) use time_slice::TimeSlice;
 pub(super) use unread_replies::UnreadReplies;
+pub(super) use window::WindowPlace;
 
 const NOT_TRIED: &str = "the commands before this one got no answer in time";
 

@@ -14,7 +14,8 @@ use jumpgate_types::redis::{ErrorCode, Failure, Reply, Seen, Step, Watch};
 
 use super::executor::Executor;
 use super::gateway_execution::legacy;
-use super::not_tried;
+use super::pipeline::route_of;
+use super::{cluster, not_tried};
 use crate::shared::Shared;
 
 impl Executor {
@@ -51,7 +52,7 @@ impl Executor {
         let level = shared.core.level();
         data.iter().try_for_each(|command| command.spec.check_level(level))?;
         // A transaction that only publishes is one step if all its channels have one hash slot.
-        if let Some(channels) = data.iter().map(|command| command.channel_key()).collect::<Option<Vec<Key>>>() {
+        if let Some(channels) = data.iter().map(|command| command.channel_key(level)).collect::<Option<Vec<Key>>>() {
             return Ok(check_slots(has_slots, &channels).is_ok());
         }
         let together = match data.iter().any(|command| command.on_keyspace().is_some()) {
@@ -72,6 +73,29 @@ impl Executor {
                 Ok(false)
             }
         }
+    }
+
+    /// A transaction without watches as a step of a group, with a key of its lane. `None` if it needs [`Self::exec`] or isn't
+    /// atomic. Below level 6 a primary would merge the changes of several transactions, and the feed would miss some.
+    pub(crate) fn step_for_group(&self, shared: &Shared, commands: &mut [Command]) -> Option<(Key, Queued)> {
+        let level = Some(shared.core.level()).filter(|level| *level >= Level::SIXTH && !self.refuses_reads(shared))?;
+        for command in &mut *commands {
+            let Command::Data(command) = command else { return None };
+            let mut unproven = None;
+            let is_known = !command.is_script() || self.resolve_at_once(command, &mut unproven) && unproven.is_none();
+            if !is_known || command.spec.level > level || command.on_keyspace().is_some() {
+                return None;
+            }
+        }
+        let data = || commands.iter().filter_map(as_data);
+        let keys = || data().flat_map(|command| &command.keys);
+        let space = data().next()?.space;
+        if space == KeySpace::Main {
+            keys().next()?;
+            check_slots(cluster::has_hash_slots(&*shared.core)?, keys()).ok()?;
+        }
+        let step = Step::Exec { watches: Vec::new(), calls: data().map(|command| command.call.clone()).collect() };
+        Some((route_of(space, keys()), Queued { step, is_read: data().all(DataCommand::is_read), is_unproven: false }))
     }
 
     /// Does all commands on keys or none. Returns their answers; `None` if a watched key has changed.

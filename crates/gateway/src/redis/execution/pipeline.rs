@@ -151,11 +151,17 @@ impl Pipeline {
     }
 
     /// Whether `command` may run beside these without a visible change of order: if all are reads, or all have one lane.
-    pub(super) fn may_go_with(&self, command: &DataCommand, has_slots: bool) -> bool {
-        let channel = command.channel_key();
+    pub(super) fn may_go_with(&self, command: &DataCommand, has_slots: bool, level: Level) -> bool {
+        let channel = command.channel_key(level);
         let is_one =
             |track: &Track| command.keys.iter().chain(&channel).all(|key| LaneId::of(key, has_slots) == track.id);
         !self.writes && command.is_read() || self.lanes.len() <= 1 && self.lanes.iter().all(is_one)
+    }
+
+    /// Whether a command has the lane of `key`.
+    pub(super) fn has_lane_of(&self, key: &Key, has_slots: bool) -> bool {
+        let id = LaneId::of(key, has_slots);
+        self.lanes.first().is_some_and(|first| first.id == id) || self.by_id.contains_key(&id)
     }
 
     /// Whether a command has changed a key, may have, or still may.
@@ -171,7 +177,7 @@ impl Pipeline {
             return self.add_parts(fold, parts, has_slots);
         }
         self.commands.push_back(Pending { parts: 1, fold: None, is_write: !command.is_read() });
-        self.add_command(command, has_slots, is_unproven);
+        self.add_command(command.channel_key(level), command, has_slots, is_unproven);
     }
 
     /// Adds commands that have one answer together.
@@ -179,19 +185,19 @@ impl Pipeline {
         let (before, mut is_write) = (self.parts.len(), false);
         for part in parts {
             is_write |= !part.is_read();
-            self.add_command(part, has_slots, false);
+            self.add_command(None, part, has_slots, false);
         }
         self.commands.push_back(Pending { parts: self.parts.len() - before, fold: Some(fold), is_write });
     }
 
     /// Adds a step for the partition of `key`, as a command of its own.
-    fn add_step(&mut self, key: Key, queued: Queued) {
+    pub(super) fn add_step(&mut self, key: Key, has_slots: bool, queued: Queued) {
         self.commands.push_back(Pending { parts: 1, fold: None, is_write: !queued.is_read });
-        self.push(key, false, queued, true);
+        self.push(key, has_slots, queued, true);
     }
 
-    fn add_command(&mut self, command: DataCommand, has_slots: bool, is_unproven: bool) {
-        let key = command.channel_key().unwrap_or_else(|| route_of(command.space, &command.keys));
+    fn add_command(&mut self, channel: Option<Key>, command: DataCommand, has_slots: bool, is_unproven: bool) {
+        let key = channel.unwrap_or_else(|| route_of(command.space, &command.keys));
         let is_read = command.is_read();
         let returns_values =
             !command.spec.has(CommandFlags::STATUS_WITHOUT_OPTIONS) || command.call.words.ranges().len() > 3;
@@ -411,7 +417,7 @@ pub(crate) async fn ask_committed(
     }
     let mut pipeline = Pipeline::default();
     for key in routes.values() {
-        pipeline.add_step(key.clone(), Queued { step: committed_step(), is_read: true, is_unproven: false });
+        pipeline.add_step(key.clone(), false, Queued { step: committed_step(), is_read: true, is_unproven: false });
     }
     let mut committed = Vec::with_capacity(routes.len());
     for partition in routes.keys() {

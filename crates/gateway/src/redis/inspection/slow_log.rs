@@ -249,6 +249,37 @@ impl Batch {
         if self.count == 0 { self.clear() } else { drop(self.pending.drain(..finished)) }
     }
 
+    /// Removes the last command, which was executed by itself. Logs it if it was slow.
+    pub(crate) fn finish_last(&mut self, took: Duration, log: &SlowLog, client: &Listed) {
+        let micros = took.as_micros() as u64;
+        let is_slow = u64::try_from(log.setting(SlowLogSetting::SlowerThan)).is_ok_and(|least| micros >= least);
+        if let Some(command) = self.pop().filter(|_| is_slow) {
+            log.add(self.words(&command), micros, client);
+        }
+        if self.count == 0 {
+            self.clear();
+        }
+    }
+
+    /// Puts the commands of `queued` in place of the last one, which is their `EXEC`.
+    pub(crate) fn replace_last(&mut self, queued: &mut Self) {
+        self.pop();
+        for mut command in queued.pending.drain(..).take(PENDING_MAX - self.pending.len()) {
+            if let PendingCommand::Raw(range) = &mut command {
+                self.copies.extend_from_slice(&queued.copies[range.clone()]);
+                *range = self.copies.len() - range.len()..self.copies.len();
+            }
+            self.pending.push_back(command);
+        }
+        self.count += queued.count;
+        queued.clear();
+    }
+
+    fn pop(&mut self) -> Option<PendingCommand> {
+        self.count = self.count.saturating_sub(1);
+        if self.pending.len() > self.count { self.pending.pop_back() } else { None }
+    }
+
     pub(crate) fn clear(&mut self) {
         self.count = 0;
         self.pending.clear();

@@ -13,7 +13,6 @@ use jumpgate_requests::lane::TIMEOUT;
 use jumpgate_types::api::{Error, Request, Response};
 use jumpgate_types::base;
 use jumpgate_types::redis::Reply;
-use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, sleep};
 
 use super::super::receipts::Receipts;
@@ -74,6 +73,8 @@ impl Client {
         let mut unread = UnreadReplies::default();
         let reply = self.drive_waiter(begun, &mut waiter, &command, &mut unread).await;
         let ended = now();
+        // A library may have been replaced during the wait.
+        self.executor.libraries = None;
         // The time of waiting is no latency.
         let mut took = ended.since(begun);
         if waiter.has_waited() {
@@ -230,7 +231,7 @@ impl Client {
             self.reserve_unread_record()?;
             return Poll::Pending;
         }
-        pin!(self.socket.read_buf(&mut self.buffer)).poll(context)
+        self.poll_socket(context)
     }
 
     /// Waits for the acknowledgement of the last popped jobs, before the connection is closed.

@@ -37,14 +37,17 @@ impl Client {
         loop {
             // Answers that are alike are counted together.
             let mut alike = None::<Tally>;
+            let unanswered = group.len();
             let worked = (took + waited).saturating_sub(self.waited);
-            while let Some(Answered { reply, spec, is_write }) = group.next_reply(&self.executor) {
+            while let Some(Answered { reply, spec, is_write, verb, queued }) = group.next_reply(&self.executor) {
                 self.executor.has_written |= match &reply {
                     Reply::Error(failure) => failure.code == ErrorCode::Unavailable && group.may_write(),
                     _ => is_write,
                 };
                 let reply = if let Reply::Error(_) = reply { self.map_unavailable(reply) } else { reply };
-                let verb = if is_write { Verb::Put } else { Verb::Get };
+                if let Reply::List(items) = &reply {
+                    queued.iter().zip(items).for_each(|(spec, item)| self.count_queued(spec, item));
+                }
                 let reply =
                     if !is_write && group.is_executed_in_gateway() { self.reserved_answer(reply) } else { reply };
                 let status = http_status(&reply);
@@ -75,6 +78,9 @@ impl Client {
                 group.finish(&self.shared, &mut self.executor);
                 return Ok(worked);
             }
+            if self.place.is_some() && group.len() < unanswered {
+                self.executor.window(self.session.space).note_progress();
+            }
             group.proceed(&self.shared, &mut self.executor).await;
             took = begun.elapsed();
         }
@@ -103,6 +109,7 @@ impl Client {
             Command::Local(LocalCommand::Persistence(PersistenceCommand::WaitAof { local, replicas, timeout_ms }))
                 if self.shared.core.level() >= spec.level =>
             {
+                self.executor.libraries = None;
                 return Box::pin(self.wait_for_disks(spec, [local, replicas], timeout_ms)).await;
             }
             Command::Local(LocalCommand::Process(command)) => {

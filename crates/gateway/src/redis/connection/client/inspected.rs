@@ -16,6 +16,7 @@ impl Client {
     /// Executes a group, and logs its commands if they were slow. `later` commands have been admitted after them.
     pub(super) async fn run_timed_group(&mut self, group: &mut Group, later: usize) -> io::Result<()> {
         let took = self.run_group(group).await?;
+        self.place = None;
         self.session.listed.on_replied();
         let count = self.untimed.len().saturating_sub(later);
         self.untimed.finish(count, took, self.executor.slow_log(), &self.session.listed);

@@ -130,10 +130,26 @@ impl Client {
             self.reserved.set(0);
             return Ok(());
         }
-        let mut larger = BytesMut::with_capacity(wanted);
+        self.grow_buffer(wanted);
+        Ok(())
+    }
+
+    /// Makes room for more of a pipeline of which `taken_bytes` are in memory, if the pool can spare it.
+    pub(super) fn try_make_room(&mut self, taken_bytes: usize) -> bool {
+        let capacity = self.buffer.capacity();
+        let has_room = self.parser.awaited() <= capacity && self.buffer.len() < capacity;
+        let wanted = if has_room { capacity } else { self.larger_capacity() };
+        let is_granted = self.has_spare_memory() && self.try_reserve(taken_bytes + wanted).is_ok();
+        if is_granted && wanted > capacity {
+            self.grow_buffer(wanted);
+        }
+        is_granted
+    }
+
+    fn grow_buffer(&mut self, capacity: usize) {
+        let mut larger = BytesMut::with_capacity(capacity);
         larger.extend_from_slice(&self.buffer);
         self.buffer = larger;
-        Ok(())
     }
 
     /// The next size of the buffer. It stays near the command's size, because it is charged, and a long value keeps all of it.

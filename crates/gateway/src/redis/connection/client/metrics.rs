@@ -33,6 +33,12 @@ impl Client {
         self.count_command(spec, if status == 200 { CommandResult::Done } else { CommandResult::Failed }, took, count);
     }
 
+    /// Adds a command of a transaction to the statistics of `INFO`.
+    pub(super) fn count_queued(&self, spec: &'static Spec, reply: &Reply) {
+        let result = if let Reply::Error(_) = reply { CommandResult::Failed } else { CommandResult::Done };
+        self.count_command(Some(spec), result, Duration::ZERO, 1);
+    }
+
     /// Adds commands to the statistics of `INFO`.
     pub(super) fn count_command(&self, spec: Option<&'static Spec>, result: CommandResult, took: Duration, count: u64) {
         if let Some((spec, row)) = spec.and_then(|spec| Some((spec, table::position(spec.name.as_bytes())?))) {

@@ -69,10 +69,14 @@ impl Client {
             let more = self.socket.read_buf(&mut self.buffer).now_or_never();
             count += more.and_then(Result::ok).unwrap_or(0);
         }
+        self.count_received(count);
+        Ok(count)
+    }
+
+    pub(super) fn count_received(&mut self, count: usize) {
         self.outgoing.on_received(count);
         self.shared.options.traffic.redis.on_bytes(count, 0);
         self.burst_bytes += count;
-        Ok(count)
     }
 
     /// Sends answers until the goal is reached. Returns the number of received bytes.
@@ -96,8 +100,9 @@ impl Client {
 
     /// Goes on with a [wait](Self::wait) while a command is incomplete until `for_command`, or answers wait.
     async fn wait_within_limits(&mut self, goal: Goal, mut for_command: Option<Instant>) -> io::Result<usize> {
-        // A client that doesn't read its replies must not delay the confirmations of other clients' jobs.
+        // A client that doesn't read its replies must not delay the confirmations of other clients' jobs, or their pipelines.
         self.session.listed.on_replied();
+        self.place = None;
         let write_timeout = self.shared.options.write_timeout;
         loop {
             // While answers wait, their deadline counts. It moves as the client accepts them.
@@ -200,10 +205,19 @@ impl Client {
         Ok(())
     }
 
+    /// Reads into the buffer. Many clients close their sending side without TLS' own notice, and still wait for their replies.
+    /// RESP shows by itself whether a command is whole.
+    pub(super) fn poll_socket(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        match pin!(self.socket.read_buf(&mut self.buffer)).poll(context) {
+            Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(0)),
+            read => read,
+        }
+    }
+
     /// Reads from the socket. If the connection was idle, the bytes begin a new pipeline, and their time of arrival is
     /// noted.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        let read = pin!(self.socket.read_buf(&mut self.buffer)).poll(context);
+        let read = self.poll_socket(context);
         if read.is_pending() {
             // A task that has used up its tokio budget reads nothing, even if more has arrived.
             self.is_idle |=

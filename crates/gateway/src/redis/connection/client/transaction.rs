@@ -107,8 +107,7 @@ impl Client {
                 Command::Data(_) => done.next().unwrap_or(Reply::Null),
                 command => self.answer(spec, command).await,
             };
-            let result = if let Reply::Error(_) = reply { CommandResult::Failed } else { CommandResult::Done };
-            self.count_command(Some(spec), result, Duration::ZERO, 1);
+            self.count_queued(spec, &reply);
             self.write(reply).await?;
             self.time_slice.maybe_yield().await;
         }

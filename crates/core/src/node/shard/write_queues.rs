@@ -1,0 +1,260 @@
+//! The writes that wait at their primary, in the order of their arrival: behind a [turn](super::runs), or because their
+//! partition has too many uncommitted effects.
+//!
+//! A queued write has changed nothing, and its clock keeps running: copies remember an earlier attempt only for seconds.
+//! If a run's time ends while its queue moves, it is refused as *kept busy*, and its gateway sends it again with new time.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use jumpgate_types::api::{Error, Operation};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
+use jumpgate_types::base::{Instant, PartitionId};
+
+use super::ShardCore;
+use super::in_flight::{Origin, Work};
+use super::memory::stored_bytes;
+use super::runs::{HOLD_WORK_MAX, LONG_AFTER, kept_busy};
+use crate::replica::Replica;
+
+/// Under one hold of the lock, queued writes are begun until their keys and the hold's work add up to this.
+const BEGUN_WORK_MAX: usize = HOLD_WORK_MAX / 2;
+/// The pause before more are begun, for a caller that doesn't use [`ShardCore::begin_queued_writes`].
+const BEGUN_EVERY: Duration = Duration::from_millis(1);
+/// A queued run is begun only with this much time left, so that its gateway hears of the extension before it gives up.
+const NOTICE_TIME: Duration = Duration::from_millis(30);
+/// Other writes get no extension. They keep this part of their time for their commit, so that their outcome is known.
+const COMMIT_PART: u32 = 10;
+/// A queue that hasn't moved for this long waits for a fault to be mended, and not for other clients.
+const STALLED_AFTER: Duration = Duration::from_secs(1);
+/// The most bytes from other nodes that wait for commits. The requests of this node's clients count in its pool.
+const FORWARDED_BYTES_MAX: usize = 16 << 20;
+
+/// The queues of a shard's partitions. None is empty.
+#[derive(Debug, Default)]
+pub(super) struct WriteQueues {
+    queues: BTreeMap<PartitionId, Queue>,
+    count: usize,
+    forwarded_bytes: usize,
+    /// The partition whose first write is being begun, and so must not be queued again.
+    beginning: Option<PartitionId>,
+}
+
+#[derive(Debug)]
+struct Queue {
+    writes: VecDeque<Work>,
+    /// When a write last left the front, or the first one came.
+    moved_at: Instant,
+    is_behind_turn: bool,
+}
+
+impl Queue {
+    /// The answer for a write that can't wait any longer.
+    fn refusal(&self, now: Instant, partition: PartitionId, work: &Work) -> Error {
+        let is_moving = requires(Rule::StalledQueuesRefuse, now < self.moved_at + STALLED_AFTER);
+        match self.is_behind_turn || is_moving && work.is_run() {
+            true => kept_busy(partition),
+            false => Error::Busy(format!("{partition} has too many writes in flight")),
+        }
+    }
+}
+
+impl WriteQueues {
+    pub(super) const fn len(&self) -> usize {
+        self.count
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// Adds `work`, or returns it with its refusal.
+    fn push(
+        &mut self,
+        now: Instant,
+        partition: PartitionId,
+        work: Work,
+        is_behind_turn: bool,
+    ) -> Option<(Work, Error)> {
+        let new = || Queue { writes: VecDeque::new(), moved_at: now, is_behind_turn };
+        let queue = self.queues.entry(partition).or_insert_with(new);
+        queue.is_behind_turn |= is_behind_turn;
+        let bytes = forwarded_bytes(&work);
+        let is_full = bytes > 0 && self.forwarded_bytes >= FORWARDED_BYTES_MAX && !queue.writes.is_empty();
+        if is_urgent(&work) {
+            queue.writes.insert(queue.writes.partition_point(is_urgent), work);
+        } else if is_full && !queue.is_behind_turn {
+            let refusal = queue.refusal(now, partition, &work);
+            return Some((work, refusal));
+        } else {
+            queue.writes.push_back(work);
+        }
+        self.count += 1;
+        self.forwarded_bytes += bytes;
+        None
+    }
+
+    /// Takes the first write of `partition`, with a refusal if it has too little time left.
+    fn pop(&mut self, now: Instant, partition: PartitionId) -> Option<(Work, Option<Error>)> {
+        let queue = self.queues.get_mut(&partition)?;
+        let work = queue.writes.pop_front()?;
+        queue.moved_at = now;
+        let for_commit = Duration::from_millis((work.request.timeout_ms / COMMIT_PART).into()).min(2 * LONG_AFTER);
+        let needs = if work.is_run() { NOTICE_TIME } else { for_commit };
+        let refusal = (work.deadline < now + needs).then(|| queue.refusal(now, partition, &work));
+        if queue.writes.is_empty() {
+            self.queues.remove(&partition);
+        }
+        self.count -= 1;
+        self.forwarded_bytes -= forwarded_bytes(&work);
+        Some((work, refusal))
+    }
+
+    /// Removes the writes whose time is over, and returns their refusals.
+    fn take_overdue(&mut self, now: Instant) -> Vec<(Origin, Error)> {
+        let mut refusals = Vec::new();
+        for (partition, queue) in &mut self.queues {
+            for work in queue.writes.iter().filter(|work| now >= work.deadline) {
+                self.forwarded_bytes -= forwarded_bytes(work);
+                refusals.push((work.origin, queue.refusal(now, *partition, work)));
+            }
+            queue.writes.retain(|work| now < work.deadline);
+        }
+        self.queues.retain(|_, queue| !queue.writes.is_empty());
+        self.count -= refusals.len();
+        refusals
+    }
+
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = Work> + use<> {
+        std::mem::take(self).queues.into_values().flat_map(|queue| queue.writes)
+    }
+}
+
+/// Whether `work` goes before the others, because its gateway can't give it more time.
+fn is_urgent(work: &Work) -> bool {
+    forbids(Rule::SettlementsAndRepeatsGoFirst, work.is_settlement() || work.is_repeat())
+}
+
+fn forwarded_bytes(work: &Work) -> usize {
+    match (work.origin, &work.request.operation) {
+        (Origin::Client(_), _) => 0,
+        (_, Operation::Run(_, run)) => run.bytes(),
+        (_, other) => stored_bytes(other),
+    }
+}
+
+impl ShardCore {
+    /// Returns `work` if it may begin at the replica at `index`. Otherwise queues or refuses it.
+    #[inline]
+    pub(super) fn maybe_queue(&mut self, now: Instant, index: usize, work: Work) -> Option<Work> {
+        let is_free = self.turns.is_empty() && self.queues.is_empty() && !self.replicas[index].has_full_tail();
+        if is_free { Some(work) } else { self.queue_unless_free(now, self.replicas.partition_at(index), work) }
+    }
+
+    fn queue_unless_free(&mut self, now: Instant, partition: PartitionId, work: Work) -> Option<Work> {
+        let replica = &self.replicas[partition];
+        let has_turn = self.turns.is_taken(partition);
+        let must_wait = match has_turn {
+            true => work.is_run() || is_enforced(Rule::WritesAwaitTheTurn),
+            false => {
+                forbids(Rule::WritesAwaitCommits, replica.has_full_tail() && work.request.operation.is_write())
+                    || self.queues.beginning != Some(partition) && self.queues.queues.contains_key(&partition)
+            }
+        };
+        if !must_wait {
+            return Some(work);
+        }
+        let is_done = work.is_repeat() && work.request.once.is_some_and(|once| replica.has_replies_for(&once));
+        if forbids(Rule::StoredRepliesSkipTheQueue, is_done) && self.maybe_answer_repeat(now, partition, &work) {
+            return None;
+        }
+        if let Some((work, refusal)) = self.queues.push(now, partition, work, has_turn) {
+            self.outbox.reply(work.origin, Err(refusal));
+        }
+        None
+    }
+
+    /// The number of writes that wait for a turn, or for earlier writes to be committed.
+    #[must_use]
+    pub const fn queued_writes(&self) -> usize {
+        self.queues.len()
+    }
+
+    /// Whether [`Self::begin_queued_writes`] has something to do.
+    #[must_use]
+    #[inline]
+    pub fn has_ready_writes(&self) -> bool {
+        !self.queues.is_empty() && self.ready_queue().is_some()
+    }
+
+    /// Begins as many queued writes as one hold of the lock allows. [`Self::handle_timeout`] does that, too, but later.
+    pub fn begin_queued_writes(&mut self, now: Instant) {
+        if let Some(partition) = self.ready_queue() {
+            self.resume_writes(now, partition, true);
+        }
+    }
+
+    /// Of the queues that may go on, the one that has stood still longest.
+    fn ready_queue(&self) -> Option<PartitionId> {
+        let ready = self.queues.queues.iter().filter(|(partition, _)| self.takes_writes(**partition));
+        ready.min_by_key(|(_, queue)| queue.moved_at).map(|(partition, _)| *partition)
+    }
+
+    /// A partition that this node has stopped to lead takes its writes, too, and passes them on.
+    fn takes_writes(&self, partition: PartitionId) -> bool {
+        !self.turns.is_taken(partition) && !self.replicas.of(partition).is_some_and(Replica::awaits_commits)
+    }
+
+    /// Makes a sweep due soon if queued writes may begin.
+    #[inline]
+    pub(super) fn schedule_queued_writes(&mut self, now: Instant) {
+        if self.has_ready_writes() {
+            self.sweep_at = self.sweep_at.min(now + BEGUN_EVERY);
+        }
+    }
+
+    /// Begins the queued writes of `partition`, for as long as it takes them. Expired keys go first, and with
+    /// `removes_fields` expired fields: neither is removed while writes wait, so a flood would keep them for ever.
+    pub(super) fn resume_writes(&mut self, now: Instant, partition: PartitionId, removes_fields: bool) {
+        self.queues.beginning = Some(partition);
+        if removes_fields {
+            self.remove_expired_fields(now, self.replicas.index_of(partition));
+        }
+        if self.replicas.of(partition).is_some_and(|replica| replica.table().next_deadline() <= now) {
+            let unix_micros = self.unix_micros(now);
+            self.with_replica(now, partition, |replica, out| replica.handle_timeout(now, unix_micros, out));
+        }
+        let mut keys = 0;
+        while self.takes_writes(partition)
+            && requires(Rule::HoldsAreBounded, keys == 0 || keys + self.hold_work() < BEGUN_WORK_MAX)
+            && let Some((mut work, refusal)) = self.queues.pop(now, partition)
+        {
+            keys += if let Operation::Batch(parts) = &work.request.operation { parts.len() } else { 1 };
+            if let Some(refusal) = refusal {
+                self.outbox.reply(work.origin, Err(refusal));
+                continue;
+            }
+            // A turn is normally extended after `LONG_AFTER`. In a long queue, that would be just too late for each
+            // script. Any other run would have too little time for its commit, and end with an unknown outcome.
+            if work.is_run() && work.deadline < now + 5 * LONG_AFTER {
+                self.outbox.extend_deadline(now, &mut work);
+            }
+            self.route(now, work);
+        }
+        self.queues.beginning = None;
+        if let Some(queue) = self.queues.queues.get_mut(&partition) {
+            queue.is_behind_turn = self.turns.is_taken(partition);
+        }
+        self.maybe_retry(now);
+    }
+
+    /// Refuses overdue writes, and goes on with a queue.
+    pub(super) fn sweep_queues(&mut self, now: Instant) {
+        for (origin, refusal) in self.queues.take_overdue(now) {
+            self.outbox.reply(origin, Err(refusal));
+        }
+        if self.hold_work() < BEGUN_WORK_MAX {
+            self.begin_queued_writes(now);
+        }
+    }
+}
