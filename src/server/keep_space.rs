@@ -23,7 +23,7 @@ pub(super) fn lies_in_memory(folder: &Path) -> bool {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Space {
     /// The free bytes in the folder.
-    free: Option<u64>,
+    pub(super) free: Option<u64>,
     /// The memory limit that the process shares with its files, if the folder is on tmpfs.
     memory: Option<u64>,
 }

@@ -4,21 +4,30 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use jumpgate_gateway::service::Core;
 use jumpgate_gateway::{GatewayOptions, RdbExporter, RdbPiece};
-use rustix::fs::{Access, access};
+use rustix::fs::{Access, access, statvfs};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe::Receiver;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, mpsc};
 use tracing::warn;
 
-use super::{Server, subcommand};
+use super::machine_memory::MemoryLimit;
+use super::{Server, resident_size, subcommand};
 use crate::config::Config;
 
 const PIECE_BYTES: usize = 64 << 10;
+/// An export leaves this part of a container's memory free, and at most so many bytes. Nearer to the limit the kernel drops
+/// the node's code from memory, and then may end all processes of the container.
+const SPARED_MEMORY_PART: u64 = 7;
+const SPARED_MEMORY_BYTES_MAX: u64 = 128 << 20;
+/// An export leaves this much of its disk free, or half of what it has found. A journal may be there.
+const SPARED_DISK_BYTES: u64 = 32 << 20;
+const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// Makes one file at a time.
 pub(super) struct Exporter {
@@ -55,6 +64,7 @@ impl Exporter {
         let (mut messages, stderr) = pipe()?;
         let mut command = subcommand::command("export")?;
         command.args(["--format", "rdb"]).env("TMPDIR", folder).stdout(stdout).stderr(stderr);
+        command.env("MIMALLOC_PURGE_DELAY", "10");
         let passing = async {
             loop {
                 let mut bytes = BytesMut::with_capacity(PIECE_BYTES);
@@ -65,7 +75,12 @@ impl Exporter {
             }
         };
         let mut told = String::new();
-        let running = subcommand::run(command, Arc::clone(&self.core), &self.options);
+        let running = async {
+            tokio::select! {
+                status = subcommand::run(command, Arc::clone(&self.core), &self.options) => status,
+                shortage = until_shortage(folder.clone()) => Err(shortage),
+            }
+        };
         let (status, ..) = tokio::try_join!(running, passing, messages.read_to_string(&mut told))?;
         let mut lines = told.lines().map(|line| line.trim_start_matches("jumpgate: "));
         match status.code() {
@@ -92,6 +107,31 @@ impl RdbExporter for Exporter {
         });
         receiver
     }
+}
+
+/// Waits until the node's container or the disk of `folder` is nearly full.
+async fn until_shortage(folder: PathBuf) -> io::Error {
+    let (_waiting, ended) = std::sync::mpsc::channel::<()>();
+    let watching = tokio::task::spawn_blocking(move || {
+        let limit = MemoryLimit::find_enforced();
+        let is_nearly_full = |limit: &MemoryLimit| {
+            let spared = (limit.bytes / SPARED_MEMORY_PART).min(SPARED_MEMORY_BYTES_MAX);
+            limit.cgroup().is_some_and(|cgroup| resident_size::of_cgroup(cgroup) + spared > limit.bytes)
+        };
+        let free = || statvfs(&folder).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        let spared = SPARED_DISK_BYTES.min(free() / 2);
+        while ended.recv_timeout(LOOK_EVERY) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+            if limit.as_ref().is_some_and(is_nearly_full) {
+                return io::Error::other(
+                    "the container lacks the memory for the largest key, and for the keys that change meanwhile",
+                );
+            } else if free() < spared {
+                return io::Error::other(format!("the disk of {} is nearly full", folder.display()));
+            }
+        }
+        io::ErrorKind::Interrupted.into()
+    });
+    watching.await.unwrap_or_else(io::Error::from)
 }
 
 /// The end of a pipe that this process reads, and the end for a child.

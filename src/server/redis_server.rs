@@ -125,9 +125,11 @@ impl RedisServer {
             let others = self.folder.files().into_iter().filter(|other| *other != file && !other.parts().is_empty());
             others.for_each(|other| print(&format!("{} isn't read", other.path.display())));
             print(&format!("loading {}", file.path.display()));
-            let bytes: u64 = file.parts().iter().flat_map(|part| part.metadata()).map(|part| part.len()).sum();
             // FTP has no way to make its clients wait.
-            waiting.take_if(|clients| bytes > SILENT_LOAD_BYTES && clients.ftp.is_none()).map(let_in).transpose()?;
+            waiting
+                .take_if(|clients| file.bytes() > SILENT_LOAD_BYTES && clients.ftp.is_none())
+                .map(let_in)
+                .transpose()?;
             tokio::select! {
                 loaded = self.load(file, &server, &gateway, &memory) => loaded?,
                 // The next start loads the file again.
@@ -135,14 +137,17 @@ impl RedisServer {
             }
         }
         _ = timeout(READY_PATIENCE, dev::until_ready(std::slice::from_ref(&server))).await;
-        // Without `appendonly`, a manifest is as old as Redis would leave it.
-        if self.conf.is_append_only
-            && let Err(error) = self.folder.aof.set_notice(true)
-        {
+        if let Err(error) = self.folder.set_append_only(self.conf.is_append_only) {
             warn!(
-                "{} can't be written, so Redis wouldn't notice that it is old: {error}",
+                "{} can't be written, so Redis can't tell whether it is old: {error}",
                 self.folder.aof.path.display()
             );
+        }
+        if let (Source::Journal, Some(journal), true) = (&source, &self.folder.journal, self.folder.rdb.path.exists()) {
+            let (rdb, journal) = (self.folder.rdb.path.display(), journal.display());
+            print(&format!(
+                "{rdb} isn't read, because the journal is newer. To go back to that save, move {journal} away"
+            ));
         }
         saves.on_loaded(matches!(source, Source::Journal));
         waiting.map(let_in).transpose()?;

@@ -80,6 +80,14 @@ fn own_bytes(status: &str) -> Option<u64> {
     Some((number_after(status, "RssAnon:")? + number_after(status, "VmPTE:").unwrap_or(0)) << 10)
 }
 
+/// What all processes of `cgroup` use that the kernel can't reclaim.
+pub(super) fn of_cgroup(cgroup: &Cgroup) -> u64 {
+    let stat = cgroup.read("memory.stat");
+    number_after(&stat, "total_rss").unwrap_or_else(|| others_bytes(&stat, 0))
+        + tmpfs_bytes(&stat)
+        + socket_bytes(&stat)
+}
+
 /// The group's files on tmpfs.
 fn tmpfs_bytes(stat: &str) -> u64 {
     number_after(stat, "total_shmem").or_else(|| number_after(stat, "shmem")).unwrap_or(0)

@@ -187,11 +187,40 @@ def one_node_becomes_three_whose_admin_gets_a_file(folder: Folder) -> None:
     expect([reply.error[:19] for reply in replies[2:]], ["ERR unknown command"] * 4)
 
 
+def appendonly_is_switched_as_in_redis(folder: Folder) -> None:
+    server = folder.start()
+    replies = folder.connect().pipeline([["CONFIG", "GET", "appendonly"], ["CONFIG", "SET", "appendonly", "yes"]])
+    expect([replies[0].value[1].value, replies[1].value, folder.cli("incr", "a")], [b"no", b"OK", (0, "1")])
+    folder.stop(server)
+    real = folder.start(*APPEND_ONLY, real=True)
+    expect(folder.cli("get", "a"), (0, "1"))
+    folder.stop(real)
+    empty(folder)
+    kill(folder.start(*APPEND_ONLY))
+    folder.stop(folder.start())
+    folder.start(real=True)
+
+
+def a_save_leaves_the_journal_its_room(folder: Folder) -> None:
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=56m", "none", folder.data], check=False).returncode:
+        print("left out: only root can make a small disk")
+        return
+    folder.stack.callback(subprocess.run, ["umount", "--lazy", folder.data], check=True)
+    folder.start(*APPEND_ONLY)
+    client = folder.connect()
+    expect(client.pipeline([["SET", "a", 1], ["SAVE"]])[1].value, b"OK")
+    client.pipeline([["SET", nth, os.urandom(1000)] for nth in range(6000)])
+    expect("the journal's room" in client.ask("SAVE").error, True)
+    expect(folder.ask_copy(folder.data / "dump.rdb", "DBSIZE"), b"1")
+
+
 if __name__ == "__main__":
     run_all(
         the_usual_backups_have_todays_data,
         a_stop_saves_when_redis_would,
         a_save_that_fails_says_so,
+        a_save_leaves_the_journal_its_room,
+        appendonly_is_switched_as_in_redis,
         a_volume_goes_back_and_forth_under_writes,
         a_kill_at_any_step_of_a_save_costs_nothing,
         a_file_comes_through_a_socket_with_any_password,

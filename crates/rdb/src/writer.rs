@@ -23,6 +23,8 @@ const VERSION_WITH_EXPIRING_FIELDS: u16 = 12;
 /// A block of a stream ends after so many entries or bytes, as by Redis' defaults.
 const BLOCK_ENTRIES: usize = 100;
 const BLOCK_BYTES: usize = 4096;
+/// A large collection is passed on in parts of this size.
+const PART_BYTES: usize = 64 << 10;
 
 /// Redis 7.0 notes the size of a stream's string with one of these lengths in one byte more than Redis 8.8 and Valkey 9.1 do. Neither
 /// reads the other's form, and there is no third. This writes the newer one.
@@ -67,7 +69,20 @@ impl FileWriter {
 
     /// Adds a key. A server refuses a file that has one twice.
     pub fn add(&mut self, database: u8, name: &[u8], value: Value<'_>, expires_at_ms: Option<u64>, out: &mut Vec<u8>) {
-        let start = out.len();
+        self.add_in_parts(database, name, value, expires_at_ms, out, |_| {});
+    }
+
+    /// Like [`Self::add`]. During a large collection and at the end, `drain` may take what is in `out`.
+    pub fn add_in_parts(
+        &mut self,
+        database: u8,
+        name: &[u8],
+        value: Value<'_>,
+        expires_at_ms: Option<u64>,
+        out: &mut Vec<u8>,
+        mut drain: impl FnMut(&mut Vec<u8>),
+    ) {
+        let mut start = out.len();
         if self.database.replace(database) != Some(database) {
             out.push(DATABASE);
             length(database.into(), out);
@@ -78,8 +93,15 @@ impl FileWriter {
         }
         out.push(value.encoding());
         string(name, out);
-        value.write(out);
+        value.write_with(out, |out| {
+            if out.len() - start >= PART_BYTES {
+                self.checksum.update(&out[start..]);
+                drain(out);
+                start = out.len();
+            }
+        });
         self.checksum.update(&out[start..]);
+        drain(out);
     }
 
     /// Adds a library of functions.
@@ -133,6 +155,10 @@ impl Value<'_> {
     }
 
     pub(crate) fn write(self, out: &mut Vec<u8>) {
+        self.write_with(out, |_| {});
+    }
+
+    fn write_with(self, out: &mut Vec<u8>, mut after_member: impl FnMut(&mut Vec<u8>)) {
         match self {
             Self::String(value) => string(value, out),
             Self::Collection(stream) if stream.kind() == CollectionKind::Stream => {
@@ -157,6 +183,7 @@ impl Value<'_> {
                     if let Member::Scored(_, score) = member {
                         out.extend(score.to_le_bytes());
                     }
+                    after_member(out);
                 }
             }
         }

@@ -64,6 +64,10 @@ impl DataFile {
         }
     }
 
+    pub(super) fn bytes(&self) -> u64 {
+        bytes_of(self.parts())
+    }
+
     /// The hash of what can be read of its data; `None` if it doesn't exist.
     pub(super) fn hash(&self) -> Option<Hash> {
         let parts = self.parts();
@@ -83,6 +87,10 @@ impl DataFile {
         let (text, has_notice) =
             self.read_manifest().or_else(|error| unless_missing(error).map(|()| Default::default()))?;
         let Some(manifest) = self.manifest().filter(|_| has_notice != is_wanted) else { return Ok(()) };
+        // Redis refuses an empty manifest.
+        if text.is_empty() && !is_wanted {
+            return fs::remove_file(manifest);
+        }
         fs::create_dir_all(&self.path)?;
         write_atomically(&manifest, [if is_wanted { NOTICE } else { "" }, &text].concat().as_bytes())?;
         self.path.parent().map_or(Ok(()), sync_folder)
@@ -173,6 +181,10 @@ pub(super) fn write_atomically(path: &Path, mut content: impl Read) -> io::Resul
     let mut file = begin_file(path)?;
     io::copy(&mut content, &mut file)?;
     file.rename()
+}
+
+pub(super) fn bytes_of(files: impl IntoIterator<Item = PathBuf>) -> u64 {
+    files.into_iter().flat_map(|file| file.metadata()).map(|file| file.len()).sum()
 }
 
 pub(super) fn name_of(path: &Path) -> String {

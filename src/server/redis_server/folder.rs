@@ -6,17 +6,21 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use blake3::Hash;
+use blake3::Hasher;
+use indicatif::HumanBytes;
 use jumpgate_tools::AtomicFile;
 
-use super::data_file::{DataFile, delete_unfinished, entries, name_of, write_atomically};
+use super::data_file::{DataFile, bytes_of, delete_unfinished, entries, name_of, write_atomically};
 use super::known_files::{KnownFiles, Origin};
 use crate::config::redis_conf::RedisConf;
 use crate::server::ServerError;
+use crate::server::keep_space::Space;
 use crate::server::private_files::{self, unless_missing};
 
 const JOURNAL: &str = "jumpgate";
@@ -28,6 +32,9 @@ const PARTIAL: &str = "partial";
 const ORIGINALS: &str = "before-jumpgate";
 /// The files of a copied volume get their times one after the other.
 const COPY_TIME_MAX: Duration = Duration::from_secs(5);
+/// While it is rewritten, a journal takes so many times its data, and so many bytes more.
+const JOURNAL_FACTOR: u64 = 3;
+const JOURNAL_SLACK_BYTES: u64 = 32 << 20;
 
 /// The folder of the setting `dir`.
 pub(crate) struct RedisFolder {
@@ -35,7 +42,7 @@ pub(crate) struct RedisFolder {
     pub(super) rdb: DataFile,
     pub(super) aof: DataFile,
     pub(super) aof_of_redis_6: DataFile,
-    pub(super) is_append_only: bool,
+    is_append_only: AtomicBool,
     /// The folder for the journal; `None` if the data is only in memory.
     pub(crate) journal: Option<PathBuf>,
     known: Mutex<KnownFiles>,
@@ -65,7 +72,7 @@ impl RedisFolder {
             rdb: DataFile::single(path.join(conf.rdb_name.as_deref().unwrap_or("dump.rdb"))),
             aof: DataFile::in_parts(path.join(conf.aof_folder_name.as_deref().unwrap_or("appendonlydir")), aof_name),
             aof_of_redis_6: DataFile::single(path.join(aof_name)),
-            is_append_only: conf.is_append_only,
+            is_append_only: conf.is_append_only.into(),
             known: Mutex::new(KnownFiles::parse(&fs::read_to_string(path.join(LOADED)).unwrap_or_default())),
             _lock: journal.as_ref().map(|_| lock),
             journal,
@@ -73,10 +80,22 @@ impl RedisFolder {
         })
     }
 
+    pub(super) fn is_append_only(&self) -> bool {
+        self.is_append_only.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether saves write the append-only file. If not, that file is as old as Redis would leave it, and needs no notice.
+    pub(super) fn set_append_only(&self, is_append_only: bool) -> io::Result<()> {
+        let _no_save = self.known();
+        self.aof.set_notice(is_append_only)?;
+        self.is_append_only.store(is_append_only, Ordering::Relaxed);
+        Ok(())
+    }
+
     /// First the one that Redis would load with these settings.
     pub(super) fn files(&self) -> [&DataFile; 3] {
         let Self { rdb, aof, aof_of_redis_6, .. } = self;
-        if self.is_append_only { [aof, aof_of_redis_6, rdb] } else { [rdb, aof, aof_of_redis_6] }
+        if self.is_append_only() { [aof, aof_of_redis_6, rdb] } else { [rdb, aof, aof_of_redis_6] }
     }
 
     fn known(&self) -> MutexGuard<'_, KnownFiles> {
@@ -130,7 +149,7 @@ impl RedisFolder {
 
     /// Refuses a start without the journal if the manifest says that writes would be missing, unless another file `is_new`.
     fn first_start<'a>(&self, chosen: Option<&'a DataFile>, is_new: bool) -> Result<Source<'a>, ServerError> {
-        if self.aof.has_notice() && (chosen == Some(&self.aof) || self.is_append_only && !is_new) {
+        if self.aof.has_notice() && (chosen == Some(&self.aof) || self.is_append_only() && !is_new) {
             return Err(ServerError::Refused(format!(
                 "{} lacks writes that were only in jumpgate's journal, and that is missing. Put the journal back. Or delete \
                  the first line of {}, to start from the last save",
@@ -165,18 +184,26 @@ impl RedisFolder {
         fs::remove_file(journal.join(PARTIAL))
     }
 
-    /// Makes the complete file `rdb`, which has this `hash`, the content of each file that Redis may start from.
-    pub(super) fn put_in_place(&self, rdb: AtomicFile, hash: Hash) -> io::Result<()> {
+    /// Makes the complete file `rdb`, which `hasher` has read, the content of each file that Redis may start from. The node
+    /// has `data_bytes`.
+    pub(super) fn put_in_place(&self, rdb: AtomicFile, hasher: &Hasher, data_bytes: u64) -> io::Result<()> {
+        let hash = hasher.finalize();
+        let mut known = self.known();
         let mut files = vec![&self.rdb];
-        if self.is_append_only {
+        if self.is_append_only() {
             self.aof.set_notice(true)?;
             files.push(&self.aof);
             files.extend(Some(&self.aof_of_redis_6).filter(|file| file.path.exists()));
         }
-        let mut known = self.known();
-        for file in &files {
-            if let Some(present) = file.hash() {
-                let origin = known.origin(&file.name(), present).unwrap_or(Origin::Found);
+        let identify = |file: &&DataFile| {
+            file.hash().map(|hash| (known.origin(&file.name(), hash).unwrap_or(Origin::Found), hash))
+        };
+        let present: Vec<_> = files.iter().map(identify).collect();
+        let replaced = files.iter().zip(&present).filter(|(_, present)| matches!(present, Some((Origin::Saved, _))));
+        let copied_bytes = hasher.count() * (files.len() as u64 - 1);
+        self.check_room(data_bytes, copied_bytes, replaced.map(|(file, _)| file.bytes()).sum())?;
+        for (file, present) in files.iter().zip(present) {
+            if let Some((origin, present)) = present {
                 if origin == Origin::Found {
                     file.keep_in(&self.path.join(ORIGINALS))?;
                 }
@@ -189,6 +216,21 @@ impl RedisFolder {
         files[1..].iter().try_for_each(|file| file.replace(&self.rdb.path))?;
         files.iter().for_each(|file| known.replace(&file.name(), Origin::Saved, hash));
         self.write_list(LOADED, &known)
+    }
+
+    /// Refuses a save that would leave the journal of `data_bytes` too little room. The journal is what keeps the writes.
+    fn check_room(&self, data_bytes: u64, added_bytes: u64, freed_bytes: u64) -> io::Result<()> {
+        let disk_of = |path: &Path| path.metadata().ok().map(|found| found.dev());
+        let journal = self.journal.as_ref().filter(|journal| disk_of(journal) == disk_of(&self.path));
+        let Some((journal, free)) = journal.zip(Space::of(&self.path).free) else { return Ok(()) };
+        let growth = (JOURNAL_FACTOR * data_bytes + JOURNAL_SLACK_BYTES).saturating_sub(bytes_of(own_files(journal)));
+        match (growth + added_bytes).saturating_sub(free + freed_bytes) {
+            0 => Ok(()),
+            lacking => Err(io::Error::other(format!(
+                "it would take the journal's room; the disk needs {} more",
+                HumanBytes(lacking)
+            ))),
+        }
     }
 
     fn write_list(&self, name: &str, known: &KnownFiles) -> io::Result<()> {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use jumpgate_commands::connection::Shutdown;
-use jumpgate_gateway::service::BoxFuture;
+use jumpgate_gateway::service::{BoxFuture, Core as _};
 use jumpgate_gateway::{RdbExporter as _, RdbPiece, RedisProcess, SaveStatus};
 use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
@@ -58,7 +58,6 @@ impl Saves {
     ) -> Self {
         let mut status = SaveStatus::default();
         status.saved_at_s = unix_seconds();
-        status.is_append_only = folder.is_append_only;
         Self {
             folder,
             exporter,
@@ -91,7 +90,7 @@ impl Saves {
             let SaveStatus { changes, under_way, .. } = self.save_status();
             let is_due = {
                 let state = self.state();
-                under_way == 0 && state.points.is_due(state.saved_at.elapsed(), changes.max(state.is_behind.into()))
+                under_way == 0 && state.points.is_due(state.saved_at.elapsed(), changes)
             };
             let begun = Instant::now();
             if is_due && Arc::clone(&self).save().await.is_err() {
@@ -103,7 +102,7 @@ impl Saves {
 
     /// Whether the server saves at its end. A choice that the stop has `asked` for counts more than the settings.
     pub(super) fn saves_at_end(&self, asked: Option<bool>) -> bool {
-        self.loading.is_cancelled() && asked.unwrap_or(self.folder.is_append_only || !self.state().points.is_empty())
+        self.loading.is_cancelled() && asked.unwrap_or(self.folder.is_append_only() || !self.state().points.is_empty())
     }
 
     /// Leaves all data in Redis' files. No client may be connected.
@@ -113,7 +112,7 @@ impl Saves {
         if !is_saved_by_shutdown || status.changes > 0 || status.under_way > 0 || status.has_failed {
             self.write(&CancellationToken::new()).await?;
         }
-        if self.folder.is_append_only { self.folder.aof.set_notice(false) } else { Ok(()) }
+        if self.folder.is_append_only() { self.folder.aof.set_notice(false) } else { Ok(()) }
     }
 
     /// Makes a file and puts it in place, unless `wanted` is cancelled before it is complete.
@@ -134,7 +133,8 @@ impl Saves {
             }
         }
         let folder = Arc::clone(&self.folder);
-        spawn_blocking(move || folder.put_in_place(file, hasher.finalize())).await??;
+        let data_bytes = self.engine.usage().memory_bytes;
+        spawn_blocking(move || folder.put_in_place(file, &hasher, data_bytes)).await??;
         let mut state = self.state();
         state.saved_changes = changes;
         state.is_behind = false;
@@ -179,7 +179,8 @@ impl RedisProcess for Saves {
     fn save_status(&self) -> SaveStatus {
         let changes = self.engine.changes();
         let mut state = self.state();
-        state.status.changes = changes.abs_diff(state.saved_changes);
+        state.status.changes = changes.abs_diff(state.saved_changes).max(state.is_behind.into());
+        state.status.is_append_only = self.folder.is_append_only();
         state.status
     }
 
@@ -191,6 +192,23 @@ impl RedisProcess for Saves {
             ("appenddirname", self.folder.aof.name()),
             ("appendfilename", self.folder.aof_of_redis_6.name()),
         ]
+    }
+
+    fn set_append_only(self: Arc<Self>, is_append_only: bool) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(async move {
+            if is_append_only == self.folder.is_append_only() {
+                return Ok(());
+            } else if self.folder.journal.is_none() {
+                return Err("a server that has started without persistence needs a restart for that".to_owned());
+            }
+            let folder = Arc::clone(&self.folder);
+            let set = spawn_blocking(move || folder.set_append_only(is_append_only)).await;
+            set.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string())?;
+            if is_append_only {
+                drop(self.save());
+            }
+            Ok(())
+        })
     }
 
     fn set_save_points(&self, text: &str) -> Result<(), String> {

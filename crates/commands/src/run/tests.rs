@@ -188,7 +188,8 @@ fn changes_of(steps: Vec<Step>) -> (usize, String) {
 
 #[test]
 fn each_transaction_of_a_run_has_changes_of_its_own() {
-    let steps = vec![step("INCR a"), exec(&["INCR a", "INCR a", "INCR b"]), exec(&["DEL a"]), step("INCR a"), step("INCR a")];
+    let steps =
+        vec![step("INCR a"), exec(&["INCR a", "INCR a", "INCR b"]), exec(&["DEL a"]), step("INCR a"), step("INCR a")];
     assert_eq!(changes_of(steps), (5, "a=1 a=3 b=1 a= a=2".to_owned()));
 }
 

@@ -50,6 +50,9 @@ pub(super) fn add(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failur
                 may_create = false;
                 nth + 1
             }
+            // A followed Redis has found that the entry is no repeat.
+            None if draft.environment().is_followed && args.is(nth, "idmpauto") => nth + 2,
+            None if draft.environment().is_followed && args.is(nth, "idmp") => nth + 3,
             None => break,
         };
     }

@@ -63,6 +63,9 @@ pub trait RedisProcess: Send + Sync {
     /// Redis' settings about files, for `CONFIG GET`.
     fn settings(&self) -> Vec<(&'static str, String)>;
 
+    /// `CONFIG SET appendonly`
+    fn set_append_only(self: Arc<Self>, is_append_only: bool) -> BoxFuture<'static, Result<(), String>>;
+
     /// `CONFIG SET save`
     ///
     /// # Errors

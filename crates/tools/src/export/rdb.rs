@@ -137,13 +137,15 @@ impl RdbExport {
         self.misread.extend(value.is_misread_by_redis_7().then(|| key.clone()));
         let (database, expires_at_ms) =
             (key.space().database(), ttl_ms.map(|ttl_ms| read_at_ms.saturating_add(ttl_ms)));
-        self.writer.add(database.map_or(0, Database::number), key.name(), value, expires_at_ms, &mut self.unwritten);
+        let database = database.map_or(0, Database::number);
+        self.writer.add_in_parts(database, key.name(), value, expires_at_ms, &mut self.unwritten, |unwritten| {
+            if unwritten.len() >= WRITTEN_BYTES {
+                self.bytes += unwritten.len() as u64;
+                self.written = self.written.clone().and_then(|()| self.sink.bytes(unwritten));
+                unwritten.clear();
+            }
+        });
         self.keys += 1;
-        if self.unwritten.len() >= WRITTEN_BYTES {
-            self.bytes += self.unwritten.len() as u64;
-            self.written = self.sink.bytes(&self.unwritten);
-            self.unwritten.clear();
-        }
     }
 
     fn finish(mut self, started: Instant) -> Result<(), Failure> {

@@ -1,5 +1,7 @@
 //! `CONFIG`: the node's settings under Redis' names. Only cluster.toml changes them, except for `notify-keyspace-events`,
-//! those of `SLOWLOG`, and the `save` of `redis-server`.
+//! those of `SLOWLOG`, and `save` and `appendonly` of `redis-server`.
+
+use std::sync::Arc;
 
 use jumpgate_commands::glob::Pattern;
 use jumpgate_commands::number;
@@ -129,6 +131,7 @@ fn get(settings: &[Setting], patterns: &[String]) -> Reply {
 async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<Reply, Failure> {
     let (settings, mut flags, mut numbers) = (settings(shared, executor), None, Vec::new());
     let mut save_points = None;
+    let mut append_only = None;
     for pair in pairs.chunks(2) {
         if pair[0].eq_ignore_ascii_case(EVENTS) {
             let invalid =
@@ -142,12 +145,21 @@ async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<R
             && is_admin(executor)
         {
             save_points = Some((server, &pair[1]));
+        } else if let Some(server) = &shared.process.redis_server
+            && pair[0].eq_ignore_ascii_case("appendonly")
+            && ["yes", "no"].iter().any(|word| pair[1].eq_ignore_ascii_case(word))
+            && is_admin(executor)
+        {
+            append_only = Some(Arc::clone(server).set_append_only(pair[1].eq_ignore_ascii_case("yes")));
         } else {
             check_unchanged(shared, &settings, &pair[0], &pair[1])?;
         }
     }
     if let Some((server, text)) = save_points {
         server.set_save_points(text).map_err(|why| Failure::generic(format!("CONFIG SET failed: 'save': {why}")))?;
+    }
+    if let Some(setting) = append_only {
+        setting.await.map_err(|why| Failure::generic(format!("CONFIG SET failed: 'appendonly': {why}")))?;
     }
     // It concerns the subscribers of all tokens.
     let (hub, may_change) = (executor.hub(), executor.may_write_all());
@@ -214,13 +226,13 @@ fn settings(shared: &Shared, executor: &Executor) -> Vec<Setting> {
         }
     };
     let own = options.databases.of(executor.space);
+    let is_append_only = match &shared.process.redis_server {
+        Some(server) => server.save_status().is_append_only,
+        None => !shared.core.journal().nodes.is_empty(),
+    };
     let mut settings = vec![
         text("appendfsync", &"everysec", None),
-        text(
-            "appendonly",
-            &if shared.core.journal().nodes.is_empty() { "no" } else { "yes" },
-            Some("[cluster] journal"),
-        ),
+        text("appendonly", &if is_append_only { "yes" } else { "no" }, Some("[cluster] journal")),
         text("cluster-require-full-coverage", &"no", None),
         text("databases", &databases, None),
         text("latency-monitor-threshold", &0, None),

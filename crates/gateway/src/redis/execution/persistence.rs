@@ -82,7 +82,7 @@ pub(super) fn fields(shared: &Shared, name: &str) -> Vec<(&'static str, String)>
     let mut fields = vec![
         ("async_loading", flag(false)),
         ("rdb_bgsave_in_progress", flag(saves.map_or(is_rewriting, |saves| saves.under_way > 0))),
-        ("aof_enabled", flag(own.is_some())),
+        ("aof_enabled", flag(saves.map_or(own.is_some(), |saves| saves.is_append_only))),
         ("aof_rewrite_in_progress", flag(is_rewriting || aof_saves.under_way > 0)),
     ];
     let of_journal = own.map(|own| (own.trouble.is_some(), last_save(&status)));
@@ -90,7 +90,11 @@ pub(super) fn fields(shared: &Shared, name: &str) -> Vec<(&'static str, String)>
         fields.extend([("rdb_last_bgsave_status", health(has_failed)), ("rdb_last_save_time", saved_at_s.to_string())]);
     }
     if let Some(SaveStatus { changes, count, .. }) = saves {
-        fields.extend([("rdb_changes_since_last_save", changes.to_string()), ("rdb_saves", count.to_string())]);
+        fields.extend([
+            ("rdb_changes_since_last_save", changes.to_string()),
+            ("rdb_saves", count.to_string()),
+            ("aof_rewrite_scheduled", flag(false)),
+        ]);
     }
     if let Some(NodeJournal { bytes, trouble, .. }) = own {
         fields.extend([
