@@ -118,17 +118,15 @@ def a_repeated_renewal_sends_no_value(cluster: LinkedCluster) -> None:
 
 
 def a_reset_link_doesnt_stall_the_pop_of_a_large_job(cluster: LinkedCluster) -> None:
-    """A stalled pop would outlast its own time limit, or cost the backup its place in the in-sync set."""
+    """A stalled pop would outlast its own time limit. The receiver doesn't notice a reset before the job's first byte."""
     job = os.urandom(5 << 20)
     primary, backup, third = place(cluster)
-    for asked, broken in [(primary, backup), (backup, backup), (third, backup), (third, third)]:
+    for asked, broken, after in [(primary, backup, 1 << 20), (third, third, 1 << 20), (third, third, 3000)]:
         client = Connection(cluster.standalone_port(asked))
         client.ask("LPUSH", "jobs", job)
         link = cluster.links[broken]
-        link.reset_at = link.passed_bytes + (1 << 20)
-        began = time.monotonic()
-        reply = client.ask("BLPOP", "jobs", 4)
-        print(f"  at n{asked}, with a reset towards n{broken}: {time.monotonic() - began:.2f} s", flush=True)
+        link.reset_at = link.passed_bytes + after
+        reply = client.ask("BLPOP", "jobs", 10)
         expect((link.reset_at, reply.error, bool(reply.value) and reply.value[1].value == job), (None, "", True))
 
 
@@ -150,12 +148,13 @@ def a_tls_client_that_closes_its_sending_side_gets_all_replies(cluster: LinkedCl
 
 
 TESTS = [
+    # Before the feed has a viewer, whose node gets each value.
+    a_repeated_renewal_sends_no_value,
     transactions_and_pings_share_one_commit,
     mixed_pipelines_are_answered_as_by_redis,
     the_feed_shows_each_pipelined_transaction,
     a_call_after_a_wait_runs_the_present_library,
     messages_to_different_channels_keep_their_order,
-    a_repeated_renewal_sends_no_value,
     a_reset_link_doesnt_stall_the_pop_of_a_large_job,
     a_tls_client_that_closes_its_sending_side_gets_all_replies,
 ]

@@ -646,8 +646,12 @@ impl PeerCopy {
         }
     }
 
+    pub(super) fn lacks_long_prepare(&self) -> bool {
+        self.matched < self.long_through
+    }
+
     fn resend_after(&self, context: StreamContext<'_>) -> Duration {
-        if self.matched < self.long_through { LONG_RESEND_AFTER } else { slowed(context, self.resends) }
+        if self.lacks_long_prepare() { LONG_RESEND_AFTER } else { slowed(context, self.resends) }
     }
 }
 

@@ -633,6 +633,21 @@ impl Replica {
         }
     }
 
+    /// Whether the copy in `slot` hasn't acked a long Prepare, which is sent again only after a second.
+    #[must_use]
+    pub fn awaits_long_ack(&self, slot: Slot) -> bool {
+        let mut members = self.primary.iter().flat_map(|primary| &primary.members);
+        members.any(|(_, member)| member.node.slot == slot && member.lacks_long_prepare())
+    }
+
+    /// Sends the unacked effects to `slot` again after the usual time, because its connection has broken.
+    pub fn resend_soon(&mut self, now: Instant, slot: Slot) {
+        let members = self.primary.iter_mut().flat_map(|primary| &mut primary.members);
+        for (_, member) in members.filter(|(_, member)| member.node.slot == slot) {
+            member.resend_at = member.resend_at.min(now + self.options.resend_after);
+        }
+    }
+
     /// Sends new effects to all copies at once.
     pub(super) fn stream_and_commit(&mut self, now: Instant, out: &mut Vec<Output>) {
         self.stream_soon(now, out);

@@ -90,6 +90,12 @@ impl Reads {
         }
     }
 
+    /// Whether the draft reads without a quorum.
+    #[must_use]
+    pub const fn is_degraded(&self) -> bool {
+        matches!(self.view, ReadView::Degraded)
+    }
+
     /// Whether the draft's replies rest only on committed data, so that they may be sent at once.
     #[must_use]
     pub const fn is_settled(&self) -> bool {

@@ -43,7 +43,10 @@ fn flood(world: &mut World, count: u64) -> Vec<Asked> {
 fn answers(world: &mut World, asked: Vec<Asked>) -> Vec<Result<Reply, Error>> {
     world.run(Duration::from_secs(2));
     let reply = |response| if let Response::Run(run) = response { run.replies[0].clone() } else { Reply::Null };
-    asked.into_iter().map(|(slot, shard, id)| world.take_answer(slot, shard, id).expect("an answer").map(reply)).collect()
+    asked
+        .into_iter()
+        .map(|(slot, shard, id)| world.take_answer(slot, shard, id).expect("an answer").map(reply))
+        .collect()
 }
 
 fn is_kept_busy(answer: &Result<Reply, Error>) -> bool {

@@ -9,13 +9,16 @@ use std::collections::VecDeque;
 use std::panic::RefUnwindSafe;
 
 use jumpgate_types::api::{Error, Response};
-use jumpgate_types::base::{Instant, NodeId, Options, RequestId, ShardId, SlotSet};
+use jumpgate_types::base::{Instant, NodeId, Options, RequestId, ShardId, Slot, SlotSet};
 
 use super::ShardOutput;
 use super::in_flight::{Origin, Work};
 use crate::node::View;
 use crate::node::message::{AnswerMessage, NodeMessage, PeerMessage};
 use crate::store::Garbage;
+
+/// The outbox remembers this many of the last extended runs.
+const EXTENDED_MAX: usize = 256;
 
 /// Where the parts of a shard put their replies and messages. Outputs leave in the order in which they were added.
 #[derive(Debug)]
@@ -25,6 +28,8 @@ pub(super) struct Outbox {
     outputs: VecDeque<ShardOutput>,
     /// Each unsent answer with its receiver and the end of the receiver's wait, the oldest first.
     unsent: VecDeque<(NodeId, PeerMessage, Instant)>,
+    /// The origins of repeatable runs for which another node waits longer than usual.
+    extended: VecDeque<Origin>,
     /// Ids rise in steps of the number of shards, so that an id tells which shard has issued it.
     next_id: u64,
     shards: u16,
@@ -36,6 +41,7 @@ impl Outbox {
             me: options.me,
             outputs: VecDeque::new(),
             unsent: VecDeque::new(),
+            extended: VecDeque::new(),
             next_id: u64::from(id.0),
             shards: options.shards,
         }
@@ -155,6 +161,24 @@ impl Outbox {
         match work.extend(now) {
             Origin::Client(id) => self.push(ShardOutput::Extended(id)),
             Origin::Peer { node, id, until } => self.answer_until(until, node, id, AnswerMessage::Extended),
+        }
+        if matches!(work.origin, Origin::Peer { .. }) && work.is_repeatable() && !work.has_script() {
+            self.extended.truncate(EXTENDED_MAX - 1);
+            self.extended.push_front(work.origin);
+        }
+    }
+
+    /// Has the node in `slot` repeat its extended runs, because the connection with their answers has broken. That node
+    /// may have seen a plain end, and would wait for the whole extension. It ignores this for answered runs.
+    pub(super) fn doubt_extended(&mut self, now: Instant, slot: Slot) {
+        for origin in std::mem::take(&mut self.extended) {
+            match origin {
+                Origin::Peer { until, .. } if until <= now => {}
+                Origin::Peer { node, .. } if node.slot == slot => {
+                    self.reply(origin, Err(Error::OutcomeUnknown("the connection for its answer broke".to_owned())));
+                }
+                _ => self.extended.push_back(origin),
+            }
         }
     }
 

@@ -384,6 +384,11 @@ impl ShardCore {
         }
         let is_lost = |to: NodeId, work: &Work| to.slot == slot && work.is_repeatable();
         self.reroute(now, is_lost, "may have got it when the connection broke");
+        self.outbox.doubt_extended(now, slot);
+        let waiting = self.replicas.iter().filter(|replica| replica.awaits_long_ack(slot));
+        for partition in waiting.map(replica::Replica::partition).collect::<Vec<_>>() {
+            self.with_replica(now, partition, |replica, _| replica.resend_soon(now, slot));
+        }
     }
 
     /// Gives up the forwarded requests for which `is_lost` holds, because their answers may never come. Reads are

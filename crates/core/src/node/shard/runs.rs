@@ -46,6 +46,8 @@ use crate::store::Table;
 pub const HOLD_WORK_MAX: usize = 4096;
 /// Copying this many bytes counts as one unit of work.
 const BYTES_PER_WORK: usize = 1024;
+/// The same without a quorum. There are no turns then, and a string of 8 MiB must be readable even if it is in pieces.
+const DEGRADED_BYTES_PER_WORK: usize = 4 * BYTES_PER_WORK;
 /// A turn is [long](super::long_runs) after this time.
 pub(super) const LONG_AFTER: Duration = Duration::from_millis(100);
 /// The shard ends a turn this long after the turn's thread should have ended it. That only happens on a stalled
@@ -682,7 +684,8 @@ impl DraftSource for UnderLock<'_> {
     }
 
     fn spend(&mut self, work: usize, bytes: usize) -> Result<(), Halt> {
-        let all = self.hold_work.saturating_add(work).saturating_add(bytes / BYTES_PER_WORK);
+        let for_bytes = if self.reads.is_degraded() { bytes / DEGRADED_BYTES_PER_WORK } else { bytes / BYTES_PER_WORK };
+        let all = self.hold_work.saturating_add(work).saturating_add(for_bytes);
         if !requires(Rule::HoldsAreBounded, all <= HOLD_WORK_MAX) {
             return Err(Halt::TooLong);
         }

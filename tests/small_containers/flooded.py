@@ -1,0 +1,32 @@
+"""Runs the floods of tests/redis_clients/floods.py at three nodes of 256 MiB.
+
+python3 tests/small_containers/flooded.py JUMPGATE
+
+Exit status: 0 passed, 1 failed, 3 no cgroups.
+"""
+
+import pathlib
+import sys
+import tempfile
+
+sys.dont_write_bytecode = True
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "redis_clients"))
+
+import floods  # noqa: E402
+from cgroups import NoCgroups, limited_groups  # noqa: E402
+from containers import Containers  # noqa: E402
+
+LIMIT = 256 << 20
+
+
+def main() -> None:
+    try:
+        with tempfile.TemporaryDirectory() as work, limited_groups([1, 2, 3], LIMIT) as groups:
+            floods.run(Containers(sys.argv[1], pathlib.Path(work, "nodes"), groups, LIMIT, None))
+    except NoCgroups as error:
+        print(error, file=sys.stderr)
+        sys.exit(3)
+
+
+if __name__ == "__main__":
+    main()
