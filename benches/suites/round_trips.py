@@ -10,7 +10,7 @@ import os
 import time
 from argparse import ArgumentParser, Namespace
 from statistics import median
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from harness import Failure, Launcher, Table, add_common, add_number
 from harness.redis import LIMITER_CALL, LIMITER_SCRIPT, ask
@@ -63,7 +63,7 @@ def start(launcher: Launcher, programs: list[str]) -> list[Target]:
     targets = [Target("Redis with `WAIT 1`", redis.port, [link], needs_wait=True)]
     for program in programs:
         jumpgate = launcher.jumpgate(program, kind=LinkedCluster)
-        links = list(jumpgate.cluster.links.values())
+        links = list(cast("LinkedCluster", jumpgate.cluster).links.values())
         for place, node in [("at the primary", jumpgate.primary()), ("at another node", jumpgate.bystander())]:
             name = f"{os.path.basename(program)} {place}"
             targets.append(Target(name, jumpgate.cluster.standalone_port(node), links))

@@ -66,6 +66,8 @@ def all_types_arrive_as_commands(stage):
     server.client.pipeline([["MULTI"], ["SPOP", "none"], ["INCRBYFLOAT", "n", 0.1], ["SELECT", 7], ["SET", "a", 1], ["EXEC"]])
     server.client.ask("EVAL", "redis.call('SADD', 's', 1, 2, 3); return redis.call('SPOP', 's')", 0)
     server.client.pipeline([["XADD", "trimmed", "MAXLEN", "~", 10, "LIMIT", 100, "*", "a", "b"]] * 250)
+    # Only Redis 8 takes these.
+    server.client.pipeline([["XADD", "once", *option, "*", "a", "b"] for option in (["IDMP", "p", 1], ["IDMPAUTO", "p"], ["DELREF"])])
     follower.cut_over()
     stage.run(0, "import", server.url, "--verify", says=["keys are equal"])
     stage.databases.pipeline([["SET", "in the snapshot", 2], ["SET", "added", 1], ["EXPIRE", "n", 900], ["SELECT", 7], ["DEL", "a"]])

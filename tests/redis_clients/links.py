@@ -16,13 +16,13 @@ NO_LINGER = struct.pack("ii", 1, 0)
 
 
 class Link:
-    """Passes the connections at its `port` on to the port `target`. Bytes arrive after `delay` seconds, in each direction."""
+    """Passes the connections at its `port` on to the port `target`. Each direction takes `delay` seconds."""
 
     def __init__(self, target: int) -> None:
         self.target = target
         self.delay = 0.0
         self.passed_bytes = 0
-        # The connection that takes `passed_bytes` beyond this is reset. Its receiver sees a plain end, as behind a proxy.
+        # The connection that takes `passed_bytes` beyond this is reset. Its receiver sees a plain end.
         self.reset_at: int | None = None
         self.listener = socket.create_server((HOST, 0))
         self.port: int = self.listener.getsockname()[1]
@@ -83,7 +83,7 @@ class LinkedCluster(Cluster):
             link = self.links[len(self.links) + 1] = Link(int(line[1]))
             return f'stream = "{HOST}:{link.port}"\nbind_{line[0]}'
 
-        return re.sub(r'^stream = "[\d.]+:(\d+)"', divert, super().settings(*options), flags=re.M)
+        return re.sub(r'^stream = "[\d.]+:(\d+)"', divert, super().settings(*options), flags=re.MULTILINE)
 
     def stop(self) -> None:
         super().stop()

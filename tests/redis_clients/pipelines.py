@@ -118,7 +118,7 @@ def a_repeated_renewal_sends_no_value(cluster: LinkedCluster) -> None:
 
 
 def a_reset_link_doesnt_stall_the_pop_of_a_large_job(cluster: LinkedCluster) -> None:
-    """A stalled pop would outlast its own time limit. The receiver doesn't notice a reset before the job's first byte."""
+    """A stalled pop would outlast its time limit. The receiver doesn't notice a reset before the job's first byte."""
     job = os.urandom(5 << 20)
     primary, backup, third = place(cluster)
     for asked, broken, after in [(primary, backup, 1 << 20), (third, third, 1 << 20), (third, third, 3000)]:

@@ -114,7 +114,8 @@ def protected_mode_keeps_other_machines_out(folder: Folder) -> None:
     script = """ip link set lo up; ip address add 192.0.2.1/32 dev lo
         timeout 60 "$0" --save '' "$@" >/dev/null 2>&1 & until redis-cli ping >/dev/null 2>&1; do sleep 0.05; done
         redis-cli -h 192.0.2.1 ping; kill $!"""
-    for options, answer in (([], b"DENIED"), (["--protected-mode", "no"], b"PONG"), (["--requirepass", "a"], b"NOAUTH")):
+    cases = [([], b"DENIED"), (["--protected-mode", "no"], b"PONG"), (["--requirepass", "a"], b"NOAUTH")]
+    for options, answer in cases:
         command = ["unshare", "--net", "sh", "-c", script, folder.ours, *options]
         expect(subprocess.check_output(command, cwd=folder.data, timeout=PATIENCE).split()[:1], [answer])
 

@@ -102,6 +102,19 @@ async fn each_survivor_answers_reads_of_every_database() {
     }
 }
 
+#[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
+async fn a_large_string_is_readable_after_its_expiry_was_renewed() {
+    let mut served =
+        Served::cluster(4, Level::NEWEST, |config| config.gateway.standalone_reads_without_quorum = true).await;
+    let store = "EVAL return(redis.call('SETEX','page',600,string.rep('v',7e6))) 0";
+    talk(&mut served.connect_standalone(0).await, &[(store, "OK"), ("EXPIRE page 700", ":1")]).await;
+    served.stop_node(2).await;
+    served.stop_node(3).await;
+    until(async || served.cores().all(|core| core.is_degraded())).await;
+    assert_eq!(served.connect_standalone(0).await.ask("GET page").await.matches('v').count(), 7_000_000);
+}
+
 async fn assert_are_refused(served: &Served, commands: &[&str]) {
     let refuse = async |command: &&str| {
         let answer = served.connect_standalone(0).await.ask(command).await;
