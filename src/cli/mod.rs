@@ -112,7 +112,7 @@ impl CommandLine {
         match self {
             Self::Single(single) => single.run(),
             Self::Command(command) => run(command),
-            Self::Kubernetes(kubernetes) => run_client(kubernetes.execute()),
+            Self::Kubernetes(kubernetes) => run_client(kubernetes.execute(), || {}),
             Self::RedisName(name) => name.run(),
         }
     }
@@ -279,13 +279,19 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Token(token) => token.run(),
         Command::Cert(cert) => cert.run(),
         Command::Completions(completions) => completions.run(),
-        Command::Client(command) => run_client(command.run()),
+        // An export may share a small container with its node. Its threads would keep 30 MiB of the answers that they have read.
+        #[cfg(feature = "mimalloc")]
+        Command::Client(export @ ClientCommand::Export(_)) => {
+            run_client(export.run(), || crate::allocator::collect(false))
+        }
+        Command::Client(command) => run_client(command.run(), || {}),
     }
 }
 
-/// A client spends its time waiting: two threads let it encode while it sends.
-fn run_client(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+/// A client spends its time waiting: two threads let it encode while it sends. They call `on_idle` before they sleep.
+fn run_client(command: impl Future<Output = Result<(), Failure>>, on_idle: fn()) -> Result<(), Failure> {
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).on_thread_park(on_idle).enable_all().build();
     let runtime = runtime.map_err(|error| Failure::Failed(format!("cannot start the runtime: {error}")))?;
     let result = runtime.block_on(command);
     // Don't wait for threads: one may still wait many seconds for a name server, and its answer isn't needed.

@@ -23,7 +23,7 @@ use crate::config::Config;
 const PIECE_BYTES: usize = 64 << 10;
 /// An export leaves this part of a container's memory free, and at most so many bytes. Nearer to the limit the kernel drops
 /// the node's code from memory, and then may end all processes of the container.
-const SPARED_MEMORY_PART: u64 = 7;
+const SPARED_MEMORY_PART: u64 = 12;
 const SPARED_MEMORY_BYTES_MAX: u64 = 128 << 20;
 /// An export leaves this much of its disk free, or half of what it has found. A journal may be there.
 const SPARED_DISK_BYTES: u64 = 32 << 20;
@@ -64,7 +64,7 @@ impl Exporter {
         let (mut messages, stderr) = pipe()?;
         let mut command = subcommand::command("export")?;
         command.args(["--format", "rdb"]).env("TMPDIR", folder).stdout(stdout).stderr(stderr);
-        command.env("MIMALLOC_PURGE_DELAY", "10");
+        command.env("MIMALLOC_PURGE_DELAY", "0");
         let passing = async {
             loop {
                 let mut bytes = BytesMut::with_capacity(PIECE_BYTES);
@@ -123,7 +123,7 @@ async fn until_shortage(folder: PathBuf) -> io::Error {
         while ended.recv_timeout(LOOK_EVERY) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
             if limit.as_ref().is_some_and(is_nearly_full) {
                 return io::Error::other(
-                    "the container lacks the memory for the largest key, and for the keys that change meanwhile",
+                    "the container's memory is nearly full; give it more, or lower the limit for data",
                 );
             } else if free() < spared {
                 return io::Error::other(format!("the disk of {} is nearly full", folder.display()));

@@ -46,6 +46,7 @@ FLOODS = {
     "MSETs": Flood(100, 100, "MSET " + " ".join(f"{name}# v" for name in "abcdefghij"), keys=5000),
     "sorted sets": Flood(200, 400, "ZADD ranks # member#"),
     "transactions": Flood(200, 100, "MULTI; INCR {#}count; HSET {#}user seen #; EXEC", lines=6, keys=5000),
+    "bitmaps": Flood(100, 40, "MULTI; SETBIT bits# 480000 1; EXPIRE bits# 999; EXEC", lines=6, keys=50),
     "scripts": Flood(200, 100, f"EVAL {SCRIPT} 1 count#", keys=5000),
     "long lists": Flood(100, 40, "LRANGE list 0 599", lines=1201, setup="RPUSH list" + " xxx" * 600),
     "long strings": Flood(100, 20, "GET page", lines=2, setup="SET page " + "v" * 100_000),

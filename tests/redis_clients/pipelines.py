@@ -103,6 +103,15 @@ def messages_to_different_channels_keep_their_order(cluster: LinkedCluster) -> N
     expect([number for nth, number in enumerate(order) if number != nth][:5], [])
 
 
+def transactions_on_different_tags_keep_their_order(cluster: LinkedCluster) -> None:
+    with contextlib.closing(Connection(cluster.redis_port(1))) as subscriber:
+        subscriber.ask("SUBSCRIBE", "done")
+        text = ";".join(f"MULTI; SET k{nth} 1; PUBLISH done {nth}; EXEC" for nth in range(12))
+        replies = Connection(cluster.redis_port(2)).pipeline(commands(text + "; SET a 1; PING; EXISTS k1 k2 a"))
+        expect([int(subscriber.read().value[2].value) for _ in range(12)], list(range(12)))
+    expect(replies[-1].value, b"3")
+
+
 def a_repeated_renewal_sends_no_value(cluster: LinkedCluster) -> None:
     client = Connection(cluster.standalone_port(place(cluster)[0]))
     page = os.urandom(1 << 20)
@@ -155,6 +164,7 @@ TESTS = [
     the_feed_shows_each_pipelined_transaction,
     a_call_after_a_wait_runs_the_present_library,
     messages_to_different_channels_keep_their_order,
+    transactions_on_different_tags_keep_their_order,
     a_reset_link_doesnt_stall_the_pop_of_a_large_job,
     a_tls_client_that_closes_its_sending_side_gets_all_replies,
 ]

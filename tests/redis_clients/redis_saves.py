@@ -196,9 +196,12 @@ def appendonly_is_switched_as_in_redis(folder: Folder) -> None:
     expect(folder.cli("get", "a"), (0, "1"))
     folder.stop(real)
     empty(folder)
-    kill(folder.start(*APPEND_ONLY))
+    server = folder.start(*APPEND_ONLY)
+    folder.connect().pipeline([["SET", "a", 2], ["WAITAOF", 1, 0, 0]])
+    kill(server)
     folder.stop(folder.start())
-    folder.start(real=True)
+    folder.start(*APPEND_ONLY, real=True)
+    expect(folder.cli("get", "a"), (0, "2"))
 
 
 def a_save_leaves_the_journal_its_room(folder: Folder) -> None:

@@ -32,6 +32,10 @@ const REPLY_BYTES_ENOUGH: usize = 1 << 20;
 const STORED_READ_BYTES_MAX: usize = 64 << 10;
 /// This many bytes of a stored reply don't count against the memory limit, so that a full node can still change counters.
 const REPLY_BYTES_FREE: usize = 1 << 10;
+/// A small change of a large value replicates all of it. A run takes no further transaction once its changes exceed its commands
+/// by this much, and by so much for each key. Otherwise short pipelines of many clients would fill their nodes.
+const AMPLIFIED_BYTES_MAX: usize = 32 << 10;
+const AMPLIFIED_KEY_BYTES_MAX: usize = 1280;
 /// A run counts its effects in 16 bits. The primary adds a few for a flush.
 const PIECES_MAX: usize = 65_000;
 
@@ -135,12 +139,15 @@ fn execute_steps(
         if !is_first && (sizes.replies >= REPLY_BYTES_ENOUGH || draft.should_yield()) {
             break;
         }
-        let lookups = (draft.hits, draft.misses);
-        draft.begin_step(matches!(step, Step::Call(Call { script: None, .. })));
         let is_transaction = matches!(step, Step::Exec { calls, .. } if !follow::is_batch(calls));
         if std::mem::replace(&mut follows_transaction, is_transaction) || is_transaction {
+            if is_amplified(&draft, &steps[..replies.len()]) {
+                break;
+            }
             draft.seal_changes();
         }
+        let lookups = (draft.hits, draft.misses);
+        draft.begin_step(matches!(step, Step::Call(Call { script: None, .. })));
         let mut reply = execute_step(step, &mut draft, interpreter.as_deref_mut());
         if draft.environment().is_followed
             && let Err(refusal) = follow::check_writer(step, &draft)
@@ -190,6 +197,12 @@ fn execute_steps(
     let published = std::mem::take(&mut draft.published);
     let (changes, rows) = draft.into_changes();
     Ok(Outcome { changes, rows, published, ..outcome })
+}
+
+/// Whether the changes of the `done` steps are far larger than their commands.
+fn is_amplified(draft: &Draft<'_>, done: &[Step]) -> bool {
+    let allowed = AMPLIFIED_BYTES_MAX + draft.totals.changed_keys * AMPLIFIED_KEY_BYTES_MAX;
+    draft.totals.changed_bytes.checked_sub(allowed).is_some_and(|rest| rest > done.iter().map(Step::bytes).sum())
 }
 
 /// The sizes of a run's replies so far.

@@ -87,10 +87,6 @@ impl DataFile {
         let (text, has_notice) =
             self.read_manifest().or_else(|error| unless_missing(error).map(|()| Default::default()))?;
         let Some(manifest) = self.manifest().filter(|_| has_notice != is_wanted) else { return Ok(()) };
-        // Redis refuses an empty manifest.
-        if text.is_empty() && !is_wanted {
-            return fs::remove_file(manifest);
-        }
         fs::create_dir_all(&self.path)?;
         write_atomically(&manifest, [if is_wanted { NOTICE } else { "" }, &text].concat().as_bytes())?;
         self.path.parent().map_or(Ok(()), sync_folder)

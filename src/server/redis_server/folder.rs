@@ -84,10 +84,12 @@ impl RedisFolder {
         self.is_append_only.load(Ordering::Relaxed)
     }
 
-    /// Sets whether saves write the append-only file. If not, that file is as old as Redis would leave it, and needs no notice.
+    /// Sets whether saves write the append-only file. A file with the notice is written once more in any case.
     pub(super) fn set_append_only(&self, is_append_only: bool) -> io::Result<()> {
         let _no_save = self.known();
-        self.aof.set_notice(is_append_only)?;
+        if is_append_only {
+            self.aof.set_notice(true)?;
+        }
         self.is_append_only.store(is_append_only, Ordering::Relaxed);
         Ok(())
     }
@@ -190,7 +192,7 @@ impl RedisFolder {
         let hash = hasher.finalize();
         let mut known = self.known();
         let mut files = vec![&self.rdb];
-        if self.is_append_only() {
+        if self.is_append_only() || self.aof.has_notice() {
             self.aof.set_notice(true)?;
             files.push(&self.aof);
             files.extend(Some(&self.aof_of_redis_6).filter(|file| file.path.exists()));
@@ -215,7 +217,8 @@ impl RedisFolder {
         rdb.rename()?;
         files[1..].iter().try_for_each(|file| file.replace(&self.rdb.path))?;
         files.iter().for_each(|file| known.replace(&file.name(), Origin::Saved, hash));
-        self.write_list(LOADED, &known)
+        self.write_list(LOADED, &known)?;
+        if files.len() > 1 && !self.is_append_only() { self.aof.set_notice(false) } else { Ok(()) }
     }
 
     /// Refuses a save that would leave the journal of `data_bytes` too little room. The journal is what keeps the writes.

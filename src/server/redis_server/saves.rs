@@ -102,7 +102,10 @@ impl Saves {
 
     /// Whether the server saves at its end. A choice that the stop has `asked` for counts more than the settings.
     pub(super) fn saves_at_end(&self, asked: Option<bool>) -> bool {
-        self.loading.is_cancelled() && asked.unwrap_or(self.folder.is_append_only() || !self.state().points.is_empty())
+        self.loading.is_cancelled()
+            && asked.unwrap_or(
+                self.folder.is_append_only() || self.folder.aof.has_notice() || !self.state().points.is_empty(),
+            )
     }
 
     /// Leaves all data in Redis' files. No client may be connected.
@@ -204,9 +207,7 @@ impl RedisProcess for Saves {
             let folder = Arc::clone(&self.folder);
             let set = spawn_blocking(move || folder.set_append_only(is_append_only)).await;
             set.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string())?;
-            if is_append_only {
-                drop(self.save());
-            }
+            drop(self.save());
             Ok(())
         })
     }

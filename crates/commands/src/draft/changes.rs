@@ -64,7 +64,8 @@ impl Draft<'_> {
         let first = self.environment.collection_number;
         let record_bytes_max = self.context().value_bytes_max;
         let cuts = first.is_some() && self.string_bytes_max() > record_bytes_max;
-        let may_cut = self.may_cut_strings();
+        // Pieces take a little more memory than a whole string.
+        let may_cut = self.may_cut_strings() && self.environment.room.bytes > self.totals.changed_bytes as u64 / 16;
         let mut numbers = first.unwrap_or(0)..;
         move |key, entry| {
             if cuts && entry.record_bytes() > Some(record_bytes_max) && !key.is_hold() {

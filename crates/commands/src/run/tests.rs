@@ -200,3 +200,9 @@ fn a_run_ends_where_it_would_hide_the_change_of_a_transaction() {
         assert_eq!(changes_of(vec![exec(&[&large]), step(later)]), (1, "a=1".to_owned()), "{later}");
     }
 }
+
+#[test]
+fn short_transactions_dont_replicate_a_large_value_many_times_in_one_run() {
+    assert_eq!(changes_of(vec![exec(&["SETRANGE a 60000 x"]); 100]).0, 1);
+    assert_eq!(changes_of(vec![exec(&["SETRANGE a 1000 x"]); 100]).0, 100);
+}

@@ -80,6 +80,19 @@ fn behind_a_flood_a_redis_client_waits_and_an_http_client_is_told_to_come_again(
 }
 
 #[test]
+fn a_run_that_was_kept_busy_comes_back_to_its_place() {
+    let mut world = slow();
+    flood(&mut world, 30);
+    let slot = primary(&world);
+    let increment = |number| request(Attempt::First, number, 0, command("INCR flood"));
+    world.submit(slot, Request { timeout_ms: 50, ..increment(0) });
+    world.run(Duration::from_millis(1));
+    (1..30).for_each(|number| _ = world.submit(slot, increment(number)));
+    world.run(Duration::from_millis(100));
+    assert_eq!(attempt(&mut world, Attempt::First, 30, 0, command("INCR flood")), Ok(Reply::Number(31)));
+}
+
+#[test]
 fn a_queue_that_stands_still_gives_no_more_time() {
     needs(Rule::StalledQueuesRefuse, |world| {
         let slot = primary(world);

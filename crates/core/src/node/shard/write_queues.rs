@@ -3,11 +3,12 @@
 //!
 //! A queued write has changed nothing, and its clock keeps running: copies remember an earlier attempt only for seconds.
 //! If a run's time ends while its queue moves, it is refused as *kept busy*, and its gateway sends it again with new time.
+//! The next run with its key then gets its place, so that no client starves.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use jumpgate_types::api::{Error, Operation};
+use jumpgate_types::api::{Error, Key, Operation};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Instant, PartitionId};
 
@@ -27,6 +28,8 @@ const NOTICE_TIME: Duration = Duration::from_millis(30);
 const COMMIT_PART: u32 = 10;
 /// A queue that hasn't moved for this long waits for a fault to be mended, and not for other clients.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
+/// The place of a refused run is kept for this long.
+const PLACE_KEPT_FOR: Duration = Duration::from_millis(500);
 /// The most bytes from other nodes that wait for commits. The requests of this node's clients count in its pool.
 const FORWARDED_BYTES_MAX: usize = 16 << 20;
 
@@ -42,15 +45,31 @@ pub(super) struct WriteQueues {
 
 #[derive(Debug)]
 struct Queue {
-    writes: VecDeque<Work>,
+    /// Each write with the time that gives it its place: when it first came, or zero if it is urgent.
+    writes: VecDeque<(Instant, Work)>,
+    /// The places of refused runs by their keys, each with the time until which it is kept.
+    kept_places: BTreeMap<Key, VecDeque<(Instant, Instant)>>,
     /// When a write last left the front, or the first one came.
     moved_at: Instant,
     is_behind_turn: bool,
 }
 
 impl Queue {
-    /// The answer for a write that can't wait any longer.
-    fn refusal(&self, now: Instant, partition: PartitionId, work: &Work) -> Error {
+    /// The place for `work`, which arrives `now`.
+    fn take_place(&mut self, now: Instant, work: &Work) -> Instant {
+        if is_urgent(work) {
+            return Instant::ZERO;
+        }
+        let key = work.request.operation.key().filter(|_| work.is_run());
+        key.and_then(|key| self.kept_places.get_mut(key)?.pop_front()).map_or(now, |(place, _)| place)
+    }
+
+    /// The answer for a write that can't wait any longer at its `place`.
+    fn refuse(&mut self, now: Instant, partition: PartitionId, place: Instant, work: &Work) -> Error {
+        let comes_again = work.is_run() && !is_urgent(work);
+        if let Some(key) = work.request.operation.key().filter(|_| comes_again) {
+            self.kept_places.entry(key.clone()).or_default().push_back((place, now + PLACE_KEPT_FOR));
+        }
         let is_moving = requires(Rule::StalledQueuesRefuse, now < self.moved_at + STALLED_AFTER);
         match self.is_behind_turn || is_moving && work.is_run() {
             true => kept_busy(partition),
@@ -76,19 +95,18 @@ impl WriteQueues {
         work: Work,
         is_behind_turn: bool,
     ) -> Option<(Work, Error)> {
-        let new = || Queue { writes: VecDeque::new(), moved_at: now, is_behind_turn };
+        let new = || Queue { writes: VecDeque::new(), kept_places: BTreeMap::new(), moved_at: now, is_behind_turn };
         let queue = self.queues.entry(partition).or_insert_with(new);
         queue.is_behind_turn |= is_behind_turn;
         let bytes = forwarded_bytes(&work);
-        let is_full = bytes > 0 && self.forwarded_bytes >= FORWARDED_BYTES_MAX && !queue.writes.is_empty();
-        if is_urgent(&work) {
-            queue.writes.insert(queue.writes.partition_point(is_urgent), work);
-        } else if is_full && !queue.is_behind_turn {
-            let refusal = queue.refusal(now, partition, &work);
+        let place = queue.take_place(now, &work);
+        let nth = queue.writes.partition_point(|(other, _)| *other <= place);
+        let is_full = bytes > 0 && self.forwarded_bytes >= FORWARDED_BYTES_MAX && nth > 0;
+        if is_full && !queue.is_behind_turn && !is_urgent(&work) {
+            let refusal = queue.refuse(now, partition, place, &work);
             return Some((work, refusal));
-        } else {
-            queue.writes.push_back(work);
         }
+        queue.writes.insert(nth, (place, work));
         self.count += 1;
         self.forwarded_bytes += bytes;
         None
@@ -97,11 +115,11 @@ impl WriteQueues {
     /// Takes the first write of `partition`, with a refusal if it has too little time left.
     fn pop(&mut self, now: Instant, partition: PartitionId) -> Option<(Work, Option<Error>)> {
         let queue = self.queues.get_mut(&partition)?;
-        let work = queue.writes.pop_front()?;
+        let (place, work) = queue.writes.pop_front()?;
         queue.moved_at = now;
         let for_commit = Duration::from_millis((work.request.timeout_ms / COMMIT_PART).into()).min(2 * LONG_AFTER);
         let needs = if work.is_run() { NOTICE_TIME } else { for_commit };
-        let refusal = (work.deadline < now + needs).then(|| queue.refusal(now, partition, &work));
+        let refusal = (work.deadline < now + needs).then(|| queue.refuse(now, partition, place, &work));
         if queue.writes.is_empty() {
             self.queues.remove(&partition);
         }
@@ -114,11 +132,19 @@ impl WriteQueues {
     fn take_overdue(&mut self, now: Instant) -> Vec<(Origin, Error)> {
         let mut refusals = Vec::new();
         for (partition, queue) in &mut self.queues {
-            for work in queue.writes.iter().filter(|work| now >= work.deadline) {
-                self.forwarded_bytes -= forwarded_bytes(work);
-                refusals.push((work.origin, queue.refusal(now, *partition, work)));
+            queue.kept_places.retain(|_, places| {
+                places.retain(|(_, until)| now < *until);
+                !places.is_empty()
+            });
+            if queue.writes.iter().all(|(_, work)| now < work.deadline) {
+                continue;
             }
-            queue.writes.retain(|work| now < work.deadline);
+            let overdue: VecDeque<_>;
+            (overdue, queue.writes) = queue.writes.drain(..).partition(|(_, work)| now >= work.deadline);
+            for (place, work) in overdue {
+                self.forwarded_bytes -= forwarded_bytes(&work);
+                refusals.push((work.origin, queue.refuse(now, *partition, place, &work)));
+            }
         }
         self.queues.retain(|_, queue| !queue.writes.is_empty());
         self.count -= refusals.len();
@@ -126,7 +152,7 @@ impl WriteQueues {
     }
 
     pub(super) fn take_all(&mut self) -> impl Iterator<Item = Work> + use<> {
-        std::mem::take(self).queues.into_values().flat_map(|queue| queue.writes)
+        std::mem::take(self).queues.into_values().flat_map(|queue| queue.writes).map(|(_, work)| work)
     }
 }
 

@@ -50,6 +50,7 @@ use bytes::{Buf as _, BytesMut};
 use futures_util::stream::FuturesUnordered;
 use jumpgate_commands::command::Command;
 use jumpgate_commands::table::Spec;
+use jumpgate_types::api::KeySpace;
 use jumpgate_types::base::limits::COMMAND_BYTES_MAX;
 use jumpgate_types::redis::Failure;
 use tokio::time::Instant;
@@ -289,16 +290,15 @@ impl Client {
                 }
             };
             self.begun = None;
-            if group.is_done() && self.needs_place(length) {
+            if group.is_done() && self.needs_place() {
                 self.enter_window(&mut group).await;
             }
             self.prepare_for_command(length).await;
             let parts = self.charge_parts();
             let refusal = parts.as_ref().and_then(|parts| self.refusal_of(parts));
-            if let Some(alone) = self.take_command(&mut group, length, refusal) {
-                let (spec, command) = *alone;
-                self.run_timed_group(&mut group, 1).await?;
-                self.check_killed()?;
+            if let Some(alone) = self.take_command(&mut group, length, refusal)
+                && let Some((spec, command)) = Box::pin(self.run_group_before(&mut group, *alone)).await?
+            {
                 self.release_before(&command, &mut group);
                 if self.run_timed_command(spec, command).await? == KeepOpen::No {
                     return Ok(KeepOpen::No);
@@ -386,6 +386,9 @@ impl Client {
                     .flatten()
                 {
                     Some(moved) => moved.into(),
+                    None if group.keeps_order && command.space == KeySpace::Main && !group.may_go_with(&command) => {
+                        return Some((spec, Command::Data(command)));
+                    }
                     None if self.executor.author.is_some() && !command.is_read() && can_name_author(&command) => {
                         return Some((spec, Command::Data(command)));
                     }

@@ -43,6 +43,8 @@ pub(crate) struct Group {
     bytes: usize,
     /// Whether the node has memory to spare for the commands.
     pub(crate) may_be_long: bool,
+    /// Whether a transaction or `PING` has joined. Later commands then must not run beside earlier ones in another lane.
+    pub(crate) keeps_order: bool,
 }
 
 /// What executes the commands. The first command chooses it.
@@ -57,7 +59,7 @@ enum Path {
 
 /// The cluster as the group's first command has found it.
 #[derive(Clone, Copy)]
-pub(crate) struct Cluster {
+struct Cluster {
     has_slots: bool,
     level: Level,
 }
@@ -150,29 +152,31 @@ impl Group {
 
     /// Adds a command that the connection has executed itself.
     pub(crate) fn add_keyless(&mut self, spec: &'static Spec, reply: Reply) {
+        self.keeps_order |= !matches!(self.path, Path::Undecided);
         self.notes.push_back(Note::Immediate(Some(spec), reply));
         self.immediate += 1;
     }
 
-    /// Adds a transaction as one `step` in the lane of `route`. It comes with the rows of `EXEC` and of its commands.
-    pub(crate) fn add_transaction(
-        &mut self,
-        cluster: Cluster,
-        (spec, queued): (&'static Spec, Vec<&'static Spec>),
-        route: Key,
-        step: Queued,
-    ) {
+    /// Whether a transaction with the key `route` can join: all commands so far have its lane.
+    pub(crate) fn takes_transaction(&mut self, core: &dyn Core, route: &Key) -> bool {
+        match (&self.path, self.cluster(core)) {
+            (Path::Undecided, Some(cluster)) => self.pipeline_for(cluster, route, false).is_none(),
+            (Path::SingleLane(cluster), _) => share_lane(route, self.single.lane.key(), cluster.has_slots),
+            _ => false,
+        }
+    }
+
+    /// Adds a transaction that it [takes](Self::takes_transaction), with the rows of `EXEC` and of its commands.
+    pub(crate) fn add_transaction(&mut self, spec: &'static Spec, queued: Vec<&'static Spec>, step: Queued) {
         self.notes.push_back(Note::Transaction { spec, is_write: !step.is_read, queued });
         self.bytes += step.step.bytes();
-        match self.pipeline_for(cluster, &route, false) {
-            Some(pipeline) => pipeline.add_step(route, cluster.has_slots, step),
-            None => self.single.lane.push(step),
-        }
+        self.keeps_order = true;
+        self.single.lane.push(step);
     }
 
     /// The cluster, if its primaries execute the commands.
     #[inline]
-    pub(crate) fn cluster(&self, core: &dyn Core) -> Option<Cluster> {
+    fn cluster(&self, core: &dyn Core) -> Option<Cluster> {
         match &self.path {
             Path::Undecided => has_hash_slots(core)
                 .map(|has_slots| Cluster { has_slots, level: core.level() })
@@ -320,5 +324,6 @@ impl Group {
         }
         self.bytes = 0;
         self.may_be_long = false;
+        self.keeps_order = false;
     }
 }

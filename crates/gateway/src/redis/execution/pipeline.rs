@@ -191,9 +191,9 @@ impl Pipeline {
     }
 
     /// Adds a step for the partition of `key`, as a command of its own.
-    pub(super) fn add_step(&mut self, key: Key, has_slots: bool, queued: Queued) {
+    fn add_step(&mut self, key: Key, queued: Queued) {
         self.commands.push_back(Pending { parts: 1, fold: None, is_write: !queued.is_read });
-        self.push(key, has_slots, queued, true);
+        self.push(key, false, queued, true);
     }
 
     fn add_command(&mut self, channel: Option<Key>, command: DataCommand, has_slots: bool, is_unproven: bool) {
@@ -417,7 +417,7 @@ pub(crate) async fn ask_committed(
     }
     let mut pipeline = Pipeline::default();
     for key in routes.values() {
-        pipeline.add_step(key.clone(), false, Queued { step: committed_step(), is_read: true, is_unproven: false });
+        pipeline.add_step(key.clone(), Queued { step: committed_step(), is_read: true, is_unproven: false });
     }
     let mut committed = Vec::with_capacity(routes.len());
     for partition in routes.keys() {

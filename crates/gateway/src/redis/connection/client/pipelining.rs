@@ -1,6 +1,7 @@
 //! Lets a pipeline wait for as few commits as possible: its group takes `PING`, whole transactions, and the commands that
 //! have arrived since the last read.
 
+use std::io;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -11,22 +12,47 @@ use jumpgate_types::redis::Reply;
 use tokio::io::AsyncReadExt as _;
 
 use super::{Client, READ_BYTES};
-use crate::redis::connection::session::ReplyMode;
+use crate::redis::connection::session::{Admission, ReplyMode};
 use crate::redis::execution::{GROUP_BYTES_MAX, Group};
 
-/// A lone command with at most so many words and bytes needs no place in the window. The connections limit their number.
-const UNCOUNTED_WORDS_MAX: usize = 8;
-const UNCOUNTED_BYTES_MAX: usize = 1 << 10;
+/// Commands with at most so many bytes together need no place in the window. The connections limit their number.
+const UNCOUNTED_BYTES_MAX: usize = 512;
+/// Nor do these, which come before a connection has chosen its database.
+const GREETINGS: [&str; 4] = ["auth", "client", "hello", "select"];
 
 impl Client {
-    /// Whether a group that begins with the next command, of `length` bytes, waits for a place in the window.
+    /// Whether a group that begins with the command that was just parsed waits for a place in the window.
     #[inline]
-    pub(super) fn needs_place(&self, length: usize) -> bool {
-        let is_small = length <= UNCOUNTED_BYTES_MAX && self.parser.count() <= UNCOUNTED_WORDS_MAX;
-        (self.buffer.len() > length || !is_small) && self.session.is_authenticated() && !self.executor.gave_up
+    pub(super) fn needs_place(&self) -> bool {
+        let is_greeting = || GREETINGS.iter().any(|name| self.parser.args(&self.buffer).is(0, name));
+        self.buffer.len() > UNCOUNTED_BYTES_MAX
+            && self.session.is_authenticated()
+            && !self.executor.gave_up
+            && !is_greeting()
     }
 
-    /// Gives the empty `group` its place.
+    /// Executes `group`, which hasn't taken `command`. Returns the command unless it has only had to wait, and begins the
+    /// next group.
+    pub(super) async fn run_group_before(
+        &mut self,
+        group: &mut Group,
+        (spec, command): (&'static Spec, Command),
+    ) -> io::Result<Option<(&'static Spec, Command)>> {
+        let may_join_next = group.keeps_order && matches!(command, Command::Data(_));
+        let has_place = self.place.is_some();
+        self.run_timed_group(group, 1).await?;
+        self.check_killed()?;
+        if !may_join_next {
+            return Ok(Some((spec, command)));
+        }
+        let alone = self.join(group, Admission::Execute(spec, command), 0);
+        if has_place && alone.is_none() {
+            self.enter_window(group).await;
+        }
+        Ok(alone)
+    }
+
+    /// Gives a new `group` its place.
     pub(super) async fn enter_window(&mut self, group: &mut Group) {
         self.place = None;
         self.place = self.executor.window(self.session.space).enter(&self.buffer).await;
@@ -53,7 +79,8 @@ impl Client {
 
     /// Takes a command that names no key into `group`, if it needn't wait for the commands before it. Otherwise returns it.
     pub(super) fn join_keyless(&mut self, group: &mut Group, spec: &'static Spec, command: Command) -> Option<Command> {
-        if self.executor.gave_up || self.session.replies != ReplyMode::On || self.subscriber.is_some() {
+        let gets_messages = self.subscriber.is_some() || self.tracker.is_some();
+        if self.executor.gave_up || self.session.replies != ReplyMode::On || gets_messages {
             return Some(command);
         }
         let reply = match command {
@@ -71,12 +98,12 @@ impl Client {
 
     /// Takes the queued transaction into `group`, if it is short, atomic, and has only commands on keys.
     fn join_exec(&mut self, group: &mut Group, spec: &'static Spec) -> Option<()> {
-        let is_plain = self.session.watched.is_empty() && self.tracker.is_none() && self.queued.bytes() <= READ_BYTES;
+        let is_plain = self.session.watched.is_empty() && self.queued.bytes() <= READ_BYTES;
         let commands = self.session.queued_commands().filter(|_| is_plain)?;
         let (route, queued) = self.executor.step_for_group(&self.shared, commands)?;
-        let cluster = group.cluster(&*self.shared.core)?;
+        group.takes_transaction(&*self.shared.core, &route).then_some(())?;
         let (specs, _) = self.session.take_transaction().ok()?;
-        group.add_transaction(cluster, (spec, specs), route, queued);
+        group.add_transaction(spec, specs, queued);
         self.untimed.replace_last(&mut self.untimed_queued);
         self.release_queued();
         Some(())
