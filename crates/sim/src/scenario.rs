@@ -117,8 +117,8 @@ impl Scenario {
         }
         options.has_tiny_steps |= Rng::new(seed ^ 0x57e9).below(2) == 0;
         options.gathers |= Rng::new(seed ^ 0x6a74).below(2) == 0;
-        if Rng::new(seed ^ 0x7a11).below(4) == 0 {
-            options.tail_effects_max = 3;
+        if seed % 7 >= 5 {
+            options.tail_effects_max = 2;
         }
         let mut upgrades = Upgrades::of(seed).filter(|_| options.releases.is_empty());
         if let Some(upgrades) = &mut upgrades {

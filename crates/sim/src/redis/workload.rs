@@ -94,13 +94,9 @@ impl Workload<'_> {
     /// One or more steps.
     pub(super) fn pipeline(&mut self) -> Vec<Queued> {
         let (count, is_read) = (1 + self.rng.below(2) * self.rng.below(5), self.rng.below(4) == 0);
-        let transaction_every = if count > 3 { 2 } else { 8 };
         let step = |_| {
-            let step = if self.rng.below(transaction_every) == 0 {
-                self.exec(Vec::new(), is_read)
-            } else {
-                Step::Call(self.call(is_read))
-            };
+            let step =
+                if self.rng.below(8) == 0 { self.exec(Vec::new(), is_read) } else { Step::Call(self.call(is_read)) };
             Queued { is_unproven: step.has_script() && self.rng.below(4) == 0, ..queued(step) }
         };
         (0..count).map(step).collect()
