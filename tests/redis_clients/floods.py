@@ -17,6 +17,7 @@ import sys
 import tempfile
 import threading
 import time
+from collections.abc import Callable
 from typing import NamedTuple
 
 from checks import check
@@ -47,6 +48,7 @@ FLOODS = {
     "sorted sets": Flood(200, 400, "ZADD ranks # member#"),
     "transactions": Flood(200, 100, "MULTI; INCR {#}count; HSET {#}user seen #; EXEC", lines=6, keys=5000),
     "bitmaps": Flood(100, 40, "MULTI; SETBIT bits# 480000 1; EXPIRE bits# 999; EXEC", lines=6, keys=50),
+    "bits of many strings": Flood(100, 100, "SETBIT bits# 480000 1", keys=500),
     "scripts": Flood(200, 100, f"EVAL {SCRIPT} 1 count#", keys=5000),
     "long lists": Flood(100, 40, "LRANGE list 0 599", lines=1201, setup="RPUSH list" + " xxx" * 600),
     "long strings": Flood(100, 20, "GET page", lines=2, setup="SET page " + "v" * 100_000),
@@ -152,14 +154,16 @@ def a_flood_through_a_failover_counts_each_increment_once(cluster: Cluster) -> N
     print(f"ok: {total} increments through a failover", flush=True)
 
 
-def run(cluster: Cluster) -> None:
+def run(cluster: Cluster, *tests: Callable[[Cluster], None]) -> None:
     try:
-        floods_get_no_error(cluster)
-        a_flood_through_a_failover_counts_each_increment_once(cluster)
+        for test in tests:
+            test(cluster)
     finally:
         cluster.stop()
 
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as work:
-        run(Cluster(sys.argv[1], work))
+        run(Cluster(sys.argv[1], work, has_faults=False), floods_get_no_error)
+    with tempfile.TemporaryDirectory() as work:
+        run(Cluster(sys.argv[1], work), a_flood_through_a_failover_counts_each_increment_once)

@@ -22,7 +22,8 @@ LIMIT = 256 << 20
 def main() -> None:
     try:
         with tempfile.TemporaryDirectory() as work, limited_groups([1, 2, 3], LIMIT) as groups:
-            floods.run(Containers(sys.argv[1], pathlib.Path(work, "nodes"), groups, LIMIT, None))
+            nodes = Containers(sys.argv[1], pathlib.Path(work, "nodes"), groups, LIMIT, None)
+            floods.run(nodes, floods.floods_get_no_error, floods.a_flood_through_a_failover_counts_each_increment_once)
     except NoCgroups as error:
         print(error, file=sys.stderr)
         sys.exit(3)

@@ -32,9 +32,10 @@ const REPLY_BYTES_ENOUGH: usize = 1 << 20;
 const STORED_READ_BYTES_MAX: usize = 64 << 10;
 /// This many bytes of a stored reply don't count against the memory limit, so that a full node can still change counters.
 const REPLY_BYTES_FREE: usize = 1 << 10;
-/// A small change of a large value replicates all of it. A run takes no further transaction once its changes exceed its commands
-/// by this much, and by so much for each key. Otherwise short pipelines of many clients would fill their nodes.
-const AMPLIFIED_BYTES_MAX: usize = 32 << 10;
+/// A small change of a large value replicates all of it. A run ends once its changes exceed its commands by this much, or beside
+/// a transaction by the second figure, and by the third for each key. Otherwise short pipelines of many clients would fill their nodes.
+const AMPLIFIED_BYTES_MAX: usize = 512 << 10;
+const AMPLIFIED_TRANSACTION_BYTES_MAX: usize = 32 << 10;
 const AMPLIFIED_KEY_BYTES_MAX: usize = 1280;
 /// A run counts its effects in 16 bits. The primary adds a few for a flush.
 const PIECES_MAX: usize = 65_000;
@@ -140,10 +141,10 @@ fn execute_steps(
             break;
         }
         let is_transaction = matches!(step, Step::Exec { calls, .. } if !follow::is_batch(calls));
-        if std::mem::replace(&mut follows_transaction, is_transaction) || is_transaction {
-            if is_amplified(&draft, &steps[..replies.len()]) {
-                break;
-            }
+        let is_beside_transaction = std::mem::replace(&mut follows_transaction, is_transaction) || is_transaction;
+        if is_amplified(&draft, &steps[..replies.len()], is_beside_transaction) {
+            break;
+        } else if is_beside_transaction {
             draft.seal_changes();
         }
         let lookups = (draft.hits, draft.misses);
@@ -200,8 +201,9 @@ fn execute_steps(
 }
 
 /// Whether the changes of the `done` steps are far larger than their commands.
-fn is_amplified(draft: &Draft<'_>, done: &[Step]) -> bool {
-    let allowed = AMPLIFIED_BYTES_MAX + draft.totals.changed_keys * AMPLIFIED_KEY_BYTES_MAX;
+fn is_amplified(draft: &Draft<'_>, done: &[Step], is_beside_transaction: bool) -> bool {
+    let for_run = if is_beside_transaction { AMPLIFIED_TRANSACTION_BYTES_MAX } else { AMPLIFIED_BYTES_MAX };
+    let allowed = for_run + draft.totals.changed_keys * AMPLIFIED_KEY_BYTES_MAX;
     draft.totals.changed_bytes.checked_sub(allowed).is_some_and(|rest| rest > done.iter().map(Step::bytes).sum())
 }
 

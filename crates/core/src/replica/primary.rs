@@ -566,6 +566,15 @@ impl Replica {
         })
     }
 
+    /// Whether this is a primary that waits for the commit of about `bytes` or more, among which is no large change.
+    #[must_use]
+    pub fn is_committing(&self, bytes: usize) -> bool {
+        self.is_primary()
+            && self.uncommitted() > 0
+            && self.log.tail().bytes() >= bytes
+            && !self.is_behind_large_change()
+    }
+
     /// Whether this is a primary that takes no write until it has committed or applied earlier ones.
     #[must_use]
     pub fn awaits_commits(&self) -> bool {

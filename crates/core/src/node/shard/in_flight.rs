@@ -158,8 +158,8 @@ pub(super) enum Origin {
 /// A request that waits for a replica or another node.
 #[derive(Debug)]
 pub(super) enum InFlight {
-    /// A write that waits for a commit in this shard.
-    Writing { origin: Origin, deadline: Instant },
+    /// A write that waits for a commit in this shard. Its changes and replies have `amplified_bytes` more than its commands.
+    Writing { origin: Origin, deadline: Instant, amplified_bytes: u32 },
     /// A request that another node handles.
     Forwarded { to: NodeId, work: Box<Work> },
     /// Without a quorum: a read that was sent to all surviving copies. `asked` has the nodes that haven't refused.
@@ -167,6 +167,10 @@ pub(super) enum InFlight {
 }
 
 impl InFlight {
+    const fn amplified_bytes(&self) -> usize {
+        if let Self::Writing { amplified_bytes, .. } = self { *amplified_bytes as usize } else { 0 }
+    }
+
     pub(super) fn deadline(&self) -> Instant {
         match self {
             Self::Writing { deadline, .. } => *deadline,
@@ -191,31 +195,40 @@ impl InFlight {
 
 /// The requests in flight, by the id under which their answer will come.
 #[derive(Debug, Default)]
-pub(super) struct InFlightRequests(FxHashMap<RequestId, InFlight>);
+pub(super) struct InFlightRequests {
+    requests: FxHashMap<RequestId, InFlight>,
+    /// The sum over all writes.
+    amplified_bytes: usize,
+}
 
 impl InFlightRequests {
+    pub(super) const fn amplified_bytes(&self) -> usize {
+        self.amplified_bytes
+    }
+
     pub(super) fn len(&self) -> usize {
-        self.0.len()
+        self.requests.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.requests.is_empty()
     }
 
     pub(super) fn contains(&self, id: RequestId) -> bool {
-        self.0.contains_key(&id)
+        self.requests.contains_key(&id)
     }
 
     pub(super) fn insert(&mut self, id: RequestId, in_flight: InFlight) {
-        self.0.insert(id, in_flight);
+        self.amplified_bytes += in_flight.amplified_bytes();
+        self.amplified_bytes -= self.requests.insert(id, in_flight).map_or(0, |replaced| replaced.amplified_bytes());
     }
 
     pub(super) fn remove(&mut self, id: RequestId) -> Option<InFlight> {
-        self.0.remove(&id)
+        self.requests.remove(&id).inspect(|removed| self.amplified_bytes -= removed.amplified_bytes())
     }
 
     pub(super) fn get_mut(&mut self, id: RequestId) -> Option<&mut InFlight> {
-        self.0.get_mut(&id)
+        self.requests.get_mut(&id)
     }
 
     /// The request `id`, if it was forwarded to `node`.
@@ -229,7 +242,7 @@ impl InFlightRequests {
     /// The ids of the requests for which `is_wanted` holds, the oldest first. The map's own order is arbitrary, and must not
     /// show in the outputs.
     pub(super) fn ids_where(&self, is_wanted: impl Fn(&InFlight) -> bool) -> Vec<RequestId> {
-        let wanted = self.0.iter().filter(|(_, in_flight)| is_wanted(in_flight));
+        let wanted = self.requests.iter().filter(|(_, in_flight)| is_wanted(in_flight));
         let mut ids: Vec<RequestId> = wanted.map(|(id, _)| *id).collect();
         ids.sort_unstable();
         ids
@@ -237,7 +250,7 @@ impl InFlightRequests {
 
     /// Frees the capacity that a burst of requests has left, because each search visits all of it.
     pub(super) fn shrink(&mut self) {
-        self.0.shrink_to(IN_FLIGHT_CAPACITY_MIN.max(4 * self.0.len()));
+        self.requests.shrink_to(IN_FLIGHT_CAPACITY_MIN.max(4 * self.requests.len()));
     }
 }
 

@@ -168,7 +168,7 @@ impl ShardCore {
                 }
             }
             _ => {
-                let id = self.begin_writing(now, &work);
+                let id = self.begin_writing(now, &work, 0);
                 let unix_micros = self.unix_micros(now);
                 let Request { operation, once, .. } = work.request;
                 self.with_replica(now, partition, |replica, out| {
@@ -179,9 +179,13 @@ impl ShardCore {
     }
 
     /// Registers `work` as a write that waits for its commit. Returns the id under which the replica will answer.
-    pub(super) fn begin_writing(&mut self, now: Instant, work: &Work) -> RequestId {
+    pub(super) fn begin_writing(&mut self, now: Instant, work: &Work, amplified_bytes: u32) -> RequestId {
         let id = self.outbox.id_for(work.origin);
-        self.note_in_flight(now, id, InFlight::Writing { origin: work.origin, deadline: work.answer_by() });
+        self.note_in_flight(
+            now,
+            id,
+            InFlight::Writing { origin: work.origin, deadline: work.answer_by(), amplified_bytes },
+        );
         id
     }
 

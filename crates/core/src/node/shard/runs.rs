@@ -481,7 +481,7 @@ impl ShardCore {
         else {
             return false;
         };
-        let id = self.begin_writing(now, work);
+        let id = self.begin_writing(now, work, 0);
         let mut is_answered = false;
         self.with_replica(now, partition, |replica, out| {
             is_answered = replica.answer_repeat(now, id, &idempotency, run, out)
@@ -572,7 +572,8 @@ impl ShardCore {
         self.note_loans(index, &outcome);
         self.waiters.note_run(now, partition, run, &outcome, &self.context, &mut self.outbox);
         self.hold_work.add(outcome.changes.len() + outcome.pieces.len());
-        let request = self.begin_writing(now, work);
+        let amplified_bytes = outcome.bytes.saturating_sub(run.bytes()).min(limits::LONG_BYTES);
+        let request = self.begin_writing(now, work, amplified_bytes as u32);
         self.pace.expect_refund(request, holders, work.paced_bytes.into(), outcome.added_bytes, &self.context.view);
         let unix_micros = self.unix_micros(now);
         let finished = FinishedRun { request, attempt: *attempt, once, run, reads, outcome };

@@ -26,10 +26,16 @@ const BEGUN_EVERY: Duration = Duration::from_millis(1);
 const NOTICE_TIME: Duration = Duration::from_millis(30);
 /// Other writes get no extension. They keep this part of their time for their commit, so that their outcome is known.
 const COMMIT_PART: u32 = 10;
+/// A forwarded write that waits for commits keeps this part of its time for its refusal, which travels behind those changes.
+const TRAVEL_PART: u32 = 4;
 /// A queue that hasn't moved for this long waits for a fault to be mended, and not for other clients.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 /// The place of a refused run is kept for this long.
 const PLACE_KEPT_FOR: Duration = Duration::from_millis(500);
+/// Gateways limit the bytes of commands, and can't know what those replicate. While a shard's runs have this much more under
+/// way, each partition has only [`SHARE_BYTES`] of uncommitted effects. So a partition that stalls stops no other.
+const AMPLIFIED_BYTES_MAX: usize = 6 << 20;
+const SHARE_BYTES: usize = 48 << 10;
 /// The most bytes from other nodes that wait for commits. The requests of this node's clients count in its pool.
 const FORWARDED_BYTES_MAX: usize = 16 << 20;
 
@@ -136,11 +142,17 @@ impl WriteQueues {
                 places.retain(|(_, until)| now < *until);
                 !places.is_empty()
             });
-            if queue.writes.iter().all(|(_, work)| now < work.deadline) {
+            let are_links_busy = !queue.is_behind_turn;
+            let is_overdue = |(_, work): &(Instant, Work)| {
+                let travels = are_links_busy && work.hops > 0 && !is_urgent(work);
+                let travel_ms = if travels { work.request.timeout_ms / TRAVEL_PART } else { 0 };
+                now + Duration::from_millis(travel_ms.into()) >= work.deadline
+            };
+            if !queue.writes.iter().any(is_overdue) {
                 continue;
             }
             let overdue: VecDeque<_>;
-            (overdue, queue.writes) = queue.writes.drain(..).partition(|(_, work)| now >= work.deadline);
+            (overdue, queue.writes) = queue.writes.drain(..).partition(is_overdue);
             for (place, work) in overdue {
                 self.forwarded_bytes -= forwarded_bytes(&work);
                 refusals.push((work.origin, queue.refuse(now, *partition, place, &work)));
@@ -173,8 +185,14 @@ impl ShardCore {
     /// Returns `work` if it may begin at the replica at `index`. Otherwise queues or refuses it.
     #[inline]
     pub(super) fn maybe_queue(&mut self, now: Instant, index: usize, work: Work) -> Option<Work> {
-        let is_free = self.turns.is_empty() && self.queues.is_empty() && !self.replicas[index].has_full_tail();
+        let is_free = self.turns.is_empty() && self.queues.is_empty() && !self.is_congested(&self.replicas[index]);
         if is_free { Some(work) } else { self.queue_unless_free(now, self.replicas.partition_at(index), work) }
+    }
+
+    #[inline]
+    fn is_congested(&self, replica: &Replica) -> bool {
+        replica.has_full_tail()
+            || self.in_flight.amplified_bytes() >= AMPLIFIED_BYTES_MAX && replica.is_committing(SHARE_BYTES)
     }
 
     fn queue_unless_free(&mut self, now: Instant, partition: PartitionId, work: Work) -> Option<Work> {
@@ -183,7 +201,7 @@ impl ShardCore {
         let must_wait = match has_turn {
             true => work.is_run() || is_enforced(Rule::WritesAwaitTheTurn),
             false => {
-                forbids(Rule::WritesAwaitCommits, replica.has_full_tail() && work.request.operation.is_write())
+                forbids(Rule::WritesAwaitCommits, self.is_congested(replica) && work.request.operation.is_write())
                     || self.queues.beginning != Some(partition) && self.queues.queues.contains_key(&partition)
             }
         };
@@ -228,7 +246,11 @@ impl ShardCore {
 
     /// A partition that this node has stopped to lead takes its writes, too, and passes them on.
     fn takes_writes(&self, partition: PartitionId) -> bool {
-        !self.turns.is_taken(partition) && !self.replicas.of(partition).is_some_and(Replica::awaits_commits)
+        !self.turns.is_taken(partition)
+            && !self
+                .replicas
+                .of(partition)
+                .is_some_and(|replica| replica.awaits_commits() || self.is_congested(replica))
     }
 
     /// Makes a sweep due soon if queued writes may begin.
