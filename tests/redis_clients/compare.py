@@ -28,7 +28,9 @@ NOT_COMPARED += " dump restore restore-asking"
 # compare_newer.py has these.
 NOT_COMPARED += " acl fcall fcall_ro geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch"
 NOT_COMPARED += " geosearchstore hexpire hexpireat hexpiretime hgetdel hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl"
-NOT_COMPARED += " msetex xackdel xdelex"
+NOT_COMPARED += " digest increx msetex xackdel xdelex"
+# redis_saves.py compares these.
+NOT_COMPARED += " replconf save shutdown sync"
 # compare_pubsub.py has these.
 NOT_COMPARED += " psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe"
 # compare_blocking.py has these.
