@@ -1,4 +1,4 @@
-//! Turns the short strings of a snapshot into `SET` commands. In batches they cost half as much as in an ordinary import.
+//! Turns the short strings of a snapshot into `SET` commands. In batches they cost a third less than in an ordinary import.
 
 use jumpgate_rdb::Found;
 use jumpgate_types::base::limits;
