@@ -133,7 +133,7 @@ impl RedisFolder {
             }
             return Ok(Source::Journal);
         }
-        // An operator who has moved the journal away wants the file for which the start was refused.
+        // The server prefers an unknown file: such a file stops a start until the operator moves the journal away.
         let chosen = unknown.first().or(present.first()).copied();
         let source = self.first_start(chosen, !unknown.is_empty())?;
         if chosen.is_some() {
