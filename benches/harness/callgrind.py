@@ -7,12 +7,13 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
+from .stages import without_helpers
 from .tools import Failure, execute, require
 from .usage import Processes
 
 
 class Counts(NamedTuple):
-    by_function: collections.Counter[str]  # without the functions that each calls
+    by_function: collections.Counter[str]  # without the functions that each calls, unless those are helpers in stages
     seconds: float
 
 
@@ -25,8 +26,8 @@ def under_callgrind(folder: pathlib.Path) -> list[str]:
 class Counter:
     """Counts for servers that run `under_callgrind` with this folder."""
 
-    def __init__(self, servers: Processes, folder: pathlib.Path) -> None:
-        self.servers, self.folder, self.dumps = servers, folder, 0
+    def __init__(self, servers: Processes, folder: pathlib.Path, in_stages: bool) -> None:
+        self.servers, self.folder, self.in_stages, self.dumps = servers, folder, in_stages, 0
         self.tell("instrumentation", "on")
         self.begin()
 
@@ -43,21 +44,24 @@ class Counter:
         seconds = time.monotonic() - self.began
         self.tell("dump")
         self.dumps += 1
-        return Counts(sum(map(read_dump, self.last_dumps()), collections.Counter()), seconds)
+        return Counts(sum((read_dump(it, self.in_stages) for it in self.last_dumps()), collections.Counter()), seconds)
 
     def last_dumps(self) -> list[pathlib.Path]:
         return [self.folder / f"callgrind.{server.pid}.{self.dumps}" for server in self.servers]
 
 
-def read_dump(path: pathlib.Path) -> collections.Counter[str]:
+def read_dump(path: pathlib.Path, in_stages: bool) -> collections.Counter[str]:
     """A line of numbers is a cost of the last function, unless it follows `calls=`: then it is that of the call."""
-    by_function, function, is_call = collections.Counter[str](), "", False
+    by_function, function, called, is_call = collections.Counter[str](), "", "", False
+    callers = collections.defaultdict[str, collections.Counter[str]](collections.Counter)
     for line in path.read_text(errors="replace").splitlines():
         if line.startswith("fn="):
             function = re.sub(r"'\d+$", "", line[3:])
-        elif line[:1] in set("0123456789+-*") and not is_call:
-            by_function[function] += int(line.split()[1]) if " " in line else 0
+        elif line.startswith("cfn="):
+            called = re.sub(r"'\d+$", "", line[4:])
+        elif line[:1] in set("0123456789+-*") and " " in line and not (is_call and called == function):
+            (callers[called] if is_call else by_function)[function] += int(line.split()[1])
         is_call = line.startswith("calls=")
     if not by_function:
         raise Failure(f"callgrind has counted nothing in {path.name}")
-    return by_function
+    return without_helpers(by_function, callers) if in_stages else by_function

@@ -7,9 +7,11 @@ and the nodes' regular check for damage is put off.
 
 The loads with a worker that waits send the commands of one job after the other, with pauses. So no two jobs share anything.
 
+With --stages each count is split by the stages of a command's way. A helper, such as the allocator, counts for its callers.
+
 With --check the run fails if a load takes over 8 % more than benches/counts.txt says. That file is for one version of
-rustc. With another version nothing is compared, and the exit code is 3. Needs valgrind, and redis-server unless --check
-or --update is given.
+rustc. With another version nothing is compared, and the exit code is 3. Needs valgrind, and redis-server unless --check,
+--stages or --update is given.
 """
 
 import collections
@@ -26,6 +28,7 @@ from resp import Connection
 from harness import ROOT, Failure, Launcher, Table, add_common, add_number, baseline, execute, running
 from harness.callgrind import Counter, under_callgrind
 from harness.redis import LIMITER_SCRIPT, ask
+from harness.stages import STAGES, by_stage
 
 from .commands import COMMANDS, ELSEWHERE, JOBS, PRIMARY, READ_SHARES, SPREAD, Target, at
 
@@ -75,6 +78,7 @@ def add_options(parser: ArgumentParser) -> None:
     parser.add_argument("--only", default="", metavar="PATTERN", help="only the loads whose rows match this regular expression")
     add_number(parser, "--functions", None, "also list so many functions of each load, the dearest first")
     parser.add_argument("--output", type=pathlib.Path, metavar="FOLDER", help="keep the counts, for `callgrind_annotate`")
+    parser.add_argument("--stages", action="store_true", help="show the stages of each load instead of Redis")
     parser.add_argument("--check", action="store_true", help="compare with benches/counts.txt instead of Redis")
     parser.add_argument("--update", action="store_true", help="write that file anew, for a commit that says why")
 
@@ -92,7 +96,7 @@ class Store:
             ask(port, "CONFIG", "SET", "slowlog-log-slower-than", 10_000_000)
         for command in ("HSET", "ZADD"):
             execute(*self.bench(targets[PRIMARY], 4, 64, 3 * KEYS), "--command", COMMANDS[command])
-        self.counter = Counter(targets[PRIMARY].servers, folder)
+        self.counter = Counter(targets[PRIMARY].servers, folder, options.stages)
         time.sleep(REST_SECONDS)
         self.rest = self.counter.take()
 
@@ -175,6 +179,8 @@ def run(options: Namespace) -> None:
         elif options.check:
             totals = ((str(load), least_count(jumpgate, load, known.get(str(load), 0))) for load in loads)
             baseline.compare("counts", totals, known, TOLERATED_PERCENT)
+        elif options.stages:
+            show_stages(loads, jumpgate, options.functions)
         else:
             show(loads, jumpgate, start_redis(launcher, options), options.functions)
 
@@ -193,6 +199,19 @@ def show(loads: list[Load], jumpgate: Store, redis: Store, functions: int | None
         ours, theirs = jumpgate.count(load), redis.count(load) if load.client == PRIMARY else None
         table.row(*load, ours.total(), theirs and theirs.total(), theirs and ours.total() / theirs.total())
         rows += [(f"{load}: {store.name}", counts) for store, counts in ((jumpgate, ours), (redis, theirs)) if counts]
+    show_functions(rows, functions)
+
+
+def show_stages(loads: list[Load], jumpgate: Store, functions: int | None) -> None:
+    table, rows = Table("load", *((name, ",.0f") for name in (*STAGES, "all"))), []
+    for load in loads:
+        counts = jumpgate.count(load)
+        table.row(str(load), *by_stage(counts), counts.total())
+        rows.append((str(load), counts))
+    show_functions(rows, functions)
+
+
+def show_functions(rows: list[tuple[str, collections.Counter[str]]], functions: int | None) -> None:
     for caption, counts in rows if functions else []:
         table = Table(("instructions", ",.0f"), "function", caption=caption)
         for function, count in counts.most_common(functions):
