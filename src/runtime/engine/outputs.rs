@@ -93,13 +93,11 @@ impl Engine {
     /// its next deadline.
     pub(super) fn visit(&self, shard: ShardId) -> Instant {
         let (mut hold, mut deferred) = (self.hold(shard), Deferred::default());
-        if hold.state.shard.has_ready_writes() {
-            hold.state.shard.begin_queued_writes(hold.now);
-        }
+        hold.state.shard.begin_queued_writes(hold.now);
         hold.state.handle_timeout(hold.now);
         self.carry(&mut hold, Writes::Send, &mut deferred);
         if hold.state.shard.has_ready_writes() {
-            hold.locked.call_loop();
+            hold.locked.call_loop_after_sockets();
         }
         let wake_at = hold.state.next_wake();
         hold.state.wake_at = wake_at;

@@ -1,9 +1,10 @@
 //! One shard behind its lock, and the callers that wait for its answers.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
-use std::task::Waker;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
@@ -84,6 +85,16 @@ impl LockedShard {
     pub(super) fn call_loop(&self) {
         if !self.is_called.swap(true, Ordering::AcqRel) {
             self.loop_waker.wake();
+        }
+    }
+
+    /// For the loop itself: has it visit the shard again once the worker has looked at its sockets. After a plain wake-up,
+    /// tokio would run the loop dozens of times before it reads the next ack.
+    pub(super) fn call_loop_after_sockets(&self) {
+        self.is_called.store(true, Ordering::Release);
+        if let Some(waker) = self.loop_waker.take() {
+            // The first poll hands the waker to the runtime.
+            let _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(&waker));
         }
     }
 

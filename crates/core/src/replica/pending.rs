@@ -28,6 +28,8 @@ pub(super) struct Pending {
     /// The uncommitted effects that carry a dedup entry, or the replies of a run.
     dedup: FxHashMap<IdempotencyKey, Seq>,
     rows: BTreeMap<CollectionId, PendingRows>,
+    /// How many rows the uncommitted runs of this primary change.
+    changed_rows: usize,
     /// False only if `keys` has no flush of a database.
     may_have_flush: bool,
 }
@@ -51,6 +53,7 @@ impl Pending {
             keys: entries().filter_map(|(seq, entry)| Some((entry.effect.key()?.clone(), seq))).collect(),
             dedup: entries().filter_map(|(seq, entry)| Some((entry.effect.idempotency_key()?, seq))).collect(),
             rows: BTreeMap::new(),
+            changed_rows: 0,
             may_have_flush: true,
         }
     }
@@ -69,6 +72,7 @@ impl Pending {
     /// Removes the effect `seq`, which is committed. Call this before `table` applies the effect: while pending rows
     /// share a tree's nodes, the table would have to copy them instead of changing them in place.
     pub(super) fn remove(&mut self, seq: Seq, effect: &Effect, table: &mut Table) {
+        self.changed_rows = self.changed_rows.saturating_sub(effect.row_count());
         if let Effect::Rows { id, version, .. } = effect
             && self.rows.get(id).is_some_and(|pending| pending.version == *version)
             && let Some(pending) = self.rows.remove(id)
@@ -126,6 +130,10 @@ impl Pending {
         self.dedup.get(key).copied()
     }
 
+    pub(super) const fn changed_rows(&self) -> usize {
+        self.changed_rows
+    }
+
     /// Whether any collection has uncommitted rows.
     pub(super) fn has_rows(&self) -> bool {
         !self.rows.is_empty()
@@ -151,6 +159,7 @@ impl Pending {
             let before = self.rows.remove(&id);
             version = Version(version.0 + changes.len() as u64);
             let changed: usize = changes.iter().map(RowChanges::count).sum();
+            self.changed_rows += changed;
             let written = before.as_ref().map_or(0, |before| before.written) + changed;
             let mut pending = PendingRows { rows, version, written };
             // Start again from the table's rows from time to time. Otherwise a collection that always has an uncommitted

@@ -575,6 +575,13 @@ impl Replica {
             && !self.is_behind_large_change()
     }
 
+    /// Whether this is a primary that waits for the commit of `count` rows or more, among which is no large change.
+    #[must_use]
+    #[inline]
+    pub fn is_committing_rows(&self, count: usize) -> bool {
+        self.primary.as_ref().is_some_and(|it| it.pending.changed_rows() >= count) && !self.is_behind_large_change()
+    }
+
     /// Whether this is a primary that takes no write until it has committed or applied earlier ones.
     #[must_use]
     pub fn awaits_commits(&self) -> bool {

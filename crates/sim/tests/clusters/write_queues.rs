@@ -62,6 +62,24 @@ fn a_flood_is_executed_in_the_order_of_its_arrival() {
 }
 
 #[test]
+fn pipelines_with_few_effects_are_queued_after_the_work_of_one_round() {
+    let mut world = World::new(WorldOptions { nodes: 3, ..WorldOptions::default() }, 1);
+    assert!(world.run_until(PATIENCE, is_whole));
+    let slot = primary(&world);
+    let submit = |number| {
+        let mut pipeline = request(Attempt::First, number, 0, command("INCR flood"));
+        if let Operation::Run(_, run) = &mut pipeline.operation {
+            Arc::make_mut(run).steps = vec![Step::Call(command("INCR flood")); 200];
+        }
+        if let (shard, Submitted::Later(id)) = world.submit(slot, pipeline)? { Some((slot, shard, id)) } else { None }
+    };
+    let asked = (0..100).filter_map(submit).collect();
+    let queued: usize = world.node(slot).expect("it runs").shards().iter().map(|shard| shard.queued_writes()).sum();
+    assert!(queued > 50, "{queued} pipelines wait");
+    assert!(answers(&mut world, asked).into_iter().eq((0..100).map(|nth| Ok(Reply::Number(200 * nth + 1)))));
+}
+
+#[test]
 fn runs_that_wait_too_long_are_kept_busy_and_never_executed_later() {
     let mut world = slow();
     let asked = flood(&mut world, 300);

@@ -135,6 +135,7 @@ impl ShardCore {
             return self.wait(work);
         }
         let work = match &work.request.operation {
+            Operation::Run(..) if self.awaits_round(partition, &work) => return self.queue(now, partition, work),
             Operation::Run(..) => return self.execute_run(now, partition, work, false),
             Operation::Get { .. } => Some(work),
             _ => self.maybe_queue(now, index, work),
@@ -353,7 +354,8 @@ impl ShardCore {
 
     /// Registers a request that has begun, and makes sure that a sweep will check its deadline.
     pub(super) fn note_in_flight(&mut self, now: Instant, id: RequestId, in_flight: InFlight) {
-        if self.in_flight.is_empty() && self.sweep_at < now {
+        // Queued writes need their sweep, even if each commit leaves nothing in flight.
+        if self.in_flight.is_empty() && self.queues.is_empty() && self.sweep_at < now {
             self.sweep_at = now + SWEEP_EVERY;
         }
         self.in_flight.insert(id, in_flight);

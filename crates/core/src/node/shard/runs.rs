@@ -108,6 +108,8 @@ impl Turn {
 #[derive(Debug, Default)]
 pub(super) struct HoldWork {
     done: usize,
+    /// The work of the earlier holds in this [round](super::write_queues).
+    earlier: usize,
     /// The most work during any earlier hold.
     #[cfg(any(test, feature = "sim"))]
     peak: usize,
@@ -120,7 +122,15 @@ impl HoldWork {
         {
             self.peak = self.peak.max(self.done);
         }
-        self.done = 0;
+        self.earlier = self.earlier.saturating_add(std::mem::take(&mut self.done));
+    }
+
+    pub(super) const fn begin_round(&mut self) {
+        self.earlier = 0;
+    }
+
+    pub(super) const fn in_round(&self) -> usize {
+        self.earlier.saturating_add(self.done)
     }
 
     pub(super) const fn add(&mut self, work: usize) {

@@ -1,5 +1,8 @@
-//! The writes that wait at their primary, in the order of their arrival: behind a [turn](super::runs), or because their
-//! partition has too many uncommitted effects.
+//! The writes that wait at their primary, in the order of their arrival: behind a [turn](super::runs), because their
+//! partition has too many uncommitted effects, or because the shard has done the work of one *round*.
+//!
+//! A round lasts until the shard's loop next looks at its queues. If a shard executed all pipelines as they arrive, the others
+//! would wait in the links, before the acks, and where nobody can give them more time. So forwarded pipelines of reads wait here, too.
 //!
 //! A queued write has changed nothing, and its clock keeps running: copies remember an earlier attempt only for seconds.
 //! If a run's time ends while its queue moves, it is refused as *kept busy*, and its gateway sends it again with new time.
@@ -11,6 +14,7 @@ use std::time::Duration;
 use jumpgate_types::api::{Error, Key, Operation};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Instant, PartitionId};
+use jumpgate_types::redis::Attempt;
 
 use super::ShardCore;
 use super::in_flight::{Origin, Work};
@@ -20,6 +24,10 @@ use crate::replica::Replica;
 
 /// Under one hold of the lock, queued writes are begun until their keys and the hold's work add up to this.
 const BEGUN_WORK_MAX: usize = HOLD_WORK_MAX / 2;
+/// After this much work in one round, further pipelines are queued.
+const ROUND_WORK_MAX: usize = 4 * HOLD_WORK_MAX;
+/// A run with more steps is a pipeline.
+const SHORT_RUN_STEPS_MAX: usize = 8;
 /// The pause before more are begun, for a caller that doesn't use [`ShardCore::begin_queued_writes`].
 const BEGUN_EVERY: Duration = Duration::from_millis(1);
 /// A queued run is begun only with this much time left, so that its gateway hears of the extension before it gives up.
@@ -29,13 +37,15 @@ const COMMIT_PART: u32 = 10;
 /// A forwarded write that waits for commits keeps this part of its time for its refusal, which travels behind those changes.
 const TRAVEL_PART: u32 = 4;
 /// A queue that hasn't moved for this long waits for a fault to be mended, and not for other clients.
-const STALLED_AFTER: Duration = Duration::from_secs(1);
+const QUEUE_STALLED_AFTER: Duration = Duration::from_secs(1);
 /// The place of a refused run is kept for this long.
 const PLACE_KEPT_FOR: Duration = Duration::from_millis(500);
 /// Gateways limit the bytes of commands, and can't know what those replicate. While a shard's runs have this much more under
 /// way, each partition has only [`SHARE_BYTES`] of uncommitted effects. So a partition that stalls stops no other.
 const AMPLIFIED_BYTES_MAX: usize = 6 << 20;
 const SHARE_BYTES: usize = 48 << 10;
+/// One effect may have hundreds of rows, so the limit for effects doesn't bound the work before a commit.
+const UNCOMMITTED_ROWS_MAX: usize = 4096;
 /// The most bytes from other nodes that wait for commits. The requests of this node's clients count in its pool.
 const FORWARDED_BYTES_MAX: usize = 16 << 20;
 
@@ -76,7 +86,7 @@ impl Queue {
         if let Some(key) = work.request.operation.key().filter(|_| comes_again) {
             self.kept_places.entry(key.clone()).or_default().push_back((place, now + PLACE_KEPT_FOR));
         }
-        let is_moving = requires(Rule::StalledQueuesRefuse, now < self.moved_at + STALLED_AFTER);
+        let is_moving = requires(Rule::StalledQueuesRefuse, now < self.moved_at + QUEUE_STALLED_AFTER);
         match self.is_behind_turn || is_moving && work.is_run() {
             true => kept_busy(partition),
             false => Error::Busy(format!("{partition} has too many writes in flight")),
@@ -124,7 +134,7 @@ impl WriteQueues {
         let (place, work) = queue.writes.pop_front()?;
         queue.moved_at = now;
         let for_commit = Duration::from_millis((work.request.timeout_ms / COMMIT_PART).into()).min(2 * LONG_AFTER);
-        let needs = if work.is_run() { NOTICE_TIME } else { for_commit };
+        let needs = if work.is_run() { NOTICE_TIME } else { for_commit }.max(travel_time(&work, queue.is_behind_turn));
         let refusal = (work.deadline < now + needs).then(|| queue.refuse(now, partition, place, &work));
         if queue.writes.is_empty() {
             self.queues.remove(&partition);
@@ -142,12 +152,8 @@ impl WriteQueues {
                 places.retain(|(_, until)| now < *until);
                 !places.is_empty()
             });
-            let are_links_busy = !queue.is_behind_turn;
-            let is_overdue = |(_, work): &(Instant, Work)| {
-                let travels = are_links_busy && work.hops > 0 && !is_urgent(work);
-                let travel_ms = if travels { work.request.timeout_ms / TRAVEL_PART } else { 0 };
-                now + Duration::from_millis(travel_ms.into()) >= work.deadline
-            };
+            let is_behind_turn = queue.is_behind_turn;
+            let is_overdue = |(_, work): &(Instant, Work)| now + travel_time(work, is_behind_turn) >= work.deadline;
             if !queue.writes.iter().any(is_overdue) {
                 continue;
             }
@@ -173,6 +179,16 @@ fn is_urgent(work: &Work) -> bool {
     forbids(Rule::SettlementsAndRepeatsGoFirst, work.is_settlement() || work.is_repeat())
 }
 
+/// The time that `work` keeps for the way back of its refusal or extension, because the links may be full.
+fn travel_time(work: &Work, is_behind_turn: bool) -> Duration {
+    let travels = work.hops > 0 && !is_urgent(work) && (!is_behind_turn || is_pipeline(work));
+    Duration::from_millis(if travels { work.request.timeout_ms / TRAVEL_PART } else { 0 }.into())
+}
+
+fn is_pipeline(work: &Work) -> bool {
+    matches!(&work.request.operation, Operation::Run(_, run) if run.steps.len() > SHORT_RUN_STEPS_MAX)
+}
+
 fn forwarded_bytes(work: &Work) -> usize {
     match (work.origin, &work.request.operation) {
         (Origin::Client(_), _) => 0,
@@ -189,16 +205,35 @@ impl ShardCore {
         if is_free { Some(work) } else { self.queue_unless_free(now, self.replicas.partition_at(index), work) }
     }
 
+    /// Whether `work` is a pipeline that waits for a later round. A partition that takes no writes has its own reason to
+    /// queue them, and goes on reading.
+    #[inline]
+    pub(super) fn awaits_round(&self, partition: PartitionId, work: &Work) -> bool {
+        let Operation::Run(attempt, _) = &work.request.operation else { return false };
+        is_pipeline(work)
+            && (*attempt == Attempt::First || *attempt == Attempt::Read && work.hops > 0)
+            && (self.hold_work.in_round() >= ROUND_WORK_MAX || self.queues.queues.contains_key(&partition))
+            && self.queues.beginning != Some(partition)
+            && self.takes_writes(partition)
+    }
+
+    /// Queues `work`, or refuses it if the queues are full.
+    pub(super) fn queue(&mut self, now: Instant, partition: PartitionId, work: Work) {
+        if let Some((work, refusal)) = self.queues.push(now, partition, work, self.turns.is_taken(partition)) {
+            self.outbox.reply(work.origin, Err(refusal));
+        }
+    }
+
     #[inline]
     fn is_congested(&self, replica: &Replica) -> bool {
         replica.has_full_tail()
+            || replica.is_committing_rows(UNCOMMITTED_ROWS_MAX)
             || self.in_flight.amplified_bytes() >= AMPLIFIED_BYTES_MAX && replica.is_committing(SHARE_BYTES)
     }
 
     fn queue_unless_free(&mut self, now: Instant, partition: PartitionId, work: Work) -> Option<Work> {
         let replica = &self.replicas[partition];
-        let has_turn = self.turns.is_taken(partition);
-        let must_wait = match has_turn {
+        let must_wait = match self.turns.is_taken(partition) {
             true => work.is_run() || is_enforced(Rule::WritesAwaitTheTurn),
             false => {
                 forbids(Rule::WritesAwaitCommits, self.is_congested(replica) && work.request.operation.is_write())
@@ -212,9 +247,7 @@ impl ShardCore {
         if forbids(Rule::StoredRepliesSkipTheQueue, is_done) && self.maybe_answer_repeat(now, partition, &work) {
             return None;
         }
-        if let Some((work, refusal)) = self.queues.push(now, partition, work, has_turn) {
-            self.outbox.reply(work.origin, Err(refusal));
-        }
+        self.queue(now, partition, work);
         None
     }
 
@@ -231,9 +264,14 @@ impl ShardCore {
         !self.queues.is_empty() && self.ready_queue().is_some()
     }
 
-    /// Begins as many queued writes as one hold of the lock allows. [`Self::handle_timeout`] does that, too, but later.
+    /// Begins a round, and as many queued writes as one hold of the lock allows. [`Self::handle_timeout`] does that, too,
+    /// but later.
+    #[inline]
     pub fn begin_queued_writes(&mut self, now: Instant) {
-        if let Some(partition) = self.ready_queue() {
+        self.hold_work.begin_round();
+        if !self.queues.is_empty()
+            && let Some(partition) = self.ready_queue()
+        {
             self.resume_writes(now, partition, true);
         }
     }
@@ -284,7 +322,7 @@ impl ShardCore {
             }
             // A turn is normally extended after `LONG_AFTER`. In a long queue, that would be just too late for each
             // script. Any other run would have too little time for its commit, and end with an unknown outcome.
-            if work.is_run() && work.deadline < now + 5 * LONG_AFTER {
+            if work.is_run() && work.deadline < now + 5 * LONG_AFTER + travel_time(&work, true) {
                 self.outbox.extend_deadline(now, &mut work);
             }
             self.route(now, work);
