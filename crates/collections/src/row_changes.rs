@@ -33,6 +33,14 @@ pub struct RowChanges {
 type Change<'a> = (&'a [u8], Option<Item<'a>>);
 
 impl RowChanges {
+    /// The changes that have arrived as `bytes`; `None` unless these are exactly `count` rows.
+    #[must_use]
+    pub fn checked(count: u32, bytes: Blob) -> Option<Self> {
+        let mut rest = Item::from(&bytes);
+        let is_whole = (0..count).all(|_| take_change(&mut rest).is_some()) && rest.is_empty();
+        is_whole.then_some(Self { count, bytes })
+    }
+
     /// The changes that turn `old` into `new`, in parts that are quick to apply. If one is a changed clone of the
     /// other, the time depends only on the differences.
     #[must_use]
@@ -136,10 +144,8 @@ fn take_change<'a>(rest: &mut Item<'a>) -> Option<Change<'a>> {
 
 impl<Context> Decode<Context> for RowChanges {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let changes = Self { count: Decode::decode(decoder)?, bytes: Decode::decode(decoder)? };
-        let mut rest = Item::from(&changes.bytes);
-        let is_whole = (0..changes.count).all(|_| take_change(&mut rest).is_some()) && rest.is_empty();
-        if is_whole { Ok(changes) } else { Err(DecodeError::Other("not the changes of rows")) }
+        Self::checked(Decode::decode(decoder)?, Decode::decode(decoder)?)
+            .ok_or(DecodeError::Other("not the changes of rows"))
     }
 }
 

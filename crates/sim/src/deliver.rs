@@ -136,7 +136,8 @@ impl World {
             frame = whole;
         }
         for message in frame::messages(&frame.payload) {
-            let message: PeerMessage = frame.decode(message.expect("a message is whole")).expect("a message decodes");
+            let message =
+                PeerMessage::of_frame(&frame, message.expect("a message is whole")).expect("a message decodes");
             // A real connection never delivers messages for an earlier incarnation.
             let is_for_me = frame.envelope.to == node.control().me();
             if is_for_me && message.level() > node.control().options().speaks {

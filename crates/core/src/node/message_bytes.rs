@@ -1,19 +1,15 @@
 //! The encoding of messages between nodes. The messages that every write needs have hand-written encoders and decoders,
 //! which produce the same bytes as bincode; [`PartWriter`] says why. All other messages are left to bincode.
 
-use std::sync::Arc;
-
 use bincode::Encode;
 use bincode::enc::Encoder;
 use bincode::error::EncodeError;
-use jumpgate_types::api::{ContentType, Done, Fingerprint, Idempotency, IdempotencyKey, Key};
-use jumpgate_types::base::zero_copy::LENT_BYTES_MIN;
-use jumpgate_types::base::{Blob, Epoch, PartitionId, Position, Seq, Version};
+use jumpgate_types::base::{Epoch, PartitionId, Position, Seq};
 use jumpgate_types::codec::{CodecError, Frame, PartReader, PartWriter};
 
+use super::effect_bytes::{read_effect, write_effect};
 use super::message::{PeerMessage, ShardMessage};
 use crate::replica::{AttachId, Message};
-use crate::store::{Effect, IdempotentWrite};
 
 // The numbers of the variants. They are released, so they never change.
 const CONTROL: u8 = 0;
@@ -24,10 +20,6 @@ const REPLICA: u8 = 0;
 const PREPARE: u8 = 2;
 const ACK: u8 = 3;
 const COMMIT: u8 = 5;
-const PUT: u8 = 0;
-
-/// The shortest encoding of an effect with its epoch. It bounds the memory for a list of them.
-const EFFECT_BYTES_MIN: usize = 3;
 
 impl Encode for PeerMessage {
     fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
@@ -37,7 +29,10 @@ impl Encode for PeerMessage {
                 begin(&mut parts, *partition, PREPARE);
                 [epoch.0, previous.epoch.0, previous.seq.0, commit.0].into_iter().for_each(|int| parts.int(int));
                 parts.int(effects.len() as u64);
-                effects.iter().try_for_each(|(ordered_in, effect)| write_effect(&mut parts, *ordered_in, effect))?;
+                for (ordered_in, effect) in effects {
+                    parts.int(ordered_in.0);
+                    write_effect(&mut parts, effect)?;
+                }
                 parts.finish()
             }
             Self::Shard(partition, ShardMessage::Replica(Message::Ack { epoch, attach, seq, commit })) => {
@@ -63,40 +58,6 @@ fn begin<E: Encoder>(parts: &mut PartWriter<'_, E>, partition: PartitionId, vari
     parts.byte(variant);
 }
 
-fn write_effect<E: Encoder>(
-    parts: &mut PartWriter<'_, E>,
-    ordered_in: Epoch,
-    effect: &Effect,
-) -> Result<(), EncodeError> {
-    parts.int(ordered_in.0);
-    let Effect::Put { key, value, content_type, version, ttl_ms, marked } = effect else {
-        return effect.encode(parts.encoder()?);
-    };
-    parts.byte(PUT);
-    parts.bytes(key.as_bytes())?;
-    if value.len() < LENT_BYTES_MIN {
-        parts.bytes(value)?;
-    } else {
-        value.encode(parts.encoder()?)?;
-    }
-    parts.byte(u8::from(content_type.is_some()));
-    if let Some(kind) = content_type {
-        parts.bytes(kind.stored_bytes())?;
-    }
-    parts.int(version.0);
-    parts.byte(u8::from(ttl_ms.is_some()));
-    if let Some(ttl_ms) = ttl_ms {
-        parts.int(*ttl_ms);
-    }
-    parts.byte(u8::from(marked.is_some()));
-    if let Some(IdempotentWrite { once, done }) = marked {
-        parts.array(once.key.0);
-        parts.int(once.request.0);
-        done.encode(parts.encoder()?)?;
-    }
-    Ok(())
-}
-
 impl PeerMessage {
     /// Decodes one message of `frame`.
     ///
@@ -104,6 +65,12 @@ impl PeerMessage {
     /// As for [`Frame::decode`].
     pub fn of_frame(frame: &Frame, message: &[u8]) -> Result<Self, CodecError> {
         read(message).map_or_else(|| frame.decode(message), Ok)
+    }
+
+    /// The result of the hand-written decoder alone.
+    #[cfg(fuzzing)]
+    pub fn read_by_hand(message: &[u8]) -> Option<Self> {
+        read(message)
     }
 }
 
@@ -122,11 +89,7 @@ fn read(message: &[u8]) -> Option<PeerMessage> {
             let epoch = Epoch(parts.int()?);
             let previous = Position { epoch: Epoch(parts.int()?), seq: Seq(parts.int()?) };
             let commit = Seq(parts.int()?);
-            let count = usize::try_from(parts.int()?).ok().filter(|count| *count <= parts.len() / EFFECT_BYTES_MIN)?;
-            let mut effects = Vec::with_capacity(count);
-            for _ in 0..count {
-                effects.push((Epoch(parts.int()?), Arc::new(read_effect(&mut parts)?)));
-            }
+            let effects = parts.list(|parts| Some((Epoch(parts.int()?), read_effect(parts)?)))?;
             Message::Prepare { epoch, previous, commit, effects }
         }
         COMMIT => Message::Commit { epoch: Epoch(parts.int()?), seq: Seq(parts.int()?) },
@@ -141,47 +104,22 @@ fn read(message: &[u8]) -> Option<PeerMessage> {
     parts.is_empty().then_some(PeerMessage::Shard(partition, ShardMessage::Replica(message)))
 }
 
-fn read_effect(parts: &mut PartReader<'_>) -> Option<Effect> {
-    if parts.byte()? != PUT {
-        return None;
-    }
-    let key = Key::from_stored(parts.bytes()?)?;
-    // A longer value may share the frame's buffer.
-    let value = Blob::from(parts.bytes().filter(|value| value.len() < LENT_BYTES_MIN)?);
-    let content_type = if is_some(parts)? { Some(ContentType::from_stored_bytes(parts.bytes()?)?) } else { None };
-    let version = Version(parts.int()?);
-    let ttl_ms = if is_some(parts)? { Some(parts.int()?) } else { None };
-    let marked = if is_some(parts)? { Some(read_idempotent_write(parts)?) } else { None };
-    Some(Effect::Put { key, value, content_type, version, ttl_ms, marked })
-}
-
-fn read_idempotent_write(parts: &mut PartReader<'_>) -> Option<IdempotentWrite> {
-    let once = Idempotency { key: IdempotencyKey(parts.array()?), request: Fingerprint(parts.int()?) };
-    let done = match parts.byte()? {
-        0 => Done::Created,
-        1 => Done::Replaced,
-        2 => Done::Deleted,
-        _ => return None,
-    };
-    Some(IdempotentWrite { once, done })
-}
-
-/// Whether an optional part follows.
-#[inline]
-fn is_some(parts: &mut PartReader<'_>) -> Option<bool> {
-    match parts.byte()? {
-        0 => Some(false),
-        1 => Some(true),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use jumpgate_types::api::Decimal;
+    use std::sync::Arc;
+
+    use jumpgate_collections::RowChanges;
+    use jumpgate_types::api::{
+        CollectionId, CollectionKind, ContentType, Decimal, Done, Fingerprint, Idempotency, IdempotencyKey, Key,
+        KeySpace,
+    };
+    use jumpgate_types::base::zero_copy::LENT_BYTES_MIN;
+    use jumpgate_types::base::{Blob, Version};
     use jumpgate_types::codec::{decode, encode_into};
+    use jumpgate_types::redis::{self, EventClass, Failure, Publication, Reply};
 
     use super::*;
+    use crate::store::{Effect, IdempotentWrite, StoredRun};
 
     fn encoded<T: Encode>(value: &T) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -201,6 +139,11 @@ mod tests {
         }
     }
 
+    fn run(replies: Vec<Reply>, published: Vec<Publication>) -> Effect {
+        let run = StoredRun::new(Idempotency::of_gateway(u64::MAX, 1 << 60), 1 << 59, Arc::new(replies));
+        Effect::Run { version: Version(u64::MAX), count: 300, run: run.expect("a gateway's key"), published }
+    }
+
     /// Messages, and whether they are read by hand.
     fn messages() -> Vec<(Message, bool)> {
         let prepare = |effects: Vec<Effect>| Message::Prepare {
@@ -210,10 +153,33 @@ mod tests {
             effects: (200..).map(Epoch).zip(effects.into_iter().map(Arc::new)).collect(),
         };
         let key: Key = "k".parse().expect("a key");
+        let published = vec![
+            Publication::of_key(EventClass::New, "new", &key),
+            Publication::of_key(EventClass::Stream, "xgroup-create", &key),
+            Publication::Message(redis::Message { is_sharded: true, channel: vec![1].into(), payload: vec![2].into() }),
+        ];
+        let list = Reply::List(vec![Reply::fixed("a"), Reply::Null, Reply::NullList, Reply::Double(vec![b'1'].into())]);
+        let rows = Effect::Rows {
+            version: Version(9),
+            id: CollectionId { space: KeySpace::Main, kind: CollectionKind::SortedSet, number: 1 << 40 },
+            changes: RowChanges::checked(1, vec![1, 7, 1, 0, 0, 0, 8].into()).expect("one row"),
+        };
+        let evict = Effect::Evict { key: key.clone(), version: Version(8) };
         let delete = Effect::Delete { key, version: Version(8), expired: true, marked: None };
         let added = Done::Added(Decimal::whole(5));
         vec![
             (prepare(vec![]), true),
+            (prepare(vec![run(vec![Reply::OK, list], published), rows, evict, delete.clone()]), true),
+            (
+                prepare(vec![run(
+                    [i64::MIN, -1, 0, i64::MAX].repeat(40).into_iter().map(Reply::Number).collect(),
+                    vec![],
+                )]),
+                true,
+            ),
+            (prepare(vec![run(vec![], vec![]); 20]), true),
+            (prepare(vec![run(vec![Reply::status("NO")], vec![])]), false),
+            (prepare(vec![run(vec![Failure::syntax().into()], vec![])]), false),
             (
                 prepare(vec![put(0, None, None, None), put(300, Some("text/plain"), Some(0), Some(Done::Replaced))]),
                 true,

@@ -18,7 +18,7 @@
 //! | `shard` | [`ShardCore`]: requests, replicas, listings |
 //! | `feed` | the change feed between nodes |
 //! | `assembly` | [`Node`]: the control core and the shards in one thread; [`Destination`]: which of them gets a message |
-//! | `message`, `message_bytes`, `long_messages` | all messages between nodes; the encoding of the frequent ones; which ones travel in fragments |
+//! | `message`, `message_bytes`, `effect_bytes`, `long_messages` | all messages between nodes; the encoding of the frequent ones; which ones travel in fragments |
 //! | `faults` | when the node last saw a fault, which decides whether its gateway confirms popped jobs or puts them back |
 //! | `view`, `load`, `event` | the cluster's state for the shards ([`View`]); the shards' memory use for the control core ([`Load`]); events for the log |
 //! | `control_output` | [`ControlOutput`]: what the control core asks its runtime to send, show or answer |
@@ -33,6 +33,7 @@ mod assembly;
 mod control_core;
 mod control_output;
 mod datagrams;
+mod effect_bytes;
 mod event;
 mod faults;
 mod feed;

@@ -99,7 +99,7 @@ impl Replica {
                 self.log.truncate_after(Seq(seq.0 - 1));
             }
             self.version_max = self.version_max.max(effect.version());
-            self.log.push(Entry { epoch: ordered_in, received: now, effect });
+            self.log.push(Entry::new(ordered_in, now, effect));
         }
         self.following.note_appended(end);
         self.follow_commit(now, commit, false, out);

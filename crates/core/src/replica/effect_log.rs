@@ -177,7 +177,7 @@ impl EffectLog {
             apply(self.applied, entry);
             self.applied_version = entry.effect.version();
             let stamp = (entry.epoch == epoch).then(|| Stamp { by: me, version: entry.effect.version() });
-            self.ring.push(seq, stamp, Arc::clone(&entry.effect));
+            self.ring.push(seq, stamp, entry.bytes(), Arc::clone(&entry.effect));
         }
     }
 
@@ -190,23 +190,22 @@ impl EffectLog {
         primary: Option<NodeId>,
         mut apply: impl FnMut(Position, &Entry),
     ) {
-        while self.applied.seq < point {
-            let entry = self.tail.take_first();
+        self.tail.take_through(point, |position, entry| {
             if entry.epoch != self.applied.epoch {
                 self.history.end_at(self.applied);
             }
-            self.applied = self.tail.base();
+            self.applied = position;
             apply(self.applied, &entry);
             self.applied_version = entry.effect.version();
             if !is_enforced(Rule::EveryCopyHasRing) {
                 self.ring.reset(self.applied.seq, None);
-                continue;
+                return;
             }
             // An effect of an earlier epoch gets no stamp, because its primary may not have shown it to viewers.
             let by = primary.filter(|_| entry.epoch == epoch);
             let stamp = by.map(|by| Stamp { by, version: entry.effect.version() });
-            self.ring.push(self.applied.seq, stamp, entry.effect);
-        }
+            self.ring.push(self.applied.seq, stamp, entry.bytes(), entry.effect);
+        });
     }
 
     /// The effects that aren't known to be committed, in order.
@@ -294,9 +293,7 @@ impl EffectLog {
         let tables: Vec<(&Table, &Key)> = effects().filter_map(|effect| Some((table, effect.key()?))).collect();
         // Load the values, and the effects that they will push out of the ring: another thread wrote most of them.
         black_box(effects().filter_map(Effect::value).fold(0, |sum, value| sum ^ touch(value)));
-        black_box(
-            self.ring.oldest(tables.len()).fold(0, |sum, effect| sum ^ effect.bytes() ^ Arc::strong_count(effect)),
-        );
+        black_box(self.ring.oldest(tables.len()).fold(0, |sum, effect| sum ^ Arc::strong_count(effect)));
         Table::prefetch(&tables);
         if let Some(recent) = table.recent() {
             recent.prefetch(effects().filter_map(|effect| Some(effect.dedup_entry()?.once)));

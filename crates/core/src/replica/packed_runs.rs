@@ -38,9 +38,8 @@ impl Replica {
     /// Whether this primary replicates or applies a large change, for which requests have to wait.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        let is_large = |_| {
-            self.log.uncommitted_entries().map(|(_, entry)| entry.effect.bytes()).sum::<usize>() > limits::LONG_BYTES
-        };
+        let is_large =
+            |_| self.log.uncommitted_entries().map(|(_, entry)| entry.bytes()).sum::<usize>() > limits::LONG_BYTES;
         self.has_packed_run()
             || self.primary.is_some() && self.log.unapplied().is_some()
             || self.primary.as_ref().filter(|_| !self.is_serving()).is_some_and(is_large)

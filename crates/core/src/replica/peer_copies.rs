@@ -607,16 +607,17 @@ impl PeerCopy {
             // A batch may fill a frame by itself, and a run may fill many. Such a write begins a Prepare of its own.
             if let Effect::BatchStart { count, .. } | Effect::Run { count, .. } = *entry.effect
                 && !effects.is_empty()
+                && context.tail.bytes() > limits::LONG_BYTES.min(limits::BATCH_EFFECTS_BYTES_MAX)
             {
                 let batch = context.tail.range(seq..=Seq(seq.0 + u64::from(count)));
-                let batch_bytes: usize = batch.map(|(_, entry)| entry.effect.bytes()).sum();
+                let batch_bytes: usize = batch.map(|(_, entry)| entry.bytes()).sum();
                 let is_long_run = matches!(*entry.effect, Effect::Run { .. }) && batch_bytes > limits::LONG_BYTES;
                 if is_long_run || bytes + batch_bytes > limits::BATCH_EFFECTS_BYTES_MAX {
                     break;
                 }
             }
             left = entry.effect.left_after(left);
-            bytes += entry.effect.bytes();
+            bytes += entry.bytes();
             effects.push((entry.epoch, Effect::aged_shared(&entry.effect, context.now.since(entry.received))));
             self.sent = seq;
         }

@@ -369,7 +369,7 @@ impl Replica {
         self.version_max = self.version_max.next();
         let has_leftovers = self.uncommitted() > 0;
         let effect = Arc::new(Effect::EpochStart { version: self.version_max });
-        let epoch_start = self.log.push(Entry { epoch: self.epoch, received: now, effect });
+        let epoch_start = self.log.push(Entry::new(self.epoch, now, effect));
         self.primary = Some(Box::new(Primary {
             since: now,
             epoch_start: epoch_start.seq,
@@ -510,7 +510,7 @@ impl Replica {
         self.primary.iter_mut().flat_map(|primary| &mut primary.salvage).for_each(|salvage| salvage.note(&effect));
         let key = effect.key().cloned();
         let idempotency_key = effect.idempotency_key();
-        let seq = self.log.push(Entry { epoch: self.epoch, received, effect: Arc::new(effect) }).seq;
+        let seq = self.log.push(Entry::new(self.epoch, received, Arc::new(effect))).seq;
         if let Some(primary) = &mut self.primary {
             primary.pending.insert(seq, key, idempotency_key);
         }

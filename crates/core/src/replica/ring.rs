@@ -41,10 +41,6 @@ pub struct RingEntry {
 }
 
 impl RingEntry {
-    fn bytes(&self) -> usize {
-        ENTRY_BYTES + self.effect.bytes()
-    }
-
     /// The feed's events for this effect, or for the changes in its pack.
     pub fn events(&self, partition: PartitionId) -> impl Iterator<Item = FeedEvent> {
         let packed = self.effect.unpacked().into_iter().filter_map(move |change| Self::event_of(&change, partition));
@@ -101,7 +97,8 @@ pub struct Ring {
     base: Seq,
     base_stamp: Option<Stamp>,
     base_left_of_run: u16,
-    entries: VecDeque<RingEntry>,
+    /// Each entry with its size.
+    entries: VecDeque<(RingEntry, usize)>,
     bytes: usize,
     pushed: u64,
     expired: u64,
@@ -115,28 +112,30 @@ impl Ring {
         *self = Self { base, base_stamp: stamp, pushed, expired, rows, ..Self::default() };
     }
 
-    /// Adds the next effect.
-    pub(super) fn push(&mut self, seq: Seq, stamp: Option<Stamp>, effect: Arc<Effect>) {
+    /// Adds the next effect, which has so many `bytes`.
+    #[inline]
+    pub(super) fn push(&mut self, seq: Seq, stamp: Option<Stamp>, bytes: usize, effect: Arc<Effect>) {
         if seq != self.last().next() {
             self.reset(Seq(seq.0.saturating_sub(1)), None);
         }
-        let before = self.left_of_run_after(self.last());
+        let before = self.entries.back().map_or(self.base_left_of_run, |(last, _)| last.left_of_run);
         let left_of_run = if let Effect::Run { count, .. } = *effect { count } else { before.saturating_sub(1) };
         let entry = RingEntry { seq, stamp, effect, left_of_run };
-        self.bytes += entry.bytes();
+        self.bytes += ENTRY_BYTES + bytes;
         self.pushed += 1;
         self.rows += entry.effect.row_work() as u64;
         if let Effect::Delete { key, expired: true, .. } = &*entry.effect {
             self.expired += u64::from(!key.as_bytes().starts_with(RESERVED.as_bytes()));
         }
-        self.entries.push_back(entry);
+        self.entries.push_back((entry, ENTRY_BYTES + bytes));
     }
 
     /// How many changes of a run follow the effect `seq`, as far as that is known.
     #[must_use]
     pub fn left_of_run_after(&self, seq: Seq) -> u16 {
         let index = seq.0.checked_sub(self.base.0 + 1);
-        index.map_or(self.base_left_of_run, |index| self.entries.get(index as usize).map_or(0, |it| it.left_of_run))
+        index
+            .map_or(self.base_left_of_run, |index| self.entries.get(index as usize).map_or(0, |(it, _)| it.left_of_run))
     }
 
     /// How many deletes of clients' expired keys were ever added.
@@ -151,8 +150,7 @@ impl Ring {
 
     /// Drops the oldest effect, if there is one, and returns its size.
     pub(super) fn evict(&mut self) -> Option<usize> {
-        let entry = self.entries.pop_front()?;
-        let bytes = entry.bytes();
+        let (entry, bytes) = self.entries.pop_front()?;
         self.bytes -= bytes;
         (self.base, self.base_stamp, self.base_left_of_run) = (entry.seq, entry.stamp, entry.left_of_run);
         if self.entries.is_empty() {
@@ -167,7 +165,7 @@ impl Ring {
 
     /// Up to `count` of the oldest effects.
     pub(super) fn oldest(&self, count: usize) -> impl Iterator<Item = &Arc<Effect>> {
-        self.entries.iter().take(count).map(|entry| &entry.effect)
+        self.entries.iter().take(count).map(|(entry, _)| &entry.effect)
     }
 
     /// The number of effects.
@@ -204,7 +202,7 @@ impl Ring {
     #[must_use]
     pub fn after(&self, seq: Seq) -> Option<impl Iterator<Item = &RingEntry>> {
         let skipped = usize::try_from(seq.0.checked_sub(self.base.0)?).unwrap_or(usize::MAX);
-        Some(self.entries.range(skipped.min(self.entries.len())..))
+        Some(self.entries.range(skipped.min(self.entries.len())..).map(|(entry, _)| entry))
     }
 
     /// The last effect that a viewer with this cursor has seen; `None` if that is no longer known.
@@ -213,16 +211,16 @@ impl Ring {
     #[must_use]
     pub fn resume(&self, cursor: &FeedCursor) -> Option<Seq> {
         let covers = |stamp: Option<Stamp>| stamp.is_some_and(|stamp| cursor.covers(stamp.by, stamp.version));
-        let seen = self.entries.iter().rev().find(|entry| covers(entry.stamp)).map(|entry| entry.seq);
+        let seen = self.entries.iter().rev().find(|(entry, _)| covers(entry.stamp)).map(|(entry, _)| entry.seq);
         // Before the very first effect, nothing can be missing.
         seen.or_else(|| (self.base == Seq::ZERO || covers(self.base_stamp)).then_some(self.base))
     }
 
     /// Panics if the ring contradicts itself.
     pub(super) fn check_invariants(&self) {
-        let numbers = self.entries.iter().map(|entry| entry.seq.0);
+        let numbers = self.entries.iter().map(|(entry, _)| entry.seq.0);
         assert!(numbers.eq(self.base.0 + 1..=self.last().0), "the ring's numbers have a hole");
-        let bytes: usize = self.entries.iter().map(RingEntry::bytes).sum();
+        let bytes: usize = self.entries.iter().map(|(entry, _)| ENTRY_BYTES + entry.effect.bytes()).sum();
         assert_eq!(self.bytes, bytes, "the ring's bytes differ from the sum over its entries");
     }
 }
@@ -239,7 +237,7 @@ mod tests {
 
     fn push(ring: &mut Ring, seq: u64, by: Option<u8>, version: u64) {
         let stamp = by.map(|slot| Stamp { by: node(slot), version: Version(version) });
-        ring.push(Seq(seq), stamp, Arc::new(Effect::EpochStart { version: Version(version) }));
+        ring.push(Seq(seq), stamp, size_of::<Effect>(), Arc::new(Effect::EpochStart { version: Version(version) }));
     }
 
     fn cursor(places: &[(u8, u64)]) -> FeedCursor {

@@ -24,6 +24,19 @@ pub(super) struct Entry {
     pub received: Instant,
     /// The effect. Messages and the ring share it.
     pub effect: Arc<Effect>,
+    /// [`Effect::bytes`], which takes a pass over all key events of a run.
+    bytes: usize,
+}
+
+impl Entry {
+    #[inline]
+    pub(super) fn new(epoch: Epoch, received: Instant, effect: Arc<Effect>) -> Self {
+        Self { epoch, received, bytes: effect.bytes(), effect }
+    }
+
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
 }
 
 /// The last effects of a partition that this replica knows, without gaps, after `base`.
@@ -82,12 +95,14 @@ impl Tail {
     }
 
     /// Appends the next entry and returns its position.
+    #[inline]
     pub(super) fn push(&mut self, entry: Entry) -> Position {
         let last = self.last();
         assert!(entry.epoch >= last.epoch, "an effect of epoch {} after {last}", entry.epoch);
-        self.bytes += entry.effect.bytes();
+        self.bytes += entry.bytes;
+        let position = Position::new(entry.epoch, last.seq.next());
         self.entries.push_back(entry);
-        self.last()
+        position
     }
 
     /// Drops everything after `seq`.
@@ -96,15 +111,13 @@ impl Tail {
         let keep = usize::try_from(seq.0 - self.base.seq.0).unwrap_or(usize::MAX);
         while self.entries.len() > keep {
             let entry = self.entries.pop_back().expect("it is longer than what is kept");
-            self.bytes -= entry.effect.bytes();
+            self.bytes -= entry.bytes;
         }
     }
 
     /// Drops everything up to `seq`, which becomes the base.
     pub(super) fn drop_through(&mut self, seq: Seq) {
-        while self.base.seq < seq {
-            self.take_first();
-        }
+        self.take_through(seq, |_, _| {});
     }
 
     /// Takes out everything up to `seq`, which becomes the base. Only the entries that stay are read, so this is quick
@@ -112,28 +125,36 @@ impl Tail {
     pub(super) fn split_through(&mut self, seq: Seq) -> VecDeque<Entry> {
         let (base, count) = (self.position(seq), (seq.0 - self.base.seq.0) as usize);
         let entries = self.entries.split_off(count);
-        let bytes = entries.iter().map(|entry| entry.effect.bytes()).sum();
+        let bytes = entries.iter().map(|entry| entry.bytes).sum();
         std::mem::replace(self, Self { base, entries, bytes }).entries
     }
 
-    /// Takes out the first entry, whose position becomes the base.
-    pub(super) fn take_first(&mut self) -> Entry {
-        let entry = self.entries.pop_front().unwrap_or_else(|| panic!("there is nothing after {}", self.base));
-        self.bytes -= entry.effect.bytes();
-        self.base = Position::new(entry.epoch, self.base.seq.next());
+    /// Passes the entries up to `seq`, which becomes the base, to `take`.
+    #[inline]
+    pub(super) fn take_through(&mut self, seq: Seq, mut take: impl FnMut(Position, Entry)) {
+        if seq <= self.base.seq {
+            return;
+        }
+        while self.base.seq < seq {
+            let entry = self.entries.pop_front().unwrap_or_else(|| panic!("there is nothing after {}", self.base));
+            self.bytes -= entry.bytes;
+            self.base = Position::new(entry.epoch, self.base.seq.next());
+            take(self.base, entry);
+        }
         if self.entries.is_empty() && self.entries.capacity() > ENTRIES_KEPT_MAX {
             // An idle partition keeps no large buffer, because there are thousands.
             self.entries = VecDeque::new();
         } else if self.entries.capacity() > ENTRIES_LARGE {
             shrink_if_sparse(&mut self.entries);
         }
-        entry
     }
 
     /// The entries with these numbers, as far as the tail has them.
+    #[inline]
     pub(super) fn range(&self, seqs: RangeInclusive<Seq>) -> impl Iterator<Item = (Seq, &Entry)> {
         let (first, last) = (seqs.start().0.max(self.base.seq.0 + 1), seqs.end().0);
-        (first..=last).map_while(|seq| Some((Seq(seq), self.entry(Seq(seq))?)))
+        let end = last.min(self.base.seq.0 + self.entries.len() as u64) + 1;
+        (first..end).map(|seq| (Seq(seq), &self.entries[(seq - self.base.seq.0 - 1) as usize]))
     }
 
     /// The last position of each epoch in the tail, in rising order.

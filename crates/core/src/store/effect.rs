@@ -227,6 +227,7 @@ impl Effect {
     }
 
     /// The cost of applying the effect's rows or pack. The unit is the cost of one row of a list.
+    #[inline]
     pub(crate) fn row_work(&self) -> usize {
         /// A row of a sorted set is in two trees, and the change of one tree usually misses the processor's cache.
         const SORTED_ROW_WORK: usize = 4;
@@ -288,6 +289,7 @@ impl Effect {
 
     /// Like [`Self::aged`], but shares the effect instead of copying it if no time to live changes.
     #[must_use]
+    #[inline]
     pub fn aged_shared(effect: &Arc<Self>, age: Duration) -> Arc<Self> {
         match &**effect {
             Self::Put { ttl_ms: Some(_), .. } | Self::Packed { .. } if age >= Duration::from_millis(1) => {

@@ -52,8 +52,9 @@ impl From<Bytes> for Blob {
 }
 
 impl From<&[u8]> for Blob {
+    #[inline]
     fn from(bytes: &[u8]) -> Self {
-        Self(Bytes::copy_from_slice(bytes))
+        Self(Box::<[u8]>::from(bytes).into())
     }
 }
 

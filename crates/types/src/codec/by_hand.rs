@@ -6,6 +6,10 @@
 use bincode::enc::Encoder;
 use bincode::enc::write::Writer;
 use bincode::error::EncodeError;
+use bincode::{Decode, Encode};
+
+use crate::base::Blob;
+use crate::base::zero_copy::LENT_BYTES_MIN;
 
 /// Integers up to this are encoded as one byte. Higher bytes tell the size of the integer that follows.
 const ONE_BYTE_MAX: u8 = 250;
@@ -17,6 +21,8 @@ const EIGHT_BYTES: u8 = 253;
 const PENDING_BYTES: usize = 512;
 /// The room that stays free in that buffer after a byte string, for the integers that follow.
 const INTS_BYTES: usize = 128;
+/// A list gets the memory for at most this many items before they are read.
+const RESERVED_ITEMS_MAX: usize = 4096;
 
 /// Writes the parts of a message to an encoder. Short parts are buffered, because a call of the encoder's writer costs
 /// more than copying them.
@@ -82,6 +88,30 @@ impl<'a, E: Encoder> PartWriter<'a, E> {
         }
         self.flush()?;
         self.encoder.writer().write(bytes)
+    }
+
+    /// A value. A large one isn't copied.
+    ///
+    /// # Errors
+    /// If the encoder has no room.
+    #[inline]
+    pub fn blob(&mut self, blob: &Blob) -> Result<(), EncodeError> {
+        if blob.len() < LENT_BYTES_MIN { self.bytes(blob) } else { blob.encode(self.encoder()?) }
+    }
+
+    /// A boolean, or whether an optional part follows.
+    #[inline]
+    pub fn flag(&mut self, is_set: bool) {
+        self.byte(is_set.into());
+    }
+
+    /// Leaves as much room as [`Self::bytes`] does.
+    ///
+    /// # Errors
+    /// If the encoder has no room.
+    #[inline]
+    pub fn make_room(&mut self) -> Result<(), EncodeError> {
+        if self.length + INTS_BYTES <= PENDING_BYTES { Ok(()) } else { self.flush() }
     }
 
     /// Flushes the buffer and returns the encoder, for a part that bincode encodes.
@@ -174,6 +204,43 @@ impl<'a> PartReader<'a> {
         let (bytes, rest) = self.0.split_at_checked(length)?;
         self.0 = rest;
         Some(bytes)
+    }
+
+    /// A copy of a value. `None` for a large one, which bincode may let share the frame's buffer.
+    #[inline]
+    pub fn blob(&mut self) -> Option<Blob> {
+        self.bytes().filter(|bytes| bytes.len() < LENT_BYTES_MIN).map(Blob::from)
+    }
+
+    /// A boolean.
+    #[inline]
+    pub fn flag(&mut self) -> Option<bool> {
+        self.byte().filter(|byte| *byte <= 1).map(|byte| byte == 1)
+    }
+
+    /// An optional part.
+    #[inline]
+    pub fn option<T>(&mut self, read: impl FnOnce(&mut Self) -> Option<T>) -> Option<Option<T>> {
+        if self.flag()? { read(self).map(Some) } else { Some(None) }
+    }
+
+    /// Items after their number. Each must take at least one byte.
+    #[inline]
+    pub fn list<T>(&mut self, mut read: impl FnMut(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+        let count = usize::try_from(self.int()?).ok().filter(|count| *count <= self.len())?;
+        let mut items = Vec::with_capacity(count.min(RESERVED_ITEMS_MAX));
+        for _ in 0..count {
+            items.push(read(self)?);
+        }
+        Some(items)
+    }
+
+    /// A part of fixed size, which bincode decodes.
+    #[inline]
+    pub fn decoded<T: Decode<()> + Copy>(&mut self) -> Option<T> {
+        let (part, length) = bincode::decode_from_slice(self.0, bincode::config::standard()).ok()?;
+        self.0 = &self.0[length..];
+        Some(part)
     }
 }
 

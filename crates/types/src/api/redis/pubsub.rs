@@ -91,12 +91,14 @@ pub enum Delivery {
 impl Publication {
     /// The key event with Redis' `name`.
     #[must_use]
+    #[inline]
     pub fn of_key(class: EventClass, name: &'static str, key: &Key) -> Self {
         Self::KeyEvent(KeyEvent { class, name: Blob::from_static(name.as_bytes()), key: key.clone() })
     }
 
     /// The size in memory. On the wire it takes no more.
     #[must_use]
+    #[inline]
     pub fn bytes(&self) -> usize {
         size_of::<Self>()
             + match self {
@@ -107,6 +109,14 @@ impl Publication {
 }
 
 impl KeyEvent {
+    /// The name of an event that is being decoded. A frequent one needs no allocation.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn name_of(name: &[u8]) -> Blob {
+        FREQUENT_NAMES.iter().find(|it| **it == name).map_or_else(|| Blob::from(name), |it| Blob::from_static(it))
+    }
+
     /// Adds the number of the client that has caused the event, for `CLIENT TRACKING … NOLOOP`.
     #[must_use]
     pub fn by(self, author: u64) -> Self {
@@ -124,12 +134,9 @@ impl KeyEvent {
 
 impl<Context> Decode<Context> for KeyEvent {
     fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let name_of = |name: &[u8]| {
-            FREQUENT_NAMES.into_iter().find(|it| *it == name).map_or_else(|| Blob::from(name), Blob::from_static)
-        };
         Ok(Self {
             class: Decode::decode(decoder)?,
-            name: decode_bytes(decoder, name_of)?,
+            name: decode_bytes(decoder, Self::name_of)?,
             key: Decode::decode(decoder)?,
         })
     }
