@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use jumpgate_types::api::{Key, KeySpace};
+use jumpgate_types::api::{Key, KeyError, KeySpace};
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{Failure, Words};
 
@@ -101,7 +101,7 @@ impl<'a> Args<'a> {
 
     #[inline]
     pub(crate) fn key(self, nth: usize) -> Result<Key, Failure> {
-        Key::in_space(self.space, self.get(nth)).map_err(|error| Failure::generic(error.to_string()))
+        Key::in_space(self.space, self.get(nth)).map_err(bad_key)
     }
 
     /// An argument as a value, which shares the buffer if it fills most of it.
@@ -149,4 +149,9 @@ impl<'a> Args<'a> {
     pub(crate) fn text(self, nth: usize) -> String {
         String::from_utf8_lossy(self.get(nth)).into_owned()
     }
+}
+
+#[cold]
+fn bad_key(error: KeyError) -> Failure {
+    Failure::generic(error.to_string())
 }

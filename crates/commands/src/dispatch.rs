@@ -17,13 +17,12 @@ pub(crate) fn call(spec: &Spec, args: Args<'_>, draft: &mut Draft<'_>) -> Result
         spec.key_positions(args)?.try_for_each(|nth| draft.check(&args.key(nth)?))?;
     }
     match spec.handler {
-        Handler::Edit(parse) => draft.edit_as_command(&args.key(1)?, &parse(args)?),
+        Handler::Edit(parse) => draft.edit_as_command(&args.key(1)?, parse(args)?),
         Handler::Each(fold, parse) => {
             if spec.is_denyoom() {
                 spec.key_positions(args)?.try_for_each(|nth| draft.check_string(args.get(nth + 1).len()))?;
             }
-            let replies =
-                spec.key_positions(args)?.map(|nth| draft.edit_as_command(&args.key(nth)?, &parse(args, nth)));
+            let replies = spec.key_positions(args)?.map(|nth| draft.edit_as_command(&args.key(nth)?, parse(args, nth)));
             Ok(fold.combine(replies.collect::<Result<_, Failure>>()?, spec.is_write()))
         }
         Handler::Draft(handle) => handle(args, draft),

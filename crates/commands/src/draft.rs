@@ -36,7 +36,9 @@ use jumpgate_types::base::{Blob, Level, limits};
 use jumpgate_types::redis::{ErrorCode, EventClass, Failure, Publication, Reply, Run, Seen, Watch};
 
 use self::entries::Entries;
+use crate::edit::string::Set;
 use crate::edit::{Context, Edit, Record, State, StringEdit};
+use crate::events;
 use crate::level;
 use crate::renames::Renames;
 use crate::source::{DEADLINE_BYTES, DraftSource, Environment, Found, Halt, MemoryQuota, Query};
@@ -54,6 +56,7 @@ const ENTRY_BYTES: usize = size_of::<(Key, Entry)>() * 3 / 2 + size_of::<Undo>()
 pub struct Draft<'a> {
     run: &'a Run,
     environment: Environment,
+    space: KeySpace,
     source: &'a mut dyn DraftSource,
     entries: Entries<Entry>,
     pub(crate) totals: Totals,
@@ -203,8 +206,8 @@ impl<'a> Draft<'a> {
         &self.environment
     }
 
-    pub(crate) fn space(&self) -> KeySpace {
-        self.run.key.space()
+    pub(crate) const fn space(&self) -> KeySpace {
+        self.space
     }
 
     pub(crate) const fn random(&mut self) -> u64 {
@@ -269,12 +272,28 @@ impl<'a> Draft<'a> {
     }
 
     /// Applies `edit`, which is the command's only effect on `key`, and notes its key events.
-    pub(crate) fn edit_as_command(&mut self, key: &Key, edit: &Edit) -> Result<Reply, Failure> {
-        if edit.is_read() && self.step.is_one_command && !self.entries.contains_key(key) {
-            self.read_once(key, edit)
-        } else {
-            self.edit_and_notify(key, edit)
+    pub(crate) fn edit_as_command(&mut self, key: &Key, edit: Edit) -> Result<Reply, Failure> {
+        match edit {
+            Edit::String(StringEdit::Set(set)) if edit.is_blind() => self.set_unread(key, set),
+            _ if edit.is_read() && self.step.is_one_command && !self.entries.contains_key(key) => {
+                self.read_once(key, &edit)
+            }
+            _ => self.edit_and_notify(key, &edit),
         }
+    }
+
+    /// A `SET` that doesn't depend on the old value. Its value moves into the draft, because sharing it would allocate.
+    #[inline]
+    fn set_unread(&mut self, key: &Key, set: Set) -> Result<Reply, Failure> {
+        let bytes = set.value.len();
+        self.check_string(bytes)?;
+        let (reply, ttl) = (set.answer(true, None), set.expiry.ttl(None, self.context()).ok());
+        let events = events::of_set(set.expiry, ttl.is_some());
+        self.replace(key, bytes, |entry| {
+            entry.state.put(ttl.map(|ttl| Record { value: set.value, content_type: None, ttl }))
+        })?;
+        events.iter().for_each(|(class, name)| self.notify(*class, name, key));
+        Ok(reply)
     }
 
     /// Gives `to` the record of `from`, with its content type and expiry. All members of a collection are written again.
@@ -358,6 +377,7 @@ impl<'a> Draft<'a> {
     }
 
     /// See [`DraftSource::spend`].
+    #[inline]
     pub(crate) fn spend(&mut self, work: usize, bytes: usize) -> Result<(), Failure> {
         self.source.spend(work, bytes).map_err(|halt| self.halt(halt))
     }
@@ -368,6 +388,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Halts the step. The returned error only unwinds the command; no client gets it.
+    #[cold]
     pub(crate) fn halt(&mut self, halt: Halt) -> Failure {
         self.halt.get_or_insert(halt);
         Failure::generic("halted")
@@ -436,12 +457,12 @@ impl<'a> Draft<'a> {
     fn keep_read(&mut self, key: &Key, record: Option<Record>) {
         let rows =
             record.as_ref().and_then(|record| Head::rows_of(key.space(), record.content_type.as_ref(), &record.value));
-        self.entries.add(key, Entry::of(record, rows.map(|(id, _)| id)));
+        self.entries.add(key, Entry::of(record, rows.map(|(id, _)| id)), self.run.steps.len());
     }
 
     fn fetch(&mut self, key: &Key) -> Result<Option<Record>, Failure> {
-        let found = self.ask(Query::Read(key.clone()))?;
-        let record = if let Some(Found::Record(record)) = found { record } else { None };
+        let record =
+            if self.totals.is_flushed { None } else { self.source.read(key).map_err(|halt| self.halt(halt))? };
         let copied_bytes = record.as_ref().map_or(0, |record| record.value.len().min(COPIED_BYTES_MAX));
         self.spend(0, ENTRY_BYTES + key.as_bytes().len() + copied_bytes)?;
         Ok(record)
@@ -459,6 +480,12 @@ impl<'a> Draft<'a> {
             self.count_lookup(state.record.is_some());
         }
         if let Edit::String(edit) = edit {
+            // The reply takes the value, because sharing it would allocate.
+            if let Some(record) =
+                state.record.take_if(|record| matches!(edit, StringEdit::Get) && record.content_type.is_none())
+            {
+                return Ok(Reply::Text(record.value));
+            }
             self.spend(0, edit.allocated_bytes(state.record.as_ref(), self.context()))?;
         }
         Ok(edit.apply(&mut state, self.context()))
@@ -479,12 +506,12 @@ impl<'a> Draft<'a> {
             return Ok(self.change(key, None, undo_length, change));
         }
         self.spend(0, ENTRY_BYTES + key.as_bytes().len() + bytes)?;
-        let size = if let Some(Found::Size(size)) = self.ask(Query::Size(key.clone()))? { size } else { None };
+        let size = if self.totals.is_flushed { None } else { self.source.size(key).map_err(|halt| self.halt(halt))? };
         let stand_in = size.map(|_| Record { value: Blob::default(), content_type: None, ttl: None });
         if self.step.is_logged {
             self.undo.push(Undo::Unread(key.clone()));
         }
-        self.entries.add(key, Entry::of(stand_in, size.and_then(|(_, rows)| rows)));
+        self.entries.add(key, Entry::of(stand_in, size.and_then(|(_, rows)| rows)), self.run.steps.len());
         Ok(self.change(key, size.map(|(bytes, _)| bytes), undo_length, change))
     }
 
@@ -498,8 +525,9 @@ impl<'a> Draft<'a> {
         change: impl FnOnce(&mut Entry) -> T,
     ) -> T {
         let entry = self.entries.get_mut(key).expect("the key is loaded");
-        let before = stored_bytes.or(entry.stored_bytes());
-        let (sent_before, had_deadline) = (entry.sent_bytes(), entry.has_deadline());
+        let before = stored_bytes.or_else(|| entry.stored_bytes());
+        let (sent_before, had_deadline) =
+            (if entry.state.is_changed { entry.sent_bytes() } else { 0 }, entry.has_deadline());
         let was_changed = std::mem::take(&mut entry.state.is_changed);
         let sealed =
             (was_changed && entry.changed_at <= self.sealed_at).then(|| (entry.state.record.clone(), entry.changed_at));
@@ -653,11 +681,13 @@ impl Draft<'_> {
 // ---- steps ----------------------------------------------------------------------------------------------------------
 
 impl<'a> Draft<'a> {
+    #[inline]
     pub(crate) fn new(run: &'a Run, environment: Environment, source: &'a mut dyn DraftSource) -> Self {
         let (entries, totals, published, step, undo) = Default::default();
         Self {
             run,
             environment,
+            space: run.key.space(),
             source,
             entries,
             totals,
@@ -736,7 +766,7 @@ impl<'a> Draft<'a> {
             match undo {
                 Undo::Kept(key) => match (self.kept.pop(), self.entries.get_mut(&key)) {
                     (Some(kept), Some(entry)) => *entry = kept,
-                    (Some(kept), None) => self.entries.add(&key, kept),
+                    (Some(kept), None) => self.entries.add(&key, kept, 0),
                     (None, _) => {}
                 },
                 Undo::Unread(key) => self.entries.remove(&key),
@@ -799,7 +829,12 @@ fn denied(detail: &'static str) -> Failure {
     Failure::new(ErrorCode::NoPerm, detail)
 }
 
+#[inline]
 fn refuse_above(bytes_max: usize, bytes: usize) -> Result<(), Failure> {
-    let error = || api::Error::ValueTooLarge { bytes: bytes as u64, bytes_max: bytes_max as u64 };
-    if bytes > bytes_max { Err(error().into()) } else { Ok(()) }
+    if bytes > bytes_max { Err(too_large(bytes_max, bytes)) } else { Ok(()) }
+}
+
+#[cold]
+fn too_large(bytes_max: usize, bytes: usize) -> Failure {
+    api::Error::ValueTooLarge { bytes: bytes as u64, bytes_max: bytes_max as u64 }.into()
 }

@@ -193,7 +193,7 @@ impl Record {
     /// The size of the rows, if it is the head of a large collection.
     #[must_use]
     pub fn row_bytes(&self) -> usize {
-        Head::row_bytes(self.content_type.as_ref(), &self.value)
+        self.content_type.as_ref().map_or(0, |kind| Head::row_bytes(Some(kind), &self.value))
     }
 }
 
@@ -208,6 +208,7 @@ impl Ttl {
 
 impl State {
     /// What a key holds, before any change.
+    #[inline]
     pub fn of(record: Option<Record>) -> Self {
         let before = record.as_ref().filter(|record| record.ttl.is_some()).cloned().map(Box::new);
         Self { record, before, ..Self::default() }

@@ -14,12 +14,9 @@ const EXPIRE: Event = (EventClass::Generic, "expire");
 /// The events of an edit that has changed its key to `after`.
 pub(crate) const fn of_edit(edit: &Edit, after: Option<&Record>) -> &'static [Event] {
     match (edit, after) {
-        (Edit::String(StringEdit::Set(_)), None) => &[SET, EXPIRE, (EventClass::Expired, "expired")],
+        (Edit::String(StringEdit::Set(set)), _) => of_set(set.expiry, after.is_some()),
         (_, None) => &[DEL],
-        (Edit::String(StringEdit::Set(set)), _) if matches!(set.expiry, Expiry::For(_) | Expiry::Until(_)) => {
-            &[SET, EXPIRE]
-        }
-        (Edit::String(StringEdit::Set(_)) | Edit::Store { .. }, _) => &[SET],
+        (Edit::Store { .. }, _) => &[SET],
         (Edit::String(StringEdit::Append(_)), _) => &[(EventClass::String, "append")],
         (Edit::String(StringEdit::SetRange(..)), _) => &[(EventClass::String, "setrange")],
         (Edit::String(StringEdit::IncrBy(_)), _) => &[(EventClass::String, "incrby")],
@@ -27,5 +24,14 @@ pub(crate) const fn of_edit(edit: &Edit, after: Option<&Record>) -> &'static [Ev
         // All others change only the time to live.
         (_, Some(Record { ttl: Some(_), .. })) => &[EXPIRE],
         (_, Some(_)) => &[(EventClass::Generic, "persist")],
+    }
+}
+
+/// The events of a `SET`. Unless it `is_stored`, its value has expired at once.
+pub(crate) const fn of_set(expiry: Expiry, is_stored: bool) -> &'static [Event] {
+    match expiry {
+        _ if !is_stored => &[SET, EXPIRE, (EventClass::Expired, "expired")],
+        Expiry::For(_) | Expiry::Until(_) => &[SET, EXPIRE],
+        Expiry::Forever | Expiry::Keep => &[SET],
     }
 }

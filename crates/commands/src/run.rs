@@ -117,7 +117,7 @@ pub fn execute(
     mut interpreter: Option<&mut (dyn Interpreter + '_)>,
 ) -> Result<Outcome, Halt> {
     let mut attempt = |steps| {
-        let draft = Draft::new(run, environment, source);
+        let draft = &mut Draft::new(run, environment, source);
         catch_unwind(AssertUnwindSafe(|| execute_steps(steps, draft, interpreter.as_deref_mut()))).ok()
     };
     let panicked =
@@ -129,7 +129,7 @@ pub fn execute(
 
 fn execute_steps(
     steps: &[Step],
-    mut draft: Draft<'_>,
+    draft: &mut Draft<'_>,
     mut interpreter: Option<&mut (dyn Interpreter + '_)>,
 ) -> Result<Outcome, Halt> {
     let mut replies = Vec::with_capacity(steps.len());
@@ -142,29 +142,29 @@ fn execute_steps(
         }
         let is_transaction = matches!(step, Step::Exec { calls, .. } if !follow::is_batch(calls));
         let is_beside_transaction = std::mem::replace(&mut follows_transaction, is_transaction) || is_transaction;
-        if is_amplified(&draft, &steps[..replies.len()], is_beside_transaction) {
+        if is_amplified(draft, &steps[..replies.len()], is_beside_transaction) {
             break;
         } else if is_beside_transaction {
             draft.seal_changes();
         }
         let lookups = (draft.hits, draft.misses);
         draft.begin_step(matches!(step, Step::Call(Call { script: None, .. })));
-        let mut reply = execute_step(step, &mut draft, interpreter.as_deref_mut());
+        let mut reply = execute_step(step, draft, interpreter.as_deref_mut());
         if draft.environment().is_followed
-            && let Err(refusal) = follow::check_writer(step, &draft)
+            && let Err(refusal) = follow::check_writer(step, draft)
         {
             reply = Err(refusal);
         }
-        let judged = match draft.halt.take() {
-            Some(halt) if is_first => return Err(halt),
-            Some(_) => None,
-            None => sizes.add(reply, &mut draft, is_first),
-        };
-        let Some(reply) = judged else {
+        if is_first && let Some(halt) = draft.halt.take() {
+            return Err(halt);
+        }
+        let was_done = reply.is_ok();
+        let mut reply = Reply::from(reply);
+        if draft.is_halted() || !sizes.add(&mut reply, was_done, draft, is_first) {
             draft.undo_step();
             (draft.hits, draft.misses) = lookups;
             break;
-        };
+        }
         // The gateway may execute a declined step in another way, and must do so before the next step runs.
         let is_declined = matches!(&reply, Reply::Error(failure) if failure.code == ErrorCode::TooLarge);
         replies.push(reply);
@@ -178,7 +178,7 @@ fn execute_steps(
     let added_bytes = sizes.added_bytes.min(totals.added_bytes.max(0).unsigned_abs());
     let bytes = totals.changed_bytes + totals.published_bytes + sizes.replies;
     let only_expires = totals.own_changes() == 0;
-    let outcome = Outcome {
+    let mut outcome = Outcome {
         replies,
         bytes,
         only_expires,
@@ -190,14 +190,17 @@ fn execute_steps(
         ..Outcome::default()
     };
     if let Some(packing) = draft.environment().packing.filter(|_| sizes.is_packed) {
-        let pieces = draft.into_pieces(packing);
-        let too_many =
-            || Outcome::failed(Failure::new(ErrorCode::TooLarge, "too much changes together; nothing was done"));
-        return Ok(if pieces.len() > PIECES_MAX { too_many() } else { Outcome { pieces, ..outcome } });
+        outcome.pieces = draft.take_pieces(packing);
+        if outcome.pieces.len() > PIECES_MAX {
+            outcome = Outcome::failed(Failure::new(ErrorCode::TooLarge, "too much changes together; nothing was done"));
+        }
+    } else {
+        std::mem::swap(&mut outcome.published, &mut draft.published);
+        if totals.changed_keys > 0 {
+            (outcome.changes, outcome.rows) = draft.take_changes();
+        }
     }
-    let published = std::mem::take(&mut draft.published);
-    let (changes, rows) = draft.into_changes();
-    Ok(Outcome { changes, rows, published, ..outcome })
+    Ok(outcome)
 }
 
 /// Whether the changes of the `done` steps are far larger than their commands.
@@ -222,21 +225,22 @@ struct Sizes {
 }
 
 impl Sizes {
-    /// Checks a finished step against the limits of memory and size, and returns its reply. `None` if the step has to wait
-    /// for the next run.
-    fn add(&mut self, reply: Result<Reply, Failure>, draft: &mut Draft<'_>, is_first: bool) -> Option<Reply> {
-        let stored_bytes = reply.as_ref().map_or(0, Reply::bytes).saturating_sub(REPLY_BYTES_FREE);
-        let was_done = reply.is_ok();
-        let judged = reply.and_then(|reply| Ok((reply, draft.check_room(stored_bytes)?)));
-        // A cache evicts between runs, so the step may fit into the next one.
-        if was_done && judged.is_err() && draft.has_grown_before_step() {
-            return None;
+    /// Checks a finished step against the limits of memory and size, and replaces its `reply` if it is refused. Unless it
+    /// `was_done`, it is undone. Returns false if the step has to wait for the next run.
+    fn add(&mut self, reply: &mut Reply, was_done: bool, draft: &mut Draft<'_>, is_first: bool) -> bool {
+        let (mut bytes, mut added_bytes) = (reply.bytes(), None);
+        match was_done.then(|| draft.check_room(bytes.saturating_sub(REPLY_BYTES_FREE))) {
+            Some(Ok(added)) => added_bytes = added,
+            // A cache evicts between runs, so the step may fit into the next one.
+            Some(Err(_)) if draft.has_grown_before_step() => return false,
+            Some(Err(failure)) => {
+                *reply = failure.into();
+                bytes = reply.bytes();
+                draft.undo_step();
+            }
+            None => draft.undo_step(),
         }
-        let added_bytes = judged.as_ref().ok().and_then(|(_, bytes)| *bytes);
-        let reply = judged.map(|(reply, _)| reply);
-        let reply = Reply::from(reply.inspect_err(|_| draft.undo_step()));
-        let bytes = reply.bytes();
-        let totals = draft.totals;
+        let totals = &draft.totals;
         let Environment { run_bytes_max: bytes_max, reply_bytes_max, packing, .. } = *draft.environment();
         let of_reads = self.of_reads + if draft.has_step_changes() { 0 } else { bytes };
         let keys_max = packing.map_or(limits::RUN_KEYS_MAX, |packing| packing.unpacked_keys_max);
@@ -247,9 +251,9 @@ impl Sizes {
         let is_packed = packing.is_some() && totals.changes > 0 && is_large;
         // Of a packed run, only the replies must fit into one frame. Encoded, they are shorter than in memory.
         let fits_a_frame =
-            || bytes <= reply_bytes_max || encoded_bytes(&reply).is_ok_and(|size| size <= reply_bytes_max);
+            || bytes <= reply_bytes_max || encoded_bytes(reply).is_ok_and(|size| size <= reply_bytes_max);
         let detail = if is_packed && !is_first {
-            return None;
+            return false;
         } else if totals.changed_keys > keys_max && !is_packed {
             format!("at most {keys_max} keys can change together; nothing was done")
         } else if if is_packed { !fits_a_frame() } else { told_bytes > reply_bytes_max } {
@@ -259,17 +263,18 @@ impl Sizes {
         } else if totals.changes > 0 && totals.changed_bytes + told_bytes > bytes_max {
             format!("these values and replies are too large together: at most {bytes_max} bytes can; nothing was done")
         } else if totals.changes > 0 && of_reads > STORED_READ_BYTES_MAX && !is_first {
-            return None;
+            return false;
         } else {
             (self.replies, self.of_reads, self.is_packed) = (self.replies + bytes, of_reads, is_packed);
             self.added_bytes = added_bytes.unwrap_or(self.added_bytes);
             if draft.is_step_storing() {
                 self.written_bytes = totals.changed_bytes as u64;
             }
-            return Some(reply);
+            return true;
         };
         draft.undo_step();
-        is_first.then(|| Failure::new(ErrorCode::TooLarge, detail).into())
+        *reply = Failure::new(ErrorCode::TooLarge, detail).into();
+        is_first
     }
 }
 

@@ -38,6 +38,22 @@ pub trait DraftSource {
     /// If the run can't go on.
     fn ask(&mut self, query: Query) -> Result<Found, Halt>;
 
+    /// The answer to [`Query::Read`]. Nearly each command asks this or [`Self::size`], so a source may have a shorter way.
+    ///
+    /// # Errors
+    /// If the run can't go on.
+    fn read(&mut self, key: &Key) -> Result<Option<Record>, Halt> {
+        Ok(if let Found::Record(record) = self.ask(Query::Read(key.clone()))? { record } else { None })
+    }
+
+    /// The answer to [`Query::Size`].
+    ///
+    /// # Errors
+    /// If the run can't go on.
+    fn size(&mut self, key: &Key) -> Result<Option<ValueSize>, Halt> {
+        Ok(if let Found::Size(size) = self.ask(Query::Size(key.clone()))? { size } else { None })
+    }
+
     /// Charges `work` units and `bytes` of memory to the budget. A unit takes about as long as looking up a key.
     ///
     /// # Errors
@@ -115,8 +131,8 @@ pub enum Found {
     Record(Option<Record>),
     /// `None` if there are none.
     Rows(Option<Rows>),
-    /// The size, and the rows that the record names; `None` for a missing key.
-    Size(Option<(usize, Option<CollectionId>)>),
+    /// `None` for a missing key.
+    Size(Option<ValueSize>),
     /// The state of a key.
     Seen(Seen),
     /// Whether a watched key is as it was.
@@ -142,11 +158,19 @@ impl Found {
     /// The answer to [`Query::Size`] for a `record` in `space`.
     #[must_use]
     pub fn size_of(space: KeySpace, record: Option<(&[u8], Option<&ContentType>)>) -> Self {
-        Self::Size(record.map(|(value, content_type)| {
-            let rows = Head::rows_of(space, content_type, value);
-            (value.len() + rows.map_or(0, |(_, rows)| rows.bytes as usize), rows.map(|(id, _)| id))
-        }))
+        Self::Size(record.map(|(value, content_type)| value_size(space, value, content_type)))
     }
+}
+
+/// The size of a value with its rows, and the rows that its record names.
+pub type ValueSize = (usize, Option<CollectionId>);
+
+/// The [`ValueSize`] of a record in `space`.
+#[must_use]
+#[inline]
+pub fn value_size(space: KeySpace, value: &[u8], content_type: Option<&ContentType>) -> ValueSize {
+    let rows = content_type.and_then(|_| Head::rows_of(space, content_type, value));
+    (value.len() + rows.map_or(0, |(_, rows)| rows.bytes as usize), rows.map(|(id, _)| id))
 }
 
 /// Why a step can't go on. A halted step changes nothing.

@@ -41,34 +41,54 @@ static ALL: LazyLock<Vec<&'static Spec>> = LazyLock::new(|| {
 /// The size of [`POSITIONS`], of which about a quarter is used.
 const SLOTS: usize = 1024;
 
-/// A command, and its position in [`ALL`].
-type Row = (u16, &'static Spec);
+/// Sets the bit by which lower case differs, in each byte.
+const LOWER_CASE: u64 = u64::from_ne_bytes([0x20; 8]);
+
+/// A command in [`POSITIONS`].
+#[derive(Clone, Copy)]
+struct Row {
+    spec: &'static Spec,
+    /// Its position in [`ALL`].
+    position: u16,
+    /// [`ends_of`] its name, and the bits of those in which letters have their case.
+    ends: u64,
+    case_bits: u64,
+}
 
 /// A hash table of all commands. A command is in the first free slot from that of its name on.
 static POSITIONS: LazyLock<Box<[Option<Row>; SLOTS]>> = LazyLock::new(|| {
     let mut slots = Box::new([None; SLOTS]);
     for (position, spec) in (0..).zip(all()) {
-        let free = (slot_of(spec.name.as_bytes())..).map(|slot| slot % SLOTS).find(|slot| slots[*slot].is_none());
-        slots[free.unwrap_or_default()] = Some((position, *spec));
+        let ends = ends_of(spec.name.as_bytes());
+        let case_bits = ends ^ ends_of(spec.name.to_ascii_uppercase().as_bytes());
+        let free = (slot_of(ends)..).map(|slot| slot % SLOTS).find(|slot| slots[*slot].is_none());
+        slots[free.unwrap_or_default()] = Some(Row { spec, position, ends, case_bits });
     }
     slots
 });
 
-/// Ignores the case, and reads only a few bytes.
-fn slot_of(name: &[u8]) -> usize {
-    let byte = |place: usize| name.get(place).map_or(0, |byte| byte | 0x20);
-    let length = name.len();
-    let bytes = [byte(0), byte(1), byte(2), byte(length / 2), byte(length.wrapping_sub(1)), length as u8, 0, 0];
-    (u64::from_le_bytes(bytes).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - SLOTS.ilog2())) as usize
+/// The first and the last bytes of `name`. Of a name with up to eight bytes, these are all.
+#[inline]
+fn ends_of(name: &[u8]) -> u64 {
+    match (name.first_chunk().zip(name.last_chunk()), name) {
+        (Some((first, last)), _) => u64::from(u32::from_le_bytes(*first)) << 32 | u64::from(u32::from_le_bytes(*last)),
+        (None, []) => 0,
+        (None, _) => u32::from_le_bytes([name[0], name[name.len() / 2], name[name.len() - 1], 0]).into(),
+    }
 }
 
-fn look_up(name: &[u8]) -> Option<Row> {
-    let (slots, mut slot) = (&**POSITIONS, slot_of(name));
+const fn slot_of(ends: u64) -> usize {
+    ((ends | LOWER_CASE).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - SLOTS.ilog2())) as usize
+}
+
+fn look_up(name: &[u8]) -> Option<&'static Row> {
+    let ends = ends_of(name);
+    let (slots, mut slot) = (&**POSITIONS, slot_of(ends));
     loop {
-        let found @ (_, spec) = slots[slot % SLOTS]?;
-        let known = spec.name.as_bytes();
-        if known.len() == name.len() && known.iter().zip(name).all(|(one, other)| *one == other.to_ascii_lowercase()) {
-            return Some(found);
+        let row = slots[slot % SLOTS].as_ref()?;
+        let is_alike = ends | row.case_bits == row.ends && name.len() == row.spec.name.len();
+        if is_alike && (name.len() <= size_of::<u64>() || name.eq_ignore_ascii_case(row.spec.name.as_bytes())) {
+            return Some(row);
         }
         slot += 1;
     }
@@ -80,13 +100,15 @@ pub fn all() -> &'static [&'static Spec] {
 }
 
 /// Finds a command, ignoring case.
+#[inline]
 pub fn find(name: &[u8]) -> Option<&'static Spec> {
-    look_up(name).map(|(_, spec)| spec)
+    look_up(name).map(|row| row.spec)
 }
 
 /// The position of a command in [`all`].
+#[inline]
 pub fn position(name: &[u8]) -> Option<usize> {
-    look_up(name).map(|(position, _)| position.into())
+    look_up(name).map(|row| row.position.into())
 }
 
 /// Alternatives to commands of Redis that don't exist here. A name that ends with a dot stands for those of a module.
@@ -137,5 +159,17 @@ mod tests {
         assert_eq!((keys("mset a 1 b 2"), keys("mset a 1 b")), (Some(vec![1, 3]), None));
         assert_eq!((keys("del a b"), keys("copy a b replace")), (Some(vec![1, 2]), Some(vec![1, 2])));
         assert_eq!((keys("eval x 1 a b"), keys("eval x 2 a"), keys("ping a")), (Some(vec![3]), None, Some(vec![])));
+    }
+
+    #[test]
+    fn a_name_with_one_flipped_bit_finds_its_command_only_if_that_changes_the_case() {
+        for spec in all() {
+            for bit in 0..8 * spec.name.len() {
+                let mut name = spec.name.as_bytes().to_vec();
+                name[bit / 8] ^= 1 << (bit % 8);
+                let is_found = find(&name).is_some_and(|found| found.name == spec.name);
+                assert_eq!(is_found, name.eq_ignore_ascii_case(spec.name.as_bytes()), "{name:?}");
+            }
+        }
     }
 }

@@ -14,32 +14,32 @@ use crate::packed::{Change, Packer, Packing, Piece};
 type RowsOf = (CollectionId, ChangedRows);
 
 impl Draft<'_> {
-    /// The new and the superseded states of keys, in the order of their changes, and the changed rows of their collections.
-    pub(crate) fn into_changes(self) -> (Vec<(Key, State)>, Vec<RowsOf>) {
+    /// Takes the new and the superseded states of keys, in the order of their changes, and the changed rows of their collections.
+    pub(crate) fn take_changes(&mut self) -> (Vec<(Key, State)>, Vec<RowsOf>) {
         let mut finish = self.finisher();
-        let mut rows = Vec::new();
-        let mut entries = self.entries.into_vec();
-        entries.retain(|(_, entry)| entry.state.is_changed);
-        entries.extend(self.superseded);
+        let mut entries = self.entries.take_all();
+        if !self.superseded.is_empty() {
+            entries.append(&mut self.superseded);
+        }
         entries.sort_unstable_by_key(|(_, entry)| entry.changed_at);
-        let mut changes = Vec::with_capacity(entries.len());
-        for (key, entry) in &mut entries {
+        let (mut changes, mut rows) = (Vec::with_capacity(self.totals.changed_keys), Vec::new());
+        for (key, entry) in entries.iter_mut().filter(|(_, entry)| entry.state.is_changed) {
             if let Some(changed) = finish(key, entry) {
                 rows.push(changed);
             }
+            changes.push((key.clone(), std::mem::take(&mut entry.state)));
         }
-        changes.extend(entries.into_iter().map(|(key, entry)| (key, entry.state)));
         (changes, rows)
     }
 
     /// Packs all changes and publications. Where a collection's head was replaced, a delete of its rows is added.
-    pub(crate) fn into_pieces(self, packing: Packing) -> Vec<Piece> {
+    pub(crate) fn take_pieces(&mut self, packing: Packing) -> Vec<Piece> {
         let mut finish = self.finisher();
         let mut packer = Packer::new(packing);
         let mut dropped = BTreeSet::new();
         let mut kept = BTreeSet::new();
-        packer.publish(self.published);
-        let mut entries = self.entries.into_vec();
+        packer.publish(std::mem::take(&mut self.published));
+        let mut entries = self.entries.take_all();
         entries.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
         for (key, mut entry) in entries.into_iter().filter(|(_, entry)| entry.state.is_changed) {
             if let Some((id, changed)) = finish(&key, &mut entry) {

@@ -10,6 +10,9 @@ use crate::events;
 use crate::source::{Found, Query};
 use crate::topics::{matches, work_to_match};
 
+/// A run gets the memory for one event of each step, up to this many. Rings keep that memory.
+const EVENTS_EXPECTED_MAX: usize = 7;
+
 impl Draft<'_> {
     /// Notes what a command has done to `key`, under Redis' name for it in keyspace notifications.
     pub(crate) fn notify(&mut self, class: EventClass, name: &'static str, key: &Key) {
@@ -67,7 +70,11 @@ impl Draft<'_> {
         }
     }
 
+    #[inline]
     fn add_publication(&mut self, publication: Publication) {
+        if self.published.capacity() == 0 {
+            self.published = Vec::with_capacity(self.run.steps.len().min(EVENTS_EXPECTED_MAX) + 1);
+        }
         self.totals.published_bytes += publication.bytes();
         self.published.push(publication);
         self.totals.published = self.published.len();

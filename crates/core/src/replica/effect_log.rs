@@ -11,14 +11,13 @@
 //! `applied`. A commit that is too large for one step is applied in *slices*, with pauses between them.
 
 use std::borrow::Cow;
-use std::hint::black_box;
 use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_collections::RowChanges;
 use jumpgate_types::api::{CollectionId, Key};
 use jumpgate_types::base::rule::{Rule, is_enforced};
-use jumpgate_types::base::{Epoch, Instant, NodeId, Position, Seq, Version, touch};
+use jumpgate_types::base::{Epoch, Instant, NodeId, Position, Seq, Version};
 
 use super::history::History;
 use super::ring::{Ring, Stamp};
@@ -281,8 +280,8 @@ impl EffectLog {
         through
     }
 
-    /// Loads what the effects up to `point` will touch into the processor's cache, because they are about to be
-    /// applied.
+    /// Loads what the effects up to `point` will touch into the processor's cache, because a backup is about to
+    /// apply them. A primary has just looked these keys up.
     pub(super) fn prefetch_through(&self, table: &Table, point: Seq) {
         let count = point.0.saturating_sub(self.applied.seq.0);
         if count < EFFECTS_TOGETHER.start {
@@ -290,11 +289,7 @@ impl EffectLog {
         }
         let last = Seq(self.applied.seq.0 + count.min(EFFECTS_TOGETHER.end));
         let effects = || self.tail.range(self.applied.seq.next()..=last).map(|(_, entry)| &*entry.effect);
-        let tables: Vec<(&Table, &Key)> = effects().filter_map(|effect| Some((table, effect.key()?))).collect();
-        // Load the values, and the effects that they will push out of the ring: another thread wrote most of them.
-        black_box(effects().filter_map(Effect::value).fold(0, |sum, value| sum ^ touch(value)));
-        black_box(self.ring.oldest(tables.len()).fold(0, |sum, effect| sum ^ Arc::strong_count(effect)));
-        Table::prefetch(&tables);
+        table.prefetch_keys(effects().filter_map(Effect::key));
         if let Some(recent) = table.recent() {
             recent.prefetch(effects().filter_map(|effect| Some(effect.dedup_entry()?.once)));
         }

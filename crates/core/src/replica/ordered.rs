@@ -189,8 +189,9 @@ impl Current {
 
     /// The put that stores this value. A put has its time to live in whole milliseconds, so that time counts from up to
     /// 1 ms before `now`. This keeps the moment of expiry exact, however often the value is changed.
-    pub(super) fn to_effect(&self, now: Instant, key: Key, marked: Option<IdempotentWrite>) -> Decided {
-        let (value, content_type, ttl_ms) = (self.bytes.clone(), self.content_type.clone(), self.ttl_ms(now));
+    #[inline]
+    pub(super) fn into_effect(self, now: Instant, key: Key, marked: Option<IdempotentWrite>) -> Decided {
+        let (ttl_ms, value, content_type) = (self.ttl_ms(now), self.bytes, self.content_type);
         let since = self.expires_at.zip(ttl_ms).map_or(now, |(at, ttl_ms)| at - Duration::from_millis(ttl_ms));
         Decided { effect: Effect::Put { key, value, content_type, version: self.version, ttl_ms, marked }, since }
     }

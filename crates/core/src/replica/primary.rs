@@ -468,7 +468,6 @@ impl Replica {
 
     /// Applies the committed effects through `point`, and answers the clients that wait for them.
     fn apply_and_answer(&mut self, point: Seq, out: &mut Vec<Output>) {
-        self.log.prefetch_through(&self.table, point);
         let Some(primary) = self.primary.as_deref_mut() else { return };
         self.log.apply_as_primary(point, self.epoch, self.options.me, |position, entry| {
             primary.pending.remove(position.seq, &entry.effect, &mut self.table);

@@ -163,11 +163,6 @@ impl Ring {
         Some(bytes)
     }
 
-    /// Up to `count` of the oldest effects.
-    pub(super) fn oldest(&self, count: usize) -> impl Iterator<Item = &Arc<Effect>> {
-        self.entries.iter().take(count).map(|(entry, _)| &entry.effect)
-    }
-
     /// The number of effects.
     #[must_use]
     pub fn held(&self) -> usize {

@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use jumpgate_commands::edit::{self, Ttl};
 use jumpgate_commands::run::Outcome;
-use jumpgate_commands::source::{Found, Query};
+use jumpgate_commands::source::{Found, Query, ValueSize, value_size};
 use jumpgate_types::api::cause::Cause;
-use jumpgate_types::api::{ContentType, Database, Error, Idempotency, Key, KeySpace, Response};
+use jumpgate_types::api::{Database, Error, Idempotency, Key, KeySpace, Response};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, RequestId, Version, limits};
 use jumpgate_types::redis::{Attempt, Run, RunReplies, Step};
@@ -68,6 +68,7 @@ pub struct Reads {
     pub has_seen_all: bool,
     /// The keys that the draft has found, up to a limit.
     pub keys: Vec<Key>,
+    notes_keys: bool,
     /// The expired keys that the draft has met. Their deletes must be committed before the client gets its replies.
     expired: Vec<Key>,
     /// The cost of all these reads, in units of one search for a key.
@@ -85,9 +86,16 @@ impl Reads {
             may_have_met_head: false,
             has_seen_all: false,
             keys: Vec::new(),
+            notes_keys: true,
             expired: Vec::new(),
             work: 0,
         }
+    }
+
+    /// Whether [`Self::keys`] is filled. Only a node that evicts needs them.
+    pub(crate) const fn noting_keys(mut self, notes_keys: bool) -> Self {
+        self.notes_keys = notes_keys;
+        self
     }
 
     /// Whether the draft reads without a quorum.
@@ -113,20 +121,8 @@ impl Replica {
     pub fn query(&mut self, query: &Query, reads: &mut Reads) -> Result<Found, NotServing> {
         let now = reads.clock.now;
         Ok(match query {
+            Query::Read(key) => Found::Record(self.record_for_draft(key, reads)?),
             _ if reads.view == ReadView::Degraded => self.query_degraded(query, reads)?,
-            Query::Read(key) => {
-                let found = self.look_up(key, reads);
-                let is_stored = || reads.view != ReadView::Ordered || self.ordered().last_on(key).is_none();
-                if found.is_some() && self.verifying.is_rotten(&self.table, key) && is_stored() {
-                    return Err(NotServing);
-                }
-                let ttl = |at: Instant| Ttl::Read(at.0.saturating_sub(reads.clock.base().0).div_ceil(1_000_000));
-                Found::Record(found.map(|Current { bytes, content_type, expires_at, .. }| edit::Record {
-                    value: bytes,
-                    content_type,
-                    ttl: expires_at.map(ttl),
-                }))
-            }
             Query::Rows(id) if self.verifying.has_rotten_rows(&self.table, *id) => return Err(NotServing),
             Query::Rows(id) => {
                 // No need to set `is_pending`: the head changes with the rows, and the draft has read the head.
@@ -134,12 +130,7 @@ impl Replica {
                     if reads.view == ReadView::Ordered { self.ordered().rows(*id) } else { self.table.rows(*id) };
                 Found::Rows(rows.cloned())
             }
-            Query::Size(key) => {
-                let size = |value: &[u8], kind: Option<&ContentType>| Found::size_of(key.space(), Some((value, kind)));
-                let of_record = |record: Record| size(&record.value, record.content_type.as_ref());
-                let of_stored = |stored: &Stored| size(stored.value(), stored.content_type().as_ref());
-                self.look_up_with(key, reads, of_record, of_stored).unwrap_or(Found::Size(None))
-            }
+            Query::Size(key) => Found::Size(self.size_for_draft(key, reads)?),
             Query::IdleMicros(key) => {
                 // Asking how long a key was idle must not count as a use of the key.
                 reads.keys.retain(|used| used != key);
@@ -163,11 +154,41 @@ impl Replica {
         })
     }
 
+    /// Answers [`Query::Read`].
+    #[inline]
+    pub(crate) fn record_for_draft(
+        &mut self,
+        key: &Key,
+        reads: &mut Reads,
+    ) -> Result<Option<edit::Record>, NotServing> {
+        if reads.is_degraded() {
+            reads.work += self.uncommitted() / 16;
+            return Ok(self.read_degraded(reads.clock.now, key)?.map(edit::Record::from));
+        }
+        let Some(Current { bytes, content_type, expires_at, .. }) = self.look_up(key, reads) else { return Ok(None) };
+        let is_stored = || reads.view != ReadView::Ordered || self.ordered().last_on(key).is_none();
+        if self.verifying.is_rotten(&self.table, key) && is_stored() {
+            return Err(NotServing);
+        }
+        let ttl = expires_at.map(|at| Ttl::Read(at.0.saturating_sub(reads.clock.base().0).div_ceil(1_000_000)));
+        Ok(Some(edit::Record { value: bytes, content_type, ttl }))
+    }
+
+    /// Answers [`Query::Size`], which only writes ask.
+    #[inline]
+    pub(crate) fn size_for_draft(&mut self, key: &Key, reads: &mut Reads) -> Result<Option<ValueSize>, NotServing> {
+        let of_record = |record: Record| value_size(key.space(), &record.value, record.content_type.as_ref());
+        let of_stored = |stored: &Stored| match stored.has_content_type() {
+            true => value_size(key.space(), stored.value(), stored.content_type().as_ref()),
+            false => (stored.value().len(), None),
+        };
+        if reads.is_degraded() { Err(NotServing) } else { Ok(self.look_up_with(key, reads, of_record, of_stored)) }
+    }
+
     /// Answers a query without a quorum, from all effects that this copy has, committed or not.
     fn query_degraded(&self, query: &Query, reads: &mut Reads) -> Result<Found, NotServing> {
         reads.work += self.uncommitted() / 16;
         match query {
-            Query::Read(key) => Ok(Found::Record(self.read_degraded(reads.clock.now, key)?.map(edit::Record::from))),
             Query::Version(key) => {
                 Ok(Found::Number(self.read_degraded(reads.clock.now, key)?.map_or(0, |value| value.version.0)))
             }
@@ -221,14 +242,14 @@ impl Replica {
                 let record = Record::of(entry.received, &entry.effect)?;
                 (record.expires_at, record.content_type.is_some(), of_record(record))
             }
-            None => self.table.read(key).map(|it| (it.expires_at(), it.content_type().is_some(), of_stored(it)))?,
+            None => self.table.read(key).map(|it| (it.expires_at(), it.has_content_type(), of_stored(it)))?,
         };
         reads.may_have_met_head |= has_type;
         if expires_at.is_some_and(|at| at <= reads.clock.now) && !self.table.is_followed(key.space()) {
             self.note_expired(key, reads);
             return None;
         }
-        if reads.keys.len() <= limits::RUN_KEYS_MAX {
+        if reads.notes_keys && reads.keys.len() <= limits::RUN_KEYS_MAX {
             reads.keys.push(key.clone());
         }
         self.pin_for_turn(Some(key), reads);
@@ -505,7 +526,8 @@ impl Replica {
             match state.record {
                 Some(edit::Record { value, content_type, ttl }) => {
                     let expires_at = ttl.map(|ttl| clock.base() + Duration::from_millis(ttl.ms()));
-                    effects.push(Current { bytes: value, content_type, expires_at, version }.to_effect(now, key, None));
+                    effects
+                        .push(Current { bytes: value, content_type, expires_at, version }.into_effect(now, key, None));
                 }
                 None if exists.unwrap_or_else(is_held) => effects.push(delete(key)),
                 None => self.note_passing(&key),

@@ -142,7 +142,7 @@ impl Replica {
         let Decided { effect, since } = match self.table.rows(id) {
             Some(rows) => {
                 let bytes = Collection::of_rows(id.kind, id.number, rows.clone()).head();
-                Current { bytes, version, ..head }.to_effect(now, key, None)
+                Current { bytes, version, ..head }.into_effect(now, key, None)
             }
             None => Decided { effect: Effect::Delete { key, version, expired: false, marked: None }, since: now },
         };

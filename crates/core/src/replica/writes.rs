@@ -152,8 +152,8 @@ impl Replica {
             Returns::After => after.clone(),
         };
         let told = told.and_then(|told| self.as_whole(&key, told));
-        let decided = match &after {
-            Some(after) => after.to_effect(now, key, marked),
+        let decided = match after {
+            Some(after) => after.into_effect(now, key, marked),
             None => Decided { effect: Effect::Delete { key, version, expired: false, marked }, since: now },
         };
         Ok((decided, done, told.map(|told| told.into_value(now))))

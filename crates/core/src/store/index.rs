@@ -67,26 +67,27 @@ impl Leaf {
     /// The place of the record of `key`.
     #[inline]
     fn find(&self, short_hash: ShortHash, key: &[u8]) -> Option<usize> {
-        let (groups, others) = self.short_hashes.as_chunks::<SHORT_HASHES_AT_ONCE>();
-        // The processor compares all short hashes of a group at once, but tells only whether one is the same.
-        let is_in = |group: &[ShortHash; SHORT_HASHES_AT_ONCE]| {
-            group.iter().fold(false, |is_in, known| is_in | (*known == short_hash))
-        };
-        let find = |first: usize, short_hashes: &[ShortHash]| {
-            let matching = (first..).zip(short_hashes).filter(|(_, known)| **known == short_hash);
-            matching.map(|(place, _)| place).find(|&place| self.records[place].key_bytes() == key)
-        };
-        for (nth, group) in groups.iter().enumerate().filter(|(_, group)| is_in(group)) {
-            if let Some(place) = find(nth * SHORT_HASHES_AT_ONCE, group) {
-                return Some(place);
-            }
-        }
-        find(groups.len() * SHORT_HASHES_AT_ONCE, others)
+        let first = self.first_with(short_hash)?;
+        if self.records[first].key_bytes() == key { Some(first) } else { self.find_after(first, key) }
     }
 
-    /// The first record with this short hash. Most often it is the right one.
-    fn candidate(&self, short_hash: ShortHash) -> Option<&Stored> {
-        self.short_hashes.iter().position(|known| *known == short_hash).map(|place| &self.records[place])
+    /// Goes on after a record that has the short hash of `key` by chance.
+    #[cold]
+    fn find_after(&self, first: usize, key: &[u8]) -> Option<usize> {
+        let mut alike = (first + 1..self.len()).filter(|place| self.short_hashes[*place] == self.short_hashes[first]);
+        alike.find(|place| self.records[*place].key_bytes() == key)
+    }
+
+    /// The place of the first record with this short hash. Most often it is the right one.
+    #[inline]
+    fn first_with(&self, short_hash: ShortHash) -> Option<usize> {
+        let (groups, _) = self.short_hashes.as_chunks::<SHORT_HASHES_AT_ONCE>();
+        // The processor compares all short hashes of a group at once, but tells only whether one is the same.
+        let has_it = |group: &[ShortHash; SHORT_HASHES_AT_ONCE]| {
+            group.iter().fold(false, |has_it, known| has_it | (*known == short_hash))
+        };
+        let start = groups.iter().position(has_it).unwrap_or(groups.len()) * SHORT_HASHES_AT_ONCE;
+        Some(start + self.short_hashes[start..].iter().position(|known| *known == short_hash)?)
     }
 
     /// The place of the first record whose key is not below `key`. A binary search would wait for one key after the other to
@@ -536,8 +537,10 @@ impl Index {
             known()
                 .fold(0, |sum, leaf| sum ^ leaf.short_hashes[0].0 ^ leaf.short_hashes[leaf.short_hashes.len() - 1].0),
         );
-        let records: Vec<Option<&Stored>> =
-            leaves.iter().map(|(leaf, short_hash)| leaf.and_then(|leaf| leaf.candidate(*short_hash))).collect();
+        let records: Vec<Option<&Stored>> = leaves
+            .iter()
+            .map(|(leaf, short_hash)| leaf.and_then(|leaf| Some(&leaf.records[leaf.first_with(*short_hash)?])))
+            .collect();
         records.iter().flatten().for_each(|stored| stored.touch());
         records
     }

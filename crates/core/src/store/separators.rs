@@ -41,11 +41,17 @@ impl Separators {
         if *start != *self.prefix {
             return if *start < *self.prefix { 0 } else { self.firsts.len() };
         }
-        let (first, others) = head_of(rest);
+        // The first word of the head, mostly without a copy.
+        let first = match (rest.first_chunk(), key.last_chunk()) {
+            (Some(word), _) => u64::from_be_bytes(*word),
+            (None, Some(end)) => u64::from_be_bytes(*end).unbounded_shl(8 * (8 - rest.len()) as u32),
+            (None, None) => head_of(rest).0,
+        };
         let low = self.firsts.partition_point(|known| *known < first);
         if self.firsts.get(low) != Some(&first) {
             return low;
         }
+        let (_, others) = head_of(rest);
         let alike = &self.others[low..low + self.firsts[low..].partition_point(|known| *known == first)];
         // Only those with the same head have to be compared as a whole. Mostly there are none.
         let mut high = low + alike.partition_point(|known| *known <= others);

@@ -248,6 +248,15 @@ impl Stored {
         }
     }
 
+    /// Whether it has a content type.
+    #[inline]
+    pub(crate) fn has_content_type(&self) -> bool {
+        match &self.0 {
+            Form::Packed(bytes) => kind(bytes) != 0,
+            Form::Shared(shared) => shared.record.content_type.is_some(),
+        }
+    }
+
     /// The content type.
     #[must_use]
     #[inline]

@@ -108,6 +108,13 @@ impl Table {
         Index::prefetch(&searches);
     }
 
+    /// Like [`Self::prefetch`], for keys of this table.
+    pub(crate) fn prefetch_keys<'a>(&self, keys: impl Iterator<Item = &'a Key>) {
+        let mut searches = Vec::with_capacity(keys.size_hint().1.unwrap_or(0));
+        keys.for_each(|key| searches.push((&self.holder(key).index, key.as_bytes())));
+        Index::prefetch(&searches);
+    }
+
     /// The number of records, including expired ones. Rows don't count.
     #[must_use]
     pub fn len(&self) -> usize {

@@ -171,7 +171,13 @@ impl std::borrow::Borrow<[u8]> for Key {
 impl PartialEq for Key {
     #[inline]
     fn eq(&self, other: &Self) -> bool {
-        self.as_bytes() == other.as_bytes()
+        match (&self.0, &other.0) {
+            // Unused bytes are zero, and whole arrays are compared without a call.
+            (Form::Inline { length, bytes }, Form::Inline { length: other_length, bytes: other }) => {
+                length == other_length && bytes == other
+            }
+            _ => self.as_bytes() == other.as_bytes(),
+        }
     }
 }
 

@@ -9,6 +9,7 @@ const KEPT_MAX: usize = 8;
 ///
 /// A `VecDeque` doubles its capacity when it is full, and never shrinks. There are thousands of queues, and each would
 /// keep its peak size. With this rule, each entry is moved at most once more.
+#[inline]
 pub fn shrink_if_sparse<T>(queue: &mut VecDeque<T>) {
     let capacity = queue.capacity();
     if capacity <= KEPT_MAX || queue.len() >= capacity / 4 {

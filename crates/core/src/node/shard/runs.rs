@@ -17,10 +17,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_backup::snapshot;
+use jumpgate_commands::args::Args;
+use jumpgate_commands::edit::Record;
 use jumpgate_commands::internal::{hold_renewal, memory_use};
 use jumpgate_commands::packed::Packing;
 use jumpgate_commands::run::{self, Outcome};
-use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
+use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query, ValueSize};
 use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{Error, Idempotency, Key, KeySpace, Operation, Response};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
@@ -39,7 +41,6 @@ use super::{ShardCore, ShardOutput};
 use crate::node::feed::Audience;
 use crate::placement::KeyPlaces;
 use crate::replica::{FinishedRun, ReadView, Reads, Replica, RunClock};
-use crate::store::Table;
 
 /// The most work that runs may do while the shard's lock is held once: a few milliseconds. The unit is one search for a
 /// key. Runs beyond this limit are executed in turns.
@@ -275,7 +276,7 @@ impl ShardCore {
         let clock = self.context.run_clock(now);
         let environment = self.environment(index, &run, clock, attempt, is_full);
         if attempt == Attempt::Read && only_reads_keys(&run) {
-            let mut reads = Reads::new(clock, ReadView::Committed);
+            let mut reads = Reads::new(clock, ReadView::Committed).noting_keys(self.context.evicts_any);
             if let Ok(outcome) = self.draft(partition, &run, environment, &mut reads)
                 && reads.is_settled()
                 && !forbids(Rule::ExpiredFieldsAreCommitted, outcome.has_effects())
@@ -301,7 +302,7 @@ impl ShardCore {
         if self.pace.must_hold_back(now, &work, &self.replicas[index], &self.context) {
             return self.wait_or_refuse(now, work);
         }
-        let mut reads = Reads::new(clock, ReadView::Ordered);
+        let mut reads = Reads::new(clock, ReadView::Ordered).noting_keys(self.context.evicts_any);
         let outcome = match attempt {
             Attempt::LookUp => Ok(Outcome::default()),
             _ if work.has_script() => Err(Halt::TooLong),
@@ -597,12 +598,18 @@ impl ShardCore {
 /// Prefetches the records of a pipeline's keys together. It takes each command's first argument for its key, which is
 /// true for most commands.
 fn prefetch(replica: &Replica, run: &Run) {
-    let calls = run.steps.iter().take(PREFETCHED_STEPS.end).filter_map(|step| step.calls().first());
-    let mut names: Vec<&[u8]> = calls.filter_map(|call| call.words.iter().nth(1)).collect();
-    names.dedup();
-    let short = names.into_iter().filter(|name| name.len() <= PREFETCHED_KEY_BYTES_MAX);
-    let keys: Vec<Key> = short.filter_map(|name| Key::in_space(run.key.space(), name).ok()).collect();
-    Table::prefetch(&keys.iter().map(|key| (replica.table(), key)).collect::<Vec<_>>());
+    let steps = &run.steps[..run.steps.len().min(PREFETCHED_STEPS.end)];
+    let (space, mut keys) = (run.key.space(), Vec::with_capacity(steps.len()));
+    for call in steps.iter().filter_map(|step| step.calls().first()) {
+        let name = Args::of(&call.words, space).get(1);
+        if name.len() <= PREFETCHED_KEY_BYTES_MAX
+            && let Ok(key) = Key::in_space(space, name)
+            && keys.last() != Some(&key)
+        {
+            keys.push(key);
+        }
+    }
+    replica.table().prefetch_keys(keys.iter());
 }
 
 /// Whether a read-only run can be answered from committed data alone, without a script's interpreter.
@@ -641,6 +648,11 @@ fn refused(partition: PartitionId, detail: &str) -> Halt {
     Halt::Refused(Error::Unavailable { partition, detail: detail.to_owned() })
 }
 
+#[cold]
+fn damaged(replica: &Replica) -> Halt {
+    refused(replica.partition(), "a record is damaged")
+}
+
 fn check_place(places: &KeyPlaces, partition: PartitionId, key: &Key) -> Result<(), Failure> {
     if key.space() != KeySpace::Main || places.partition_of(key.as_bytes()) == partition {
         return Ok(());
@@ -669,7 +681,7 @@ fn answer(
             reads.work += work;
             Ok(found)
         }
-        query => replica.query(&query, reads).map_err(|_| refused(replica.partition(), "a record is damaged")),
+        query => replica.query(&query, reads).map_err(|_| damaged(replica)),
     }
 }
 
@@ -692,6 +704,16 @@ impl DraftSource for UnderLock<'_> {
         let found = answer(self.replica, self.cursors, self.audience, self.reads, query)?;
         *self.hold_work += std::mem::take(&mut self.reads.work);
         self.spend(0, 0).map(|()| found)
+    }
+
+    fn read(&mut self, key: &Key) -> Result<Option<Record>, Halt> {
+        let record = self.replica.record_for_draft(key, self.reads).map_err(|_| damaged(self.replica));
+        *self.hold_work += std::mem::take(&mut self.reads.work);
+        record
+    }
+
+    fn size(&mut self, key: &Key) -> Result<Option<ValueSize>, Halt> {
+        self.replica.size_for_draft(key, self.reads).map_err(|_| damaged(self.replica))
     }
 
     fn spend(&mut self, work: usize, bytes: usize) -> Result<(), Halt> {

@@ -161,16 +161,15 @@ impl Reply {
     }
 
     /// The size in memory, as if no value were shared.
+    #[inline]
     pub fn bytes(&self) -> usize {
         size_of::<Self>()
             + match self {
                 Self::Text(text) | Self::Double(text) | Self::BigNumber(text) | Self::Verbatim(_, text) => text.len(),
                 Self::Status(text) => text.len(),
                 Self::Error(failure) => failure.detail.len(),
-                Self::List(items) | Self::Set(items) | Self::Push(items) => items.iter().map(Self::bytes).sum(),
-                Self::Map(pairs) | Self::Pairs(pairs) | Self::ByKey(pairs) => {
-                    pairs.iter().map(|(name, value)| name.bytes() + value.bytes()).sum()
-                }
+                Self::List(items) | Self::Set(items) | Self::Push(items) => bytes_of_items(items),
+                Self::Map(pairs) | Self::Pairs(pairs) | Self::ByKey(pairs) => bytes_of_pairs(pairs),
                 Self::Number(_) | Self::Boolean(_) | Self::Null | Self::NullList => 0,
             }
     }
@@ -179,6 +178,17 @@ impl Reply {
     pub const fn fixed(text: &'static str) -> Self {
         Self::Text(Blob::from_static(text.as_bytes()))
     }
+}
+
+// These two keep the recursion out of `Reply::bytes`, which then can be inlined.
+#[inline(never)]
+fn bytes_of_items(items: &[Reply]) -> usize {
+    items.iter().map(Reply::bytes).sum()
+}
+
+#[inline(never)]
+fn bytes_of_pairs(pairs: &[(Reply, Reply)]) -> usize {
+    pairs.iter().map(|(name, value)| name.bytes() + value.bytes()).sum()
 }
 
 impl<Context> Decode<Context> for Reply {

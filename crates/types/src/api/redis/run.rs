@@ -136,6 +136,7 @@ pub struct RunReplies {
 impl Run {
     /// The size of its steps in memory.
     #[must_use]
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.steps.iter().map(Step::bytes).sum()
     }
@@ -152,6 +153,7 @@ impl Attempt {
 impl Step {
     /// Its commands.
     #[must_use]
+    #[inline]
     pub fn calls(&self) -> &[Call] {
         match self {
             Self::Call(call) => std::slice::from_ref(call),
@@ -163,13 +165,19 @@ impl Step {
 
     /// Whether it calls a script.
     #[must_use]
+    #[inline]
     pub fn has_script(&self) -> bool {
         self.calls().iter().any(|call| call.script.is_some())
     }
 
     /// The size in memory. On the wire it takes no more.
     #[must_use]
+    #[inline]
     pub fn bytes(&self) -> usize {
+        if let Self::Call(Call { words, script: None }) = self { words.size() } else { self.bytes_of_parts() }
+    }
+
+    fn bytes_of_parts(&self) -> usize {
         let of_key = |key: &Key| size_of::<Watch>() + key.as_bytes().len();
         let of_call = |call: &Call| call.words.size() + call.script.as_ref().map_or(0, |script| script.text.len() + 32);
         let of_keys: usize = match self {
@@ -232,6 +240,7 @@ impl Access {
 
     /// Whether the client may use the key with this name, and so all keys whose names begin with it.
     #[must_use]
+    #[inline]
     pub fn reaches(&self, name: &[u8]) -> bool {
         self.prefixes.is_empty() || self.prefixes.iter().any(|prefix| name.starts_with(prefix))
     }

@@ -55,6 +55,7 @@ impl Words {
 
     /// The size in memory. On the wire it takes no more.
     #[must_use]
+    #[inline]
     pub fn size(&self) -> usize {
         size_of::<Self>() + self.bytes.len() + 10 * self.ranges.len()
     }
