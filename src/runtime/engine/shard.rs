@@ -215,6 +215,10 @@ impl ShardState {
 
     /// The index of the batch that contains `request`, and the request's index in that batch.
     fn find(&self, request: RequestId) -> Option<(usize, usize)> {
+        // Most replies come in the order of their requests.
+        if self.batches.front()?.ids[0] == request {
+            return Some((0, 0));
+        }
         let place = self.batches.partition_point(|batch| batch.ids[0] <= request).checked_sub(1)?;
         Some((place, self.batches[place].ids.binary_search(&request).ok()?))
     }

@@ -136,6 +136,7 @@ pub use peer_copies::{CHUNK_COSTS, ScanPermit, ScanWaits};
 use primary::{Ack, Primary};
 use reserve::{Newer, Reconciliation, Reserve, Wanted};
 pub use ring::{Ring, RingEntry, Stamp};
+pub(crate) use runs::DraftedRun;
 pub use runs::{FinishedRun, ReadView, Reads};
 use tap::Tap;
 pub use tap::{Change, JournalSnapshotPart};
@@ -615,6 +616,7 @@ impl Replica {
     }
 
     /// Drops the oldest effect of its ring, and returns the freed bytes.
+    #[inline]
     pub fn evict_from_ring(&mut self) -> usize {
         self.log.evict_from_ring()
     }

@@ -58,13 +58,13 @@ impl Pending {
         }
     }
 
-    /// Adds the effect `seq`, which changes `key` and has `idempotency_key`.
-    pub(super) fn insert(&mut self, seq: Seq, key: Option<Key>, idempotency_key: Option<IdempotencyKey>) {
-        if let Some(key) = key {
+    /// Adds the effect `seq`.
+    pub(super) fn insert(&mut self, seq: Seq, effect: &Effect) {
+        if let Some(key) = effect.key() {
             self.may_have_flush = self.may_have_flush && !self.keys.is_empty() || key.whole_database().is_some();
-            self.keys.insert(key, seq);
+            self.keys.insert(key.clone(), seq);
         }
-        if let Some(key) = idempotency_key {
+        if let Some(key) = effect.idempotency_key() {
             self.dedup.insert(key, seq);
         }
     }
@@ -79,14 +79,23 @@ impl Pending {
         {
             table.discard(pending.written, 0, pending.rows);
         }
-        if let Some(key) = effect.key()
-            && self.keys.get(key) == Some(&seq)
+        if !self.keys.is_empty()
+            && let Some((key, last)) = effect.key().and_then(|key| self.keys.remove_entry(key))
+            && last != seq
         {
-            self.keys.remove(key);
+            self.keys.insert(key, last);
         }
-        if let Some(key) = effect.idempotency_key() {
+        if !self.dedup.is_empty()
+            && let Some(key) = effect.idempotency_key()
+        {
             self.dedup.remove(&key);
         }
+    }
+
+    /// Saves [`Self::remove`] its searches, because all effects are about to be removed.
+    pub(super) fn clear_keys(&mut self) {
+        self.keys.clear();
+        self.dedup.clear();
     }
 
     /// Frees the maps if they are large and no key is pending.

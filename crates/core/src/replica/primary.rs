@@ -59,6 +59,8 @@ pub(super) struct Primary {
     /// Whether the replica took over with *leftovers*: effects of earlier epochs that weren't known to be committed.
     has_leftovers: bool,
     members: Vec<(Slot, PeerCopy)>,
+    /// Whether the record that named the `members` has learners.
+    has_learners: bool,
     proposal: Proposal,
     /// Nodes that are unresponsive in other partitions are expelled at once, but not before this time.
     may_expel_unresponsive_at: Instant,
@@ -246,6 +248,7 @@ impl PrimaryState<'_> {
             primary.proposal = Proposal::new(record.change);
             primary.handback = Handback::new(now);
         }
+        primary.has_learners = !record.learners.is_empty();
         let mut former = std::mem::take(&mut primary.members);
         for slot in record.members().without(me).iter() {
             let Some(node) = registered(slot) else { continue };
@@ -284,6 +287,7 @@ impl PrimaryState<'_> {
         }
         if primary.notice_at <= now {
             primary.notice_at = Instant::FAR;
+            primary.pending.shrink();
             for (_, member) in &mut primary.members {
                 member.maybe_tell_commit(context, out);
             }
@@ -375,6 +379,7 @@ impl Replica {
             epoch_start: epoch_start.seq,
             has_leftovers,
             members: Vec::new(),
+            has_learners: false,
             proposal: Proposal::new(self.record.change),
             may_expel_unresponsive_at: now,
             handback: Handback::new(now),
@@ -469,12 +474,18 @@ impl Replica {
     /// Applies the committed effects through `point`, and answers the clients that wait for them.
     fn apply_and_answer(&mut self, point: Seq, out: &mut Vec<Output>) {
         let Some(primary) = self.primary.as_deref_mut() else { return };
+        if point == self.log.last().seq {
+            primary.pending.clear_keys();
+        }
         self.log.apply_as_primary(point, self.epoch, self.options.me, |position, entry| {
             primary.pending.remove(position.seq, &entry.effect, &mut self.table);
             self.table.apply(entry.received, &entry.effect);
             self.tap.note(position, entry.received, &entry.effect);
         });
-        primary.pending.shrink();
+        // With other copies, the notice of the commit does that, so that a busy partition keeps its maps for a while.
+        if primary.members.is_empty() {
+            primary.pending.shrink();
+        }
         let copies = primary.max_in_sync(&self.record).union(self.record.counting).len() as u8;
         primary.answers.send_through(point, copies, out);
     }
@@ -493,26 +504,32 @@ impl Replica {
     pub(super) fn append(&mut self, received: Instant, effect: Effect) -> Seq {
         let dropped = self.ordered().dropped_by(std::iter::once(&effect));
         self.append_alone(received, effect);
-        self.append_drops(received, dropped);
+        if !dropped.is_empty() {
+            self.append_drops(received, dropped);
+        }
         self.log.last().seq
     }
 
     /// Appends `effect` to the tail, without the drops that [`Self::append`] adds.
+    #[inline]
     pub(super) fn append_alone(&mut self, received: Instant, effect: Effect) {
-        let newest = self.version_max;
+        self.append_entry(Entry::new(self.epoch, received, Arc::new(effect)));
+    }
+
+    /// [`Self::append_alone`] for an effect that has its entry.
+    pub(super) fn append_entry(&mut self, entry: Entry) {
+        let (effect, newest) = (&*entry.effect, self.version_max);
         self.version_max = newest.max(effect.version());
-        if let Effect::Delete { key, .. } | Effect::Evict { key, .. } = &effect
+        if let Effect::Delete { key, .. } | Effect::Evict { key, .. } = effect
             && !effect.is_drop()
         {
             self.note_delete(key, newest);
         }
-        self.primary.iter_mut().flat_map(|primary| &mut primary.salvage).for_each(|salvage| salvage.note(&effect));
-        let key = effect.key().cloned();
-        let idempotency_key = effect.idempotency_key();
-        let seq = self.log.push(Entry::new(self.epoch, received, Arc::new(effect))).seq;
         if let Some(primary) = &mut self.primary {
-            primary.pending.insert(seq, key, idempotency_key);
+            primary.salvage.iter_mut().for_each(|salvage| salvage.note(effect));
+            primary.pending.insert(self.log.last().seq.next(), effect);
         }
+        self.log.push(entry);
     }
 
     /// Answers a request that has ordered no change. If the answer rests on an uncommitted effect (`is_pending`), it

@@ -9,7 +9,7 @@
 //! key, committed or not, so no run waits for the run before it. Its replies wait until all effects that it has read
 //! are committed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +28,7 @@ use super::packed_runs::plan_pieces;
 use super::pending::newest_rows;
 use super::primary::Answer;
 use super::surviving_keys::SurvivingKeys;
+use super::tail::Entry;
 use super::{NotServing, Output, Replica};
 use crate::store::{Effect, Recalled, Record, Stored, StoredRun};
 
@@ -429,34 +430,30 @@ impl Replica {
 
     /// Orders the changes of a finished draft, and answers once these changes, and all effects that the draft has read,
     /// are committed. Nothing but expiry and eviction of other keys may have been ordered since the draft began.
-    pub fn finish_run(&mut self, now: Instant, unix_micros: u64, finished: FinishedRun<'_>, out: &mut Vec<Output>) {
-        let FinishedRun { request, attempt, once: idempotency, run, mut reads, outcome } = finished;
-        let Outcome { replies, is_flushed, changes, rows, published, pieces, hits, misses, .. } = outcome;
-        let replies = RunReplies { replies: Arc::new(replies), hits, misses, ..RunReplies::default() };
-        let has_met_too_many = reads.expired.len() > EXPIRED_MAX;
-        for key in std::mem::take(&mut reads.expired) {
-            if self.ordered().find(now, &key).has_run_out && (!has_met_too_many || self.check_writable().is_ok()) {
-                self.order_expiry(now, key, unix_micros);
-            }
-            reads.is_pending = true;
-        }
-        if has_met_too_many {
+    pub fn finish_run(&mut self, now: Instant, unix_micros: u64, mut finished: FinishedRun<'_>, out: &mut Vec<Output>) {
+        let FinishedRun { request, attempt, once, run, ref mut reads, ref mut outcome } = finished;
+        self.order_run(now, unix_micros, DraftedRun { request, attempt, once, run, reads, outcome }, out);
+    }
+
+    /// [`Self::finish_run`] for a draft whose result stays in its place, and is emptied.
+    pub(crate) fn order_run(&mut self, now: Instant, unix_micros: u64, drafted: DraftedRun<'_>, out: &mut Vec<Output>) {
+        let DraftedRun { request, attempt, once: idempotency, run, reads, outcome } = drafted;
+        if !reads.expired.is_empty() && !self.order_expiries(now, unix_micros, reads) {
             // The deletes are ordered, so the next attempt meets fewer expired keys.
             let error = Cause::kept_busy(&format!("{} busy: many keys have expired", self.partition));
             out.push(Output::Reply { request, result: Err(error) });
             return self.stream_soon(now, out);
         }
+        let replies = Arc::new(std::mem::take(&mut outcome.replies));
+        let replies = RunReplies { replies, copies: 0, hits: outcome.hits, misses: outcome.misses, degraded: false };
         // A repeat stores its replies even if it changes nothing. Otherwise an earlier attempt that is still on its way
         // could be executed after it, and make changes that the client was never told of.
         let is_repeat = forbids(Rule::RepeatsAreRemembered, matches!(attempt, Attempt::Repeat | Attempt::LookUp));
-        let flushed = run.key.space().database().filter(|_| is_flushed);
-        let is_packed = !pieces.is_empty();
-        let may_repeat_keys = run.steps.len() > 1 && run.steps.iter().any(|step| matches!(step, Step::Exec { .. }));
-        let mut effects = self.plan_run(now, reads.clock, flushed, plan_rows(now, &rows), changes, may_repeat_keys);
-        if is_packed {
-            effects.extend(plan_pieces(reads.clock, pieces));
-        }
-        let stored = idempotency.filter(|_| is_repeat || !effects.is_empty() || !published.is_empty());
+        let is_packed = !outcome.pieces.is_empty();
+        // A flush removes the rows of its database by itself, and a packed run already contains its drops.
+        let finds_drops = !outcome.is_flushed && !is_packed;
+        let effects = self.plan_run(now, reads.clock, run, outcome);
+        let stored = idempotency.filter(|_| is_repeat || !effects.is_empty() || !outcome.published.is_empty());
         let stored_run = |once: Idempotency| match attempt {
             // A read that has removed expired fields. Nobody repeats it, because the primary has made up its key.
             Attempt::Read => StoredRun::new(once, once.gateway_and_number()?.1, Arc::default()),
@@ -466,22 +463,25 @@ impl Replica {
             Some(run) => {
                 let mut version = self.next_version(unix_micros);
                 let bytes_before = self.log.tail().bytes();
-                // A flush removes the rows of its database by itself, and a packed run already contains its drops.
-                let finds_drops = flushed.is_none() && !is_packed;
-                let find_drops = || self.ordered().dropped_by(effects.iter().map(|decided| &decided.effect));
+                let find_drops = || self.ordered().dropped_by(effects.iter().map(|entry| &*entry.effect));
                 debug_assert!(!finds_drops || reads.may_have_met_head || find_drops().is_empty(), "a head was missed");
-                let dropped = if finds_drops && reads.may_have_met_head { find_drops() } else { BTreeSet::new() };
-                let without_rows = effects.iter().take_while(|decided| decided.effect.row_count() == 0).count();
-                let before_rows = Version(version.0 + without_rows as u64);
+                let dropped = (finds_drops && reads.may_have_met_head).then(find_drops);
+                let first_rows = effects.iter().position(|entry| entry.effect.row_count() > 0);
+                let before_rows = first_rows.map(|nth| Version(version.0 + nth as u64));
+                let published = std::mem::take(&mut outcome.published);
                 self.append_alone(now, Effect::Run { version, count: effects.len() as u16, run, published });
-                for Decided { mut effect, since } in effects {
-                    version = effect.number_after(version);
-                    self.append_alone(since, effect);
+                for mut entry in effects {
+                    version = Arc::get_mut(&mut entry.effect).expect("a new effect isn't shared").number_after(version);
+                    self.append_entry(entry);
                 }
-                self.append_drops(now, dropped);
+                if let Some(dropped) = dropped {
+                    self.append_drops(now, dropped);
+                }
                 if let Some(primary) = &mut self.primary {
-                    let step = self.options.step_records;
-                    primary.pending.keep_rows(before_rows, rows, &self.log, &mut self.table, &self.verifying, step);
+                    if let Some(version) = before_rows {
+                        let (rows, step) = (std::mem::take(&mut outcome.rows), self.options.step_records);
+                        primary.pending.keep_rows(version, rows, &self.log, &mut self.table, &self.verifying, step);
+                    }
                     if is_packed {
                         primary.note_packed_run(self.log.last().seq, self.version_max);
                     }
@@ -497,27 +497,35 @@ impl Replica {
         self.stream_soon(now, out);
     }
 
-    /// The effects of a draft, still without their versions.
-    fn plan_run(
-        &mut self,
-        now: Instant,
-        clock: RunClock,
-        flushed: Option<Database>,
-        rows: impl Iterator<Item = Decided>,
-        changes: Vec<(Key, edit::State)>,
-        may_repeat_keys: bool,
-    ) -> Vec<Decided> {
-        let version = self.version_max;
+    /// Orders the deletes of the expired keys that a draft has met. Returns false if they were too many for the draft to count.
+    #[cold]
+    fn order_expiries(&mut self, now: Instant, unix_micros: u64, reads: &mut Reads) -> bool {
+        let are_few = reads.expired.len() <= EXPIRED_MAX;
+        for key in std::mem::take(&mut reads.expired) {
+            if self.ordered().find(now, &key).has_run_out && (are_few || self.check_writable().is_ok()) {
+                self.order_expiry(now, key, unix_micros);
+            }
+        }
+        reads.is_pending = true;
+        are_few
+    }
+
+    /// Turns the changes of a draft into effects, still without their versions.
+    fn plan_run(&mut self, now: Instant, clock: RunClock, run: &Run, outcome: &mut Outcome) -> Vec<Entry> {
+        let (epoch, version) = (self.epoch, self.version_max);
+        let entry_of = |Decided { effect, since }| Entry::new(epoch, since, Arc::new(effect));
         let delete =
-            |key| Decided { effect: Effect::Delete { key, version, expired: false, marked: None }, since: now };
-        // A changed collection usually has one effect for its rows.
-        let mut effects = Vec::with_capacity(changes.len() + 1);
+            |key| Entry::new(epoch, now, Arc::new(Effect::Delete { key, version, expired: false, marked: None }));
+        let changes = std::mem::take(&mut outcome.changes);
+        let mut effects = Vec::with_capacity(changes.len() + outcome.rows.len());
+        let flushed = outcome.is_flushed.then(|| run.key.space().database()).flatten();
         if let Some(database) = flushed {
             effects.push(delete(Key::all_of(database)));
             effects.extend(self.ordered().holds_of(database).into_iter().map(delete));
         }
-        effects.extend(rows);
+        plan_rows(now, &outcome.rows).for_each(|rows| effects.push(entry_of(rows)));
         // Whether each key exists after the changes so far. Only deletes depend on it.
+        let may_repeat_keys = run.steps.len() > 1 && run.steps.iter().any(|step| matches!(step, Step::Exec { .. }));
         let mut planned =
             (may_repeat_keys && changes.iter().any(|(_, state)| state.record.is_none())).then(BTreeMap::new);
         for (key, state) in changes {
@@ -526,12 +534,16 @@ impl Replica {
             match state.record {
                 Some(edit::Record { value, content_type, ttl }) => {
                     let expires_at = ttl.map(|ttl| clock.base() + Duration::from_millis(ttl.ms()));
-                    effects
-                        .push(Current { bytes: value, content_type, expires_at, version }.into_effect(now, key, None));
+                    effects.push(entry_of(
+                        Current { bytes: value, content_type, expires_at, version }.into_effect(now, key, None),
+                    ));
                 }
                 None if exists.unwrap_or_else(is_held) => effects.push(delete(key)),
                 None => self.note_passing(&key),
             }
+        }
+        if !outcome.pieces.is_empty() {
+            effects.extend(plan_pieces(clock, std::mem::take(&mut outcome.pieces)).map(entry_of));
         }
         effects
     }
@@ -552,4 +564,14 @@ pub struct FinishedRun<'a> {
     pub reads: Reads,
     /// The draft's replies and changes.
     pub outcome: Outcome,
+}
+
+/// A [`FinishedRun`] that borrows its large parts.
+pub(crate) struct DraftedRun<'a> {
+    pub(crate) request: RequestId,
+    pub(crate) attempt: Attempt,
+    pub(crate) once: Option<Idempotency>,
+    pub(crate) run: &'a Run,
+    pub(crate) reads: &'a mut Reads,
+    pub(crate) outcome: &'a mut Outcome,
 }

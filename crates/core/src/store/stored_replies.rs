@@ -105,6 +105,17 @@ impl StoredRun {
     }
 }
 
+impl Gateway {
+    /// Where the run with this number is, or would be. Most runs arrive in order.
+    #[inline]
+    fn place_of(&self, number: u64) -> Result<usize, usize> {
+        match self.runs.back() {
+            Some(last) if last.number >= number => self.runs.binary_search_by_key(&number, |run| run.number),
+            _ => Err(self.runs.len()),
+        }
+    }
+}
+
 impl StoredReplies {
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
@@ -115,7 +126,7 @@ impl StoredReplies {
         if number < gateway.settled {
             return Some(Recalled::Settled);
         }
-        let place = gateway.runs.binary_search_by_key(&number, |run| run.number).ok()?;
+        let place = gateway.place_of(number).ok()?;
         Some(Recalled::Replies(Arc::clone(&gateway.runs[place].replies)))
     }
 
@@ -123,11 +134,16 @@ impl StoredReplies {
     pub(super) fn remember(&mut self, arrived: Instant, version: Version, run: &StoredRun) {
         let place = self.settle(arrived, version, run.gateway, run.settled);
         let (gateway, bytes) = (&mut self.gateways[place], run.bytes as usize + OVERHEAD_BYTES);
-        if let Err(place) = gateway.runs.binary_search_by_key(&run.number, |run| run.number)
+        if let Err(place) = gateway.place_of(run.number)
             && (gateway.settled..SETTLED).contains(&run.number)
         {
             let replies = Arc::clone(&run.replies);
-            gateway.runs.insert(place, ReplyEntry { number: run.number, arrived, version, replies, bytes });
+            let entry = ReplyEntry { number: run.number, arrived, version, replies, bytes };
+            if place == gateway.runs.len() {
+                gateway.runs.push_back(entry)
+            } else {
+                gateway.runs.insert(place, entry)
+            }
             self.bytes += bytes;
         }
     }

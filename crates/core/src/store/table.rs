@@ -118,7 +118,7 @@ impl Table {
     /// The number of records, including expired ones. Rows don't count.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.spaces().map(|records| records.index.len()).sum()
+        self.databases.iter().fold(self.main.index.len(), |sum, records| sum + records.index.len())
     }
 
     /// Whether the table is empty.

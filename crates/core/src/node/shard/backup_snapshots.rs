@@ -61,7 +61,7 @@ impl ShardCore {
         &mut self,
         now: Instant,
         partition: PartitionId,
-        mut work: Work,
+        mut work: Box<Work>,
         cursor: Option<Cursor>,
     ) {
         let index = self.replicas.index_of(partition);

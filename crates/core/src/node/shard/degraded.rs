@@ -37,7 +37,7 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 impl ShardCore {
     /// Answers `work` on a partition of this shard without a quorum, now or later.
-    pub(super) fn route_degraded(&mut self, now: Instant, partition: PartitionId, work: Work) {
+    pub(super) fn route_degraded(&mut self, now: Instant, partition: PartitionId, work: Box<Work>) {
         let needs_primary = matches!(&work.request.operation, Operation::Run(_, run) if !only_reads_keys(run));
         if work.request.operation.is_write() || needs_primary {
             let what = if work.request.operation.is_write() { "written" } else { "read for certain" };
@@ -54,7 +54,6 @@ impl ShardCore {
         }
         let id = self.outbox.id_for(work.origin);
         let gives_up_at = work.deadline.min(now + SURVIVORS_AWAITED_FOR);
-        let work = Box::new(work);
         self.note_in_flight(
             now,
             id,
@@ -123,7 +122,7 @@ impl ShardCore {
                 }
                 // Either there is a leader again, or the read was forwarded while there still was one.
                 Some(InFlight::Survivors { work, .. } | InFlight::Forwarded { work, .. }) => {
-                    self.route(now, *work);
+                    self.route(now, work);
                 }
                 _ => {}
             }

@@ -62,9 +62,10 @@ impl RoomWait {
 }
 
 impl Work {
-    /// A request that hasn't been forwarded or tried yet.
-    pub(super) const fn new(origin: Origin, request: Request, deadline: Instant, path: Path) -> Self {
-        Self {
+    /// A request that hasn't been forwarded or tried yet. It is boxed, because it moves many times on its way.
+    #[inline]
+    pub(super) fn new(origin: Origin, request: Request, deadline: Instant, path: Path) -> Box<Self> {
+        Box::new(Self {
             origin,
             request,
             deadline,
@@ -75,7 +76,7 @@ impl Work {
             path,
             hops: 0,
             epoch_min: Epoch::ZERO,
-        }
+        })
     }
 
     /// When the request is answered at the latest.
@@ -260,7 +261,7 @@ impl InFlightRequests {
 /// retries only that partition's requests.
 #[derive(Debug, Default)]
 pub(super) struct WaitingRequests {
-    requests: Vec<(PartitionId, Work)>,
+    requests: Vec<(PartitionId, Box<Work>)>,
     are_all_due: bool,
     due_partitions: Vec<PartitionId>,
     /// The partitions in which a read waits for the delete of an expired record to be committed.
@@ -276,7 +277,7 @@ impl WaitingRequests {
         self.requests.is_empty()
     }
 
-    pub(super) fn push(&mut self, partition: PartitionId, work: Work) {
+    pub(super) fn push(&mut self, partition: PartitionId, work: Box<Work>) {
         self.requests.push((partition, work));
     }
 
@@ -302,21 +303,22 @@ impl WaitingRequests {
         }
     }
 
+    pub(super) const fn has_due(&self) -> bool {
+        self.are_all_due || !self.due_partitions.is_empty()
+    }
+
     /// Removes the requests that are due for a retry, in the order in which they began to wait.
-    #[inline]
-    pub(super) fn take_due(&mut self) -> Vec<(PartitionId, Work)> {
+    pub(super) fn take_due(&mut self) -> Vec<(PartitionId, Box<Work>)> {
         let partitions = std::mem::take(&mut self.due_partitions);
         if std::mem::take(&mut self.are_all_due) {
             std::mem::take(&mut self.requests)
-        } else if partitions.is_empty() {
-            Vec::new()
         } else {
             self.requests.extract_if(.., |(partition, _)| partitions.contains(partition)).collect()
         }
     }
 
     /// Removes the requests for which `is_wanted` holds.
-    pub(super) fn take_where(&mut self, is_wanted: impl Fn(&Work) -> bool) -> Vec<Work> {
-        self.requests.extract_if(.., |(_, work)| is_wanted(work)).map(|(_, work)| work).collect()
+    pub(super) fn take_where(&mut self, is_wanted: impl Fn(&Work) -> bool) -> Vec<(PartitionId, Box<Work>)> {
+        self.requests.extract_if(.., |(_, work)| is_wanted(work)).collect()
     }
 }

@@ -62,6 +62,7 @@ pub(super) struct Memory<'a> {
     context: &'a Context,
     /// The memory that all shards of the node use.
     node_bytes: u64,
+    bytes_max: u64,
 }
 
 impl Memory<'_> {
@@ -81,7 +82,7 @@ impl Memory<'_> {
 
     /// `percent` of the node's memory limit.
     fn share(self, percent: u64) -> u64 {
-        self.context.memory_bytes_max() / 100 * percent
+        self.bytes_max / 100 * percent
     }
 
     /// Whether the node is so full that this shard evicts before any view reports a shortage.
@@ -116,8 +117,13 @@ impl ShardCore {
         self.context.other_shards_bytes = others_bytes;
     }
 
-    pub(super) const fn memory(&self) -> Memory<'_> {
-        Memory { context: &self.context, node_bytes: self.memory_bytes() + self.context.other_shards_bytes }
+    #[inline]
+    pub(super) fn memory(&self) -> Memory<'_> {
+        Memory { context: &self.context, node_bytes: self.node_bytes(), bytes_max: self.context.memory_bytes_max() }
+    }
+
+    const fn node_bytes(&self) -> u64 {
+        self.memory_bytes() + self.context.other_shards_bytes
     }
 
     /// Whether `work`, a write to the partition at `index`, may begin. Evicts values for it if that is configured.
@@ -241,7 +247,7 @@ impl ShardCore {
     #[inline]
     pub(super) fn quota_for(&self, index: usize, run: &Run, is_full: bool) -> MemoryQuota {
         let (view, quota) = (&self.context.view, self.within_room(index, self.data_quota_for(index, run, is_full)));
-        let held_bytes = self.memory().node_bytes + run.bytes() as u64;
+        let held_bytes = self.node_bytes() + run.bytes() as u64;
         let own = view.rooms.written_bytes_max(view.me.slot, held_bytes, self.replicas[index].holders().len());
         let written_bytes = quota.written_bytes.min(own.max(WRITTEN_BYTES_FREE));
         MemoryQuota {
@@ -273,7 +279,7 @@ impl ShardCore {
     /// Like [`Self::data_quota`], without the limit of a database.
     pub(super) fn node_quota(&self, index: usize, is_full: bool) -> MemoryQuota {
         let memory = self.memory();
-        let memory_bytes_max = self.context.memory_bytes_max();
+        let memory_bytes_max = memory.bytes_max;
         let evicts = self.context.evicts_any;
         let replica = &self.replicas[index];
         let holders = replica.holders();

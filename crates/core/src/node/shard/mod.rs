@@ -590,8 +590,9 @@ impl ShardCore {
 
     /// The next output, until there is none. Handle a whole batch of inputs first, so that the batch's messages to each
     /// copy are combined.
+    #[inline]
     pub fn poll_output(&mut self) -> Option<ShardOutput> {
-        if self.outbox.is_empty() {
+        if self.outbox.is_empty() && self.has_gathered() {
             self.flush_replicas();
         }
         self.outbox.pop()
@@ -599,6 +600,7 @@ impl ShardCore {
 
     /// Like [`Self::poll_output`], but replicas keep their new effects and acks, so that later inputs can share the
     /// messages. While [`Self::has_gathered`] is true, call `poll_output` before waiting for anything.
+    #[inline]
     pub fn poll_output_and_gather(&mut self) -> Option<ShardOutput> {
         self.outbox.pop()
     }

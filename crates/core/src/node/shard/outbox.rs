@@ -74,19 +74,15 @@ impl Outbox {
         self.outputs.push_back(output);
     }
 
+    #[inline]
     pub(super) fn pop(&mut self) -> Option<ShardOutput> {
         self.outputs.pop_front()
     }
 
     /// Takes back the newest output if it is the reply to the request `id`.
     pub(super) fn take_last_reply(&mut self, id: RequestId) -> Option<Result<Response, Error>> {
-        match self.outputs.pop_back()? {
-            ShardOutput::Reply { request, result } if request == id => Some(result),
-            other => {
-                self.push(other);
-                None
-            }
-        }
+        self.outputs.back().filter(|last| matches!(last, ShardOutput::Reply { request, .. } if *request == id))?;
+        if let ShardOutput::Reply { result, .. } = self.outputs.pop_back()? { Some(result) } else { None }
     }
 
     /// Hands `data` to the runtime, so that it isn't freed under the shard's lock.

@@ -246,12 +246,13 @@ impl Pace {
         }));
     }
 
+    pub(super) const fn has_refunds(&self) -> bool {
+        !self.refunds.is_empty()
+    }
+
     /// Pays the refunds of the requests that are no longer `in_flight`. Returns whether waiting writes should be retried.
     #[inline]
     pub(super) fn pay_refunds(&mut self, now: Instant, in_flight: &InFlightRequests, view: &View) -> bool {
-        if self.refunds.is_empty() {
-            return false;
-        }
         let before = self.refunds.len();
         for refund in self.refunds.extract_if(.., |refund| !in_flight.contains(refund.request)) {
             view.rooms.refund(refund.slot, refund.cost.min(refund.lapses_at.since(now)));
@@ -289,7 +290,7 @@ impl Work {
 impl ShardCore {
     /// Lets a write wait whose long reply is held back. If too little of its time is left, it is refused instead, so that its
     /// client knows that nothing has happened.
-    pub(super) fn wait_or_refuse(&mut self, now: Instant, work: Work) {
+    pub(super) fn wait_or_refuse(&mut self, now: Instant, work: Box<Work>) {
         let needs = if u64::from(work.moved_bytes) > MODEST_BYTES_MAX { LONG_REPLY_NEEDS } else { COST_MAX + AHEAD };
         if now + needs < work.deadline {
             return self.wait(work);
@@ -413,7 +414,7 @@ mod tests {
     fn lacking_room(timeout_ms: u32) -> Work {
         let request = Request::new(Operation::Batch(Vec::new()), timeout_ms);
         let work = Work::new(Origin::Client(RequestId(1)), request, at(timeout_ms.into()), Path::Direct);
-        Work { room_wait: next_room_wait(at(1000), at(600), &work), ..work }
+        Work { room_wait: next_room_wait(at(1000), at(600), &work), ..*work }
     }
 
     #[test]

@@ -67,16 +67,19 @@ impl ShardCore {
         let index = self.replicas.index_of(partition);
         let mut out = self.replicas.take_buffer();
         self.replicas.count_use(index);
-        let without_room = self.pace.learners_without_room(now, &self.replicas[index], &self.context.view);
-        let shut_out = self.context.view.shut_out(partition).union(without_room);
+        // `act` may give the replica the view's record.
+        let has_learners = |record: &PartitionRecord| !record.learners.is_empty();
+        if has_learners(self.replicas[index].record()) || self.context.view.record(partition).is_some_and(has_learners)
+        {
+            self.renew_scan_permit(now, partition);
+        }
         let replica = &mut self.replicas[index];
-        replica.set_scan_permit(ScanPermit { shut_out, ..self.scans.permit(now, index, replica.scans_under_way()) });
         replica.set_level(self.context.view.level);
         replica.collect_garbage();
         let reply_bytes = replica.waiting_reply_bytes();
         let changes = replica.change(|replica| {
             act(replica, &mut out);
-            if let Some(since) = replica.primary_since() {
+            if let Some(since) = replica.primary_since().filter(|_| !self.unresponsive.is_empty()) {
                 let unresponsive = self.unresponsive.known(now, since, |slot| self.context.view.registered(slot));
                 if !unresponsive.is_empty() {
                     replica.handle_unresponsive(now, unresponsive, &mut out);
@@ -88,10 +91,18 @@ impl ShardCore {
         }
         self.replicas.count_waiting_replies(index, reply_bytes);
         self.on_replica_changes(now, index, &changes);
-        for output in out.drain(..) {
-            self.on_replica_output(now, partition, output);
+        if !out.is_empty() {
+            out.drain(..).for_each(|output| self.on_replica_output(now, partition, output));
         }
         self.replicas.return_buffer(out);
+    }
+
+    fn renew_scan_permit(&mut self, now: Instant, partition: PartitionId) {
+        let index = self.replicas.index_of(partition);
+        let replica = &mut self.replicas[index];
+        let without_room = self.pace.learners_without_room(now, replica, &self.context.view);
+        let shut_out = self.context.view.shut_out(partition).union(without_room);
+        replica.set_scan_permit(ScanPermit { shut_out, ..self.scans.permit(now, index, replica.scans_under_way()) });
     }
 
     /// Tells the shard's other parts what a call has changed in the replica at `index`.
@@ -112,7 +123,7 @@ impl ShardCore {
         }
         self.verifier.note(now, index, changes);
         self.evictor.note_change(index);
-        if changes.applied > 0 || changes.serves_more {
+        if (changes.applied > 0 || changes.serves_more) && self.replicas[index].is_primary() {
             self.holds.note(now, index, &self.replicas);
             self.field_expiry.note(now, index, &self.context, &self.replicas);
         }
@@ -330,7 +341,7 @@ impl ShardCore {
         Replica::prefetch(&places);
     }
 
-    /// Prepares for messages of other nodes: forwarded requests, and replication, which commits earlier effects.
+    /// Prepares for messages of other nodes: forwarded requests, and replication, which commits a backup's earlier effects.
     pub fn prefetch_messages(&self, messages: &[PeerMessage]) {
         let mut committing = Vec::new();
         let mut places = Vec::new();
@@ -338,7 +349,7 @@ impl ShardCore {
             let PeerMessage::Shard(partition, message) = message else { continue };
             let Some(replica) = self.replicas.of(*partition) else { continue };
             match message {
-                ShardMessage::Replica(Message::Prepare { .. } | Message::Ack { .. } | Message::Commit { .. }) => {
+                ShardMessage::Replica(Message::Prepare { .. } | Message::Commit { .. }) => {
                     committing.push(replica);
                 }
                 ShardMessage::Replica(_) => {}
@@ -351,7 +362,10 @@ impl ShardCore {
         black_box(committing.iter().fold(0, |sum, replica| sum ^ replica.uncommitted()));
         places
             .extend(committing.iter().flat_map(|replica| replica.first_uncommitted_keys().map(|key| (*replica, key))));
-        Replica::prefetch(&places);
+        // A single search has no other one to wait with.
+        if places.len() > 1 {
+            Replica::prefetch(&places);
+        }
     }
 }
 

@@ -247,7 +247,9 @@ impl Replicas {
     /// After an input, queues the replica at `index` for a flush if it has something to send. Otherwise sets its timer.
     pub(super) fn schedule(&mut self, now: Instant, index: usize) {
         if self.all[index].has_gathered() {
-            self.unflushed.push(index);
+            if self.unflushed.last() != Some(&index) {
+                self.unflushed.push(index);
+            }
             self.unflushed_since = now;
         } else {
             self.arm(now, index);

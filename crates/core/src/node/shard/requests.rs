@@ -35,7 +35,7 @@ impl ShardCore {
     }
 
     /// Executes, forwards, delays or refuses `work`. Each way ends in one reply, now or later.
-    pub(super) fn route(&mut self, now: Instant, mut work: Work) {
+    pub(super) fn route(&mut self, now: Instant, mut work: Box<Work>) {
         if now >= work.deadline {
             let error = self.busy_with_large_change(now, &work).map(kept_busy);
             let error = error.unwrap_or_else(|| Error::DeadlineBefore(why_not_served(&work, &self.context)));
@@ -116,7 +116,7 @@ impl ShardCore {
 
     /// Executes `work` on a partition that this node leads. A write is checked here for the lease and for memory, and then
     /// handed to the replica, which answers after the commit.
-    fn execute(&mut self, now: Instant, partition: PartitionId, work: Work) {
+    fn execute(&mut self, now: Instant, partition: PartitionId, work: Box<Work>) {
         self.scans.note_request(now);
         let index = self.replicas.index_of(partition);
         let is_withheld = work.request.operation.is_write() && self.replicas[index].withholds_writes();
@@ -192,7 +192,14 @@ impl ShardCore {
 
     /// Sends `work` to the node `to`, or to another shard of this node. The receiver waits until it knows `epoch`.
     /// Returns the id under which the answer will come.
-    fn forward(&mut self, now: Instant, partition: PartitionId, epoch: Epoch, to: NodeId, work: Work) -> RequestId {
+    fn forward(
+        &mut self,
+        now: Instant,
+        partition: PartitionId,
+        epoch: Epoch,
+        to: NodeId,
+        work: Box<Work>,
+    ) -> RequestId {
         let id = self.outbox.id_for(work.origin);
         let mut request = work.request.clone();
         let left = work.deadline.since(now);
@@ -208,7 +215,7 @@ impl ShardCore {
         };
         match work.is_wait() {
             true => self.waiters.note_forwarded(id, to, partition, &work, &self.context),
-            false => self.note_in_flight(now, id, InFlight::Forwarded { to, work: Box::new(work) }),
+            false => self.note_in_flight(now, id, InFlight::Forwarded { to, work }),
         }
         self.outbox.send_until(Instant::FAR, to, PeerMessage::Shard(partition, message));
         id
@@ -315,7 +322,8 @@ impl ShardCore {
             return self.answer_survivor(now, origin, partition, &forward);
         }
         let Forward { request, hops, epoch: epoch_min, .. } = forward;
-        let work = Work { hops, epoch_min, ..Work::new(origin, request, deadline, Path::Configured) };
+        let mut work = Work::new(origin, request, deadline, Path::Configured);
+        (work.hops, work.epoch_min) = (hops, epoch_min);
         if work.is_repeat() && epoch_min < self.context.view.revived_in(partition) {
             return self.outbox.reply(origin, Err(repeat_in_doubt()));
         }
@@ -323,7 +331,7 @@ impl ShardCore {
     }
 
     /// Lets `work` wait until it is retried, or refuses it as busy.
-    pub(super) fn wait(&mut self, work: Work) {
+    pub(super) fn wait(&mut self, work: Box<Work>) {
         let requests_max = self.context.options.requests_max;
         // Blocked clients may be so many that their waits would leave no room for other requests.
         if work.is_wait() {
@@ -338,7 +346,18 @@ impl ShardCore {
     }
 
     /// Routes the waiting requests again for which something has changed.
+    #[inline]
     pub(super) fn maybe_retry(&mut self, now: Instant) {
+        if self.waiting.has_due()
+            || !self.queues.is_empty()
+            || self.pace.has_refunds()
+            || self.waiters.has_packed_runs()
+        {
+            self.retry(now);
+        }
+    }
+
+    fn retry(&mut self, now: Instant) {
         if self.waiters.has_packed_runs() {
             self.waiters.stir_after_packed_runs(&self.replicas);
             self.wake_waiters(now);
@@ -346,8 +365,8 @@ impl ShardCore {
         if self.pace.pay_refunds(now, &self.in_flight, &self.context.view) {
             self.waiting.retry_all();
         }
-        for (_, work) in self.waiting.take_due() {
-            self.route(now, work);
+        if self.waiting.has_due() {
+            self.waiting.take_due().into_iter().for_each(|(_, work)| self.route(now, work));
         }
         self.schedule_queued_writes(now);
     }
@@ -411,7 +430,7 @@ impl ShardCore {
                 let name = self.context.options.name(to.slot);
                 self.outbox.reply(work.origin, Err(Error::OutcomeUnknown(format!("{name} {why}"))));
             } else {
-                self.route(now, *work);
+                self.route(now, work);
             }
         }
     }
@@ -424,7 +443,7 @@ impl ShardCore {
             let partition = work.request.operation.key().and_then(|key| view.partition_of(key.as_bytes()));
             work.is_repeat() && partition.is_none_or(&are_restored)
         };
-        for work in self.waiting.take_where(is_in_doubt) {
+        for (_, work) in self.waiting.take_where(is_in_doubt) {
             self.outbox.reply(work.origin, Err(repeat_in_doubt()));
         }
     }

@@ -40,7 +40,7 @@ use super::turn_time::{CLOCK_FACTOR, COMMAND_TIME_MAX, Overruns, SHORT_SCRIPT_TI
 use super::{ShardCore, ShardOutput};
 use crate::node::feed::Audience;
 use crate::placement::KeyPlaces;
-use crate::replica::{FinishedRun, ReadView, Reads, Replica, RunClock};
+use crate::replica::{DraftedRun, ReadView, Reads, Replica, RunClock};
 
 /// The most work that runs may do while the shard's lock is held once: a few milliseconds. The unit is one search for a
 /// key. Runs beyond this limit are executed in turns.
@@ -150,7 +150,7 @@ pub(super) struct Turns {
 #[derive(Debug)]
 struct ActiveTurn {
     number: RequestId,
-    work: Work,
+    work: Box<Work>,
     /// The turn's result is dropped if the partition has another epoch by then.
     epoch: Epoch,
     reads: Reads,
@@ -172,7 +172,7 @@ impl Turns {
     }
 
     /// Drops all turns. Returns their requests, none of which has changed anything.
-    pub(super) fn take_all(&mut self) -> impl Iterator<Item = Work> + use<> {
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = Box<Work>> + use<> {
         std::mem::take(&mut self.active).into_values().map(|turn| turn.work)
     }
 
@@ -247,7 +247,7 @@ impl ShardCore {
     }
 
     /// Executes a run on a partition that this node serves with a lease. If `is_full`, nothing can be evicted for it.
-    pub(super) fn execute_run(&mut self, now: Instant, partition: PartitionId, mut work: Work, is_full: bool) {
+    pub(super) fn execute_run(&mut self, now: Instant, partition: PartitionId, mut work: Box<Work>, is_full: bool) {
         let Operation::Run(attempt, run) = &work.request.operation else { return };
         let attempt = *attempt;
         let run = Arc::clone(run);
@@ -286,7 +286,7 @@ impl ShardCore {
                 if bytes > limits::LONG_BYTES {
                     self.outbox.extend_deadline(now, &mut work);
                 }
-                let replies = RunReplies { replies: Arc::new(replies), hits, misses, ..RunReplies::default() };
+                let replies = RunReplies { replies: Arc::new(replies), copies: 0, hits, misses, degraded: false };
                 return self.outbox.reply(work.origin, Ok(Response::Run(replies)));
             }
         }
@@ -303,13 +303,13 @@ impl ShardCore {
             return self.wait_or_refuse(now, work);
         }
         let mut reads = Reads::new(clock, ReadView::Ordered).noting_keys(self.context.evicts_any);
-        let outcome = match attempt {
+        let mut outcome = match attempt {
             Attempt::LookUp => Ok(Outcome::default()),
             _ if work.has_script() => Err(Halt::TooLong),
             _ => self.draft(partition, &run, environment, &mut reads),
         };
-        match outcome {
-            Ok(outcome) => self.finish_run(now, partition, work, reads, outcome, is_full),
+        match &mut outcome {
+            Ok(outcome) => self.finish_run(now, partition, work, &mut reads, outcome, is_full),
             Err(Halt::Refused(_)) => self.wait(work),
             Err(Halt::TooLong | Halt::TooLarge) => self.begin_turn(partition, work, run, (clock, environment), is_full),
         }
@@ -319,7 +319,7 @@ impl ShardCore {
     fn begin_turn(
         &mut self,
         partition: PartitionId,
-        work: Work,
+        work: Box<Work>,
         run: Arc<Run>,
         (clock, environment): (RunClock, Environment),
         is_full: bool,
@@ -379,7 +379,7 @@ impl ShardCore {
             return self.outbox.discard(result);
         }
         self.catch_up(now, partition);
-        let Some(ActiveTurn { work, epoch, reads, is_full, time, queries, .. }) = self.turns.end(partition) else {
+        let Some(ActiveTurn { work, epoch, mut reads, is_full, time, queries, .. }) = self.turns.end(partition) else {
             return;
         };
         let index = self.replicas.index_of(partition);
@@ -392,7 +392,7 @@ impl ShardCore {
                 self.outbox.discard(result);
                 self.route(now, work);
             }
-            Ok(outcome) => self.finish_run(now, partition, work, reads, outcome, is_full),
+            Ok(mut outcome) => self.finish_run(now, partition, work, &mut reads, &mut outcome, is_full),
             Err(Halt::Refused(error)) => self.outbox.reply(work.origin, Err(error)),
             Err(Halt::TooLong) if is_of_script(&work) => {
                 self.turns.note_overrun(now, partition);
@@ -400,11 +400,16 @@ impl ShardCore {
                     format!("Error running script: it took longer than {} ms", with_keys(time, queries).as_millis());
                 let is_transaction = matches!(&work.request.operation, Operation::Run(_, run) if matches!(run.steps[0], Step::Exec { .. }));
                 let failure = if is_transaction { run::beyond_limits(Halt::TooLong) } else { Failure::generic(detail) };
-                self.finish_run(now, partition, work, reads, Outcome::failed(failure), is_full);
+                self.finish_run(now, partition, work, &mut reads, &mut Outcome::failed(failure), is_full);
             }
-            Err(halt) => {
-                self.finish_run(now, partition, work, reads, Outcome::failed(run::beyond_limits(halt)), is_full)
-            }
+            Err(halt) => self.finish_run(
+                now,
+                partition,
+                work,
+                &mut reads,
+                &mut Outcome::failed(run::beyond_limits(halt)),
+                is_full,
+            ),
         }
         self.resume_writes(now, partition, was_of_client);
     }
@@ -509,13 +514,13 @@ impl ShardCore {
         &mut self,
         now: Instant,
         partition: PartitionId,
-        mut work: Work,
-        reads: Reads,
-        mut outcome: Outcome,
+        mut work: Box<Work>,
+        reads: &mut Reads,
+        outcome: &mut Outcome,
         is_full: bool,
     ) {
         let index = self.replicas.index_of(partition);
-        work.note_draft(&outcome, self.replicas[index].holders(), &self.context.view);
+        work.note_draft(outcome, self.replicas[index].holders(), &self.context.view);
         let is_long = outcome.bytes > limits::LONG_BYTES || !outcome.pieces.is_empty();
         if is_long || self.replicas[index].is_behind_large_change() {
             self.outbox.extend_deadline(now, &mut work);
@@ -532,8 +537,8 @@ impl ShardCore {
                 once = Some(self.field_expiry.next_run(|| self.cursors.random_bits()).0);
             } else if replica.tells_by_clock() {
                 // The deletes can't be committed now, but this primary may report an expiry by its clock.
-                let Outcome { replies, hits, misses, .. } = outcome;
-                outcome = Outcome { replies, hits, misses, ..Outcome::default() };
+                let Outcome { replies, hits, misses, .. } = std::mem::take(outcome);
+                *outcome = Outcome { replies, hits, misses, ..Outcome::default() };
             } else {
                 return self.wait(work);
             }
@@ -547,11 +552,11 @@ impl ShardCore {
         }
         let admission = match self.pace.is_paused(now, &work) || is_withheld || is_held_back {
             true => Admission::Soon,
-            false => self.admit_run(now, index, &work, &reads, &outcome, is_full),
+            false => self.admit_run(now, index, &work, reads, outcome, is_full),
         };
         if !matches!(admission, Admission::Now) {
             if is_long {
-                self.outbox.discard(outcome);
+                self.outbox.discard(std::mem::take(outcome));
             }
             self.evictor.put_off_retry(now + 2 * now.since(reads.clock.now));
             return match admission {
@@ -573,22 +578,22 @@ impl ShardCore {
         partition: PartitionId,
         work: &Work,
         once: Option<Idempotency>,
-        reads: Reads,
-        outcome: Outcome,
+        reads: &mut Reads,
+        outcome: &mut Outcome,
     ) {
         let Operation::Run(attempt, run) = &work.request.operation else { return };
         let index = self.replicas.index_of(partition);
         let holders = self.replicas[index].holders();
         self.pace.spend_for_reply(now, work, &self.replicas[index], &self.context.view);
-        self.note_loans(index, &outcome);
-        self.waiters.note_run(now, partition, run, &outcome, &self.context, &mut self.outbox);
+        self.note_loans(index, outcome);
+        self.waiters.note_run(now, partition, run, outcome, &self.context, &mut self.outbox);
         self.hold_work.add(outcome.changes.len() + outcome.pieces.len());
         let amplified_bytes = outcome.bytes.saturating_sub(run.bytes()).min(limits::LONG_BYTES);
         let request = self.begin_writing(now, work, amplified_bytes as u32);
         self.pace.expect_refund(request, holders, work.paced_bytes.into(), outcome.added_bytes, &self.context.view);
         let unix_micros = self.unix_micros(now);
-        let finished = FinishedRun { request, attempt: *attempt, once, run, reads, outcome };
-        self.with_replica(now, partition, |replica, out| replica.finish_run(now, unix_micros, finished, out));
+        let drafted = DraftedRun { request, attempt: *attempt, once, run, reads, outcome };
+        self.with_replica(now, partition, |replica, out| replica.order_run(now, unix_micros, drafted, out));
         #[cfg(feature = "sim")]
         self.publications.on_run_ordered(&self.replicas[index], &mut self.outbox);
         self.wake_waiters(now);

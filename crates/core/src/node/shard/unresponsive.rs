@@ -32,6 +32,10 @@ struct Silence {
 }
 
 impl Unresponsive {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Notes the nodes in `slots`, which a primary wants to expel. A node that is unresponsive already keeps its
     /// earlier time.
     pub(super) fn note(&mut self, now: Instant, slots: SlotSet, registered: impl Fn(Slot) -> Option<NodeId>) {

@@ -58,7 +58,7 @@ pub(super) struct Waiters {
     /// Queues in which the primary may have to wake a client.
     stirred: BTreeSet<(Key, Demand)>,
     /// Deferred tries that may be executed, because no older woken ticket is ahead of them any more.
-    released: VecDeque<Work>,
+    released: VecDeque<Box<Work>>,
     /// Whether [`ShardCore::wake_waiters`] is running. The tries that it executes call it again.
     is_waking: bool,
     /// The partitions with a packed run that may not be applied yet.
@@ -116,7 +116,7 @@ struct Queue {
     /// would delay the living ones for long.
     unused: usize,
     /// Tries that wait for older woken tickets.
-    deferred: BTreeMap<Ticket, Vec<Work>>,
+    deferred: BTreeMap<Ticket, VecDeque<Box<Work>>>,
 }
 
 #[derive(Debug)]
@@ -260,9 +260,9 @@ impl Waiters {
     }
 
     /// Lets the try of `ticket` wait for the older woken tickets in the queue of `key`.
-    fn defer(&mut self, key: &Key, demand: &Demand, ticket: Ticket, work: Work) {
+    fn defer(&mut self, key: &Key, demand: &Demand, ticket: Ticket, work: Box<Work>) {
         let queue = self.queues.get_mut(key).and_then(|queues| queues.get_mut(demand));
-        queue.expect("it has a woken ticket").deferred.entry(ticket).or_default().push(work);
+        queue.expect("it has a woken ticket").deferred.entry(ticket).or_default().push_back(work);
     }
 
     /// Notes that the primary may have to wake a client in the queues of `keys`.
@@ -333,7 +333,7 @@ impl Waiters {
         self.stirred.pop_first()
     }
 
-    fn pop_released(&mut self) -> Option<Work> {
+    fn pop_released(&mut self) -> Option<Box<Work>> {
         self.released.pop_front()
     }
 
@@ -467,7 +467,12 @@ fn members(clock: RunClock, replica: Option<&mut Replica>, key: &Key, demand: &D
 impl ShardCore {
     /// Handles `work` if it is a wait, a leave, or a try that must not be executed yet. Returns any other `work`, which
     /// the caller executes.
-    pub(super) fn admit_blocking(&mut self, now: Instant, partition: PartitionId, work: Work) -> Option<Work> {
+    pub(super) fn admit_blocking(
+        &mut self,
+        now: Instant,
+        partition: PartitionId,
+        work: Box<Work>,
+    ) -> Option<Box<Work>> {
         let Operation::Run(attempt, run) = &work.request.operation else { return Some(work) };
         let attempt = *attempt;
         let run = Arc::clone(run);
@@ -503,8 +508,8 @@ impl ShardCore {
         partition: PartitionId,
         client: &BlockedClient,
         is_new: bool,
-        work: Work,
-    ) -> Option<Work> {
+        work: Box<Work>,
+    ) -> Option<Box<Work>> {
         let space = work.request.operation.key().map(Key::space).unwrap_or_default();
         let Some((keys, demand)) = demand_of(client, space).filter(|(_, demand)| *demand != Demand::Entries) else {
             return Some(work);
@@ -574,7 +579,7 @@ impl ShardCore {
 
     /// Wakes the clients whose keys have something for them, and executes the deferred tries that were released.
     pub(super) fn wake_waiters(&mut self, now: Instant) {
-        if !self.waiters.begin_waking() {
+        if self.waiters.stirred.is_empty() && self.waiters.released.is_empty() || !self.waiters.begin_waking() {
             return;
         }
         loop {

@@ -62,7 +62,7 @@ pub(super) struct WriteQueues {
 #[derive(Debug)]
 struct Queue {
     /// Each write with the time that gives it its place: when it first came, or zero if it is urgent.
-    writes: VecDeque<(Instant, Work)>,
+    writes: VecDeque<(Instant, Box<Work>)>,
     /// The places of refused runs by their keys, each with the time until which it is kept.
     kept_places: BTreeMap<Key, VecDeque<(Instant, Instant)>>,
     /// When a write last left the front, or the first one came.
@@ -108,9 +108,9 @@ impl WriteQueues {
         &mut self,
         now: Instant,
         partition: PartitionId,
-        work: Work,
+        work: Box<Work>,
         is_behind_turn: bool,
-    ) -> Option<(Work, Error)> {
+    ) -> Option<(Box<Work>, Error)> {
         let new = || Queue { writes: VecDeque::new(), kept_places: BTreeMap::new(), moved_at: now, is_behind_turn };
         let queue = self.queues.entry(partition).or_insert_with(new);
         queue.is_behind_turn |= is_behind_turn;
@@ -129,7 +129,7 @@ impl WriteQueues {
     }
 
     /// Takes the first write of `partition`, with a refusal if it has too little time left.
-    fn pop(&mut self, now: Instant, partition: PartitionId) -> Option<(Work, Option<Error>)> {
+    fn pop(&mut self, now: Instant, partition: PartitionId) -> Option<(Box<Work>, Option<Error>)> {
         let queue = self.queues.get_mut(&partition)?;
         let (place, work) = queue.writes.pop_front()?;
         queue.moved_at = now;
@@ -153,7 +153,8 @@ impl WriteQueues {
                 !places.is_empty()
             });
             let is_behind_turn = queue.is_behind_turn;
-            let is_overdue = |(_, work): &(Instant, Work)| now + travel_time(work, is_behind_turn) >= work.deadline;
+            let is_overdue =
+                |(_, work): &(Instant, Box<Work>)| now + travel_time(work, is_behind_turn) >= work.deadline;
             if !queue.writes.iter().any(is_overdue) {
                 continue;
             }
@@ -169,7 +170,7 @@ impl WriteQueues {
         refusals
     }
 
-    pub(super) fn take_all(&mut self) -> impl Iterator<Item = Work> + use<> {
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = Box<Work>> + use<> {
         std::mem::take(self).queues.into_values().flat_map(|queue| queue.writes).map(|(_, work)| work)
     }
 }
@@ -200,7 +201,7 @@ fn forwarded_bytes(work: &Work) -> usize {
 impl ShardCore {
     /// Returns `work` if it may begin at the replica at `index`. Otherwise queues or refuses it.
     #[inline]
-    pub(super) fn maybe_queue(&mut self, now: Instant, index: usize, work: Work) -> Option<Work> {
+    pub(super) fn maybe_queue(&mut self, now: Instant, index: usize, work: Box<Work>) -> Option<Box<Work>> {
         let is_free = self.turns.is_empty() && self.queues.is_empty() && !self.is_congested(&self.replicas[index]);
         if is_free { Some(work) } else { self.queue_unless_free(now, self.replicas.partition_at(index), work) }
     }
@@ -218,7 +219,7 @@ impl ShardCore {
     }
 
     /// Queues `work`, or refuses it if the queues are full.
-    pub(super) fn queue(&mut self, now: Instant, partition: PartitionId, work: Work) {
+    pub(super) fn queue(&mut self, now: Instant, partition: PartitionId, work: Box<Work>) {
         if let Some((work, refusal)) = self.queues.push(now, partition, work, self.turns.is_taken(partition)) {
             self.outbox.reply(work.origin, Err(refusal));
         }
@@ -231,7 +232,7 @@ impl ShardCore {
             || self.in_flight.amplified_bytes() >= AMPLIFIED_BYTES_MAX && replica.is_committing(SHARE_BYTES)
     }
 
-    fn queue_unless_free(&mut self, now: Instant, partition: PartitionId, work: Work) -> Option<Work> {
+    fn queue_unless_free(&mut self, now: Instant, partition: PartitionId, work: Box<Work>) -> Option<Box<Work>> {
         let replica = &self.replicas[partition];
         let must_wait = match self.turns.is_taken(partition) {
             true => work.is_run() || is_enforced(Rule::WritesAwaitTheTurn),

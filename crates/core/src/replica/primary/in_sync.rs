@@ -43,6 +43,12 @@ impl Primary {
 }
 
 impl Replica {
+    /// The primary's state, unless all its other copies are in sync, as they nearly always are.
+    #[inline]
+    fn with_learners(&self) -> Option<&Primary> {
+        self.primary.as_deref().filter(|primary| primary.has_learners)
+    }
+
     /// Proposes to add the learners that have caught up to the in-sync set. From then on commits need their acks.
     ///
     /// A serving primary also proposes a change that adds no learner, so that the leader renews the partition's record: if the record
@@ -99,8 +105,10 @@ impl Replica {
 
     /// The bytes of scans under way to learners, with an overhead for each chunk.
     #[must_use]
+    #[inline]
     pub fn scans_under_way(&self) -> u64 {
-        self.primary.iter().flat_map(|primary| &primary.members).map(|(_, member)| member.scan_under_way()).sum()
+        self.with_learners()
+            .map_or(0, |primary| primary.members.iter().map(|(_, member)| member.scan_under_way()).sum())
     }
 
     /// The number of learners that get nothing because their nodes are short of memory.
@@ -120,16 +128,19 @@ impl Replica {
 
     /// The nodes that must store new writes: in-sync copies, and learners that get all new effects.
     #[must_use]
+    #[inline]
     pub fn holders(&self) -> SlotSet {
-        let members = self.primary.iter().flat_map(|primary| &primary.members);
-        let streaming = members.filter(|(_, member)| !member.waits_to_be_greeted()).map(|(slot, _)| *slot);
+        let Some(primary) = self.with_learners() else { return self.record.in_sync };
+        let streaming =
+            primary.members.iter().filter(|(_, member)| !member.waits_to_be_greeted()).map(|(slot, _)| *slot);
         streaming.collect::<SlotSet>().union(self.record.in_sync)
     }
 
     /// The next scan that waits for a permit. Learners that are shut out don't count.
     #[must_use]
+    #[inline]
     pub fn waits_to_scan(&self) -> Option<ScanWaits> {
-        let primary = self.primary.as_deref()?;
+        let primary = self.with_learners()?;
         let (_, member) = &primary.members[primary.next_to_fill(self.scan_permit.shut_out)?];
         let acked_bytes = member.filling.as_ref().map_or(0, |filling| filling.window.acked_bytes());
         let bytes = (self.table.bytes() as u64).saturating_sub(acked_bytes);
