@@ -52,7 +52,7 @@ pub fn unknown(name: &[u8]) -> Failure {
 ///
 /// # Errors
 /// If the number of arguments or a key is invalid. For a command without keys, if any argument is.
-#[inline]
+#[inline(always)]
 pub fn parse(spec: &'static Spec, args: Args<'_>) -> Result<Command, Failure> {
     if !spec.takes(args.count()) {
         return Err(Failure::wrong_arity(spec.name));
@@ -69,16 +69,20 @@ pub fn parse(spec: &'static Spec, args: Args<'_>) -> Result<Command, Failure> {
     }
 }
 
+fn keys_of(spec: &Spec, args: Args<'_>) -> Result<SmallVec<[Key; 1]>, Failure> {
+    spec.key_positions(args)?.map(|nth| args.key(nth)).collect()
+}
+
 impl DataCommand {
     /// A command with the row `spec`. The caller has checked the number of arguments.
     ///
     /// # Errors
     /// If a key is invalid.
-    #[inline]
+    #[inline(always)]
     pub fn new(spec: &'static Spec, args: Args<'_>) -> Result<Self, Failure> {
         let keys = match spec.has_one_key(args) {
             true => SmallVec::from_buf([args.key(1)?]),
-            false => spec.key_positions(args)?.map(|nth| args.key(nth)).collect::<Result<_, Failure>>()?,
+            false => keys_of(spec, args)?,
         };
         Ok(Self { spec, call: args.to_words().into(), keys, space: args.space })
     }
@@ -119,6 +123,7 @@ impl DataCommand {
 
     /// The parsed form, if it concerns all keys.
     #[must_use]
+    #[inline]
     pub fn on_keyspace(&self) -> Option<Result<KeyspaceCommand, Failure>> {
         if let Handler::Keyspace(parse) = self.spec.handler { Some(parse(self.args())) } else { None }
     }

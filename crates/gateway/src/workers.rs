@@ -11,9 +11,11 @@
 //! |---|---|
 //! | `client_tasks` | lets the node's own tasks run between those of its clients |
 //! | `client_stream` | a client's socket, which follows its task |
+//! | `rare_event` | lets a busy task wait for a shutdown at little cost |
 
 pub(crate) mod client_stream;
 pub(crate) mod client_tasks;
+mod rare_event;
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -27,6 +29,7 @@ use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::client_tasks::ClientTask;
+pub use self::rare_event::RareEvent;
 
 /// [`Order::Share`] moves one of this many connections.
 const SHARED_ONE_OF: usize = 4;

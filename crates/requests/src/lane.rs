@@ -293,6 +293,7 @@ impl Lane {
     }
 
     /// Makes a lane that [is done](Self::is_done) like a new one for `key`, and keeps its allocations.
+    #[inline]
     pub fn reset(&mut self, key: Key) {
         debug_assert!(self.is_done() && self.sent.is_none(), "the lane is in use");
         self.replies.clear();
@@ -310,7 +311,7 @@ impl Lane {
     }
 
     /// Adds a step.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, Queued { step, is_read, is_unproven }: Queued) {
         let steps = &mut Arc::make_mut(&mut self.run).steps;
         // Most lanes have one step.
@@ -353,6 +354,7 @@ impl Lane {
     /// Whether the next step is a write that may take longer than [`TIMEOUT`]. After that time, only a request with
     /// [`Patience`] can find out the write's outcome.
     #[must_use]
+    #[inline]
     pub fn may_be_long(&self) -> bool {
         self.steps().first().zip(self.kinds().first()).is_some_and(|(step, StepKind { is_read, .. })| {
             let has_many = |calls: &[Call]| calls.len() > STEPS_MAX || step.bytes() > BYTES_ENOUGH / 8;
@@ -428,6 +430,7 @@ impl Lane {
     }
 
     /// The next request, or the same one again. `None` if the lane is done or has declined.
+    #[inline]
     pub fn poll_request(
         &mut self,
         now: Instant,
@@ -450,12 +453,8 @@ impl Lane {
         }
         let sent = self.sent.as_mut()?;
         sent.sent_at = now;
-        let limit = sent.deadline.since(now);
-        Some(Request {
-            operation: sent.operation.clone(),
-            once: sent.idempotency,
-            timeout_ms: limit.as_millis() as u32,
-        })
+        let left_ms = sent.deadline.0.saturating_sub(now.0) / 1_000_000;
+        Some(Request { operation: sent.operation.clone(), once: sent.idempotency, timeout_ms: left_ms as u32 })
     }
 
     /// Notes that the primary needs more time for the request. If the client has [`Patience`], the run stays open, so
@@ -666,7 +665,8 @@ impl Lane {
 
     fn on_replies(&mut self, answer: RunReplies, numbering: &mut impl Numbering) {
         let Some((count, idempotency)) = self.sent.as_ref().map(|sent| (sent.count, sent.idempotency)) else { return };
-        self.close(numbering);
+        idempotency.into_iter().for_each(|it| numbering.close(it));
+        self.sent = None;
         let RunReplies { mut replies, copies, hits, misses, .. } = answer;
         if replies.is_empty() {
             let detail = "the primary or the way to it has failed during a new script, so that isn't tried again";

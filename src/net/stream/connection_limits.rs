@@ -5,9 +5,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use jumpgate_gateway::pool::Pool;
+use jumpgate_gateway::workers::RareEvent;
 use jumpgate_types::base::Slot;
 use jumpgate_types::base::limits::NODES_MAX;
 use jumpgate_types::codec::Frame;
@@ -140,15 +139,13 @@ pub(in crate::net) async fn read_until_shutdown<S: FrameSink>(
     sink: &S,
     counters: &Counters,
 ) {
-    // Polls the token only after it has woken this task, not at every read.
-    let mut stopping: FuturesUnordered<_> = std::iter::once(shutdown.cancelled()).collect();
     tokio::select! {
         biased;
         end = reading => {
             debug!(%from, "stream connection ended: {end}");
             count_end(&end, sink, counters);
         }
-        Some(()) = stopping.next() => {}
+        () = RareEvent::new(shutdown.cancelled()) => {}
     }
 }
 

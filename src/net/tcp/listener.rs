@@ -5,8 +5,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
+use jumpgate_gateway::workers::RareEvent;
 use jumpgate_types::base::Slot;
 use jumpgate_types::codec::handshake::Session;
 use jumpgate_types::codec::{FrameDecoder, Keyring, NameHash};
@@ -144,14 +143,13 @@ async fn read_connection<S: FrameSink>(
         Some(secret) => !keyring.holds(&secret),
         None => !keyring.is_empty(),
     };
-    // Checked only after a change of secrets, not at every read.
-    let mut over: FuturesUnordered<_> = std::iter::once(proof::until(listener.secrets.clone(), is_over)).collect();
+    let over = RareEvent::new(proof::until(listener.secrets.clone(), is_over));
     let is_proven = session.is_some();
     let decoder = session
         .map_or_else(|| FrameDecoder::new(listener.name), |session| FrameDecoder::with_session(listener.name, session));
     tokio::select! {
         biased;
-        Some(()) = over.next() => End::SecretRemoved,
+        () = over => End::SecretRemoved,
         end = drive_reader(stream, decoder, is_proven, sink, counters, options) => end,
     }
 }

@@ -154,8 +154,7 @@ impl ShardState {
         match self.shard.handle_request_by(now, path, request) {
             Submitted::Now(result) => Answer::Now(result),
             Submitted::Later(id) => {
-                let mut completion = Completion::default();
-                let answer = completion.add();
+                let (completion, answer) = Completion::of_one();
                 self.batches.push_back(Batch { ids: smallvec![id], completion });
                 answer
             }

@@ -8,8 +8,7 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
+use jumpgate_gateway::workers::RareEvent;
 use jumpgate_types::base::{Instant, ShardId};
 use tokio_util::sync::CancellationToken;
 
@@ -75,10 +74,9 @@ impl Engine {
     pub(crate) async fn drive_shards(self: Arc<Self>, shards: Range<u16>, shutdown: CancellationToken) {
         let mut deadlines = vec![Instant::ZERO; shards.len()];
         let (mut timer, mut timer_at) = (pin!(tokio::time::sleep(SLEEP_MAX)), Instant::FAR);
-        // Polls the token only after it has woken this task.
-        let mut stopping: FuturesUnordered<_> = std::iter::once(shutdown.cancelled()).collect();
+        let mut stopping = pin!(RareEvent::new(shutdown.cancelled()));
         poll_fn(|context| {
-            if stopping.poll_next_unpin(context).is_ready() {
+            if stopping.as_mut().poll(context).is_ready() {
                 return Poll::Ready(());
             }
             let rung_at = timer.is_elapsed().then(|| self.now());

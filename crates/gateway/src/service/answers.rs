@@ -95,6 +95,18 @@ impl Completion {
         Self { places: Arc::new(places), unanswered: 0 }
     }
 
+    /// A completion for one request, and its answer.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn of_one() -> (Self, Answer) {
+        let places = Arc::new(Places {
+            places: Mutex::new(SmallVec::from_buf([Place::Open(None)])),
+            is_extended: AtomicBool::new(false),
+        });
+        (Self { places: Arc::clone(&places), unanswered: 1 }, Answer::Later(LaterAnswer { places, nth: 0 }))
+    }
+
     /// Adds a request. They are numbered from 0.
     #[must_use]
     pub fn add(&mut self) -> Answer {
@@ -118,6 +130,7 @@ impl Completion {
     /// # Panics
     /// If there is no such request.
     #[must_use]
+    #[inline]
     pub fn answer_with(
         &mut self,
         nth: usize,

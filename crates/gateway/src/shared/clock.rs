@@ -8,9 +8,15 @@ use tokio::time::Instant as Moment;
 
 /// The monotonic clock of this process.
 pub(crate) fn now() -> Instant {
+    at(Moment::now())
+}
+
+/// What [`now`] has returned at `moment`.
+#[inline]
+pub(crate) fn at(moment: Moment) -> Instant {
     // All runtimes share the start, so it is read from the real clock: a test may have moved that of its own runtime.
     static BEGUN: LazyLock<Moment> = LazyLock::new(|| std::time::Instant::now().into());
-    Instant::ZERO + BEGUN.elapsed()
+    Instant::ZERO + moment.saturating_duration_since(*BEGUN)
 }
 
 /// The time of day in milliseconds since 1970.

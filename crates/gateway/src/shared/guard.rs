@@ -34,6 +34,8 @@ pub struct Guard {
     access: ArcSwap<Access>,
     /// Counts replacements of the tokens.
     changes: watch::Sender<u64>,
+    /// The same count, for a check at each command.
+    generation: AtomicU64,
     /// Locked before `throttle`. `access` changes only under this lock.
     passwords: Mutex<PasswordChecks>,
     throttle: Mutex<Throttle>,
@@ -57,6 +59,7 @@ impl Guard {
         Self {
             access: ArcSwap::from_pointee(access),
             changes: watch::Sender::new(0),
+            generation: AtomicU64::new(0),
             passwords: Mutex::default(),
             throttle: Mutex::default(),
             has_failures: AtomicBool::new(false),
@@ -76,6 +79,7 @@ impl Guard {
         let (mut passwords, old) = (self.passwords(), self.access.load_full());
         passwords.on_new_file(|grant| access.renew(grant));
         self.access.store(Arc::new(access));
+        self.generation.fetch_add(1, Ordering::Release);
         // Freeing many tokens takes a while, so the lock is released first.
         drop((passwords, old));
         self.changes.send_modify(|changes| *changes += 1);
@@ -232,6 +236,11 @@ impl Guard {
     pub(crate) fn require_space(&self, grant: &Grant, space: KeySpace) -> Result<(), Reach> {
         let reach = grant.reach();
         self.require(if reach.has(space) { Ok(()) } else { Err(Denied::Prefix) }).map_err(|_| reach)
+    }
+
+    /// Changes whenever the tokens are replaced. A grant that is confirmed after this call holds until then.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
     }
 
     /// Refuses if `grant` was revoked. For use after a long wait.

@@ -9,9 +9,10 @@ use std::cell::RefCell;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use pin_project_lite::pin_project;
+use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::{Handle, Id};
 use tokio::task::{JoinHandle, yield_now};
 
@@ -20,7 +21,7 @@ use tokio::task::{JoinHandle, yield_now};
 const SHARE: Duration = Duration::from_millis(10);
 
 thread_local! {
-    static WORKER: RefCell<Worker> = const { RefCell::new(Worker { used: Duration::ZERO, pause: None }) };
+    static WORKER: RefCell<Worker> = const { RefCell::new(Worker { used_ns: 0, pause: None }) };
 }
 
 /// Spawns a task that serves a client.
@@ -49,9 +50,9 @@ impl<F: Future> Future for ClientTask<F> {
         if WORKER.with_borrow_mut(|worker| worker.holds_back(context.waker())) {
             return Poll::Pending;
         }
-        let begun = Instant::now();
+        let begun = nanos_now();
         let polled = self.project().future.poll(context);
-        if let Some(pause) = WORKER.with_borrow_mut(|worker| worker.charge(begun.elapsed())) {
+        if let Some(pause) = WORKER.with_borrow_mut(|worker| worker.charge(nanos_now() - begun)) {
             tokio::spawn(pause.end_after_round());
         }
         polled
@@ -61,10 +62,17 @@ impl<F: Future> Future for ClientTask<F> {
 /// How much of one worker thread's time clients have used.
 struct Worker {
     /// The time that clients' tasks have run since the last pause.
-    used: Duration,
+    used_ns: i64,
     /// The last pause, and the runtime that will end it. Tasks of another runtime on this thread must not wait for that
     /// pause.
     pause: Option<(Id, HeldBack)>,
+}
+
+/// The monotonic clock. Subtracting two `Instant`s would cost more than reading both.
+#[inline]
+fn nanos_now() -> i64 {
+    let time = clock_gettime(ClockId::Monotonic);
+    time.tv_sec * 1_000_000_000 + time.tv_nsec
 }
 
 impl Worker {
@@ -82,11 +90,11 @@ impl Worker {
     }
 
     /// Counts the time of one poll of a client's task. Returns a new pause if the clients have used up their share.
-    fn charge(&mut self, took: Duration) -> Option<Pause> {
-        self.used += took;
-        (self.used >= SHARE).then(|| {
+    fn charge(&mut self, took_ns: i64) -> Option<Pause> {
+        self.used_ns += took_ns;
+        (self.used_ns >= SHARE.as_nanos() as i64).then(|| {
             let held_back = HeldBack(Arc::new(Mutex::new(Some(Vec::new()))));
-            *self = Self { used: Duration::ZERO, pause: Some((Handle::current().id(), held_back.clone())) };
+            *self = Self { used_ns: 0, pause: Some((Handle::current().id(), held_back.clone())) };
             Pause(held_back)
         })
     }

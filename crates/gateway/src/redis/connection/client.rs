@@ -47,14 +47,12 @@ use std::task::Waker;
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
-use futures_util::stream::FuturesUnordered;
 use jumpgate_commands::command::Command;
 use jumpgate_commands::table::Spec;
 use jumpgate_types::api::KeySpace;
 use jumpgate_types::base::limits::COMMAND_BYTES_MAX;
 use jumpgate_types::redis::Failure;
 use tokio::time::Instant;
-use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 
 use self::memory::READ_BYTES;
 use self::socket::Goal;
@@ -74,6 +72,7 @@ use crate::shared::connection::Connection;
 use crate::shared::tls::Socket;
 use crate::telemetry::redis::CommandResult;
 use crate::telemetry::traffic::Verb;
+use crate::workers::RareEvent;
 
 /// The longest command that a client without a token may begin. A buffer of this size needs no reservation.
 const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
@@ -218,14 +217,14 @@ impl Client {
 
     async fn serve_commands(&mut self) -> io::Result<()> {
         let shared = Arc::clone(&self.shared);
-        let mut shutdown_signal = cancelled(&shared.shutdown);
+        let mut shutdown_signal = RareEvent::new(shared.shutdown.cancelled());
         let mut reads_until = None;
         loop {
             self.executor.long_work.end();
             let read = tokio::select! {
                 // The signal comes first, or a client that sends all the time would hide it.
                 biased;
-                _ = futures_util::StreamExt::next(&mut shutdown_signal) => {
+                () = &mut shutdown_signal => {
                     // The rest of the time is for the last answers.
                     let until = *reads_until.get_or_insert(Instant::now() + shared.options.drain_timeout * 4 / 5);
                     match Box::pin(self.read_during_shutdown(until)).await? {
@@ -357,11 +356,17 @@ impl Client {
         refusal: Option<Refusal>,
     ) -> Option<Box<(&'static Spec, Command)>> {
         let admission = self.next_command(length, refusal)?;
-        self.join(group, admission, length).map(Box::new)
+        self.join(group, admission, length)
     }
 
-    #[inline]
-    fn join(&mut self, group: &mut Group, admission: Admission, length: usize) -> Option<(&'static Spec, Command)> {
+    // Inlined like the functions that it calls, so that the command isn't copied from one to the next.
+    #[inline(always)]
+    fn join(
+        &mut self,
+        group: &mut Group,
+        admission: Admission,
+        length: usize,
+    ) -> Option<Box<(&'static Spec, Command)>> {
         self.executor.gave_up |= self.is_refused && admission.may_write();
         self.track(&admission);
         let reply = match admission {
@@ -387,20 +392,20 @@ impl Client {
                 {
                     Some(moved) => moved.into(),
                     None if group.keeps_order && command.space == KeySpace::Main && !group.may_go_with(&command) => {
-                        return Some((spec, Command::Data(command)));
+                        return Some(Box::new((spec, Command::Data(command))));
                     }
                     None if self.executor.author.is_some() && !command.is_read() && can_name_author(&command) => {
-                        return Some((spec, Command::Data(command)));
+                        return Some(Box::new((spec, Command::Data(command))));
                     }
                     None => {
                         return group
                             .add(&*self.shared.core, &self.executor, command)
-                            .map(|command| (spec, Command::Data(command)));
+                            .map(|command| Box::new((spec, Command::Data(command))));
                     }
                 }
             }
             Admission::Execute(spec, command) => {
-                return self.join_keyless(group, spec, command).map(|command| (spec, command));
+                return self.join_keyless(group, spec, command).map(|command| Box::new((spec, command)));
             }
         };
         group.add_reply(reply);
@@ -427,7 +432,7 @@ impl Client {
             Some(whole) => (&whole[..], self.parser.shared_args(whole)),
             None => (&self.buffer[..length], self.parser.args(&self.buffer)),
         };
-        let admission = (args.count() > 0).then(|| self.session.admit(args, length));
+        let admission = if args.count() > 0 { Some(self.session.admit(args, length)) } else { None };
         if let Some(admission @ (Admission::Execute(spec, _) | Admission::Queued(spec, _))) = &admission {
             let batch =
                 if let Admission::Queued(..) = admission { &mut self.untimed_queued } else { &mut self.untimed };
@@ -440,12 +445,6 @@ impl Client {
         }
         admission
     }
-}
-
-/// Returns an item once `token` is cancelled. Polling the token itself would take a lock that all connections share. This set
-/// polls it only after a wake-up.
-pub(super) fn cancelled(token: &CancellationToken) -> FuturesUnordered<WaitForCancellationFuture<'_>> {
-    [token.cancelled()].into_iter().collect()
 }
 
 /// Why the connection ends.

@@ -22,13 +22,14 @@ use std::time::Duration;
 
 use tokio::net::TcpStream;
 
-use self::client::{Client, cancelled};
+use self::client::Client;
 use super::execution::ServerState;
 use super::{Port, Role};
 use crate::shared::Shared;
 use crate::shared::connection::Connection;
 use crate::shared::tls::{self, AcceptOptions, Socket};
 use crate::tcp_state::UNIX_PEER;
+use crate::workers::RareEvent;
 
 /// The answer to a connection beyond the limit. Libraries compare this text.
 pub(crate) const REFUSAL: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -56,11 +57,10 @@ pub(crate) async fn serve(
         let serving = Client::new(&connection, server, socket, addresses, port, waker).serve();
         serving.await
     };
-    let mut aborted = cancelled(&shared.abort);
     let result = tokio::select! {
         biased;
         result = served => result,
-        _ = futures_util::StreamExt::next(&mut aborted) => return,
+        () = RareEvent::new(shared.abort.cancelled()) => return,
     };
     if let Err(error) = result {
         tracing::debug!(%peer, %error, "a connection of a Redis client ended in an error");

@@ -49,6 +49,8 @@ pub(super) struct Session {
     /// The key space of the client's commands.
     pub(super) space: KeySpace,
     grant: Option<Grant>,
+    /// The [generation](Guard::generation) of the tokens that have confirmed `grant`.
+    confirmed_in: Option<u64>,
     pub(super) protocol: Protocol,
     multi: Option<MultiState>,
     /// The most bytes of commands between `MULTI` and `EXEC`.
@@ -132,6 +134,7 @@ impl Session {
             role,
             space: if port == Port::Standalone { KeySpace::Database(Database::default()) } else { KeySpace::Main },
             grant,
+            confirmed_in: None,
             protocol: Protocol::default(),
             multi: None,
             multi_bytes_max,
@@ -196,36 +199,61 @@ impl Session {
     }
 
     /// Parses and checks a command that has arrived as `length` bytes, and queues it after `MULTI`.
+    #[inline(always)]
     pub(super) fn admit(&mut self, args: Args<'_>, length: usize) -> Admission {
         let args = args.in_space(self.space);
         let Some(spec) = table::find(args.get(0)) else {
             return Admission::Reply(None, self.refuse(command::unknown(args.get(0))));
         };
         self.last_command = spec.name;
-        let checked = (self.check_mode(spec, args).and_then(|()| command::parse(spec, args)))
-            .or_else(|failure| self.defer(spec, args, failure))
-            .and_then(|command| self.authorize(&command).and_then(|()| self.check_database(spec)).map(|()| command))
-            .and_then(|command| self.check_role(&command).map(|()| command));
-        let command = match checked {
+        let parsed = if self.is_barred(spec, args) { Err(barred(spec)) } else { command::parse(spec, args) };
+        let command = match parsed {
             Ok(command) => command,
-            Err(failure) => {
-                self.has_other_database |= spec.has(CommandFlags::SELECTS_DATABASE)
-                    && (args.get(1) != b"0" && self.port == Port::Cluster || failure.code == ErrorCode::NoPerm);
-                return Admission::Reply(Some(spec), self.refuse(failure));
-            }
+            Err(failure) if self.defers(spec, args) => Command::Local(LocalCommand::Invalid(failure)),
+            Err(failure) => return self.reject(spec, args, failure),
         };
+        if let Err(failure) = self.check(spec, &command) {
+            return self.reject(spec, args, failure);
+        }
         self.understands_redirects |= self.port == Port::Cluster && asks_for_map(&command);
         // `SCAN` lists the keys of all nodes. Tools such as `valkey-cli --memkeys` expect a node to answer for what it has listed.
         self.understands_redirects &= !spec.has(CommandFlags::ENDS_REDIRECTS);
+        match self.multi {
+            None => Admission::Execute(spec, command),
+            Some(_) => self.admit_to_transaction(spec, command, args.count(), length),
+        }
+    }
+
+    /// Checks that this client may send the command now.
+    fn check(&mut self, spec: &Spec, command: &Command) -> Result<(), Failure> {
+        self.authorize(command)?;
+        self.check_database(spec)?;
+        self.check_role(command)
+    }
+
+    #[cold]
+    fn reject(&mut self, spec: &'static Spec, args: Args<'_>, failure: Failure) -> Admission {
+        self.has_other_database |= spec.has(CommandFlags::SELECTS_DATABASE)
+            && (args.get(1) != b"0" && self.port == Port::Cluster || failure.code == ErrorCode::NoPerm);
+        Admission::Reply(Some(spec), self.refuse(failure))
+    }
+
+    /// Queues a command of so many `words`, unless it concerns the transaction itself.
+    fn admit_to_transaction(
+        &mut self,
+        spec: &'static Spec,
+        command: Command,
+        words: usize,
+        length: usize,
+    ) -> Admission {
         use SessionCommand::{Discard, Exec, Multi, Quit, Reset, Watch};
         let refusal = |text| Admission::Reply(Some(spec), Failure::generic(text).into());
         match command {
-            _ if self.multi.is_none() => Admission::Execute(spec, command),
             Command::Session(Multi) => refusal("MULTI calls can not be nested"),
             Command::Session(Watch(_)) => refusal("WATCH inside MULTI is not allowed"),
             Command::Session(Exec | Discard | Quit | Reset) => Admission::Execute(spec, command),
             _ => {
-                let parts = if matches!(&command, Command::Data(it) if it.keys.len() == 1) { 1 } else { args.count() };
+                let parts = if matches!(&command, Command::Data(it) if it.keys.len() == 1) { 1 } else { words };
                 match self.queue(spec, command, length) {
                     Ok(()) => Admission::Queued(spec, parts),
                     Err(failure) => Admission::Reply(Some(spec), self.refuse(failure)),
@@ -234,25 +262,18 @@ impl Session {
         }
     }
 
-    fn check_mode(&self, spec: &Spec, args: Args<'_>) -> Result<(), Failure> {
-        if !self.is_in_subscribed_mode() || !spec.takes(args.count()) || spec.has(CommandFlags::ALLOW_SUBSCRIBED) {
-            return Ok(());
-        }
-        // Libraries compare this text.
-        Err(Failure::generic(format!(
-            "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
-            spec.name
-        )))
+    /// Whether the client is a subscriber that may not send this command.
+    #[inline]
+    fn is_barred(&self, spec: &Spec, args: Args<'_>) -> bool {
+        self.is_in_subscribed_mode() && spec.takes(args.count()) && !spec.has(CommandFlags::ALLOW_SUBSCRIBED)
     }
 
     /// As in Redis, a wrong argument at the standalone port fails only its own command of a transaction.
-    fn defer(&self, spec: &Spec, args: Args<'_>, failure: Failure) -> Result<Command, Failure> {
-        let waits = self.multi.is_some() && self.port == Port::Standalone && spec.takes(args.count());
-        if waits && !spec.has(CommandFlags::NEVER_QUEUED) {
-            Ok(Command::Local(LocalCommand::Invalid(failure)))
-        } else {
-            Err(failure)
-        }
+    fn defers(&self, spec: &Spec, args: Args<'_>) -> bool {
+        self.multi.is_some()
+            && self.port == Port::Standalone
+            && spec.takes(args.count())
+            && !spec.has(CommandFlags::NEVER_QUEUED)
     }
 
     /// Adds a command to the transaction.
@@ -331,15 +352,10 @@ impl Session {
         {
             return Ok(());
         }
-        let Self { guard, grant, listed, .. } = self;
-        if grant.as_ref().is_none_or(|grant| guard.confirm(grant).is_err()) {
-            // This counts a missing token, and succeeds if tokens are no longer required.
-            *grant = guard.authenticate(listed.peer.ip(), None, false).ok();
-            listed.description().grant.clone_from(grant);
+        if self.confirmed_in != Some(self.guard.generation()) {
+            self.confirm_grant();
         }
-        let Some(grant) = grant else {
-            return Err(no_token());
-        };
+        let Self { guard, grant: Some(grant), .. } = self else { return Err(no_token()) };
         if let Some(space) = space_used_by(command, self.space) {
             guard.require_space(grant, space).map_err(|reach| Failure::new(ErrorCode::NoPerm, reach.to_string()))?;
         }
@@ -353,13 +369,26 @@ impl Session {
         }
     }
 
+    /// Drops the client's grant if its token isn't valid any more.
+    #[cold]
+    fn confirm_grant(&mut self) {
+        let Self { guard, grant, listed, .. } = self;
+        let generation = guard.generation();
+        if grant.as_ref().is_none_or(|grant| guard.confirm(grant).is_err()) {
+            // This counts a missing token, and succeeds if tokens are no longer required.
+            *grant = guard.authenticate(listed.peer.ip(), None, false).ok();
+            listed.description().grant.clone_from(grant);
+        }
+        self.confirmed_in = grant.is_some().then_some(generation);
+    }
+
     /// Checks the token of `AUTH` or `HELLO`. A password that is new to this node takes a while.
     pub(super) async fn log_in(&mut self, token: &Blob) -> Result<(), Failure> {
         let login = self.guard.log_in(self.listed.peer.ip(), Some(token), self.grant.is_some());
         match self.guard.decide(login).await {
             Ok(grant) => {
                 self.listed.description().grant = Some(grant.clone());
-                self.grant = Some(grant);
+                (self.grant, self.confirmed_in) = (Some(grant), None);
                 Ok(())
             }
             Err(Refused::Token(_)) => Err(Failure::new(ErrorCode::WrongPass, "unknown token")),
@@ -633,4 +662,13 @@ fn allowed(grant: &Grant, command: &Command) -> Result<(), Denied> {
         }
         Command::Local(_) | Command::Session(_) => Ok(()),
     }
+}
+
+/// The refusal for a subscriber. Libraries compare its text.
+#[cold]
+fn barred(spec: &Spec) -> Failure {
+    Failure::generic(format!(
+        "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+        spec.name
+    ))
 }

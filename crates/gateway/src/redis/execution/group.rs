@@ -187,7 +187,7 @@ impl Group {
     }
 
     /// Adds a command. Returns the command if it must be executed by itself, after the group.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn add(
         &mut self,
         core: &dyn Core,
@@ -241,7 +241,7 @@ impl Group {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn add_for_primary(&mut self, cluster: Cluster, command: DataCommand, is_unproven: bool) {
         let Cluster { has_slots, level } = cluster;
         let other_route =

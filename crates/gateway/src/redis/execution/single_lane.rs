@@ -22,7 +22,7 @@ use super::gateway_execution::{self, StepError};
 use super::pipeline::{Pipeline, route_of};
 use super::unread_replies::UnreadReplies;
 use crate::service::{Answer, LaterAnswer};
-use crate::shared::clock::now;
+use crate::shared::clock::{self, now};
 use crate::shared::{GRACE, Shared, wait_longer};
 
 /// A lane, and the memory of its replies. A connection uses it again and again.
@@ -68,17 +68,23 @@ impl SingleLane {
             self.lane.on_value(value);
             return self.unread.settle();
         }
-        let (sent_at, mut pause) = (now(), Duration::ZERO);
+        let moment = Instant::now();
+        let (sent_at, mut pause) = (clock::at(moment), Duration::ZERO);
         if let Some(request) = next_request(&mut self.lane, sent_at, shared, executor, &mut None) {
             let time_limit = Duration::from_millis(request.timeout_ms.into());
-            let (answer, is_local, at) = match shared.core.submit_one_direct(request) {
-                Answer::Now(answer) => (answer, true, sent_at),
+            let is_local;
+            let answer = match shared.core.submit_one_direct(request) {
+                Answer::Now(answer) => {
+                    is_local = true;
+                    answer
+                }
                 Answer::Later(later) => {
-                    let ends = Instant::now() + time_limit + GRACE;
-                    let answer = await_answer(&mut self.lane, later, ends, time_limit, shared, executor).await;
-                    (answer, false, now())
+                    is_local = false;
+                    await_answer(&mut self.lane, later, moment + (time_limit + GRACE), time_limit, shared, executor)
+                        .await
                 }
             };
+            let at = if is_local { sent_at } else { now() };
             self.is_forwarding = !is_local && matches!(answer, Ok(Response::Value(_) | Response::NotFound));
             let answer = self.unread.admit(&shared.pool, answer, is_local);
             if let Ok(Response::Run(run)) = &answer {

@@ -32,15 +32,30 @@ impl UnreadReplies {
 
     /// Charges `answer`, or replaces it by an error if the pool has no room. An answer that `is_local` may share its
     /// values with the store, and those aren't charged.
+    #[inline]
     pub(crate) fn admit(
         &mut self,
         pool: &Arc<Pool>,
-        answer: Result<Response, Error>,
+        mut answer: Result<Response, Error>,
         is_local: bool,
     ) -> Result<Response, Error> {
-        let response = answer?;
-        let Some(mut long) = LongAnswer::of(&response) else { return Ok(response) };
-        match &response {
+        if let Ok(response) = &answer
+            && let Some(long) = LongAnswer::of(response)
+            && let Err(error) = self.admit_long(pool, response, long, is_local)
+        {
+            answer = Err(error);
+        }
+        answer
+    }
+
+    fn admit_long(
+        &mut self,
+        pool: &Arc<Pool>,
+        response: &Response,
+        mut long: LongAnswer,
+        is_local: bool,
+    ) -> Result<(), Error> {
+        match response {
             Response::Value(value) if is_local => long.bytes = own_bytes(&value.bytes),
             Response::Run(run) if is_local => long.bytes = run.replies.iter().map(own_reply_bytes).sum(),
             _ => {}
@@ -59,7 +74,7 @@ impl UnreadReplies {
             }
         }
         self.bytes = total;
-        Ok(response)
+        Ok(())
     }
 
     /// Notes that replies of `bytes` were taken. They count until [`Self::settle`], when the caller has written them.

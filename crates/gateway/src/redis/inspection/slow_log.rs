@@ -283,7 +283,9 @@ impl Batch {
     pub(crate) fn clear(&mut self) {
         self.count = 0;
         self.pending.clear();
-        self.pending.shrink_to(IDLE_COMMANDS);
+        if self.pending.capacity() > IDLE_COMMANDS {
+            self.pending.shrink_to(IDLE_COMMANDS);
+        }
         self.copies.clear();
         self.copies.shrink_to(IDLE_BYTES);
     }

@@ -111,6 +111,7 @@ impl Output {
     }
 
     /// Writes bytes that are no reply, such as those of a file.
+    #[inline(always)]
     pub(crate) fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
@@ -123,6 +124,7 @@ impl Output {
     pub(crate) fn write(&mut self, protocol: Protocol, reply: &Reply) {
         let is_resp3 = protocol == Protocol::Resp3;
         match reply {
+            Reply::Status(Cow::Borrowed("OK")) => self.raw(b"+OK\r\n"),
             Reply::Status(Cow::Borrowed(word)) => self.line(b'+', word.as_bytes()),
             Reply::Status(text) => self.line(b'+', text.replace(['\r', '\n'], " ").as_bytes()),
             Reply::Boolean(is_true) if is_resp3 => self.line(b'#', if *is_true { b"t" } else { b"f" }),
@@ -175,7 +177,14 @@ impl Output {
     }
 
     fn head(&mut self, kind: u8, number: i64) {
-        self.line(kind, itoa::Buffer::new().format(number).as_bytes());
+        // Arrays of a fixed length are copied without a call.
+        let digit = |unit: u16| b'0' + (number as u16 / unit % 10) as u8;
+        match number {
+            0..10 => self.raw(&[kind, digit(1), b'\r', b'\n']),
+            10..100 => self.raw(&[kind, digit(10), digit(1), b'\r', b'\n']),
+            100..1000 => self.raw(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n']),
+            _ => self.line(kind, itoa::Buffer::new().format(number).as_bytes()),
+        }
     }
 
     fn line(&mut self, kind: u8, text: &[u8]) {

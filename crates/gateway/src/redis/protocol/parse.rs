@@ -164,16 +164,13 @@ impl Parser {
         Ok((std::mem::take(&mut self.at) + begun, self.is_complete))
     }
 
+    #[inline]
     fn read_strings(&mut self, buffer: &[u8], bytes_max: usize) -> Result<bool, ProtocolError> {
-        while let Some(left) = self.left.filter(|left| *left > 0) {
-            let length = match self.length {
-                Some(length) => length,
-                None => {
-                    match buffer.get(self.at) {
-                        None => return Ok(false),
-                        Some(b'$') => {}
-                        Some(_) => return Err(ProtocolError::NoString),
-                    }
+        for left in (0..self.left.unwrap_or(0)).rev() {
+            let length = match (self.length, buffer.get(self.at)) {
+                (Some(length), _) => length,
+                (None, None) => return Ok(false),
+                (None, Some(b'$')) => {
                     let Some(length) = self.number(buffer)? else { return Ok(false) };
                     let length = usize::try_from(length).map_err(|_| ProtocolError::Length)?;
                     if length > SKIPPED_BYTES_MAX {
@@ -185,22 +182,23 @@ impl Parser {
                     }
                     length
                 }
+                (None, Some(_)) => return Err(ProtocolError::NoString),
             };
             let end = self.at + length;
-            match buffer.get(end..end + LINE_END.len()) {
+            match buffer.get(end..).and_then(<[u8]>::first_chunk::<2>) {
                 None => return Ok(false),
-                Some(LINE_END) => {}
+                Some(two) if two == LINE_END => {}
                 Some(_) => return Err(ProtocolError::StringEnd),
             }
             // Both are at most `command_bytes_max`, which fits.
             self.arguments.push(self.at as u32..end as u32);
-            (self.at, self.left, self.length) = (end + LINE_END.len(), Some(left - 1), None);
+            (self.at, self.left, self.length) = (end + LINE_END.len(), Some(left), None);
         }
         Ok(true)
     }
 
     /// Parses a number after the next byte. `None` if the line is incomplete.
-    #[inline]
+    #[inline(always)]
     fn number(&mut self, buffer: &[u8]) -> Result<Option<i64>, ProtocolError> {
         let rest = &buffer[self.at + 1..];
         // Nearly all numbers are as short as this.
@@ -233,6 +231,7 @@ impl Parser {
         Ok(Some(number))
     }
 
+    #[cold]
     fn read_inline(&mut self, buffer: &[u8]) -> Result<bool, ProtocolError> {
         let Some(end) = buffer[self.at..].iter().position(|byte| *byte == b'\n') else {
             self.at = buffer.len();

@@ -38,7 +38,7 @@ impl Client {
             // Answers that are alike are counted together.
             let mut alike = None::<Tally>;
             let unanswered = group.len();
-            let worked = (took + waited).saturating_sub(self.waited);
+            let worked = if waited == self.waited { took } else { (took + waited).saturating_sub(self.waited) };
             while let Some(Answered { reply, spec, is_write, verb, queued }) = group.next_reply(&self.executor) {
                 self.executor.has_written |= match &reply {
                     Reply::Error(failure) => failure.code == ErrorCode::Unavailable && group.may_write(),

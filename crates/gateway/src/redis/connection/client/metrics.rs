@@ -26,8 +26,12 @@ impl Tally {
 
 impl Client {
     /// Adds answers to the metrics.
+    #[inline]
     pub(super) fn count(&self, alike: Option<Tally>, took: Duration) {
-        let Some(Tally { spec, verb, status, count }) = alike else { return };
+        alike.into_iter().for_each(|tally| self.add_tally(tally, took));
+    }
+
+    fn add_tally(&self, Tally { spec, verb, status, count }: Tally, took: Duration) {
         let route = if verb == Verb::Other { Route::RedisOther } else { Route::Redis };
         self.shared.options.traffic.on_answers(route, verb, Some(status), took, count);
         self.count_command(spec, if status == 200 { CommandResult::Done } else { CommandResult::Failed }, took, count);

@@ -49,7 +49,7 @@ impl Client {
         if has_place && alone.is_none() {
             self.enter_window(group).await;
         }
-        Ok(alone)
+        Ok(alone.map(|alone| *alone))
     }
 
     /// Gives a new `group` its place.
