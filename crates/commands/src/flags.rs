@@ -2,7 +2,7 @@
 
 /// A set of flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CommandFlags(u32);
+pub struct CommandFlags(u64);
 
 /// The flags that `COMMAND INFO` shows, in its order. The position of a name is its bit.
 const NAMES: [&str; 11] = [
@@ -73,6 +73,8 @@ impl CommandFlags {
     pub const CALLS_FUNCTION: Self = Self::hidden(19);
     /// Its subcommand `STATS` describes the client's own node.
     pub const STATS_OF_NODE: Self = Self::hidden(20);
+    /// All its arguments are keys, and its reply is their strings.
+    pub const RETURNS_STRINGS: Self = Self::hidden(21);
 
     /// A flag that `COMMAND INFO` doesn't show.
     const fn hidden(nth: usize) -> Self {

@@ -16,7 +16,9 @@ use jumpgate_types::api::{
     Value,
 };
 use jumpgate_types::base::Blob;
-use jumpgate_types::base::{Instant, KeyHash, Level, NodeId, PartitionId, RequestId, Seq, ShardId, SlotSet};
+use jumpgate_types::base::{
+    Instant, KeyHash, Level, NodeId, PartitionId, RequestId, Seq, ShardId, SlotSet, StringSink,
+};
 use jumpgate_types::redis::{TopicCount, TopicKind};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
@@ -87,6 +89,24 @@ impl Core for Engine {
             self.with_shard_for_client(shard, |state, now| state.shard.read_all_at_once(now, keys, nths, &mut found));
         }
         found
+    }
+
+    fn read_strings(&self, keys: &[Key], sink: &mut StringSink<'_>) -> usize {
+        let (mut count, mut has_room) = (0, true);
+        while let Some((first, others)) = keys[count..].split_first().filter(|_| has_room) {
+            let (shard, database) = (self.shard_of_key(first), first.space().database());
+            let is_alike =
+                |key: &&Key| database.is_some() && key.space() == first.space() || self.shard_of_key(key) == shard;
+            let end = count + 1 + others.iter().take_while(is_alike).count();
+            count += self.with_shard_for_client(shard, |state, now| {
+                state.shard.read_strings(now, &keys[count..end], &mut |string| {
+                    has_room = sink(string);
+                    has_room
+                })
+            });
+            has_room &= count == end;
+        }
+        count
     }
 
     fn answer_overdue(&self) {

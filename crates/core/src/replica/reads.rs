@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::hint::black_box;
 
 use jumpgate_types::api::{Key, Value};
-use jumpgate_types::base::Instant;
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
+use jumpgate_types::base::{BlobRef, Instant};
 
 use super::{NotServing, Replica, ReplicaRole};
 use crate::store::{Record, Stored, Table};
@@ -27,9 +27,31 @@ impl Replica {
         places.iter().zip(records).map(|((replica, key), record)| replica.tell(now, key, record)).collect()
     }
 
+    /// The string of `key`, whose `record` is that of this table.
+    ///
+    /// # Errors
+    /// As for [`Replica::read`]. Also if the record has expired, or is the head of a collection or of a long string.
+    #[inline]
+    pub(crate) fn string<'a>(
+        &self,
+        now: Instant,
+        key: &Key,
+        record: Option<&'a Stored>,
+    ) -> Result<Option<BlobRef<'a>>, NotServing> {
+        let is_head =
+            |stored: &Stored| stored.has_content_type() && stored.content_type().is_none_or(|it| it.is_head());
+        let is_plain = record.is_none_or(|stored| !stored.is_expired(now) && !is_head(stored));
+        if is_plain && self.may_tell(key) { Ok(record.map(Stored::as_blob)) } else { Err(NotServing) }
+    }
+
+    #[inline]
+    fn may_tell(&self, key: &Key) -> bool {
+        self.is_serving() && !self.verifying.is_rotten(&self.table, key)
+    }
+
     /// The answer to a read that has found `record`.
     fn tell(&self, now: Instant, key: &Key, record: Option<&Stored>) -> Result<Option<Value>, NotServing> {
-        if !self.is_serving() || self.verifying.is_rotten(&self.table, key) {
+        if !self.may_tell(key) {
             return Err(NotServing);
         }
         match record {

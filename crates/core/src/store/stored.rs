@@ -23,7 +23,7 @@ use std::ops::Range;
 
 use jumpgate_collections::{Head, RowsHead};
 use jumpgate_types::api::{CollectionId, ContentType, Database, Key, KeySpace, Value};
-use jumpgate_types::base::{Blob, Instant, Mover, Version, limits, touch};
+use jumpgate_types::base::{Blob, BlobRef, Instant, Mover, Version, limits, touch};
 
 use super::digest::RecordHash;
 use super::record::{Parts, Record};
@@ -185,6 +185,15 @@ impl Stored {
         match &self.0 {
             Form::Packed(bytes) => &bytes[key_end(bytes) + kind_length(bytes)..],
             Form::Shared(shared) => &shared.record.value,
+        }
+    }
+
+    /// The value, for a reader that copies or shares it.
+    #[inline]
+    pub(crate) fn as_blob(&self) -> BlobRef<'_> {
+        match &self.0 {
+            Form::Packed(_) => BlobRef::Packed(self.value()),
+            Form::Shared(shared) => BlobRef::Shared(&shared.record.value),
         }
     }
 

@@ -27,7 +27,7 @@ use jumpgate_types::api::{
     AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Database, Error, FeedCursor, FeedPart,
     HashSlotMap, JournalStatus, KeptStatus, Key, LastCopies, Location, PartitionMap, Request, Value,
 };
-use jumpgate_types::base::{Blob, FollowerMode, KeyHash, Level, NodeId, PartitionId, Seq, Slot, SlotSet};
+use jumpgate_types::base::{Blob, FollowerMode, KeyHash, Level, NodeId, PartitionId, Seq, Slot, SlotSet, StringSink};
 use jumpgate_types::redis::{TopicCount, TopicKind};
 pub use long_answers::LongAnswer;
 pub(crate) use long_answers::SHORT_BYTES_MAX;
@@ -69,6 +69,13 @@ pub trait Core: Send + Sync + 'static {
     /// The values that this node can read at once, as for linearizable reads. `None` for a key that needs a request.
     fn read_at_once(&self, keys: &[&Key]) -> Vec<Option<Option<Value>>> {
         vec![None; keys.len()]
+    }
+
+    /// Passes the strings of the first `keys` to `sink`, as far as this node can read them at once, and returns their number.
+    /// Keys of one partition that follow each other are read at one moment.
+    #[doc(hidden)]
+    fn read_strings(&self, _keys: &[Key], _sink: &mut StringSink<'_>) -> usize {
+        0
     }
 
     /// Answers every overdue request, as far as possible without waiting. Only the core knows whether a request had

@@ -204,7 +204,14 @@ fn a_primary_reads_without_a_request_while_it_has_a_lease() {
         let mut found = vec![None; 2];
         here.read_all_at_once(now, &[&keys[0], &keys[1]], 0..2, &mut found);
         assert_eq!(found, [here.read_at_once(now, &keys[0]), here.read_at_once(now, &keys[1])]);
-        found.into_iter().map(|found| found.map(|value| value.map(|value| value.bytes))).collect::<Vec<_>>()
+        let values: Vec<_> = found.into_iter().map(|found| found.map(|value| value.map(|value| value.bytes))).collect();
+        let mut strings = Vec::new();
+        here.read_strings(now, &keys, &mut |string| {
+            strings.push(string.map(|it| jumpgate_types::base::Blob::from(it.bytes())));
+            true
+        });
+        assert!(strings.iter().eq(values.iter().flatten()), "{strings:?}");
+        values
     };
     assert_eq!(read(at(99)), [Some(Some(b"x"[..].into())), Some(None)]);
     assert_eq!(read(at(100)), [None, None], "another node may be the primary");

@@ -31,6 +31,30 @@ impl Blob {
     }
 }
 
+/// A stored value, while its table is borrowed.
+#[derive(Clone, Copy, Debug)]
+pub enum BlobRef<'a> {
+    /// Bytes that can only be copied.
+    Packed(&'a [u8]),
+    /// Bytes that a clone can share.
+    Shared(&'a Blob),
+}
+
+impl<'a> BlobRef<'a> {
+    /// The value's bytes.
+    #[must_use]
+    #[inline]
+    pub fn bytes(self) -> &'a [u8] {
+        match self {
+            Self::Packed(bytes) => bytes,
+            Self::Shared(blob) => blob,
+        }
+    }
+}
+
+/// Takes the string of one key after the other, or `None` for a missing key. Returns whether it has room for more.
+pub type StringSink<'a> = dyn FnMut(Option<BlobRef<'_>>) -> bool + 'a;
+
 impl std::ops::Deref for Blob {
     type Target = [u8];
 

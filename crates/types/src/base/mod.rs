@@ -48,7 +48,7 @@ pub mod text;
 mod time;
 pub mod zero_copy;
 
-pub use blob::{Blob, borrow_decode_bytes, decode_bytes, encode_bytes, touch};
+pub use blob::{Blob, BlobRef, StringSink, borrow_decode_bytes, decode_bytes, encode_bytes, touch};
 pub use capacity::shrink_if_sparse;
 pub(crate) use database_limits::DATABASES;
 pub use database_limits::{DatabaseLimit, DatabaseLimits};

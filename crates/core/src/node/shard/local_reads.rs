@@ -1,11 +1,13 @@
 //! The fast way for reads: if this node leads the key's partition, it answers at once, without building a request. Most
 //! reads take this way, and a request would cost more than the read itself.
 
-use jumpgate_types::api::{Key, Value};
-use jumpgate_types::base::Instant;
+use jumpgate_types::api::{Key, KeySpace, Value};
+use jumpgate_types::base::{Instant, StringSink};
+use smallvec::SmallVec;
 
 use super::{ShardCore, validation};
 use crate::replica::Replica;
+use crate::store::{Stored, Table};
 
 impl ShardCore {
     /// The value of `key`, as for a linearizable read. The outer `None` means that the read needs a
@@ -40,6 +42,37 @@ impl ShardCore {
         for (nth, index) in led.into_iter().filter(|(nth, _)| found[*nth].is_some()) {
             self.note_use(now, index, keys[nth]);
         }
+    }
+
+    /// Passes the strings of the first `keys` to `sink`, as for linearizable reads, and returns their number. It stops before
+    /// a key that needs a [request](Self::handle_request), or holds no whole string.
+    pub fn read_strings(&mut self, now: Instant, keys: &[Key], sink: &mut StringSink<'_>) -> usize {
+        let mut indices = SmallVec::<[usize; 4]>::with_capacity(keys.len());
+        let mut last = (KeySpace::Main, None);
+        for key in keys {
+            // A database lies in one partition.
+            if last.0 == KeySpace::Main || last.0 != key.space() {
+                last = (key.space(), self.place_led(now, key));
+            }
+            let Some(index) = last.1 else { break };
+            indices.push(index);
+        }
+        let (replicas, mut count) = (&self.replicas, 0);
+        let mut pass = |record: Option<&Stored>| {
+            let string = replicas[indices[count]].string(now, &keys[count], record);
+            string.inspect(|_| count += 1).is_ok_and(&mut *sink)
+        };
+        match indices[..] {
+            [] => return 0,
+            [index] => pass(replicas[index].table().read(&keys[0])),
+            _ => {
+                let searches = indices.iter().zip(keys).map(|(index, key)| (replicas[*index].table(), key));
+                Table::read_all(&searches.collect::<Vec<_>>()).into_iter().all(pass)
+            }
+        };
+        self.scans.note_request(now);
+        indices.iter().zip(&keys[..count]).for_each(|(index, key)| self.note_use(now, *index, key));
+        count
     }
 
     /// The index of the replica that may answer a read of `key` as its primary. `route` checks the same conditions for

@@ -13,6 +13,7 @@
 //! | `socket` | reads and sends, within the time limits |
 //! | `memory` | reserves memory for long commands, transactions and long answers |
 //! | `dispatch` | passes commands to the executor or the session |
+//! | `direct_reads` | answers `GET` and `MGET` straight from the table |
 //! | `pipelining` | takes as much of a pipeline as possible into one group |
 //! | `transaction` | `WATCH` and `EXEC` |
 //! | `wait_aof` | the command that waits for disks |
@@ -27,6 +28,7 @@
 
 mod blocked;
 mod closing;
+mod direct_reads;
 mod dispatch;
 mod inspected;
 mod memory;
@@ -54,6 +56,7 @@ use jumpgate_types::base::limits::COMMAND_BYTES_MAX;
 use jumpgate_types::redis::Failure;
 use tokio::time::Instant;
 
+use self::direct_reads::DirectReads;
 use self::memory::READ_BYTES;
 use self::socket::Goal;
 use super::outgoing::Outgoing;
@@ -115,6 +118,7 @@ pub(super) struct Client {
     /// then refused.
     is_refused: bool,
     time_slice: TimeSlice,
+    direct_reads: DirectReads,
     subscriber: Option<Box<Subscriber>>,
     tracker: Option<Box<Tracker>>,
     receipts: Option<Box<Receipts>>,
@@ -182,6 +186,7 @@ impl Client {
             is_sent_away: false,
             is_refused: false,
             time_slice: TimeSlice::begin(),
+            direct_reads: DirectReads::default(),
             subscriber: None,
             tracker: None,
             receipts: None,
@@ -289,6 +294,14 @@ impl Client {
                 }
             };
             self.begun = None;
+            if group.is_done() && self.direct_read().is_some_and(|spec| self.read_directly(spec, length)) {
+                if self.buffer.is_empty() {
+                    break;
+                }
+                self.flush_if_full().await?;
+                self.time_slice.maybe_yield().await;
+                continue;
+            }
             if group.is_done() && self.needs_place() {
                 self.enter_window(&mut group).await;
             }

@@ -84,9 +84,18 @@ impl Outgoing {
 
     /// Whether the answers should be sent before more are written.
     pub(super) fn is_due(&self) -> bool {
-        let (bytes, pool) = (self.len(), self.charge.pool());
-        let is_crowded = || pool.used_bytes_for(Purpose::Unread) > pool.bytes_max() / 2;
-        bytes >= self.burst_bytes || bytes >= CROWDED_BURST_BYTES && is_crowded()
+        let bytes = self.len();
+        bytes >= self.burst_bytes || bytes >= CROWDED_BURST_BYTES && self.is_crowded()
+    }
+
+    /// The size of `output` at which the answers [are due](Self::is_due).
+    pub(super) fn due_bytes(&self) -> usize {
+        let bytes = if self.is_crowded() { CROWDED_BURST_BYTES.min(self.burst_bytes) } else { self.burst_bytes };
+        bytes.saturating_sub(self.leaving.len())
+    }
+
+    fn is_crowded(&self) -> bool {
+        self.charge.pool().used_bytes_for(Purpose::Unread) > self.charge.pool().bytes_max() / 2
     }
 
     /// The number of bytes in memory.

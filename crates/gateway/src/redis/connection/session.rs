@@ -43,7 +43,7 @@ pub(super) struct Session {
     /// The client's entry in the node's list of clients, which also has the client's names.
     pub(super) listed: Arc<Listed>,
     /// The name of the client's last command.
-    last_command: &'static str,
+    pub(super) last_command: &'static str,
     port: Port,
     role: redis::Role,
     /// The key space of the client's commands.
@@ -222,6 +222,21 @@ impl Session {
             None => Admission::Execute(spec, command),
             Some(_) => self.admit_to_transaction(spec, command, args.count(), length),
         }
+    }
+
+    /// Whether a read is executed and answered at once, and the client's token is known to reach its key space.
+    pub(super) fn may_read_directly(&self) -> bool {
+        self.multi.is_none()
+            && self.replies == ReplyMode::On
+            && self.subscriptions == [0; 3]
+            && self.confirmed_in == Some(self.guard.generation())
+            && self.reach().has(self.space)
+    }
+
+    /// Whether that token reaches the key with this `name`.
+    #[inline]
+    pub(super) fn may_read(&self, name: &[u8]) -> bool {
+        self.grant.as_ref().is_some_and(|grant| grant.may_key(Role::Read, name).is_ok())
     }
 
     /// Checks that this client may send the command now.

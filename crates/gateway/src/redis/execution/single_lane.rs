@@ -2,7 +2,6 @@
 //!
 //! ```text
 //! commands ─▶ the connection's lane ─▶ one request ─▶ the core ─▶ replies
-//!                       └─ a lone GET ─▶ read at once ───────────────┘
 //! ```
 //!
 //! A [`Pipeline`](super::pipeline::Pipeline) does the same for several lanes at a time, with the functions of this file.
@@ -29,8 +28,6 @@ use crate::shared::{GRACE, Shared, wait_longer};
 pub(super) struct SingleLane {
     pub(super) lane: Lane,
     unread: UnreadReplies,
-    /// Whether the last request went to another node. A `GET` then skips the attempt to read at once.
-    is_forwarding: bool,
 }
 
 impl Default for SingleLane {
@@ -41,7 +38,7 @@ impl Default for SingleLane {
 
 impl SingleLane {
     fn of(key: Key) -> Self {
-        Self { lane: Lane::new(key), unread: UnreadReplies::default(), is_forwarding: false }
+        Self { lane: Lane::new(key), unread: UnreadReplies::default() }
     }
 
     /// Executes a step by itself in the partition of `key`, and returns the reply.
@@ -61,13 +58,6 @@ impl SingleLane {
     /// Makes the next request. The caller has taken all replies.
     pub(super) async fn proceed(&mut self, shared: &Shared, executor: &mut Executor) {
         self.unread.take(self.unread.bytes());
-        if !self.is_forwarding
-            && let Some(key) = self.lane.lone_read()
-            && let Some(value) = shared.core.read_one_at_once(key)
-        {
-            self.lane.on_value(value);
-            return self.unread.settle();
-        }
         let moment = Instant::now();
         let (sent_at, mut pause) = (clock::at(moment), Duration::ZERO);
         if let Some(request) = next_request(&mut self.lane, sent_at, shared, executor, &mut None) {
@@ -85,7 +75,6 @@ impl SingleLane {
                 }
             };
             let at = if is_local { sent_at } else { now() };
-            self.is_forwarding = !is_local && matches!(answer, Ok(Response::Value(_) | Response::NotFound));
             let answer = self.unread.admit(&shared.pool, answer, is_local);
             if let Ok(Response::Run(run)) = &answer {
                 executor.long_work.begin_for(count_items(&run.replies)).await;

@@ -75,9 +75,13 @@ impl Monitors {
     /// Shows a command that the client at `peer` has sent.
     #[inline]
     pub(crate) fn on_command(&self, spec: &Spec, args: Args<'_>, peer: &SocketAddr) {
-        if self.are_there.load(Ordering::Acquire) {
+        if self.are_there() {
             self.show(spec, args, peer);
         }
+    }
+
+    pub(crate) fn are_there(&self) -> bool {
+        self.are_there.load(Ordering::Acquire)
     }
 
     #[cold]

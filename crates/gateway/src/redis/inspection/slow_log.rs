@@ -117,6 +117,13 @@ impl SlowLog {
         self.settings[setting as usize].load(Ordering::Relaxed)
     }
 
+    /// Whether `count` commands that took `took` together are slow on average.
+    #[inline]
+    pub(crate) fn is_slow(&self, took: Duration, count: usize) -> bool {
+        u128::try_from(self.setting(SlowLogSetting::SlowerThan))
+            .is_ok_and(|least| took.as_micros() >= least * count as u128)
+    }
+
     /// `value` is in the setting's range.
     pub(crate) fn set(&self, setting: SlowLogSetting, value: i64) {
         self.settings[setting as usize].store(value, Ordering::Relaxed);
@@ -239,10 +246,12 @@ impl Batch {
 
     /// Removes the first `count` commands, which took `took` together. Logs them if their average duration is slow.
     pub(crate) fn finish(&mut self, count: usize, took: Duration, log: &SlowLog, client: &Listed) {
-        let all_micros = took.as_secs().saturating_mul(1_000_000).saturating_add(took.subsec_micros().into());
-        let Some(micros) = all_micros.checked_div(count as u64) else { return };
+        if count == 0 {
+            return;
+        }
         let finished = count.min(self.pending.len());
-        if u64::try_from(log.setting(SlowLogSetting::SlowerThan)).is_ok_and(|least| micros >= least) {
+        if log.is_slow(took, count) {
+            let micros = (took.as_micros() / count as u128) as u64;
             self.pending.range(..finished).for_each(|command| log.add(self.words(command), micros, client));
         }
         self.count -= count;
@@ -251,10 +260,8 @@ impl Batch {
 
     /// Removes the last command, which was executed by itself. Logs it if it was slow.
     pub(crate) fn finish_last(&mut self, took: Duration, log: &SlowLog, client: &Listed) {
-        let micros = took.as_micros() as u64;
-        let is_slow = u64::try_from(log.setting(SlowLogSetting::SlowerThan)).is_ok_and(|least| micros >= least);
-        if let Some(command) = self.pop().filter(|_| is_slow) {
-            log.add(self.words(&command), micros, client);
+        if let Some(command) = self.pop().filter(|_| log.is_slow(took, 1)) {
+            log.add(self.words(&command), took.as_micros() as u64, client);
         }
         if self.count == 0 {
             self.clear();

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use bytes::{Buf as _, Bytes};
-use jumpgate_types::base::Blob;
+use jumpgate_types::base::{Blob, BlobRef};
 use jumpgate_types::redis::{Protocol, Reply};
 
 /// Values of at least this size are not copied.
@@ -80,6 +80,17 @@ impl Output {
     /// Undoes [`Self::take_last_byte`].
     pub(crate) fn put_back(&mut self, byte: u8) {
         self.bytes.push(byte);
+    }
+
+    /// The present end, for [`Self::truncate`].
+    pub(crate) fn mark(&self) -> (usize, usize) {
+        (self.bytes.len(), self.large.len())
+    }
+
+    /// Takes back what was written since a mark. Nothing may have been sent meanwhile.
+    pub(crate) fn truncate(&mut self, (bytes, large): (usize, usize)) {
+        self.bytes.truncate(bytes);
+        self.large_bytes -= self.large.drain(large..).map(|(_, value)| value.len()).sum::<usize>();
     }
 
     /// Begins a list. The caller writes its items.
@@ -194,12 +205,19 @@ impl Output {
     }
 
     fn text(&mut self, text: &Blob) {
-        self.head(b'$', text.len() as i64);
-        if text.len() < LARGE_BYTES_MIN {
-            self.bytes.extend_from_slice(text);
-        } else {
-            self.large.push_back((self.bytes.len(), text.0.clone()));
-            self.large_bytes += text.len();
+        self.string(BlobRef::Shared(text));
+    }
+
+    /// Writes a bulk string.
+    #[inline]
+    pub(crate) fn string(&mut self, text: BlobRef<'_>) {
+        self.head(b'$', text.bytes().len() as i64);
+        match text {
+            BlobRef::Shared(large) if large.len() >= LARGE_BYTES_MIN => {
+                self.large.push_back((self.bytes.len(), large.0.clone()));
+                self.large_bytes += large.len();
+            }
+            _ => self.bytes.extend_from_slice(text.bytes()),
         }
         self.bytes.extend_from_slice(b"\r\n");
     }

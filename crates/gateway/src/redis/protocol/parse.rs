@@ -94,10 +94,8 @@ impl Parser {
     /// If the stream is invalid, or the command is too large. One that [is within its array](Self::is_within_array) then can still
     /// be skipped.
     pub(crate) fn next(&mut self, buffer: &[u8]) -> Result<Option<usize>, ProtocolError> {
-        if std::mem::take(&mut self.is_complete) {
-            (self.at, self.left, self.is_inline) = (0, None, false);
-            self.arguments.clear();
-            self.arguments.shrink_to(ARGUMENTS_KEPT);
+        if self.is_complete {
+            self.restart();
         }
         self.is_complete = match (self.left, buffer.first()) {
             (None, None) => false,
@@ -114,6 +112,14 @@ impl Parser {
             (Some(_), _) => self.read_strings(buffer, self.command_bytes_max)?,
         };
         Ok(self.is_complete.then_some(self.at))
+    }
+
+    /// Forgets the last command, complete or not.
+    #[inline]
+    pub(crate) fn restart(&mut self) {
+        (self.at, self.left, self.length, self.is_inline, self.is_complete) = (0, None, None, false, false);
+        self.arguments.clear();
+        self.arguments.shrink_to(ARGUMENTS_KEPT);
     }
 
     /// The number of arguments, with the command's name. An empty line has none.
