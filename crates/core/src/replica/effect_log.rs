@@ -143,6 +143,7 @@ impl EffectLog {
     }
 
     /// Drops the oldest effect of the ring, and returns the freed bytes.
+    #[inline(always)]
     pub(super) fn evict_from_ring(&mut self) -> usize {
         self.ring.evict().unwrap_or(0)
     }
@@ -265,6 +266,9 @@ impl EffectLog {
     ) -> Seq {
         let is_behind = self.unapplied.is_some() && !is_primary;
         let through = self.unapplied.take().map_or(point, |unapplied| unapplied.through.max(point));
+        if !is_behind && !self.tail.may_have_rows() {
+            return through;
+        }
         let slice = STEPS_PER_SLICE * step_records;
         let mut work = 0;
         let mut left = if is_behind { self.ring.left_of_run_after(self.applied.seq) } else { 0 };

@@ -616,7 +616,7 @@ impl Replica {
     }
 
     /// Drops the oldest effect of its ring, and returns the freed bytes.
-    #[inline]
+    #[inline(always)]
     pub fn evict_from_ring(&mut self) -> usize {
         self.log.evict_from_ring()
     }

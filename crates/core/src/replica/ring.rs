@@ -107,27 +107,31 @@ pub struct Ring {
 
 impl Ring {
     /// Drops everything and starts again after `base`. A viewer whose cursor covers `stamp` has seen everything before.
+    #[cold]
     pub(super) fn reset(&mut self, base: Seq, stamp: Option<Stamp>) {
         let Self { pushed, expired, rows, .. } = *self;
         *self = Self { base, base_stamp: stamp, pushed, expired, rows, ..Self::default() };
     }
 
     /// Adds the next effect, which has so many `bytes`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, seq: Seq, stamp: Option<Stamp>, bytes: usize, effect: Arc<Effect>) {
         if seq != self.last().next() {
             self.reset(Seq(seq.0.saturating_sub(1)), None);
         }
         let before = self.entries.back().map_or(self.base_left_of_run, |(last, _)| last.left_of_run);
-        let left_of_run = if let Effect::Run { count, .. } = *effect { count } else { before.saturating_sub(1) };
-        let entry = RingEntry { seq, stamp, effect, left_of_run };
+        let mut left_of_run = before.saturating_sub(1);
+        match &*effect {
+            Effect::Run { count, .. } => left_of_run = *count,
+            Effect::Rows { .. } | Effect::Packed { .. } => self.rows += effect.row_work() as u64,
+            Effect::Delete { key, expired: true, .. } => {
+                self.expired += u64::from(!key.as_bytes().starts_with(RESERVED.as_bytes()));
+            }
+            _ => {}
+        }
         self.bytes += ENTRY_BYTES + bytes;
         self.pushed += 1;
-        self.rows += entry.effect.row_work() as u64;
-        if let Effect::Delete { key, expired: true, .. } = &*entry.effect {
-            self.expired += u64::from(!key.as_bytes().starts_with(RESERVED.as_bytes()));
-        }
-        self.entries.push_back((entry, ENTRY_BYTES + bytes));
+        self.entries.push_back((RingEntry { seq, stamp, effect, left_of_run }, ENTRY_BYTES + bytes));
     }
 
     /// How many changes of a run follow the effect `seq`, as far as that is known.
@@ -149,6 +153,7 @@ impl Ring {
     }
 
     /// Drops the oldest effect, if there is one, and returns its size.
+    #[inline(always)]
     pub(super) fn evict(&mut self) -> Option<usize> {
         let (entry, bytes) = self.entries.pop_front()?;
         self.bytes -= bytes;

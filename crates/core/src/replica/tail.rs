@@ -47,6 +47,8 @@ pub(super) struct Tail {
     base: Position,
     entries: VecDeque<Entry>,
     bytes: usize,
+    /// False only if no entry has rows or a pack.
+    may_have_rows: bool,
 }
 
 impl Tail {
@@ -76,6 +78,10 @@ impl Tail {
         self.bytes
     }
 
+    pub(super) const fn may_have_rows(&self) -> bool {
+        self.may_have_rows
+    }
+
     /// The entry with this number.
     pub(super) fn entry(&self, seq: Seq) -> Option<&Entry> {
         let index = seq.0.checked_sub(self.base.seq.0)?.checked_sub(1)?;
@@ -99,6 +105,7 @@ impl Tail {
     pub(super) fn push(&mut self, entry: Entry) -> Position {
         let last = self.last();
         assert!(entry.epoch >= last.epoch, "an effect of epoch {} after {last}", entry.epoch);
+        self.may_have_rows = self.may_have_rows && !self.entries.is_empty() || entry.effect.has_row_work();
         self.bytes += entry.bytes;
         let position = Position::new(entry.epoch, last.seq.next());
         self.entries.push_back(entry);
@@ -126,7 +133,7 @@ impl Tail {
         let (base, count) = (self.position(seq), (seq.0 - self.base.seq.0) as usize);
         let entries = self.entries.split_off(count);
         let bytes = entries.iter().map(|entry| entry.bytes).sum();
-        std::mem::replace(self, Self { base, entries, bytes }).entries
+        std::mem::replace(self, Self { base, entries, bytes, may_have_rows: true }).entries
     }
 
     /// Passes the entries up to `seq`, which becomes the base, to `take`.

@@ -226,8 +226,12 @@ impl Effect {
         if let Self::Rows { changes, .. } = self { changes.count() } else { 0 }
     }
 
+    /// Whether it may have any [`Self::row_work`].
+    pub(crate) const fn has_row_work(&self) -> bool {
+        matches!(self, Self::Rows { .. } | Self::Packed { .. })
+    }
+
     /// The cost of applying the effect's rows or pack. The unit is the cost of one row of a list.
-    #[inline]
     pub(crate) fn row_work(&self) -> usize {
         /// A row of a sorted set is in two trees, and the change of one tree usually misses the processor's cache.
         const SORTED_ROW_WORK: usize = 4;

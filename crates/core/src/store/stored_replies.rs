@@ -149,6 +149,7 @@ impl StoredReplies {
     }
 
     /// Forgets the runs of `gateway` below `settled`. Returns the gateway's place.
+    #[inline]
     pub(super) fn settle(&mut self, heard: Instant, version: Version, id: u64, settled: u64) -> usize {
         let place = self.gateways.binary_search_by_key(&id, |it| it.id).unwrap_or_else(|place| {
             self.gateways.insert(place, Gateway { id, settled, heard, version, runs: VecDeque::new() });
