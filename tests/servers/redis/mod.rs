@@ -4,6 +4,7 @@ mod blocking;
 mod budget;
 mod cluster;
 mod collections;
+mod direct_reads;
 mod functions;
 mod info;
 mod inspection;
