@@ -125,6 +125,8 @@ impl<E> Index<&Key> for Entries<E> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use jumpgate_types::base::Rng;
 
     use super::*;
@@ -145,7 +147,7 @@ mod tests {
                     model.insert(key, value);
                 }
             }
-            assert_eq!(entries.into_vec().into_iter().collect::<BTreeMap<_, _>>(), model);
+            assert_eq!(entries.take_all().into_iter().collect::<BTreeMap<_, _>>(), model);
         }
     }
 }
