@@ -16,7 +16,8 @@ SOCKETS, PARSE, LANE, ROUTE, DRAFT, ORDER, LINKS, TABLES = STAGES = (
 )
 # The first pattern that matches a function's name counts. An inlined function counts for the one that contains it.
 PATTERNS = (
-    (LINKS, r"bincode|crc32fast|::codec::|message_bytes|effect_bytes|jumpgate::net::|engine::frames|::transport::|server::streams"),
+    (LINKS, r"bincode|crc32fast|::codec::|message_bytes|effect_bytes"),
+    (LINKS, r"jumpgate::net::|engine::frames|::transport::|server::streams"),
     (SOCKETS, r"^<?(tokio|mio)|client::socket|::outgoing::|engine::tasks|::alarm::|poll_timeout|runtime::pulse"),
     (PARSE, r"protocol::parse|::session::|commands::command::|take_command$|next_command|hyper|httparse"),
     (LANE, r"jumpgate_gateway|jumpgate_requests"),
@@ -36,7 +37,9 @@ def stage_of(function: str) -> str | None:
     return next((stage for stage, pattern in PATTERNS if re.search(pattern, function)), None)
 
 
-def without_helpers(own: collections.Counter[str], callers: dict[str, collections.Counter[str]]) -> collections.Counter[str]:
+def without_helpers(
+    own: collections.Counter[str], callers: dict[str, collections.Counter[str]]
+) -> collections.Counter[str]:
     """Gives the instructions of each helper to its callers, in proportion to what their calls have cost."""
     for _ in range(CALLERS_MAX):
         passed_on = collections.Counter[str]()

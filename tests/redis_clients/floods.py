@@ -25,6 +25,7 @@ from resp import Connection, encode
 from servers import PATIENCE, Cluster
 
 SECONDS = 2.0
+ADD_RANKS = "ZADD ranks" + "".join(f" {n} member{n}" for n in range(5000))
 SCRIPT = "for n=1,2000 do end return redis.call('INCR',KEYS[1])".replace(" ", "\t")
 
 
@@ -46,7 +47,7 @@ FLOODS = {
     "SETs of 300 KB": Flood(100, 4, "SET key# " + "v" * 300_000, keys=40),
     "MSETs": Flood(100, 100, "MSET " + " ".join(f"{name}# v" for name in "abcdefghij"), keys=5000),
     "sorted sets": Flood(200, 400, "ZADD ranks # member#"),
-    "ranks": Flood(200, 400, "ZRANK ranks member#", keys=5000, setup="ZADD ranks" + "".join(f" {n} member{n}" for n in range(5000))),
+    "ranks": Flood(200, 400, "ZRANK ranks member#", keys=5000, setup=ADD_RANKS),
     "transactions": Flood(200, 100, "MULTI; INCR {#}count; HSET {#}user seen #; EXEC", lines=6, keys=5000),
     "bitmaps": Flood(100, 40, "MULTI; SETBIT bits# 480000 1; EXPIRE bits# 999; EXEC", lines=6, keys=50),
     "bits of many strings": Flood(100, 100, "SETBIT bits# 480000 1", keys=500),
