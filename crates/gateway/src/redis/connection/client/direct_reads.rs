@@ -60,7 +60,9 @@ impl Client {
     #[inline]
     pub(super) fn direct_read(&mut self) -> Option<&'static Spec> {
         let spec = table::find(self.parser.args(&self.buffer).get(0))?;
+        // Outside of a database, an `MGET` may span shards, and only a lane reads the keys of one tag at one moment.
         let is_plain = spec.has(CommandFlags::RETURNS_STRINGS)
+            && (matches!(spec.handler, Handler::Edit(_)) || self.session.space.database().is_some())
             && self.tracker.is_none()
             && !(self.is_screened || self.executor.gave_up || self.executor.monitors().are_there());
         (is_plain && self.session.may_read_directly() && self.direct_reads.should_try()).then_some(spec)
