@@ -664,9 +664,7 @@ impl Lane {
     }
 
     fn on_replies(&mut self, answer: RunReplies, numbering: &mut impl Numbering) {
-        let Some((count, idempotency)) = self.sent.as_ref().map(|sent| (sent.count, sent.idempotency)) else { return };
-        idempotency.into_iter().for_each(|it| numbering.close(it));
-        self.sent = None;
+        let Some(Sent { count, idempotency, .. }) = self.close(numbering) else { return };
         let RunReplies { mut replies, copies, hits, misses, .. } = answer;
         if replies.is_empty() {
             let detail = "the primary or the way to it has failed during a new script, so that isn't tried again";

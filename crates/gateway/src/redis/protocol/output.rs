@@ -121,7 +121,7 @@ impl Output {
         self.head(kind, count as i64);
     }
 
-    /// Writes bytes that are no reply, such as those of a file.
+    /// Writes bytes as they are: a part of a reply, or of a file.
     #[inline(always)]
     pub(crate) fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);

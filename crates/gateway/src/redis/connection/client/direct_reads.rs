@@ -1,6 +1,6 @@
 //! Answers `GET` and `MGET` at their primary by copying each value from the table into the output.
 //!
-//! Such a *direct read* needs no lane, no run and no [`Reply`](jumpgate_types::redis::Reply). It either succeeds, or leaves
+//! Such a *direct read* needs no lane, no run and no [`Reply`]. It either succeeds, or leaves
 //! its command in the buffer for the usual way. So it never decides about an error.
 
 use std::time::Instant;
@@ -20,15 +20,15 @@ use crate::telemetry::traffic::Verb;
 
 /// The most `GET`s that are read together, so that their cache misses overlap.
 const TOGETHER_MAX: usize = 64;
-/// After this many misses in a row, the keys are probably at another node. Only one of so many commands is tried then.
-const MISSES_MAX: u8 = 16;
+/// After this many failures in a row, the keys are probably at another node. Only one of so many commands is tried then.
+const FAILURES_MAX: u8 = 16;
 
 /// What a connection has learnt from its last direct reads, so that it prepares few in vain.
 #[derive(Default)]
 pub(super) struct DirectReads {
-    /// If the last read has left commands over, the number that it has answered.
+    /// How many commands the last read has answered, if it has left some over or has reached its limit.
     stopped_after: Option<u8>,
-    misses: u8,
+    failures: u8,
 }
 
 /// Commands of one kind at the start of the buffer.
@@ -41,8 +41,8 @@ struct Gathered {
 
 impl DirectReads {
     const fn should_try(&mut self) -> bool {
-        self.misses = if self.misses == 2 * MISSES_MAX { MISSES_MAX } else { self.misses + 1 };
-        self.misses <= MISSES_MAX
+        self.failures = if self.failures == 2 * FAILURES_MAX { FAILURES_MAX } else { self.failures + 1 };
+        self.failures <= FAILURES_MAX
     }
 
     fn count_max(&self) -> usize {
@@ -51,7 +51,7 @@ impl DirectReads {
 
     fn note(&mut self, gathered: usize, answered: usize) {
         self.stopped_after = (answered < gathered || gathered == self.count_max()).then_some(answered as u8);
-        self.misses = if answered > 0 { 0 } else { self.misses };
+        self.failures = if answered > 0 { 0 } else { self.failures };
     }
 }
 
