@@ -2,15 +2,16 @@
 //! has made to it.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use jumpgate_types::api::{CollectionKind, ContentType};
-use jumpgate_types::base::{Blob, Version};
+use jumpgate_types::base::Blob;
 
 use crate::expiring_fields;
 use crate::head::{Head, RowsHead};
 use crate::leaf::Item;
-use crate::row_changes::RowChanges;
-use crate::rows::{RowHash, Rows, Stamp};
+use crate::row_changes::{RowChanges, RowLog};
+use crate::rows::{Put, Rows};
 
 /// The bytes of a changed row on the wire, in addition to its address and value.
 const CHANGE_BYTES: usize = 5;
@@ -20,12 +21,10 @@ const CHANGE_BYTES: usize = 5;
 pub struct Collection {
     kind: CollectionKind,
     pub(crate) form: Form,
-    /// The collection's [number](jumpgate_types::api::CollectionId::number) and rows at the time it was read, if it had
-    /// rows.
-    origin: Option<(u64, Rows)>,
+    /// The collection's [number](jumpgate_types::api::CollectionId::number), if it had rows when it was read.
+    number: Option<u64>,
+    origin: Origin,
     written: Written,
-    /// The rank of the row that was written last.
-    last_rank: usize,
     pub(crate) is_changed: bool,
     /// Whether its rows are the pieces of a [long string](crate::LongString).
     pub(crate) is_string: bool,
@@ -39,6 +38,21 @@ pub struct Collection {
 pub(crate) enum Form {
     Inline(Blob),
     Rows(Rows),
+}
+
+/// How the changed rows of a collection are found.
+#[derive(Clone, Debug)]
+enum Origin {
+    /// It had no rows, so all are new.
+    None,
+    /// No row has changed yet.
+    Untouched,
+    /// They are the difference from these rows. So each write copies the nodes on its path.
+    Rows(Arc<Rows>),
+    /// Each write is logged, and changes the rows in place.
+    Logged(RowLog),
+    /// The writes were logged, and the rows are [lent](Collection::lend).
+    Lent,
 }
 
 /// How many rows were written since a collection was read. A row that is written twice counts twice.
@@ -57,8 +71,9 @@ pub struct ChangedRows {
     pub number: u64,
     /// The changes that copies have to apply.
     pub changes: Vec<RowChanges>,
-    /// The resulting rows, for later drafts that are made before these changes are committed.
-    pub rows: Rows,
+    /// The resulting rows, for later drafts that are made before these changes are committed. `None` if they were
+    /// [lent](Collection::lend) to a command that has failed.
+    pub rows: Option<Rows>,
 }
 
 /// A collection whose type is known.
@@ -124,9 +139,9 @@ impl Collection {
         Self {
             kind,
             form,
-            origin: None,
+            number: None,
+            origin: Origin::None,
             written,
-            last_rank: 0,
             is_changed: false,
             is_string: false,
             has_deadlines: false,
@@ -151,7 +166,13 @@ impl Collection {
     }
 
     fn with_rows(kind: CollectionKind, number: u64, rows: Rows, has_deadlines: bool) -> Self {
-        Self { origin: Some((number, rows.clone())), form: Form::Rows(rows), has_deadlines, ..Self::new(kind) }
+        Self {
+            number: Some(number),
+            origin: Origin::Untouched,
+            form: Form::Rows(rows),
+            has_deadlines,
+            ..Self::new(kind)
+        }
     }
 
     /// Its type.
@@ -201,8 +222,45 @@ impl Collection {
 
     /// The number of the id under which it was read, if it had rows.
     #[must_use]
-    pub fn number(&self) -> Option<u64> {
-        self.origin.as_ref().map(|(number, _)| *number)
+    pub const fn number(&self) -> Option<u64> {
+        self.number
+    }
+
+    /// Whether it has the rows with which it was read, and hasn't begun to log.
+    #[must_use]
+    pub const fn is_untouched(&self) -> bool {
+        matches!(self.origin, Origin::Untouched)
+    }
+
+    /// Lets an untouched collection change its rows in place, and log the writes. The caller [takes](Self::take_log) them
+    /// before it keeps or finishes the collection.
+    pub fn begin_log(&mut self) {
+        if self.is_untouched() {
+            self.origin = Origin::Logged(RowLog::default());
+        }
+    }
+
+    /// The logged writes since the last call, in their order. They must be [merged](RowChanges::merged) for replication.
+    pub fn take_log(&mut self) -> Option<RowChanges> {
+        if let Origin::Logged(log) = &mut self.origin { log.take() } else { None }
+    }
+
+    /// Takes a collection that logs, so that no clone shares its rows. What stays behind has everything but the rows.
+    pub fn lend(&mut self) -> Option<Self> {
+        let Origin::Logged(_) = self.origin else { return None };
+        let lent = Self { form: Form::Inline(Head::EMPTY), origin: Origin::Lent, ..*self };
+        Some(std::mem::replace(self, lent))
+    }
+
+    /// Whether its rows are [lent](Self::lend).
+    #[must_use]
+    pub const fn is_lent(&self) -> bool {
+        matches!(self.origin, Origin::Lent)
+    }
+
+    /// Replaces the rows that were [lent](Self::lend) by equal ones.
+    pub fn restore(&mut self, rows: Rows) {
+        (self.form, self.origin) = (Form::Rows(rows), Origin::Logged(RowLog::default()));
     }
 
     /// The same members as a new collection, all of whose rows have to be written.
@@ -214,7 +272,7 @@ impl Collection {
                 Written { rows: rows.len(), bytes: rows.len() * (CHANGE_BYTES + 16) + rows.value_bytes() }
             }
         };
-        Self { origin: None, written, is_changed: true, ..self }
+        Self { number: None, origin: Origin::None, written, is_changed: true, ..self }
     }
 
     /// The collection's head. Before [`Self::finish`], the head of a newly large collection names no rows.
@@ -224,7 +282,7 @@ impl Collection {
     }
 
     /// The collection's head, and its changed rows if it is large. If it had no rows before, `new_number` gives the
-    /// number of its id.
+    /// number of its id. The changes lack those that were logged.
     pub fn finish(self, new_number: impl FnOnce() -> u64) -> (Blob, Option<ChangedRows>) {
         let number = match (&self.form, self.number()) {
             (Form::Inline(head), _) => return (head.clone(), None),
@@ -233,11 +291,11 @@ impl Collection {
         let head = self.head_with(number);
         let Form::Rows(rows) = self.form else { return (head, None) };
         let changes = match &self.origin {
-            Some((_, before)) if self.written.rows == 1 => RowChanges::of_one(before, &rows, self.last_rank),
-            Some((_, before)) => RowChanges::between(before, &rows),
-            None => RowChanges::between(&Rows::new(self.kind), &rows),
+            Origin::None => RowChanges::between(&Rows::new(self.kind), &rows),
+            Origin::Rows(before) => RowChanges::between(before, &rows),
+            Origin::Untouched | Origin::Logged(_) | Origin::Lent => Vec::new(),
         };
-        (head, Some(ChangedRows { number, changes, rows }))
+        (head, Some(ChangedRows { number, changes, rows: Some(rows) }))
     }
 
     fn head_with(&self, number: u64) -> Blob {
@@ -290,21 +348,39 @@ impl Collection {
         let Form::Rows(rows) = &mut self.form else { unreachable!("only a large collection has rows") };
         self.written.add(address.len() + value.len());
         self.is_changed = true;
-        let replaced;
-        (self.last_rank, replaced) =
-            rows.put_ranked(address, value, Stamp { version: Version::ZERO, hash: RowHash::of(address, &value) });
-        replaced.is_none()
+        self.origin.before_write(rows);
+        let put = rows.put_in_draft(address, value);
+        if put != Put::Unchanged {
+            self.origin.log(address, Some(value));
+        }
+        put == Put::Added
     }
 
     /// Removes a row. Returns whether there was one.
     pub(crate) fn remove_row(&mut self, address: &[u8]) -> bool {
         let Form::Rows(rows) = &mut self.form else { return false };
-        let (rank, removed) = rows.remove_ranked(address);
-        if removed.is_some() {
+        self.origin.before_write(rows);
+        let was_there = rows.remove(address).is_some();
+        if was_there {
+            self.origin.log(address, None);
             self.written.add(address.len());
-            (self.is_changed, self.last_rank) = (true, rank);
+            self.is_changed = true;
         }
-        removed.is_some()
+        was_there
+    }
+}
+
+impl Origin {
+    fn before_write(&mut self, rows: &Rows) {
+        if let Self::Untouched = self {
+            *self = Self::Rows(Arc::new(rows.clone()));
+        }
+    }
+
+    fn log(&mut self, address: &[u8], value: Option<Item<'_>>) {
+        if let Self::Logged(log) = self {
+            log.push((address, value));
+        }
     }
 }
 

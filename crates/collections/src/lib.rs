@@ -4,7 +4,7 @@
 //! is a *row* with an address, and the head names the rows. A write replicates the head and the rows that it has changed.
 //!
 //! ```text
-//! in a draft   head + Rows ─▶ List, Hash, … ─▶ changed on a clone ─▶ Collection::finish ─▶ new head + RowChanges
+//! in a draft   head + Rows ─▶ List, Hash, … ─▶ changed on a clone, or in place with a log ─▶ new head + RowChanges
 //! in a table   Rows ◀─ RowChanges, each row with the version of its effect
 //! ```
 //!

@@ -4,8 +4,6 @@
 //! for each row   address length, 1 byte │ address │ value length, 4 bytes little-endian, or all ones for a delete │ value
 //! ```
 
-use std::cmp::Ordering;
-
 use bincode::de::Decoder;
 use bincode::error::DecodeError;
 use bincode::{Decode, Encode};
@@ -24,13 +22,66 @@ const BYTES_ENOUGH: usize = 64 << 10;
 const ALONE_BYTES_MIN: usize = 16 << 10;
 
 /// New values and deletes of some rows of one collection, in one allocation.
-#[derive(Clone, Debug, PartialEq, Eq, Encode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode)]
 pub struct RowChanges {
     count: u32,
     bytes: Blob,
 }
 
+/// The writes to some rows, in the order in which they were made. A row may come several times.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RowLog {
+    count: u32,
+    bytes: Vec<u8>,
+}
+
+/// Cuts changes into parts that are quick to apply.
+#[derive(Default)]
+struct Parts {
+    closed: Vec<RowChanges>,
+    open: RowLog,
+}
+
 type Change<'a> = (&'a [u8], Option<Item<'a>>);
+
+impl RowLog {
+    pub(crate) fn push(&mut self, (address, value): Change<'_>) {
+        let length = value.map_or(0, |value| value.len());
+        let bytes = &mut self.bytes;
+        if self.count == 0 {
+            *bytes = Vec::with_capacity(5 + address.len() + length);
+        }
+        bytes.push(address.len() as u8);
+        bytes.extend_from_slice(address);
+        bytes.extend_from_slice(&value.map_or(DELETED, |_| length as u32).to_le_bytes());
+        bytes.extend_from_slice(&value.unwrap_or_default());
+        self.count += 1;
+    }
+
+    /// Takes the writes, if there are any.
+    pub(crate) fn take(&mut self) -> Option<RowChanges> {
+        let Self { count, bytes } = std::mem::take(self);
+        (count > 0).then(|| RowChanges { count, bytes: Blob(bytes.into_boxed_slice().into()) })
+    }
+}
+
+impl Parts {
+    fn add(&mut self, change: Change<'_>) {
+        let is_alone = change.1.is_some_and(|value| value.len() >= ALONE_BYTES_MIN);
+        if is_alone {
+            self.closed.extend(self.open.take());
+        }
+        self.open.push(change);
+        if is_alone || self.open.bytes.len() >= BYTES_ENOUGH || self.open.count as usize >= sizes().changed_rows_max {
+            self.closed.extend(self.open.take());
+        }
+    }
+
+    fn finish(mut self) -> Vec<RowChanges> {
+        self.closed.extend(self.open.take());
+        self.closed
+    }
+}
 
 impl RowChanges {
     /// The changes that have arrived as `bytes`; `None` unless these are exactly `count` rows.
@@ -45,45 +96,25 @@ impl RowChanges {
     /// other, the time depends only on the differences.
     #[must_use]
     pub fn between(old: &Rows, new: &Rows) -> Vec<Self> {
-        let (mut parts, mut bytes, mut count) = (Vec::new(), Vec::new(), 0);
-        let mut end_part = |bytes: &mut Vec<u8>, count: &mut u32| {
-            if *count > 0 {
-                bytes.shrink_to_fit();
-                parts.push(Self { count: std::mem::take(count), bytes: std::mem::take(bytes).into() });
-            }
-        };
-        diff(&old.tree, &new.tree, |address, value| {
-            let length = value.map_or(0, |value| value.len());
-            if length >= ALONE_BYTES_MIN {
-                end_part(&mut bytes, &mut count);
-            }
-            push_change(&mut bytes, (address, value));
-            count += 1;
-            if length >= ALONE_BYTES_MIN || bytes.len() >= BYTES_ENOUGH || count as usize >= sizes().changed_rows_max {
-                end_part(&mut bytes, &mut count);
-            }
-        });
-        end_part(&mut bytes, &mut count);
-        parts
+        let mut parts = Parts::default();
+        diff(&old.tree, &new.tree, |address, value| parts.add((address, value)));
+        parts.finish()
     }
 
-    /// [`Self::between`] for rows that differ at most in the one with this `rank`.
-    pub(crate) fn of_one(old: &Rows, new: &Rows, rank: usize) -> Vec<Self> {
-        let change = match new.len().cmp(&old.len()) {
-            Ordering::Less => old.nth(rank).map(|row| (row.address, None)),
-            Ordering::Greater => new.nth(rank).map(|row| (row.address, Some(row.value))),
-            Ordering::Equal => new
-                .nth(rank)
-                .zip(old.nth(rank))
-                .and_then(|(row, before)| (!row.value.equals(before.value)).then_some((row.address, Some(row.value)))),
-        };
-        let changes = Vec::from_iter(change.map(|change| {
-            let mut bytes = Vec::new();
-            push_change(&mut bytes, change);
-            Self { count: 1, bytes: bytes.into() }
-        }));
-        debug_assert_eq!(changes, Self::between(old, new));
-        changes
+    /// The last change of each row in `logs`, in the same order and parts as [`Self::between`] has them. A table ignores
+    /// a second write with the same version, so logs can't be replicated as they are.
+    #[must_use]
+    pub fn merged(logs: Vec<Self>) -> Vec<Self> {
+        let count = logs.iter().map(Self::count).sum();
+        if count <= 1 {
+            return logs;
+        }
+        let mut changes = Vec::with_capacity(count);
+        logs.iter().for_each(|log| changes.extend(log.iter()));
+        changes.sort_by_key(|(address, _)| *address);
+        let mut parts = Parts::default();
+        changes.chunk_by(|one, next| one.0 == next.0).flat_map(<[_]>::last).for_each(|change| parts.add(*change));
+        parts.finish()
     }
 
     /// The number of rows.
@@ -120,15 +151,6 @@ impl RowChanges {
         let mut rest = Item::from(&self.bytes);
         std::iter::from_fn(move || take_change(&mut rest))
     }
-}
-
-fn push_change(bytes: &mut Vec<u8>, (address, value): Change<'_>) {
-    let length = value.map_or(0, |value| value.len());
-    bytes.reserve(5 + address.len() + length);
-    bytes.push(address.len() as u8);
-    bytes.extend_from_slice(address);
-    bytes.extend_from_slice(&value.map_or(DELETED, |_| length as u32).to_le_bytes());
-    bytes.extend_from_slice(&value.unwrap_or_default());
 }
 
 fn take_change<'a>(rest: &mut Item<'a>) -> Option<Change<'a>> {

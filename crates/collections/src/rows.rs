@@ -15,6 +15,7 @@ use jumpgate_types::base::{Blob, Mover, Version};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::leaf::{Entry, Item};
+use crate::row_changes::RowChanges;
 use crate::sizes::PACKED_BYTES_MAX;
 use crate::tree::Tree;
 
@@ -61,15 +62,43 @@ pub struct Row<'a> {
 
 /// The rows of one collection. A clone takes constant time, and later changes don't show in it.
 ///
-/// Invariants ([`Rows::check_invariants`]): `sum` and `bytes` are those over all rows; `order` has one entry for each row.
+/// Invariants ([`Rows::check_invariants`]): `sums` are those over all rows; `order` has one entry for each row.
 #[derive(Clone, Debug)]
 pub struct Rows {
     pub(crate) tree: Tree,
     /// For a sorted set: the scores as keys, with the members as values.
     pub(crate) order: Option<Tree>,
-    sum: u64,
+    sums: Sums,
+}
+
+/// Sums over all rows.
+#[derive(Clone, Copy, Debug, Default)]
+struct Sums {
+    hashes: u64,
     bytes: usize,
     value_bytes: usize,
+}
+
+/// What [`Rows::put_in_draft`] has done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Put {
+    Added,
+    Replaced,
+    Unchanged,
+}
+
+impl Sums {
+    fn add(&mut self, row: Row<'_>, has_order: bool) {
+        self.hashes = self.hashes.wrapping_add(row.stamp().hash.0);
+        self.bytes += row.bytes(has_order);
+        self.value_bytes += row.value.len();
+    }
+
+    fn subtract(&mut self, row: Row<'_>, has_order: bool) {
+        self.hashes = self.hashes.wrapping_sub(row.stamp().hash.0);
+        self.bytes = self.bytes.saturating_sub(row.bytes(has_order));
+        self.value_bytes = self.value_bytes.saturating_sub(row.value.len());
+    }
 }
 
 impl RowHash {
@@ -81,6 +110,12 @@ impl RowHash {
 }
 
 impl Stamp {
+    /// The stamp of a row that a draft writes.
+    #[must_use]
+    pub fn in_draft(address: &[u8], value: &[u8]) -> Self {
+        Self { version: Version::ZERO, hash: RowHash::of(address, value) }
+    }
+
     fn to_note(self) -> [u8; 14] {
         let mut note = [0; 14];
         note[..7].copy_from_slice(&self.version.0.to_le_bytes()[..7]);
@@ -124,9 +159,7 @@ impl Rows {
         Self {
             tree: Tree::default(),
             order: (kind == CollectionKind::SortedSet).then(Tree::default),
-            sum: 0,
-            bytes: 0,
-            value_bytes: 0,
+            sums: Sums::default(),
         }
     }
 
@@ -146,23 +179,23 @@ impl Rows {
     /// outdated.
     #[must_use]
     pub const fn sum(&self) -> u64 {
-        self.sum
+        self.sums.hashes
     }
 
     /// Corrects [`Self::sum`] by the `excess` that a recount has found, after a stored hash was damaged.
     pub const fn correct_sum(&mut self, excess: u64) {
-        self.sum = self.sum.wrapping_sub(excess);
+        self.sums.hashes = self.sums.hashes.wrapping_sub(excess);
     }
 
     /// The accounted size, which approximates the rows' memory. Equal rows have equal sizes on every copy.
     #[must_use]
     pub const fn bytes(&self) -> usize {
-        self.bytes
+        self.sums.bytes
     }
 
     /// The size of their values.
     pub(crate) const fn value_bytes(&self) -> usize {
-        self.value_bytes
+        self.sums.value_bytes
     }
 
     /// The number of rows below `address`.
@@ -223,7 +256,7 @@ impl Rows {
     fn part_after(&self, part: Part) -> Option<Part> {
         match part {
             Part::Tree if self.order.is_some() => Some(Part::Order),
-            Part::Order if self.value_bytes > PACKED_BYTES_MAX && !self.tree.is_shared() => Some(Part::SharedValues),
+            Part::Order if self.value_bytes() > PACKED_BYTES_MAX && !self.tree.is_shared() => Some(Part::SharedValues),
             _ => None,
         }
     }
@@ -245,27 +278,47 @@ impl Rows {
 
     /// Stores a row, and returns the stamp of the row that it replaces.
     pub fn put(&mut self, address: &[u8], value: Item<'_>, stamp: Stamp) -> Option<Stamp> {
-        self.put_ranked(address, value, stamp).1
+        let (rank, row) = find(&self.tree, address);
+        let replaced = row.map(|row| forget(&mut self.sums, &mut self.order, row));
+        self.store(rank, replaced.is_some(), (address, value, stamp));
+        replaced
     }
 
-    /// Like [`Self::put`], and also returns the row's rank.
-    pub(crate) fn put_ranked(&mut self, address: &[u8], value: Item<'_>, stamp: Stamp) -> (usize, Option<Stamp>) {
-        let (rank, replaced) = self.forget(address);
+    /// Stores a row without a version, unless it has this value already.
+    pub(crate) fn put_in_draft(&mut self, address: &[u8], value: Item<'_>) -> Put {
+        let (rank, row) = find(&self.tree, address);
+        if row.is_some_and(|row| row.value.equals(value)) {
+            return Put::Unchanged;
+        }
+        let replaces = row.map(|row| forget(&mut self.sums, &mut self.order, row)).is_some();
+        self.store(rank, replaces, (address, value, Stamp::in_draft(address, &value)));
+        if replaces { Put::Replaced } else { Put::Added }
+    }
+
+    /// Makes these changes as a draft would.
+    pub fn redo(&mut self, changes: &RowChanges) {
+        for (address, value) in changes.iter() {
+            match value {
+                Some(value) => _ = self.put_in_draft(address, value),
+                None => _ = self.remove(address),
+            }
+        }
+    }
+
+    /// Stores a row that belongs at `rank`. If it `replaces` one, that is forgotten already.
+    fn store(&mut self, rank: usize, replaces: bool, (address, value, stamp): (&[u8], Item<'_>, Stamp)) {
         // The row and its entry in the order share a large value.
         let shared = (self.order.is_some() && value.len() > PACKED_BYTES_MAX).then(|| value.to_blob());
         let entry = Entry { key: address, note: &stamp.to_note(), value: shared.as_ref().map_or(value, Item::from) };
-        match replaced {
-            Some(_) => self.tree.replace(rank, entry),
-            None => self.tree.insert(rank, entry),
+        match replaces {
+            true => self.tree.replace(rank, entry),
+            false => self.tree.insert(rank, entry),
         }
         if let Some(order) = &mut self.order {
             let entry = Row::of(entry).in_order();
             order.insert(order.rank(entry.key, &entry.value), entry);
         }
-        self.sum = self.sum.wrapping_add(stamp.hash.0);
-        self.bytes += Row::of(entry).bytes(self.order.is_some());
-        self.value_bytes += value.len();
-        (rank, replaced)
+        self.sums.add(Row::of(entry), self.order.is_some());
     }
 
     /// Stores rows whose addresses rise, and are above all that are here.
@@ -277,54 +330,45 @@ impl Rows {
             let Some((key, value, stamp)) = rows.next() else { return false };
             let entry = Entry { key, note: &stamp.to_note(), value };
             leaf.insert(leaf.len(), entry);
-            self.sum = self.sum.wrapping_add(stamp.hash.0);
-            self.bytes += entry.bytes();
-            self.value_bytes += value.len();
+            self.sums.add(Row::of(entry), false);
             true
         });
     }
 
     /// Removes the row at `address`, and returns its stamp.
     pub fn remove(&mut self, address: &[u8]) -> Option<Stamp> {
-        self.remove_ranked(address).1
-    }
-
-    /// Like [`Self::remove`], and also returns the rank that the row had.
-    pub(crate) fn remove_ranked(&mut self, address: &[u8]) -> (usize, Option<Stamp>) {
-        let (rank, removed) = self.forget(address);
-        (rank, removed.inspect(|_| self.tree.remove(rank)))
+        let (rank, row) = find(&self.tree, address);
+        let removed = forget(&mut self.sums, &mut self.order, row?);
+        self.tree.remove(rank);
+        Some(removed)
     }
 
     /// Panics if the rows contradict their sums or their order. Reads all rows.
     pub fn check_invariants(&self) {
         self.tree.check_invariants();
         let rows = || self.range(0..self.len());
-        assert_eq!(self.sum, rows().map(|row| row.stamp().hash.0).fold(0, u64::wrapping_add), "the sum is wrong");
-        assert_eq!(self.bytes, rows().map(|row| row.bytes(self.order.is_some())).sum::<usize>(), "the size is wrong");
+        assert_eq!(self.sum(), rows().map(|row| row.stamp().hash.0).fold(0, u64::wrapping_add), "the sum is wrong");
+        assert_eq!(self.bytes(), rows().map(|row| row.bytes(self.order.is_some())).sum::<usize>(), "the size is wrong");
         if let Some(order) = &self.order {
             order.check_invariants();
             assert_eq!(order.len(), self.len(), "the order differs from the rows");
         }
     }
+}
 
-    /// Takes the row at `address` out of the sums and the order. Returns its rank, and its stamp if there is one.
-    fn forget(&mut self, address: &[u8]) -> (usize, Option<Stamp>) {
-        let (rank, row) = find(&self.tree, address);
-        let Some(row) = row else { return (rank, None) };
-        if let Some(order) = &mut self.order {
-            let Entry { key, note, value } = row.in_order();
-            let (rank, found) = order.seek(key, &value);
-            let expected = found.is_some_and(|it| it.note == note).then_some(rank);
-            // The entry is at another rank only if memory is damaged.
-            if let Some(rank) = expected.or_else(|| order.range(0..order.len()).position(|it| it.note == note)) {
-                order.remove(rank);
-            }
+/// Takes `row` out of the sums and the order, and returns its stamp.
+fn forget(sums: &mut Sums, order: &mut Option<Tree>, row: Row<'_>) -> Stamp {
+    if let Some(order) = order {
+        let Entry { key, note, value } = row.in_order();
+        let (rank, found) = order.seek(key, &value);
+        let expected = found.is_some_and(|it| it.note == note).then_some(rank);
+        // The entry is at another rank only if memory is damaged.
+        if let Some(rank) = expected.or_else(|| order.range(0..order.len()).position(|it| it.note == note)) {
+            order.remove(rank);
         }
-        self.sum = self.sum.wrapping_sub(row.stamp().hash.0);
-        self.bytes = self.bytes.saturating_sub(row.bytes(self.order.is_some()));
-        self.value_bytes = self.value_bytes.saturating_sub(row.value.len());
-        (rank, Some(row.stamp()))
     }
+    sums.subtract(row, order.is_some());
+    row.stamp()
 }
 
 /// The rank of `address` among the rows in `tree`, and its row.

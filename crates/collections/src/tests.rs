@@ -180,7 +180,7 @@ fn rows_that_are_missing_or_outdated_do_not_fit_their_head() {
     let (_, old) = hash.clone().into_collection().finish(|| 1);
     hash.insert(&[7], b"new");
     let (head, new) = hash.into_collection().finish(|| 1);
-    let fits = |rows: Option<ChangedRows>| Collection::read(Hash::KIND, &head, rows.map(|it| it.rows)).is_some();
+    let fits = |rows: Option<ChangedRows>| Collection::read(Hash::KIND, &head, rows.and_then(|it| it.rows)).is_some();
     assert_eq!([fits(new), fits(old), fits(None)], [true, false, false]);
 }
 

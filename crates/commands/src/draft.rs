@@ -29,7 +29,7 @@ mod tests;
 
 use std::ops::Bound;
 
-use jumpgate_collections::{Collection, Head};
+use jumpgate_collections::{Collection, Head, RowChanges, RowsHead};
 use jumpgate_types::api::{self, CollectionId, Database, Key, KeySpace};
 use jumpgate_types::base::rule::{Rule, is_enforced, requires};
 use jumpgate_types::base::{Blob, Level, limits};
@@ -71,6 +71,10 @@ pub struct Draft<'a> {
     /// [`Totals::changes`] when a transaction last began or ended.
     sealed_at: u32,
     superseded: Vec<(Key, Entry)>,
+    /// The saved writes to rows that change in place, each with the number of its collection.
+    logged_rows: Vec<(u64, RowChanges)>,
+    /// False once rows had to be restored, so that a pipeline of failing commands doesn't do that for each.
+    may_lend: bool,
     pub(crate) hits: u32,
     pub(crate) misses: u32,
     pub(crate) halt: Option<Halt>,
@@ -122,6 +126,12 @@ impl Entry {
         Some(self.record_bytes()? + self.state.record.as_ref()?.row_bytes())
     }
 
+    /// The rows that the record names now.
+    fn rows(&self, key: &Key) -> Option<(CollectionId, RowsHead)> {
+        let record = self.state.record.as_ref()?;
+        Head::rows_of(key.space(), record.content_type.as_ref(), &record.value)
+    }
+
     fn has_deadline(&self) -> bool {
         self.state.record.as_ref().is_some_and(|record| record.ttl.is_some())
     }
@@ -153,6 +163,8 @@ pub(crate) struct Totals {
     pub changed_bytes: usize,
     /// How many of the changed keys are superseded states.
     superseded: u32,
+    /// The length of [`Draft::logged_rows`].
+    logged_rows: u32,
     /// The number of publications, and their size.
     published: usize,
     pub published_bytes: usize,
@@ -623,10 +635,11 @@ impl Draft<'_> {
         }
         self.spend(1, size_of::<Undo>())?;
         self.undo.push(Undo::Flush(std::mem::take(&mut self.entries)));
-        let Totals { changes, expiries, published, published_bytes, .. } = self.totals;
+        let Totals { changes, expiries, logged_rows, published, published_bytes, .. } = self.totals;
         self.totals = Totals {
             changes: changes + 1,
             expiries,
+            logged_rows,
             published,
             published_bytes,
             is_flushed: true,
@@ -698,6 +711,8 @@ impl<'a> Draft<'a> {
             kept_until: 0,
             sealed_at: 0,
             superseded: Vec::new(),
+            logged_rows: Vec::new(),
+            may_lend: true,
             hits: 0,
             misses: 0,
             halt: None,
@@ -775,6 +790,7 @@ impl<'a> Draft<'a> {
         }
         self.published.truncate(totals.published);
         self.superseded.truncate(totals.superseded as usize);
+        self.logged_rows.truncate(totals.logged_rows as usize);
         self.totals = totals;
     }
 

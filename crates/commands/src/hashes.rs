@@ -85,7 +85,7 @@ fn set(args: Args<'_>, draft: &mut Draft<'_>, name: &str) -> Result<usize, Failu
         return Err(Failure::wrong_arity(name));
     }
     let key = args.key(1)?;
-    let (mut hash, mut added): (Hash, usize) = (draft.open(&key)?, 0);
+    let (mut hash, mut added): (Hash, usize) = (draft.borrow(&key)?, 0);
     members::foresee_changes(draft, args.count() / 2 - 1)?;
     for nth in (2..args.count()).step_by(2) {
         added += usize::from(insert(draft, &mut hash, args.get(nth), args.get(nth + 1))?);
@@ -138,7 +138,7 @@ fn increment<T: ToString>(
     add: impl FnOnce(&[u8]) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let (key, field) = (args.key(1)?, args.get(2));
-    let mut hash: Hash = draft.open(&key)?;
+    let mut hash: Hash = draft.borrow(&key)?;
     let sum = add(hash.get(field).map_or(b"0", Item::bytes))?;
     update(draft, &mut hash, field, sum.to_string().as_bytes())?;
     members::save(draft, event, &key, hash).map(|()| sum)

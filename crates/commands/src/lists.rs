@@ -106,7 +106,7 @@ pub(crate) fn push<'a>(
     end: End,
     members: impl Iterator<Item = &'a [u8]>,
 ) -> Result<usize, Failure> {
-    let mut list: List = draft.open(key)?;
+    let mut list: List = draft.borrow(key)?;
     draft.note_push();
     for member in members {
         draft.spend(1 + member.len() / 1024, 0)?;
@@ -135,10 +135,10 @@ const fn pop_name(end: End) -> &'static str {
 
 /// Takes up to `count` members, the outermost first. `None` if the key is missing.
 pub(crate) fn pop(draft: &mut Draft<'_>, key: &Key, end: End, count: usize) -> Result<Option<Vec<Blob>>, Failure> {
-    let mut list: List = draft.open(key)?;
+    let mut list: List = draft.borrow(key)?;
     let (length, count) = (list.len(), count.min(list.len()));
     if count == 0 {
-        return Ok((length > 0).then(Vec::new));
+        return draft.save(key, list).map(|()| (length > 0).then(Vec::new));
     }
     let (taken, kept) =
         if end == End::Left { (0..count, count..length) } else { (length - count..length, 0..length - count) };
@@ -167,6 +167,7 @@ pub(crate) fn move_member(args: Args<'_>, draft: &mut Draft<'_>, from: End, to: 
     let list: List = draft.open(&source)?;
     let index = if from == End::Left { 0 } else { list.len().saturating_sub(1) };
     let Some(member) = copy(draft, &list, index..index + 1)?.pop() else { return Ok(None) };
+    drop(list);
     // The push comes first, as in Redis' events. So a list that is its own destination keeps its expiry.
     push(draft, &destination, to, [&member[..]].into_iter())?;
     pop(draft, &source, from, 1)?;
@@ -221,7 +222,7 @@ fn keep(draft: &mut Draft<'_>, list: &mut List, kept: Range<usize>) -> Result<()
 
 fn ltrim(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     let (key, indices) = (args.key(1)?, Indices::parse(args, 2)?);
-    let mut list: List = draft.open(&key)?;
+    let mut list: List = draft.borrow(&key)?;
     if !list.is_empty() {
         let kept = indices.within(list.len());
         keep(draft, &mut list, kept)?;

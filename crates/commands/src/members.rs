@@ -300,15 +300,13 @@ pub(crate) fn count<T: Members>(args: Args<'_>, draft: &mut Draft<'_>) -> Result
 /// `HDEL`, `SREM` and `ZREM`
 pub(crate) fn remove<T: Members>(args: Args<'_>, draft: &mut Draft<'_>, event: &'static str) -> Result<Reply, Failure> {
     let key = args.key(1)?;
-    let (mut members, mut removed): (T, usize) = (draft.open(&key)?, 0);
+    let (mut members, mut removed): (T, usize) = (draft.borrow(&key)?, 0);
     foresee_changes(draft, members.count().min(args.count() - 2))?;
     for name in args.iter_from(2) {
         spend_on_change(draft, name.len())?;
         removed += usize::from(members.delete(name));
     }
-    if removed > 0 {
-        save(draft, event, &key, members)?;
-    }
+    give_back(removed > 0, draft, event, &key, members)?;
     Ok(Reply::number(removed))
 }
 
@@ -337,7 +335,20 @@ pub(crate) fn find_one<T: Members>(
 
 /// Keeps a changed collection, and notes the command's event.
 pub(crate) fn save<T: Members>(draft: &mut Draft<'_>, event: &'static str, key: &Key, new: T) -> Result<(), Failure> {
-    draft.notify(T::CLASS, event, key);
+    give_back(true, draft, event, key, new)
+}
+
+/// Gives a borrowed collection back, and notes the command's event if it `is_changed`.
+pub(crate) fn give_back<T: Members>(
+    is_changed: bool,
+    draft: &mut Draft<'_>,
+    event: &'static str,
+    key: &Key,
+    new: T,
+) -> Result<(), Failure> {
+    if is_changed {
+        draft.notify(T::CLASS, event, key);
+    }
     draft.save(key, new)
 }
 

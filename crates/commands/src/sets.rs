@@ -69,15 +69,13 @@ fn insert(draft: &mut Draft<'_>, set: &mut Set, member: &[u8]) -> Result<bool, F
 
 fn sadd(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     let key = args.key(1)?;
-    let (mut set, mut added): (Set, usize) = (draft.open(&key)?, 0);
+    let (mut set, mut added): (Set, usize) = (draft.borrow(&key)?, 0);
     members::foresee_changes(draft, args.count() - 2)?;
     for member in args.iter_from(2) {
         draft.check_size(member.len())?;
         added += usize::from(insert(draft, &mut set, member)?);
     }
-    if added > 0 {
-        members::save(draft, "sadd", &key, set)?;
-    }
+    members::give_back(added > 0, draft, "sadd", &key, set)?;
     Ok(Reply::number(added))
 }
 

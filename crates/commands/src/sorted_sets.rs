@@ -156,7 +156,7 @@ fn add(args: Args<'_>, draft: &mut Draft<'_>, mut options: AddOptions) -> Result
     let (key, first) = (args.key(1)?, options.parse(args)?);
     let parse = |nth| Ok((double::parse(args.get(nth)).ok_or_else(number::no_float)?, args.get(nth + 1)));
     let given: Vec<(f64, &[u8])> = (first..args.count()).step_by(2).map(parse).collect::<Result<_, Failure>>()?;
-    let mut set: SortedSet = draft.open(&key)?;
+    let mut set: SortedSet = draft.borrow(&key)?;
     let (length, mut changed, mut last_score) = (set.len(), 0_usize, None);
     members::foresee_changes(draft, given.len())?;
     for (nth, &(score, member)) in given.iter().enumerate() {
@@ -174,9 +174,7 @@ fn add(args: Args<'_>, draft: &mut Draft<'_>, mut options: AddOptions) -> Result
         }
     }
     let counted = if options.counts_changed { changed } else { set.len() - length };
-    if changed > 0 {
-        members::save(draft, if options.increments { "zincr" } else { "zadd" }, &key, set)?;
-    }
+    members::give_back(changed > 0, draft, if options.increments { "zincr" } else { "zadd" }, &key, set)?;
     Ok(if options.increments { last_score.map_or(Reply::Null, double::reply) } else { Reply::number(counted) })
 }
 

@@ -54,6 +54,12 @@ pub trait DraftSource {
         Ok(if let Found::Size(size) = self.ask(Query::Size(key.clone()))? { size } else { None })
     }
 
+    /// Like [`Query::Rows`], for a draft that changes the rows in place. The source may give up its own clone, but must still
+    /// answer that query. `None` if the draft should ask for a clone: the log of its writes could grow long.
+    fn lend_rows(&mut self, _id: CollectionId) -> Option<Rows> {
+        None
+    }
+
     /// Charges `work` units and `bytes` of memory to the budget. A unit takes about as long as looking up a key.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use jumpgate_collections::{Head, Rows};
+use jumpgate_collections::{Head, RowChanges, Rows};
 use jumpgate_types::api::{CollectionId, Database, Key, KeySpace};
 use jumpgate_types::base::{Level, limits};
 use jumpgate_types::redis::{Access, EventClass, Failure, Protocol, Publication, Reply, Run, Step, Words};
@@ -23,6 +23,8 @@ pub(crate) struct Store {
     pub budget: (usize, usize),
     /// What the last run has spent of them.
     pub spent: (usize, usize),
+    /// Whether drafts may change rows in place.
+    pub lends: bool,
 }
 
 impl Outcome {
@@ -50,6 +52,10 @@ impl DraftSource for Store {
             }
             other => panic!("{other:?} is not expected"),
         })
+    }
+
+    fn lend_rows(&mut self, id: CollectionId) -> Option<Rows> {
+        self.rows.get(&id).filter(|_| self.lends).cloned()
     }
 
     fn spend(&mut self, work: usize, bytes: usize) -> Result<(), Halt> {
@@ -88,7 +94,7 @@ impl Store {
             is_followed: false,
         };
         let (records, rows, protocol, spent) = Default::default();
-        Self { records, rows, protocol, environment, budget: (1 << 22, 128 << 20), spent }
+        Self { records, rows, protocol, environment, budget: (1 << 22, 128 << 20), spent, lends: true }
     }
 
     /// Executes one run, and applies its changes.
@@ -99,7 +105,13 @@ impl Store {
         self.environment.random += 1;
         let outcome = run::execute(&run, self.environment, self, None)?;
         self.environment.collection_number.iter_mut().for_each(|number| *number += outcome.rows.len() as u64);
-        self.rows.extend(outcome.rows.iter().map(|(id, changed)| (*id, changed.rows.clone())));
+        for (id, changed) in &outcome.rows {
+            let addresses = changed.changes.iter().flat_map(RowChanges::iter).map(|(address, _)| address);
+            assert!(addresses.is_sorted_by(|one, next| one < next), "a row is written twice");
+            let rows = self.rows.entry(*id).or_insert_with(|| Rows::new(id.kind));
+            changed.changes.iter().for_each(|changes| rows.redo(changes));
+            assert!(changed.rows.as_ref().is_none_or(|of_draft| RowChanges::between(rows, of_draft).is_empty()));
+        }
         for (key, state) in outcome.changes.iter().cloned() {
             _ = if let Some(record) = state.record {
                 self.records.insert(key, record)

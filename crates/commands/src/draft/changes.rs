@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use jumpgate_collections::{ChangedRows, Head, LongString};
+use jumpgate_collections::{ChangedRows, Head, LongString, RowChanges};
 use jumpgate_types::api::{CollectionId, Key};
 use jumpgate_types::base::rule::{Rule, is_enforced};
 
@@ -60,13 +60,15 @@ impl Draft<'_> {
     }
 
     /// Returns a function that gives an entry its final record, and returns the entry's changed rows.
-    fn finisher(&self) -> impl FnMut(&Key, &mut Entry) -> Option<RowsOf> + use<> {
+    fn finisher(&mut self) -> impl FnMut(&Key, &mut Entry) -> Option<RowsOf> + use<> {
         let first = self.environment.collection_number;
         let record_bytes_max = self.context().value_bytes_max;
         let cuts = first.is_some() && self.string_bytes_max() > record_bytes_max;
         // Pieces take a little more memory than a whole string.
         let may_cut = self.may_cut_strings() && self.environment.room.bytes > self.totals.changed_bytes as u64 / 16;
         let mut numbers = first.unwrap_or(0)..;
+        let mut logs = std::mem::take(&mut self.logged_rows);
+        logs.sort_by_key(|(number, _)| *number);
         move |key, entry| {
             if cuts && entry.record_bytes() > Some(record_bytes_max) && !key.is_hold() {
                 entry.cut_above(record_bytes_max);
@@ -74,11 +76,21 @@ impl Draft<'_> {
                 entry.cut_above(LongString::whole_bytes_max());
             }
             let (collection, record) = entry.collection.take().zip(entry.state.record.as_mut())?;
-            let (space, kind, changed);
-            (space, kind) = (key.space(), collection.kind());
-            (record.value, changed) = collection.finish(|| numbers.next().unwrap_or_default());
-            let changed = changed.filter(|changed| !changed.changes.is_empty())?;
-            Some((CollectionId { space, kind, number: changed.number }, changed))
+            let (space, kind) = (key.space(), collection.kind());
+            let mut changed = match collection.number().filter(|_| collection.is_lent()) {
+                Some(number) => ChangedRows { number, changes: Vec::new(), rows: None },
+                None => {
+                    let (head, changed) = collection.finish(|| numbers.next().unwrap_or_default());
+                    record.value = head;
+                    changed?
+                }
+            };
+            let [start, end] = [0, 1].map(|more| logs.partition_point(|(number, _)| *number < changed.number + more));
+            if start < end {
+                changed.changes =
+                    RowChanges::merged(logs[start..end].iter_mut().map(|(_, log)| std::mem::take(log)).collect());
+            }
+            (!changed.changes.is_empty()).then_some((CollectionId { space, kind, number: changed.number }, changed))
         }
     }
 }

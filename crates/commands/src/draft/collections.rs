@@ -1,8 +1,11 @@
 //! Collections in a draft. A command opens a clone, changes the clone, and saves it. If the command fails before it saves,
 //! nothing has changed.
+//!
+//! Changing a clone copies nodes of its tree. So the most frequent writes *borrow* the rows instead, change them in place, and log
+//! their writes. Borrowed rows are only a cache: if a command fails or is undone, the source's rows and the log give them again.
 
-use jumpgate_collections::{Collection, Head, LongString, Typed, Written};
-use jumpgate_types::api::Key;
+use jumpgate_collections::{Collection, LongString, Rows, Typed, Written};
+use jumpgate_types::api::{CollectionId, Key};
 use jumpgate_types::base::Version;
 use jumpgate_types::redis::{ErrorCode, Failure};
 
@@ -22,11 +25,36 @@ impl Draft<'_> {
         }
     }
 
+    /// Like [`Self::open`], for a command that [saves](Self::save) the collection unless it fails, even without a change.
+    pub(crate) fn borrow<T: Typed>(&mut self, key: &Key) -> Result<T, Failure> {
+        if self.read(key)?.is_some_and(|record| record.kind() != Some(T::KIND)) {
+            return Err(Failure::wrong_type());
+        }
+        let entry = self.entries.get_mut(key).expect("the key is loaded");
+        if self.may_lend {
+            if let Some(collection) = entry.collection.as_mut().and_then(|collection| collection.lend()) {
+                return Ok(T::of(collection));
+            }
+            if entry.collection.as_ref().is_none_or(|collection| collection.is_untouched())
+                && let Some(((id, _), head)) = entry.rows(key).zip(entry.state.record.as_ref())
+                && let Some(mut collection) = Collection::read(T::KIND, &head.value, self.source.lend_rows(id))
+            {
+                collection.begin_log();
+                entry.collection = None;
+                return Ok(T::of(collection));
+            }
+        }
+        Ok(self.members(key)?.map_or_else(T::default, T::of))
+    }
+
     /// Like [`Self::open`], for a command that only reads it. It counts as a hit or a miss.
     pub(crate) fn view<T: Typed>(&mut self, key: &Key) -> Result<T, Failure> {
-        let is_hit = self.has(key)?;
-        self.count_lookup(is_hit);
-        self.open(key)
+        let kind = self.read(key)?.map(Record::kind);
+        self.count_lookup(kind.is_some());
+        match kind {
+            Some(kind) if kind != Some(T::KIND) => Err(Failure::wrong_type()),
+            _ => Ok(self.members(key)?.map_or_else(T::default, T::of)),
+        }
     }
 
     /// Keeps the changes of a collection that was opened from `key` by the same command. The key's expiry stays. An empty
@@ -35,10 +63,14 @@ impl Draft<'_> {
         let ttl = self.read(key)?.and_then(|record| record.ttl);
         let mut collection = collection.into_collection();
         if collection.take_changed() || collection.is_empty() {
-            self.put_collection(key, collection, ttl)
-        } else {
-            Ok(())
+            return self.put_collection(key, collection, ttl);
         }
+        if let Some(lent) = self.entries.get_mut(key).and_then(|entry| entry.collection.as_mut())
+            && lent.is_lent()
+        {
+            **lent = collection;
+        }
+        Ok(())
     }
 
     /// Gives `key` a collection that was opened from any key, without writing its rows again. The expiry of `key` stays. If the
@@ -73,23 +105,46 @@ impl Draft<'_> {
     /// The collection or the pieces that the head of a loaded key names; `None` if it has no head.
     pub(super) fn members(&mut self, key: &Key) -> Result<Option<Collection>, Failure> {
         let entry = if let Some(entry) = self.entries.get(key) { entry } else { self.load(key)? };
-        let Some(head) =
-            entry.state.record.as_ref().filter(|record| record.is_head() && entry.collection.is_none()).cloned()
-        else {
-            return Ok(entry.collection.as_deref().cloned());
+        let Some(head) = entry.state.record.as_ref().filter(|record| record.is_head()) else { return Ok(None) };
+        match &entry.collection {
+            Some(collection) if collection.is_lent() => return self.restore_lent(key).map(Some),
+            Some(collection) => return Ok(Some(Collection::clone(collection))),
+            None => {}
+        }
+        let (kind, named) = (head.kind(), entry.rows(key));
+        let rows = if let Some((id, _)) = named { self.stored_rows(id)? } else { None };
+        let entry = self.entries.get_mut(key).expect("the key is loaded");
+        let Some(head) = &entry.state.record else { return Ok(None) };
+        let collection = match kind {
+            Some(kind) => Collection::read(kind, &head.value, rows),
+            None => LongString::read(&head.value, rows).map(LongString::into_collection),
         };
-        let id = Head::rows_of(key.space(), head.content_type.as_ref(), &head.value).map(|(id, _)| id);
-        let found = id.map(|id| self.ask(Query::Rows(id))).transpose()?.flatten();
-        let rows = if let Some(Found::Rows(rows)) = found { rows } else { None };
-        let (collection, parts) = match head.kind() {
-            Some(kind) => (Collection::read(kind, &head.value, rows), "members"),
-            None => (LongString::read(&head.value, rows).map(LongString::into_collection), "pieces"),
-        };
-        let collection = collection.ok_or_else(|| {
-            Failure::generic(format!("this {} has lost {parts}; DEL removes what is left of it", head.type_name()))
-        })?;
-        self.entries.get_mut(key).expect("the key is loaded").collection = Some(Box::new(collection.clone()));
+        let collection = collection.ok_or_else(|| incomplete(head))?;
+        // A lone command rarely opens a key twice.
+        if !self.step.is_one_command || self.run.steps.len() > 1 {
+            entry.collection = Some(Box::new(collection.clone()));
+        }
         Ok(Some(collection))
+    }
+
+    fn stored_rows(&mut self, id: CollectionId) -> Result<Option<Rows>, Failure> {
+        Ok(if let Some(Found::Rows(rows)) = self.ask(Query::Rows(id))? { rows } else { None })
+    }
+
+    /// Makes the rows of `key` again, which a command has borrowed and not saved.
+    #[cold]
+    fn restore_lent(&mut self, key: &Key) -> Result<Collection, Failure> {
+        self.may_lend = false;
+        let (id, named) = self.entries[key].rows(key).expect("only rows are lent");
+        let mut rows = self.stored_rows(id)?.unwrap_or_else(|| Rows::new(id.kind));
+        self.logged_rows.iter().filter(|(number, _)| *number == id.number).for_each(|(_, log)| rows.redo(log));
+        let entry = self.entries.get_mut(key).expect("the key is loaded");
+        let (head, collection) = entry.state.record.as_ref().zip(entry.collection.as_mut()).expect("it has rows");
+        if rows.sum() != named.sum {
+            return Err(incomplete(head));
+        }
+        collection.restore(rows);
+        Ok(Collection::clone(collection))
     }
 
     /// The version of `key` before this draft.
@@ -107,7 +162,7 @@ impl Draft<'_> {
         self.spend(written.rows.saturating_sub(before.rows), written.bytes.saturating_sub(before.bytes))
     }
 
-    fn put_collection(&mut self, key: &Key, collection: Collection, ttl: Option<Ttl>) -> Result<(), Failure> {
+    fn put_collection(&mut self, key: &Key, mut collection: Collection, ttl: Option<Ttl>) -> Result<(), Failure> {
         if collection.is_empty() {
             if self.has(key)? {
                 self.edit(key, &Edit::DELETE)?;
@@ -122,10 +177,93 @@ impl Draft<'_> {
         let before = before.filter(|before| before.number() == collection.number()).map(Collection::written);
         self.spend_on_rows(collection.written(), before.unwrap_or_default())?;
         let record = Record { value: collection.head(), content_type: Some(collection.content_type()), ttl };
+        let log = collection.number().zip(collection.take_log());
         let collection = Box::new(collection);
         self.replace(key, record.value.len(), |entry| {
             entry.state.put(Some(record));
             entry.collection = Some(collection);
-        })
+        })?;
+        if let Some(log) = log {
+            self.logged_rows.push(log);
+            self.totals.logged_rows += 1;
+        }
+        Ok(())
+    }
+}
+
+/// The error for a `head` whose rows don't fit it.
+#[cold]
+fn incomplete(head: &Record) -> Failure {
+    let parts = if head.kind().is_some() { "members" } else { "pieces" };
+    Failure::generic(format!("this {} has lost {parts}; DEL removes what is left of it", head.type_name()))
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_collections::with_tiny_trees;
+    use jumpgate_types::base::Rng;
+    use jumpgate_types::redis::{Call, Step, Words};
+
+    use crate::testing::Store;
+
+    /// `#` stands for a digit. Some commands fail after they have changed a member, and some change nothing.
+    const COMMANDS: [&str; 24] = [
+        "hset h f# v# f# v#",
+        "hset h f# v# f# a-value-that-is-too-long",
+        "hincrby h f# 1",
+        "hdel h f#",
+        "hgetall h",
+        "sadd s m# m#",
+        "srem s m#",
+        "smove s s m#",
+        "zadd z # m# # m#",
+        "zadd z # m# 1 a-member-that-is-too-long",
+        "zpopmin z",
+        "rpush l # # # # #",
+        "lpush l # # # #",
+        "lpop l #",
+        "rpop l",
+        "lset l # #",
+        "ltrim l # -#",
+        "lmove l k left right",
+        "rename l k",
+        "rename k l",
+        "copy l k replace",
+        "expire l 100",
+        "xadd x maxlen # * f v#",
+        "xadd x 1-# f v",
+    ];
+
+    fn call(rng: &mut Rng) -> Call {
+        let pattern = COMMANDS[rng.below(COMMANDS.len() as u64) as usize].chars();
+        let line: String =
+            pattern.map(|it| if it == '#' { char::from(b'0' + rng.below(10) as u8) } else { it }).collect();
+        line.split(' ').collect::<Words>().into()
+    }
+
+    fn step(rng: &mut Rng) -> Step {
+        match rng.below(4) {
+            0 => Step::Exec { watches: Vec::new(), calls: (0..5).map(|_| call(rng)).collect() },
+            _ => Step::Call(call(rng)),
+        }
+    }
+
+    /// A head has the sum of its rows, and the store reads no rows that have another.
+    #[test]
+    fn borrowed_rows_end_like_cloned_ones_also_if_steps_fail_or_are_undone() {
+        let (mut rng, mut stores) = (Rng::new(1), [Store::new(), Store::new()]);
+        stores[0].lends = false;
+        for _ in 0..3000 {
+            let steps: Vec<Step> = (0..=rng.below(16)).map(|_| step(&mut rng)).collect();
+            let (work, room) = (20 + rng.below(600) as usize, [0, 300, 1 << 30, 1 << 30][rng.below(4) as usize]);
+            let [cloned, borrowed] = stores.each_mut().map(|store| {
+                (store.budget.0, store.environment.room.bytes) = (work, room);
+                (store.environment.value_bytes_max, store.environment.string_bytes_max) = (20, 20);
+                let replies = with_tiny_trees(|| store.execute(steps.clone())).map(|outcome| outcome.replies);
+                store.environment.collection_number = Some(store.environment.random * 1000);
+                (replies, store.records.clone())
+            });
+            assert_eq!(cloned, borrowed, "{steps:?}");
+        }
     }
 }

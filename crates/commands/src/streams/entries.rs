@@ -66,7 +66,7 @@ pub(super) fn add(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failur
         return Err(Failure::generic("The ID specified in XADD must be greater than 0-0"));
     }
     let key = args.key(1)?;
-    let mut stream: Stream = draft.open(&key)?;
+    let mut stream: Stream = draft.borrow(&key)?;
     if !stream.exists() && !may_create {
         return Ok(Reply::Null);
     }

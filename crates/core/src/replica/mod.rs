@@ -634,7 +634,7 @@ impl Replica {
 
     /// The partition as a new write sees it.
     fn ordered(&self) -> Ordered<'_> {
-        Ordered::new(&self.table, self.log.tail(), self.primary.as_deref().map(|primary| &primary.pending))
+        Ordered::new(&self.table, &self.log, self.primary.as_deref().map(|primary| &primary.pending))
     }
 
     fn bytes(&self) -> usize {

@@ -11,8 +11,9 @@ use jumpgate_types::api::{CollectionId, ContentType, Database, Idempotency, Idem
 use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{Blob, Instant, Version};
 
+use super::effect_log::EffectLog;
 use super::pending::Pending;
-use super::tail::{Entry, Tail};
+use super::tail::Entry;
 use crate::store::{Effect, IdempotentWrite, Record, Remembered, Stored, Table};
 
 /// A flush of a database deletes at most this many of its holds (popped jobs that aren't confirmed yet), the oldest of
@@ -41,7 +42,7 @@ impl RunClock {
 #[derive(Clone, Copy)]
 pub(super) struct Ordered<'a> {
     table: &'a Table,
-    tail: &'a Tail,
+    log: &'a EffectLog,
     pending: Option<&'a Pending>,
 }
 
@@ -71,23 +72,23 @@ pub(super) struct Found {
 }
 
 impl<'a> Ordered<'a> {
-    pub(super) const fn new(table: &'a Table, tail: &'a Tail, pending: Option<&'a Pending>) -> Self {
-        Self { table, tail, pending }
+    pub(super) const fn new(table: &'a Table, log: &'a EffectLog, pending: Option<&'a Pending>) -> Self {
+        Self { table, log, pending }
     }
 
     /// The last uncommitted effect on `key`, or the flush of its database if that is later.
     pub(super) fn last_on(self, key: &Key) -> Option<&'a Entry> {
-        self.tail.entry(self.pending?.last_on(key)?)
+        self.log.tail().entry(self.pending?.last_on(key)?)
     }
 
     /// The uncommitted effect of the write or run with this idempotency key.
     pub(super) fn with_idempotency_key(self, key: &IdempotencyKey) -> Option<&'a Entry> {
-        self.tail.entry(self.pending?.with_idempotency_key(key)?)
+        self.log.tail().entry(self.pending?.with_idempotency_key(key)?)
     }
 
     /// The rows of `id` with all ordered changes.
-    pub(super) fn rows(self, id: CollectionId) -> Option<&'a Rows> {
-        self.pending.and_then(|pending| pending.rows(id)).or_else(|| self.table.rows(id))
+    pub(super) fn rows(self, id: CollectionId) -> Option<Rows> {
+        self.pending.and_then(|pending| pending.rows(id, self.table, self.log)).or_else(|| self.table.rows(id).cloned())
     }
 
     /// The version of `key` after the last ordered effect on it, committed or not.

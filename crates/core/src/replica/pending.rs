@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use jumpgate_collections::{ChangedRows, RowChanges, RowHash, Rows, Stamp};
+use jumpgate_collections::{ChangedRows, RowChanges, Rows};
 use jumpgate_types::api::{CollectionId, Database, IdempotencyKey, Key};
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Seq, Version};
@@ -17,6 +17,8 @@ use crate::store::{Effect, Table};
 
 /// An idle partition keeps room for at most this many pending keys, because there are thousands of partitions.
 const PENDING_KEPT_MAX: usize = 16;
+/// With more changed rows than this, none are lent: making them again, or freeing them, would hold the lock too long.
+const LENT_ROWS_MAX: usize = 2048;
 
 /// The indexes of a primary's uncommitted effects.
 ///
@@ -37,7 +39,10 @@ pub(super) struct Pending {
 /// The rows of a collection as they will be after its last uncommitted change.
 #[derive(Clone, Debug)]
 struct PendingRows {
-    rows: Rows,
+    /// `None` if a draft has borrowed them, and hasn't been ordered. The table and the tail give them again.
+    rows: Option<Rows>,
+    /// False once that was needed, so that drafts without changes don't cause it again and again.
+    may_lend: bool,
     /// The version of that change.
     version: Version,
     /// How many rows were written since `rows` was cloned from the table. The two trees don't share the leaves of
@@ -149,8 +154,25 @@ impl Pending {
     }
 
     /// The rows of `id` after its last change, if that change is uncommitted.
-    pub(super) fn rows(&self, id: CollectionId) -> Option<&Rows> {
-        self.rows.get(&id).filter(|_| is_enforced(Rule::DraftsSeePendingRows)).map(|pending| &pending.rows)
+    pub(super) fn rows(&self, id: CollectionId, table: &Table, log: &EffectLog) -> Option<Rows> {
+        let pending = self.rows.get(&id).filter(|_| is_enforced(Rule::DraftsSeePendingRows))?;
+        Some(pending.rows.clone().unwrap_or_else(|| newest_rows(table, log, id)))
+    }
+
+    /// The same for a draft. If it `borrows` them, no clone stays here, so that it can change them in place.
+    pub(super) fn rows_for_draft(
+        &mut self,
+        id: CollectionId,
+        borrows: bool,
+        table: &Table,
+        log: &EffectLog,
+    ) -> Option<Rows> {
+        let pending = self.rows.get_mut(&id).filter(|_| is_enforced(Rule::DraftsSeePendingRows))?;
+        if pending.rows.is_none() {
+            (pending.rows, pending.may_lend) = (Some(newest_rows(table, log, id)), false);
+        }
+        let lends = borrows && pending.may_lend && self.changed_rows.max(pending.written) <= LENT_ROWS_MAX;
+        if lends { pending.rows.take() } else { pending.rows.clone() }
     }
 
     /// Keeps a draft's rows for later drafts. The effects that change them have the versions after `version`, in order.
@@ -165,21 +187,21 @@ impl Pending {
     ) {
         let slice = STEPS_PER_SLICE * step_records;
         for (id, ChangedRows { changes, rows, .. }) in rows {
-            let before = self.rows.remove(&id);
             version = Version(version.0 + changes.len() as u64);
             let changed: usize = changes.iter().map(RowChanges::count).sum();
             self.changed_rows += changed;
-            let written = before.as_ref().map_or(0, |before| before.written) + changed;
-            let mut pending = PendingRows { rows, version, written };
+            let pending =
+                self.rows.entry(id).or_insert(PendingRows { rows: None, may_lend: true, version, written: 0 });
+            (pending.version, pending.written) = (version, pending.written + changed);
+            table.discard(changed, 0, std::mem::replace(&mut pending.rows, rows));
             // Start again from the table's rows from time to time. Otherwise a collection that always has an uncommitted
             // change would end up in memory twice.
             let uncommitted = || log.uncommitted_entries().map(|(_, entry)| entry.effect.row_count()).sum::<usize>();
-            if written >= slice && uncommitted() <= slice / 2 && !verifying.has_rotten_rows(table, id) {
-                let rows = newest_rows(table, log, id);
-                table.discard(written, 0, std::mem::replace(&mut pending, PendingRows { rows, version, written: 0 }));
+            if pending.written >= slice && uncommitted() <= slice / 2 && !verifying.has_rotten_rows(table, id) {
+                let before = pending.rows.replace(newest_rows(table, log, id));
+                table.discard(std::mem::take(&mut pending.written), 0, before);
+                pending.may_lend = true;
             }
-            table.discard(changed, 0, before);
-            self.rows.insert(id, pending);
         }
     }
 
@@ -198,13 +220,6 @@ impl Pending {
 /// The committed rows of `id` with all uncommitted changes.
 pub(super) fn newest_rows(table: &Table, log: &EffectLog, id: CollectionId) -> Rows {
     let mut rows = table.rows(id).cloned().unwrap_or_else(|| Rows::new(id.kind));
-    for (address, value) in log.uncommitted_rows(id).iter().flat_map(RowChanges::iter) {
-        match value {
-            Some(value) => {
-                rows.put(address, value, Stamp { version: Version::ZERO, hash: RowHash::of(address, &value) })
-            }
-            None => rows.remove(address),
-        };
-    }
+    log.uncommitted_rows(id).iter().for_each(|changes| rows.redo(changes));
     rows
 }

@@ -13,11 +13,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jumpgate_collections::Rows;
 use jumpgate_commands::edit::{self, Ttl};
 use jumpgate_commands::run::Outcome;
 use jumpgate_commands::source::{Found, Query, ValueSize, value_size};
 use jumpgate_types::api::cause::Cause;
-use jumpgate_types::api::{Database, Error, Idempotency, Key, KeySpace, Response};
+use jumpgate_types::api::{CollectionId, Database, Error, Idempotency, Key, KeySpace, Response};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Instant, RequestId, Version, limits};
 use jumpgate_types::redis::{Attempt, Run, RunReplies, Step};
@@ -124,13 +125,7 @@ impl Replica {
         Ok(match query {
             Query::Read(key) => Found::Record(self.record_for_draft(key, reads)?),
             _ if reads.view == ReadView::Degraded => self.query_degraded(query, reads)?,
-            Query::Rows(id) if self.verifying.has_rotten_rows(&self.table, *id) => return Err(NotServing),
-            Query::Rows(id) => {
-                // No need to set `is_pending`: the head changes with the rows, and the draft has read the head.
-                let rows =
-                    if reads.view == ReadView::Ordered { self.ordered().rows(*id) } else { self.table.rows(*id) };
-                Found::Rows(rows.cloned())
-            }
+            Query::Rows(id) => Found::Rows(self.rows_for_draft(*id, false, reads)?),
             Query::Size(key) => Found::Size(self.size_for_draft(key, reads)?),
             Query::IdleMicros(key) => {
                 // Asking how long a key was idle must not count as a use of the key.
@@ -173,6 +168,22 @@ impl Replica {
         }
         let ttl = expires_at.map(|at| Ttl::Read(at.0.saturating_sub(reads.clock.base().0).div_ceil(1_000_000)));
         Ok(Some(edit::Record { value: bytes, content_type, ttl }))
+    }
+
+    /// Answers [`Query::Rows`] with a quorum. A draft that `borrows` the rows may get the only clone of the pending ones.
+    pub(crate) fn rows_for_draft(
+        &mut self,
+        id: CollectionId,
+        borrows: bool,
+        reads: &Reads,
+    ) -> Result<Option<Rows>, NotServing> {
+        if reads.is_degraded() || self.verifying.has_rotten_rows(&self.table, id) {
+            return Err(NotServing);
+        }
+        // No need to set `is_pending`: the head changes with the rows, and the draft has read the head.
+        let primary = self.primary.as_mut().filter(|_| reads.view == ReadView::Ordered);
+        let pending = primary.and_then(|primary| primary.pending.rows_for_draft(id, borrows, &self.table, &self.log));
+        Ok(pending.or_else(|| self.table.rows(id).cloned()))
     }
 
     /// Answers [`Query::Size`], which only writes ask.

@@ -164,5 +164,5 @@ fn sort_twins(ordered: Ordered<'_>, now: Instant, [one, other]: [Key; 2]) -> Opt
 fn partial_head(ordered: Ordered<'_>, now: Instant, key: &Key) -> Option<(Current, CollectionId)> {
     let head = ordered.current(now, key)?;
     let (id, named) = Head::rows_of(key.space(), head.content_type.as_ref(), &head.bytes)?;
-    (ordered.rows(id).map(Rows::sum) != Some(named.sum)).then_some((head, id))
+    (ordered.rows(id).as_ref().map(Rows::sum) != Some(named.sum)).then_some((head, id))
 }

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_backup::snapshot;
+use jumpgate_collections::Rows;
 use jumpgate_commands::args::Args;
 use jumpgate_commands::edit::Record;
 use jumpgate_commands::internal::{hold_renewal, memory_use};
@@ -24,7 +25,7 @@ use jumpgate_commands::packed::Packing;
 use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query, ValueSize};
 use jumpgate_types::api::cause::Cause;
-use jumpgate_types::api::{Error, Idempotency, Key, KeySpace, Operation, Response};
+use jumpgate_types::api::{CollectionId, Error, Idempotency, Key, KeySpace, Operation, Response};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{Epoch, Instant, Level, Options, PartitionId, RequestId, limits};
 use jumpgate_types::redis::{Attempt, Failure, Run, RunReplies, Step};
@@ -719,6 +720,10 @@ impl DraftSource for UnderLock<'_> {
 
     fn size(&mut self, key: &Key) -> Result<Option<ValueSize>, Halt> {
         self.replica.size_for_draft(key, self.reads).map_err(|_| damaged(self.replica))
+    }
+
+    fn lend_rows(&mut self, id: CollectionId) -> Option<Rows> {
+        self.replica.rows_for_draft(id, true, self.reads).ok()?
     }
 
     fn spend(&mut self, work: usize, bytes: usize) -> Result<(), Halt> {

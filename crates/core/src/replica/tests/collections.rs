@@ -1,8 +1,8 @@
 //! Large collections: drops, scans that overtake rows, commits in slices, and the reserve. The trees are tiny.
 
-use jumpgate_collections::{Collection, List, Typed, with_tiny_trees};
+use jumpgate_collections::{Collection, List, Rows, Typed, with_tiny_trees};
 use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
-use jumpgate_types::api::{BatchPart, Change, CollectionKind};
+use jumpgate_types::api::{BatchPart, Change, CollectionId, CollectionKind};
 use jumpgate_types::base::limits;
 use jumpgate_types::base::rule::with_broken;
 use jumpgate_types::redis::{Access, Attempt, Failure, Protocol, Run, Step, Words};
@@ -27,6 +27,10 @@ impl DraftSource for Drafted<'_> {
 
     fn ask(&mut self, query: Query) -> Result<Found, Halt> {
         self.0.query(&query, &mut self.1).map_err(|NotServing| Halt::Refused(Error::Busy("damaged".to_owned())))
+    }
+
+    fn lend_rows(&mut self, id: CollectionId) -> Option<Rows> {
+        self.0.rows_for_draft(id, true, &self.1).ok()?
     }
 
     fn spend(&mut self, _: usize, _: usize) -> Result<(), Halt> {
@@ -111,6 +115,16 @@ fn lists_in(table: &Table) -> Vec<String> {
     let mut lists: Vec<String> = heads.map(list).collect();
     lists.extend(headless.iter().map(|_| "headless".to_owned()));
     lists
+}
+
+#[test]
+fn pending_rows_that_a_draft_has_borrowed_in_vain_are_made_again() {
+    let mut net = Net::with_lists(&[0, 1]);
+    for commands in ["RPUSH a f", "LPOP a", "LPOP a 0", "RPUSH a g", "LTRIM a 0 -1", "RPUSH a h"] {
+        net.order(0, commands);
+    }
+    net.settle();
+    assert_eq!(net.lists(1), ["a: bcdefgh", "b: vwxyz"]);
 }
 
 #[test]
