@@ -12,7 +12,7 @@ use jumpgate_commands::source::{Found, Halt, Query};
 use jumpgate_types::api::{AdminReport, AdminRequest, Error, FeedCursor, FeedEvent, FeedPart, Key, Request, Response};
 #[cfg(any(test, feature = "sim"))]
 use jumpgate_types::base::Rng;
-use jumpgate_types::base::{Instant, NodeId, Options, PartitionId, RequestId, Seq, ShardId, Slot};
+use jumpgate_types::base::{Instant, NodeId, Options, PartitionId, RequestId, Seq, ShardId, Slot, StringSink};
 use jumpgate_types::codec::datagram::Datagram;
 use jumpgate_types::codec::{CodecError, Envelope, Keyring};
 use jumpgate_types::redis::{Delivery, TopicCount};
@@ -267,6 +267,15 @@ impl Node {
         }
         self.drain(now);
         (shard, submitted)
+    }
+
+    /// See [`ShardCore::read_strings`]. It also stops before a key of another shard than the first key's.
+    pub fn read_strings(&mut self, now: Instant, keys: &[Key], sink: &mut StringSink<'_>) -> usize {
+        let Some(first) = keys.first() else { return 0 };
+        let shard = Destination::of_key(first, self.control.shard_view(), self.options.shards);
+        let count = self.shard(now, shard).read_strings(now, keys, sink);
+        self.drain(now);
+        count
     }
 
     /// See [`ShardCore::handle_turn_query`].

@@ -14,10 +14,10 @@ use jumpgate_types::base::{
 use jumpgate_types::redis::{Access, Attempt, ErrorCode, Failure, Protocol, Reply, Seen, Step, Watch, Words};
 
 use super::ledger::Ledger;
-use super::plain;
 use super::subscribers::Subscriber;
 use super::turns::Poison;
 use super::workload::{Workload, keys, queued, spaces};
+use super::{direct_reads, plain};
 use crate::checks::replica;
 use crate::world::{Answer, Event, World};
 
@@ -419,6 +419,15 @@ impl World {
         }
         let local = self.clock(slot);
         let node = self.nodes[slot.index()].node.as_mut().expect("a connection ends with its process");
+        // A gateway doesn't always try. The clock decides, so that no other choice of the seed changes.
+        if local.0.count_ones().is_multiple_of(2)
+            && let Some(response) = direct_reads::read(node, local, &request.operation)
+        {
+            self.count("read directly");
+            self.look_at_commits(slot);
+            self.on_redis_answer(client, slot, Ok(response));
+            return self.settle(slot);
+        }
         match node.handle_request_by(local, Path::Direct, request) {
             (shard, Submitted::Later(id)) => {
                 let connection = self.redis.as_mut().and_then(|redis| redis.clients[client].connection.as_mut());

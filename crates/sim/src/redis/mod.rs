@@ -13,6 +13,7 @@
 //! | `workload` | the keys, and the commands that clients draw |
 //! | `clients` | connections, which use the gateway's own [`Lane`](jumpgate_requests::lane::Lane) |
 //! | `plain` | steps that are sent as the operations of HTTP |
+//! | `direct_reads` | `GET` and `MGET` straight from a primary's table |
 //! | `scripts` | programs in place of Lua |
 //! | `turns` | the thread that executes a turn, while time passes and faults happen |
 //! | `commits` | the committed effects of a partition, in their order |
@@ -24,6 +25,7 @@
 mod caches;
 mod clients;
 mod commits;
+mod direct_reads;
 mod ledger;
 mod members;
 mod model;
