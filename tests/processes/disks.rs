@@ -152,10 +152,14 @@ fn nodes_with_swapped_folders_wait_and_name_the_files() {
 fn a_node_that_is_killed_as_soon_as_it_serves_starts_again_and_has_its_data_on_a_disk() {
     let mut disks = Disks::prepare(1, |_| {});
     start(&mut disks.cluster, &[0]);
+    disks.restart();
+    assert_eq!(ask(&disks.cluster, &["SET key kept", "WAITAOF 1 0 0"])[1], "[:1, :0]");
     for _ in 0..5 {
-        assert_ne!(ask(&disks.cluster, &["LASTSAVE"]), [":0"]);
         disks.restart();
+        assert_eq!(ask(&disks.cluster, &["GET key"]), ["\"kept\""]);
     }
+    // A node may serve before its new file is synced.
+    until("all is on a disk", || (ask(&disks.cluster, &["LASTSAVE"]) != [":0"]).then_some(()));
 }
 
 #[test]
