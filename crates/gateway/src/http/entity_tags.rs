@@ -5,21 +5,10 @@ use warp::http::header::{HeaderMap, HeaderValue, IF_MATCH};
 
 /// The entity tag of a version.
 pub(crate) fn entity_tag(version: Version) -> HeaderValue {
-    let mut digits = [0_u8; 22];
-    let mut at = digits.len() - 1;
-    digits[at] = b'"';
-    let mut rest = version.0;
-    loop {
-        at -= 1;
-        digits[at] = b'0' + (rest % 10) as u8;
-        rest /= 10;
-        if rest == 0 {
-            break;
-        }
-    }
-    at -= 1;
-    digits[at] = b'"';
-    HeaderValue::from_bytes(&digits[at..]).expect("digits in quotes are a header value")
+    let (mut tag, mut buffer) = ([b'"'; 22], itoa::Buffer::new());
+    let digits = buffer.format(version.0).as_bytes();
+    tag[1..=digits.len()].copy_from_slice(digits);
+    HeaderValue::from_bytes(&tag[..digits.len() + 2]).expect("digits in quotes are a header value")
 }
 
 /// The entity tag of a file: its hash.

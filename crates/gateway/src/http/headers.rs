@@ -30,8 +30,8 @@ pub(crate) fn finalize(method: &Method, response: &mut Response) {
         let headers = response.headers_mut();
         // Values change at any time. Without this header a shared cache may keep an answer, even a 404 (RFC 9111,
         // section 4.2.2). A degraded value may be outdated already, so its stored header is overridden.
-        if !headers.contains_key(CACHE_CONTROL) || headers.contains_key(DEGRADED) {
-            headers.insert(CACHE_CONTROL, NO_CACHE);
+        if let Some(own) = headers.insert(CACHE_CONTROL, NO_CACHE).filter(|_| !headers.contains_key(DEGRADED)) {
+            headers.insert(CACHE_CONTROL, own);
         }
     }
     if *method == Method::HEAD {

@@ -82,10 +82,11 @@ impl Fingerprint {
     /// The fingerprint of a write.
     #[must_use]
     pub fn of(operation: &Operation) -> Self {
-        let mut hasher = blake3::Hasher::new();
+        // An update of a hasher for each short field would cost more than the hashing.
+        let mut fields = Vec::with_capacity(256);
         let mut field = |bytes: &[u8]| {
-            hasher.update(&(bytes.len() as u64).to_le_bytes());
-            hasher.update(bytes);
+            fields.extend_from_slice(&(bytes.len() as u64).to_le_bytes());
+            fields.extend_from_slice(bytes);
         };
         let precondition = match operation {
             Operation::Put { key, value, content_type, ttl_ms, mode, precondition } => {
@@ -147,7 +148,7 @@ impl Fingerprint {
             }
         }
         let mut bytes = [0; 8];
-        bytes.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
+        bytes.copy_from_slice(&blake3::hash(&fields).as_bytes()[..8]);
         Self(u64::from_le_bytes(bytes))
     }
 }

@@ -29,7 +29,7 @@ const REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
 /// # Errors
 /// If unread replies fill their share of the pool. After the write it would be too late to refuse.
 pub(crate) fn returns(shared: &Shared, headers: &HeaderMap, value: Returns) -> Result<Returns, Problem> {
-    if !prefers(headers, value) {
+    if headers.is_empty() || !prefers(headers, value) {
         return Ok(Returns::Nothing);
     }
     if !shared.pool.has_room(Purpose::Unread, 0) {
@@ -149,7 +149,8 @@ fn with_value(
 fn written(status: StatusCode, version: Option<Version>, copies: u8) -> Response {
     let mut response = Response::default();
     *response.status_mut() = status;
-    response.headers_mut().reserve(2);
+    // hyper uses the map again for the headers of the next request.
+    *response.headers_mut() = HeaderMap::with_capacity(12);
     insert_result(response.headers_mut(), version, copies);
     response
 }
@@ -159,7 +160,8 @@ fn insert_result(headers: &mut HeaderMap, version: Option<Version>, copies: u8) 
     if let Some(version) = version {
         headers.insert(ETAG, entity_tag(version));
     }
-    headers.insert(COPIES, HeaderValue::from(u16::from(copies)));
+    let digit = ["0", "1", "2", "3", "4", "5"].get(usize::from(copies));
+    headers.insert(COPIES, digit.copied().map_or_else(|| u16::from(copies).into(), HeaderValue::from_static));
 }
 
 #[cfg(test)]

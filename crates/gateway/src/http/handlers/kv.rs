@@ -8,7 +8,7 @@ use warp::http::Method;
 
 use super::patch;
 use crate::access::Role;
-use crate::http::answers::content::headers_to_store;
+use crate::http::answers::content::{content_type_of, headers_to_store};
 use crate::http::answers::value::{unexpected, value_response};
 use crate::http::answers::write::{self, returns};
 use crate::http::answers::{HandlerResult, options};
@@ -53,7 +53,7 @@ pub(crate) async fn read(shared: &Shared, call: &Call) -> HandlerResult {
         }
     };
     let timeout = call.timeout(&shared.options)?;
-    let condition = preconditions(&call.headers)?;
+    let condition = preconditions(call.unusual_headers())?;
     call.redirect(shared)?;
     let answer = shared.read(key, consistency, timeout).await?;
     call.confirm(shared)?;
@@ -68,7 +68,7 @@ pub(crate) async fn read(shared: &Shared, call: &Call) -> HandlerResult {
             if call.method != Method::HEAD {
                 value.bytes.0 = shared.sent_values.charge(value.bytes.0)?;
             }
-            value_response(value, &call.method, &call.headers, &condition)
+            value_response(value, &call.method, call.unusual_headers(), &condition)
         }
         api::Response::NotFound if consistency == Consistency::Stale => Err(Problem::no_such_key_stale()),
         api::Response::NotFound => Err(Problem::no_such_key()),
@@ -84,7 +84,7 @@ where
 {
     let key = key_of(call.path(), shared.options.key_bytes_max)?;
     call.may_key(shared, Role::Write, key.name())?;
-    refuse_content_range(&call.headers)?;
+    refuse_content_range(call.unusual_headers())?;
     let ttl_ms = match call.query().duration("ttl")? {
         None => None,
         Some(ttl) => match u64::try_from(ttl.as_millis()) {
@@ -93,14 +93,20 @@ where
         },
     };
     let timeout = call.timeout(&shared.options)?;
-    let precondition = preconditions(&call.headers)?;
-    let content_type = headers_to_store(shared, &call.headers)?;
+    let precondition = preconditions(call.unusual_headers())?;
+    let content_type = match call.unusual_headers().is_empty() {
+        true => content_type_of(&call.headers)?,
+        false => headers_to_store(shared, &call.headers)?,
+    };
     call.redirect(shared)?;
     let (value, _charge) = body.read(&shared.options, &shared.pool).await?;
     call.confirm(shared)?;
     // A POST only creates, so there is no old value to return.
-    let returns =
-        if mode == PutMode::Create { Returns::Nothing } else { returns(shared, &call.headers, Returns::Before)? };
+    let returns = if mode == PutMode::Create {
+        Returns::Nothing
+    } else {
+        returns(shared, call.unusual_headers(), Returns::Before)?
+    };
     let operation = if returns == Returns::Nothing {
         Operation::Put { key, value, content_type, ttl_ms, mode, precondition }
     } else {
@@ -115,9 +121,9 @@ async fn delete(shared: &Shared, call: &Call) -> HandlerResult {
     let key = key_of(call.path(), shared.options.key_bytes_max)?;
     call.may_key(shared, Role::Write, key.name())?;
     let timeout = call.timeout(&shared.options)?;
-    let precondition = preconditions(&call.headers)?;
+    let precondition = preconditions(call.unusual_headers())?;
     call.redirect(shared)?;
-    let returns = returns(shared, &call.headers, Returns::Before)?;
+    let returns = returns(shared, call.unusual_headers(), Returns::Before)?;
     let operation = if returns == Returns::Nothing {
         Operation::Delete { key, precondition }
     } else {

@@ -1,6 +1,6 @@
 //! A request without its body, and what handlers read from it.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Buf;
@@ -9,7 +9,7 @@ use hyper::upgrade::OnUpgrade;
 use jumpgate_types::api::{Error, Idempotency, Key, KeyError, Operation, Scope};
 use jumpgate_types::base::FollowerMode;
 use warp::Filter;
-use warp::http::header::{HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, UPGRADE};
+use warp::http::header::{self, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, UPGRADE};
 use warp::http::uri::PathAndQuery;
 use warp::http::{HeaderMap, Method, Request, Uri};
 
@@ -27,6 +27,7 @@ pub(crate) struct Call {
     pub(crate) method: Method,
     uri: Uri,
     pub(crate) headers: HeaderMap,
+    has_unusual_headers: bool,
     pub(crate) arrival: Arrival,
     grant: Grant,
     /// Yields the connection after the answer, if the client asks to switch protocols.
@@ -39,7 +40,8 @@ impl Call {
     /// Takes the headers of `request`, and the `grant` of its client.
     pub(crate) fn take<B>(request: &mut Request<B>, grant: Grant, charge: Option<Charge>) -> Self {
         let mut upgrade = None;
-        let headers = if request.headers().contains_key(UPGRADE) {
+        let has_unusual_headers = !request.headers().keys().all(is_usual);
+        let headers = if has_unusual_headers && request.headers().contains_key(UPGRADE) {
             upgrade = request.extensions_mut().remove();
             // Copy the headers, because warp needs them for the WebSocket handshake.
             request.headers().clone()
@@ -50,11 +52,19 @@ impl Call {
             method: request.method().clone(),
             uri: request.uri().clone(),
             headers,
+            has_unusual_headers,
             arrival: Arrival::now(),
             grant,
             upgrade,
             _charge: charge,
         }
+    }
+
+    /// The headers, for looking up one that isn't [usual](is_usual). Most requests have none of those, and a search in an
+    /// empty map hashes no name.
+    pub(crate) fn unusual_headers(&self) -> &HeaderMap {
+        static NONE: LazyLock<HeaderMap> = LazyLock::new(HeaderMap::new);
+        if self.has_unusual_headers { &self.headers } else { &NONE }
     }
 
     pub(crate) fn path(&self) -> &str {
@@ -164,6 +174,22 @@ pub(crate) fn call() -> impl Filter<
 
 /// A write with this key happens once, however often it is sent.
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+
+/// Whether clients send this header with an ordinary read or write.
+fn is_usual(name: &HeaderName) -> bool {
+    static USUAL: [HeaderName; 9] = [
+        header::HOST,
+        header::CONTENT_LENGTH,
+        header::ACCEPT,
+        header::USER_AGENT,
+        header::CONTENT_TYPE,
+        header::ACCEPT_ENCODING,
+        header::AUTHORIZATION,
+        header::CONNECTION,
+        IDEMPOTENCY_KEY,
+    ];
+    USUAL.contains(name)
+}
 
 /// The key in a path: everything after `/kv/`, decoded once.
 pub(crate) fn key_of(path: &str, key_bytes_max: usize) -> Result<Key, Problem> {

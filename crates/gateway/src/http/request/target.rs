@@ -26,6 +26,12 @@ pub(crate) fn is_below(root: &str, path: &str) -> bool {
     path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
+/// The text before and after the first ASCII `separator`; without one, all of it and nothing. For short texts this is
+/// cheaper than `split_once`.
+pub(crate) fn split_at_byte(text: &str, separator: u8) -> (&str, &str) {
+    text.bytes().position(|byte| byte == separator).map_or((text, ""), |at| (&text[..at], &text[at + 1..]))
+}
+
 /// Decodes `raw`.
 ///
 /// # Errors
@@ -71,10 +77,21 @@ fn hexadecimal(digit: &u8) -> Option<u8> {
 pub(crate) struct Query<'a>(pub(crate) &'a str);
 
 impl<'a> Query<'a> {
+    /// The names and values, still encoded.
+    fn pairs(self) -> impl Iterator<Item = (&'a str, &'a str)> {
+        let mut rest = self.0;
+        std::iter::from_fn(move || {
+            let mut pair = "";
+            while pair.is_empty() && !rest.is_empty() {
+                (pair, rest) = split_at_byte(rest, b'&');
+            }
+            (!pair.is_empty()).then(|| split_at_byte(pair, b'='))
+        })
+    }
+
     /// Refuses parameters that aren't `allowed`, for requests where a typo would be dangerous.
     pub(crate) fn only(self, allowed: &[&str]) -> Result<(), Problem> {
-        for pair in self.0.split('&').filter(|pair| !pair.is_empty()) {
-            let raw = pair.split_once('=').map_or(pair, |(name, _)| name);
+        for (raw, _) in self.pairs() {
             let name = decode(raw, raw)?;
             if !allowed.iter().any(|allowed| *allowed.as_bytes() == *name) {
                 let name = String::from_utf8_lossy(&name);
@@ -90,8 +107,7 @@ impl<'a> Query<'a> {
     /// The decoded bytes of the parameter `name`.
     pub(crate) fn bytes(self, name: &str) -> Result<Option<Cow<'a, [u8]>>, Problem> {
         let mut found = None;
-        for pair in self.0.split('&').filter(|pair| !pair.is_empty()) {
-            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+        for (key, value) in self.pairs() {
             if *decode(key, key)? != *name.as_bytes() {
                 continue;
             }

@@ -4,7 +4,6 @@ use std::future::ready;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use futures_util::future::Either;
 use hyper::body::{Body as _, Incoming};
 use warp::http::header::{CONNECTION, HeaderName, HeaderValue, UPGRADE};
 use warp::http::{Request, Version};
@@ -25,8 +24,8 @@ use crate::service::BoxFuture;
 use crate::shared::guard::Login;
 use crate::shared::unread::UNCOUNTED_BYTES_MAX;
 
-/// The answer of a shortcut, or that of the routes.
-type Answer<Error, Routed> = Either<BoxFuture<'static, Result<Response, Error>>, Routed>;
+/// Boxed, because the routes' future has kilobytes, and hyper moves it several times.
+type Answer<Error> = BoxFuture<'static, Result<Response, Error>>;
 
 /// The service of one connection: the checks, then the routes.
 #[derive(Clone)]
@@ -44,12 +43,12 @@ impl<S> Dispatch<S> {
 
 impl<S> hyper::service::Service<Request<Incoming>> for Dispatch<S>
 where
-    S: hyper::service::Service<Request<WholeBody>, Response = Response, Error: Send + 'static, Future: Send>,
+    S: hyper::service::Service<Request<WholeBody>, Response = Response, Error: Send + 'static, Future: Send + 'static>,
     S: Clone + Send + Sync + 'static,
 {
     type Response = Response;
     type Error = S::Error;
-    type Future = Answer<S::Error, S::Future>;
+    type Future = Answer<S::Error>;
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
         // Only HTTP/1.1 connections can become WebSockets. warp doesn't check the version, so it must not see the
@@ -62,11 +61,11 @@ where
             Ok(Some(Login::Decided(login))) => checks::authorize(&self.connection, login, &request),
             Ok(Some(waits)) => {
                 let this = self.clone();
-                return Either::Left(Box::pin(async move {
+                return Box::pin(async move {
                     let login = this.connection.shared.options.guard.decide(waits).await;
                     let grant = checks::authorize(&this.connection, login, &request);
                     this.route(request, grant).await
-                }));
+                });
             }
             Err(problem) => Err(problem),
         };
@@ -76,18 +75,18 @@ where
 
 impl<S> Dispatch<S>
 where
-    S: hyper::service::Service<Request<WholeBody>, Response = Response, Error: Send + 'static>,
+    S: hyper::service::Service<Request<WholeBody>, Response = Response, Error: Send + 'static, Future: Send + 'static>,
 {
-    fn route(&self, mut request: Request<Incoming>, grant: Result<Grant, Problem>) -> Answer<S::Error, S::Future> {
+    fn route(&self, mut request: Request<Incoming>, grant: Result<Grant, Problem>) -> Answer<S::Error> {
         match grant.and_then(|grant| Ok((grant, charge_long_head(&self.connection.shared.pool, &request)?))) {
             Ok((grant, charge)) => {
                 let call = Call::take(&mut request, grant, charge);
                 if is_read_of_value(&call) && request.body().is_end_stream() {
-                    return Either::Left(Box::pin(read_value(Arc::clone(&self.connection), call).map(Ok)));
+                    return Box::pin(read_value(Arc::clone(&self.connection), call).map(Ok));
                 }
                 request.extensions_mut().insert(Arc::new(call));
                 let is_http2 = request.version() == Version::HTTP_2;
-                Either::Right(self.routes.call(request.map(|body| WholeBody::new(body, is_http2))))
+                Box::pin(self.routes.call(request.map(|body| WholeBody::new(body, is_http2))))
             }
             Err(problem) => {
                 let mut response = problem.into_response(request.method());
@@ -96,7 +95,7 @@ where
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
                 body::discard(request);
-                Either::Left(Box::pin(ready(Ok(response))))
+                Box::pin(ready(Ok(response)))
             }
         }
     }

@@ -135,7 +135,7 @@ impl PendingRequest {
             allow_origin.insert_into(response);
         }
         self.maybe_log(status, took);
-        response.headers_mut().insert(REQUEST_ID, self.id.clone());
+        response.headers_mut().insert(REQUEST_ID, std::mem::replace(&mut self.id, HeaderValue::from_static("")));
     }
 
     fn maybe_log(&self, status: u16, took: Duration) {
