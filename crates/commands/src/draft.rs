@@ -430,7 +430,7 @@ impl<'a> Draft<'a> {
 
     /// Checks that the command may use `key`: its length, the token's prefixes, and its partition.
     pub(crate) fn check(&mut self, key: &Key) -> Result<(), Failure> {
-        self.spend(1 + key.as_bytes().len() / 1024, 0)?;
+        self.spend(work_to_find(key), 0)?;
         if key.is_hold() {
             return Ok(());
         }
@@ -454,8 +454,11 @@ impl<'a> Draft<'a> {
     }
 
     fn load(&mut self, key: &Key) -> Result<&Entry, Failure> {
-        self.check(key)?;
-        if !self.entries.contains_key(key) {
+        if self.entries.contains_key(key) {
+            // The key was checked when it got its entry.
+            self.spend(work_to_find(key), 0)?;
+        } else {
+            self.check(key)?;
             let record = self.fetch(key)?;
             let has_expired_fields = record.as_ref().is_some_and(|record| self.has_expired_fields(key, record));
             self.keep_read(key, record);
@@ -839,6 +842,10 @@ impl<'a> Draft<'a> {
         let is_changed_here = self.entries.get(&watch.key).is_some_and(|entry| entry.state.is_changed);
         Ok(!is_changed_here && matches!(self.ask(Query::IsUnchanged(watch.clone()))?, Some(Found::Unchanged(true))))
     }
+}
+
+fn work_to_find(key: &Key) -> usize {
+    1 + key.as_bytes().len() / 1024
 }
 
 fn denied(detail: &'static str) -> Failure {

@@ -113,7 +113,7 @@ fn blmpop(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     timeout(args, 1)?;
     let Some(nth) = first_ready(args, draft, keys, CollectionKind::List)? else { return Ok(Reply::NullList) };
     let key = args.key(nth)?;
-    if draft.blocking.is_held {
+    if draft.blocking.is_held && count > 1 {
         let list: List = draft.open(&key)?;
         count = holds::fitting(draft, &list, end, count)?;
     }

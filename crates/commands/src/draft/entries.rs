@@ -67,7 +67,7 @@ impl<E> Entries<E> {
     pub(super) fn add(&mut self, key: &Key, entry: E, expected: usize) {
         debug_assert!(!self.contains_key(key), "{key:?} has an entry");
         if self.all.capacity() == 0 {
-            self.all = Vec::with_capacity(expected.clamp(2, UNINDEXED_MAX));
+            self.all = Vec::with_capacity((expected + 1).min(UNINDEXED_MAX));
         } else if self.all.len() == UNINDEXED_MAX && self.places.is_empty() {
             self.index_all(expected);
         }

@@ -156,8 +156,14 @@ impl<'a> Ordered<'a> {
             Some(entry) => rows_named_by(&entry.effect),
             None => self.table.read(key)?.rows().map(|(id, _)| id),
         };
-        let mut dropped: BTreeSet<CollectionId> = effects.clone().filter_map(Effect::key).filter_map(held).collect();
-        effects.filter_map(rows_named_by).for_each(|kept| _ = dropped.remove(&kept));
+        let mut dropped = BTreeSet::new();
+        for effect in effects.clone() {
+            let before = effect.key().filter(|key| !key.is_hold()).and_then(held);
+            dropped.extend(before.filter(|id| rows_named_by(effect) != Some(*id)));
+        }
+        if !dropped.is_empty() {
+            effects.filter_map(rows_named_by).for_each(|kept| _ = dropped.remove(&kept));
+        }
         dropped
     }
 

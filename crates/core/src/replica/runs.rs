@@ -485,7 +485,7 @@ impl Replica {
                     version = Arc::get_mut(&mut entry.effect).expect("a new effect isn't shared").number_after(version);
                     self.append_entry(entry);
                 }
-                if let Some(dropped) = dropped {
+                if let Some(dropped) = dropped.filter(|dropped| !dropped.is_empty()) {
                     self.append_drops(now, dropped);
                 }
                 if let Some(primary) = &mut self.primary {

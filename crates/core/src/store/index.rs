@@ -268,7 +268,9 @@ impl Block {
         if let Some(place) = leaf.find(short_hash, key) {
             return Some(std::mem::replace(&mut leaf.records[place], stored));
         }
-        leaf.insert(leaf.place_of(key), short_hash, stored);
+        // Keys often rise: those of holds, of a restore, and those with a time or a counter.
+        let is_last = leaf.records.last().is_some_and(|last| last.key_bytes() < key);
+        leaf.insert(if is_last { leaf.len() } else { leaf.place_of(key) }, short_hash, stored);
         if leaf.len() == LEAF_MAX {
             let upper = leaf.split();
             self.insert_after(at, upper);

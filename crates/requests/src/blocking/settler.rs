@@ -11,7 +11,7 @@
 //! forget their job if such a write fails. So a late confirmation waits until those writes are answered. It becomes a put-back
 //! after a fault or a refusal, but never because of the wait alone.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +20,8 @@ use jumpgate_commands::internal::hold_renewal;
 use jumpgate_types::api::{Error, Idempotency, Key, Operation, Request, Response};
 use jumpgate_types::base::rule::{Rule, requires};
 use jumpgate_types::base::{Instant, Level};
-use jumpgate_types::redis::{Access, Attempt, Blocking, ErrorCode, Protocol, Reply, Settlement, Step};
+use jumpgate_types::redis::{Access, Attempt, Blocking, ErrorCode, Protocol, Reply, Run, Settlement, Step};
+use rustc_hash::FxHashMap;
 
 use super::unconfirmed::{Doubts, Verdict, WRITES_CHECKED_EVERY};
 use crate::lane::{Client, Lane, Numbering, Queued};
@@ -44,7 +45,7 @@ pub struct Settler {
     /// The cluster's level at the last poll. Renewals and rides need level 5.
     level: Level,
     /// The holds that are neither settled nor abandoned, and since when.
-    held: BTreeMap<Key, Instant>,
+    held: FxHashMap<Key, Instant>,
     /// When the last two jobs were popped, the later one first.
     popped_at: [Instant; 2],
     waiting: VecDeque<Pending>,
@@ -81,7 +82,7 @@ impl Settler {
     pub fn new(route: Key) -> Self {
         Self {
             level: Level::FIRST,
-            held: BTreeMap::new(),
+            held: FxHashMap::default(),
             popped_at: [Instant::ZERO; 2],
             waiting: VecDeque::new(),
             sends_at: Instant::FAR,
@@ -142,7 +143,10 @@ impl Settler {
         if self.waiting.is_empty() {
             self.sends_at = Instant::FAR;
         }
-        Arc::make_mut(run).steps.push(Step::Blocking(Box::new(Blocking::Settle(settlements))));
+        // The try's lane shares the run, for its repeats.
+        let steps =
+            run.steps.iter().cloned().chain([Step::Blocking(Box::new(Blocking::Settle(settlements)))]).collect();
+        *run = Arc::new(Run { key: run.key.clone(), steps, access: run.access.clone(), ..**run });
         request.timeout_ms = request.timeout_ms.min((CONFIRMED_WITHIN - RIDES_WITHIN).as_millis() as u32);
         true
     }
@@ -239,6 +243,7 @@ impl Settler {
         }
         let old = self.held.iter().filter(|(_, since)| self.level >= Level::FIFTH && now >= **since + RENEWED_EVERY);
         self.unrenewed = old.map(|(hold, _)| hold.clone()).collect();
+        self.unrenewed.sort_unstable();
         self.renews_at = if self.held.is_empty() { Instant::FAR } else { now + RENEWED_EVERY };
     }
 

@@ -75,6 +75,8 @@ pub struct Ending {
     pub leave: Option<Request>,
     /// For a [`Settler`](super::Settler). If the client's side doesn't acknowledge the reply, clear [`Settlement::delivered`].
     pub settlement: Option<Settlement>,
+    /// For the client's [next command](Waiter::reuse).
+    pub lane: Option<Box<Lane>>,
 }
 
 /// One blocking command.
@@ -91,6 +93,8 @@ pub struct Waiter {
     is_admitted: bool,
     deadline: Instant,
     state: State,
+    /// A lane that is done, for the next try.
+    spare: Option<Box<Lane>>,
     tries: u32,
     /// A try may have been executed, and its reply hasn't come.
     is_in_doubt: bool,
@@ -128,12 +132,18 @@ impl Waiter {
             is_admitted: false,
             deadline: if has_limit { now + wants.timeout } else { Instant::FAR },
             state: State::Due,
+            spare: None,
             tries: 0,
             is_in_doubt: false,
             held: None,
             renewal: RENEWED_EVERY,
             copies: None,
         })
+    }
+
+    /// Takes the [lane](Ending::lane) of an earlier command, which saves the allocations of a new one.
+    pub fn reuse(&mut self, lane: Option<Box<Lane>>) {
+        self.spare = lane;
     }
 
     /// Lets a new command begin with a wait, if it can. Call this if the command will probably find nothing, and the node
@@ -252,6 +262,7 @@ impl Waiter {
         Ending {
             leave: has_place.then(|| self.request(Blocking::Leave(self.ticket.id), client, TIMEOUT)),
             settlement: may_hold.then(|| Settlement { hold: Key::of_hold(&self.route, self.ticket.id), delivered }),
+            lane: self.spare,
         }
     }
 
@@ -261,7 +272,8 @@ impl Waiter {
 
     fn begin_try(&mut self, node: NodeId) {
         let step = Blocking::Try { client: self.client(node), number: self.tries, holds: self.holds };
-        let mut lane = Box::new(Lane::new(self.route.clone()));
+        let mut lane = self.spare.take().unwrap_or_else(|| Box::new(Lane::new(self.route.clone())));
+        lane.reset(self.route.clone());
         lane.push(Queued { step: Step::Blocking(Box::new(step)), is_read: self.is_read, is_unproven: false });
         (self.state, self.tries) = (State::Trying(lane), self.tries.wrapping_add(1));
     }
@@ -272,10 +284,12 @@ impl Waiter {
         let declined = lane.declined().cloned().map(Reply::Error);
         let Some(reply) = declined.or_else(|| lane.poll_reply()) else { return true };
         self.copies = lane.tally.copies;
+        if let State::Trying(lane) = std::mem::replace(&mut self.state, State::Failed) {
+            self.spare = Some(lane).filter(|lane| lane.is_done());
+        }
         let can_repeat = |code| code == ErrorCode::Unavailable || code == ErrorCode::Unknown && self.holds;
         match Tried::of_reply(reply) {
             Tried::Served { reply: Reply::Error(Failure { code, .. }), .. } if may_pass && can_repeat(code) => {
-                self.state = State::Failed;
                 return false;
             }
             Tried::Served { reply, held } => (self.state, self.held) = (State::Done(Some(reply)), held),

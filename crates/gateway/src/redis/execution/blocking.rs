@@ -83,7 +83,7 @@ impl Drop for Registration {
 impl Executor {
     /// The waiter for a command that [wants](DataCommand::wants) something. The caller has made sure that a cluster is known.
     pub(crate) fn new_waiter(
-        &self,
+        &mut self,
         now: base::Instant,
         shared: &Shared,
         command: &DataCommand,
@@ -97,6 +97,7 @@ impl Executor {
         let may_hold = !command.keys.iter().any(is_at_most_once);
         let waiter = command.wants().and_then(|wants| Waiter::new(now, command, &wants, id, may_hold));
         let mut waiter = waiter.ok_or_else(Failure::syntax)?;
+        waiter.reuse(self.spare_lane.take());
         if self.has_waited && !is_cut_off(core) {
             waiter.expect_nothing(core.level());
         }
@@ -153,6 +154,7 @@ impl Executor {
         self.copies = waiter.copies.or(self.copies);
         let ending = waiter.end(now, &mut &self.server.runs);
         drop(ending.leave.map(|leave| shared.core.submit(leave)));
+        self.spare_lane = ending.lane;
         ending.settlement
     }
 

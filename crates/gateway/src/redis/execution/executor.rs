@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jumpgate_commands::command::DataCommand;
-use jumpgate_requests::lane::{Numbering, OpenRuns};
+use jumpgate_requests::lane::{Lane, Numbering, OpenRuns};
 use jumpgate_types::api::{Database, Error, Idempotency, KeySpace};
 use jumpgate_types::base::{self, PartitionId, Rng};
 use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol};
@@ -169,6 +169,8 @@ pub(crate) struct Executor {
     pub(crate) unconfirmed_since: Option<Arrival>,
     /// Whether the client's last blocking command has had to wait.
     pub(super) has_waited: bool,
+    /// The lane of the last blocking command.
+    pub(super) spare_lane: Option<Box<Lane>>,
     /// The client's permissions and protocol, as of the current commands.
     pub(crate) access: Access,
     pub(crate) protocol: Protocol,
@@ -205,6 +207,7 @@ impl Executor {
             has_written: false,
             unconfirmed_since: None,
             has_waited: false,
+            spare_lane: None,
             access: Access { may_write: false, may_flush: false, prefixes: Vec::new() },
             protocol: Protocol::default(),
             reach: Reach::NOTHING,

@@ -59,8 +59,9 @@ impl Client {
         self.shrink_buffer();
         let (spec, begun) = (Some(command.spec), now());
         self.receipts.iter_mut().for_each(|receipts| receipts.on_blocking_command(begun, &self.socket));
+        let reserved = self.reserve_waiting(&command);
         let new_waiter = |charge| Ok((self.executor.new_waiter(begun, &self.shared, &command)?, charge));
-        let (mut waiter, _charge) = match self.reserve_waiting(&command).and_then(new_waiter) {
+        let (mut waiter, _charge) = match reserved.and_then(new_waiter) {
             Ok(both) => both,
             Err(failure) => {
                 self.write_counted(spec, failure.into(), Verb::Other, Duration::ZERO).await?;
