@@ -4,6 +4,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use either::Either;
 use jumpgate_types::api::{CollectionKind, ContentType};
 use jumpgate_types::base::Blob;
 
@@ -11,7 +12,7 @@ use crate::expiring_fields;
 use crate::head::{Head, RowsHead};
 use crate::leaf::Item;
 use crate::row_changes::{RowChanges, RowLog};
-use crate::rows::{Put, Rows};
+use crate::rows::{Put, Rows, Stamp};
 
 /// The bytes of a changed row on the wire, in addition to its address and value.
 const CHANGE_BYTES: usize = 5;
@@ -308,15 +309,17 @@ impl Collection {
 
     /// The values with these ranks, as far as there are any: in the order of the head, or of the rows' addresses.
     pub(crate) fn values(&self, ranks: Range<usize>) -> impl DoubleEndedIterator<Item = Item<'_>> + Clone {
-        let (inline, rows) = match &self.form {
-            Form::Inline(head) => (Head(head).values().take(ranks.end).skip(ranks.start).collect(), None),
-            Form::Rows(rows) if self.has_deadlines => {
-                let fields = expiring_fields::count_fields(rows);
-                (Vec::new(), Some(rows.range(ranks.start.min(fields)..ranks.end.min(fields))))
+        match &self.form {
+            Form::Inline(head) => {
+                let mut values = Vec::with_capacity(ranks.len().min(Head(head).len()));
+                values.extend(Head(head).values().take(ranks.end).skip(ranks.start));
+                Either::Left(values.into_iter())
             }
-            Form::Rows(rows) => (Vec::new(), Some(rows.range(ranks))),
-        };
-        inline.into_iter().chain(rows.into_iter().flatten().map(|row| row.value))
+            Form::Rows(rows) => {
+                let end = if self.has_deadlines { expiring_fields::count_fields(rows) } else { rows.len() };
+                Either::Right(rows.range(ranks.start.min(end)..ranks.end.min(end)).map(|row| row.value))
+            }
+        }
     }
 
     /// Replaces values in the head. Returns false if the collection is large, or would become large.
@@ -345,42 +348,59 @@ impl Collection {
 
     /// Stores a row of a large collection. Returns whether it is new.
     pub(crate) fn put_row(&mut self, address: &[u8], value: Item<'_>) -> bool {
-        let Form::Rows(rows) = &mut self.form else { unreachable!("only a large collection has rows") };
-        self.written.add(address.len() + value.len());
         self.is_changed = true;
-        self.origin.before_write(rows);
+        let (rows, mut note) = self.begin_writes();
         let put = rows.put_in_draft(address, value);
         if put != Put::Unchanged {
-            self.origin.log(address, Some(value));
+            note(address, Some(value));
         }
         put == Put::Added
     }
 
+    /// Adds a row of a large collection, whose address belongs at `rank`.
+    pub(crate) fn insert_row(&mut self, rank: usize, address: &[u8], value: Item<'_>) {
+        let (rows, mut note) = self.begin_writes();
+        note(address, Some(value));
+        rows.store(rank, false, (address, value, Stamp::in_draft(address, &value)));
+    }
+
+    /// Adds rows of a large collection, whose addresses rise and are above all others.
+    pub(crate) fn append_rows<'a>(&mut self, added: impl Iterator<Item = ([u8; 16], Item<'a>)>) {
+        let (rows, mut note) = self.begin_writes();
+        rows.append(added.map(|(address, value)| {
+            note(&address, Some(value));
+            (address, value, Stamp::in_draft(&address, &value))
+        }));
+    }
+
+    /// Removes the members with these ranks in the head, or among the rows.
+    pub(crate) fn remove_ranks(&mut self, ranks: Range<usize>) {
+        if !ranks.is_empty() && !self.splice_inline(ranks.clone(), None) {
+            let (rows, mut note) = self.begin_writes();
+            rows.remove_ranks(ranks, |row| note(row.address, None));
+        }
+    }
+
+    /// The rows of a large collection, and a function that must be told of each write to them.
+    fn begin_writes(&mut self) -> (&mut Rows, impl FnMut(&[u8], Option<Item<'_>>)) {
+        let Form::Rows(rows) = &mut self.form else { unreachable!("only a large collection has rows") };
+        if let Origin::Untouched = self.origin {
+            self.origin = Origin::Rows(Arc::new(rows.clone()));
+        }
+        (rows, |address: &[u8], value: Option<Item<'_>>| {
+            self.written.add(address.len() + value.map_or(0, |value| value.len()));
+            self.is_changed = true;
+            if let Origin::Logged(log) = &mut self.origin {
+                log.push((address, value));
+            }
+        })
+    }
+
     /// Removes a row. Returns whether there was one.
     pub(crate) fn remove_row(&mut self, address: &[u8]) -> bool {
-        let Form::Rows(rows) = &mut self.form else { return false };
-        self.origin.before_write(rows);
-        let was_there = rows.remove(address).is_some();
-        if was_there {
-            self.origin.log(address, None);
-            self.written.add(address.len());
-            self.is_changed = true;
-        }
-        was_there
-    }
-}
-
-impl Origin {
-    fn before_write(&mut self, rows: &Rows) {
-        if let Self::Untouched = self {
-            *self = Self::Rows(Arc::new(rows.clone()));
-        }
-    }
-
-    fn log(&mut self, address: &[u8], value: Option<Item<'_>>) {
-        if let Self::Logged(log) = self {
-            log.push((address, value));
-        }
+        let Form::Rows(_) = self.form else { return false };
+        let (rows, mut note) = self.begin_writes();
+        rows.remove(address).inspect(|_| note(address, None)).is_some()
     }
 }
 

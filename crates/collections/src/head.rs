@@ -104,8 +104,15 @@ impl<'a> Head<'a> {
 
     /// This head with the values at `replaced` replaced by `new`; `None` if the result is too large for a head.
     pub(crate) fn splice(self, replaced: Range<usize>, new: Option<&[u8]>) -> Option<Blob> {
-        let start_of = |index| self.spans().nth(index).map_or(self.0.len(), |span| span.start);
-        let (before, after) = (&self.0[HEADER_BYTES..start_of(replaced.start)], &self.0[start_of(replaced.end)..]);
+        // A push at the end needn't look at any member.
+        let mut spans = self.spans();
+        let first = if replaced.start < self.len() { spans.nth(replaced.start) } else { None };
+        let start = first.map_or(self.0.len(), |span| span.start);
+        let end = match replaced.len().checked_sub(1) {
+            Some(further) => spans.nth(further).map_or(self.0.len(), |span| span.start),
+            None => start,
+        };
+        let (before, after) = (&self.0[HEADER_BYTES..start], &self.0[end..]);
         let length = self.len() - replaced.len() + usize::from(new.is_some());
         let bytes = HEADER_BYTES + before.len() + after.len() + new.map_or(0, |new| 2 + new.len());
         if new.is_some() && (length > sizes().inline_members_max || bytes > sizes().inline_bytes_max) {

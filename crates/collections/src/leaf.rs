@@ -11,6 +11,9 @@ use jumpgate_types::base::{Blob, Mover};
 
 use crate::sizes::{LEAF_ITEMS_MAX, PACKED_BYTES_MAX, sizes};
 
+/// A search in a leaf first chooses among groups of this many entries.
+const GROUP_ITEMS: usize = 4;
+
 /// Borrowed bytes of a member, a field or a value.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Item<'a> {
@@ -28,6 +31,7 @@ impl<'a> Item<'a> {
 
     /// The bytes as a blob. Large values aren't copied, unless sharing would keep a much larger allocation alive.
     #[must_use]
+    #[inline]
     pub fn to_blob(self) -> Blob {
         match self.owner.filter(|owner| self.len() >= owner.len() - owner.len() / 8) {
             Some(owner) => Blob(owner.0.slice_ref(self.bytes)),
@@ -117,6 +121,7 @@ impl Leaf {
             && self.bytes.len() + other.bytes.len() <= sizes().leaf_bytes_max * 2 / 3
     }
 
+    #[inline]
     pub(crate) fn get(&self, index: usize) -> Entry<'_> {
         let packed = &self.bytes[self.span(index)];
         let (key, rest) = packed[2..].split_at(usize::from(packed[0]));
@@ -124,8 +129,8 @@ impl Leaf {
         Entry { key, note, value: self.large_place(index).map_or(value.into(), |place| (&self.large[place]).into()) }
     }
 
-    /// The indices of the entries whose keys have the same [`first_word`] as `key`. This scans all entries, because a
-    /// binary search would wait for one cache miss after the other.
+    /// The indices of the entries whose keys have the same [`first_word`] as `key`. This scans the groups and then one
+    /// group, because a binary search would wait for one cache miss after the other.
     pub(crate) fn candidates(&self, key: &[u8]) -> Range<usize> {
         let wanted = first_word(key, key.len());
         let word_at = |start: &u16| {
@@ -136,8 +141,17 @@ impl Leaf {
             }
         };
         let starts = &self.starts[..self.len()];
-        let below = starts.iter().filter(|start| word_at(start) < wanted).count();
-        below..below + starts[below..].iter().take_while(|start| word_at(start) == wanted).count()
+        let (groups, _) = starts.as_chunks::<GROUP_ITEMS>();
+        let passed = GROUP_ITEMS * groups.iter().filter(|[.., last]| word_at(last) < wanted).count();
+        let below =
+            passed + starts[passed..].iter().take(GROUP_ITEMS - 1).filter(|start| word_at(start) < wanted).count();
+        // Equal scores, and the entries of a stream, fill whole leaves.
+        let mut alike = starts[below..].iter().take_while(|start| word_at(start) == wanted);
+        match alike.next() {
+            None => below..below,
+            Some(_) if starts.last().is_some_and(|last| word_at(last) == wanted) => below..starts.len(),
+            Some(_) => below..below + 1 + alike.count(),
+        }
     }
 
     /// Whether its entry at `index` is a copy of the one that `other` has at `other_index`.
@@ -166,22 +180,41 @@ impl Leaf {
         }
         let below = self.is_large & below(index);
         self.is_large = (self.is_large ^ below) << 1 | u64::from(is_large) << index | below;
-        let parts: [&[u8]; 4] =
-            [&[key.len() as u8, note.len() as u8], key, note, if is_large { &[] } else { value.bytes }];
-        let (start, length): (usize, usize) = (self.starts[index].into(), parts.iter().map(|part| part.len()).sum());
-        // Reserve exactly, because doubling would leave a quarter of all memory unused.
-        self.bytes.reserve_exact(length);
-        let end = self.bytes.len();
-        self.bytes.resize(end + length, 0);
-        self.bytes.copy_within(start..end, start + length);
-        parts.iter().fold(start, |at, part| {
-            self.bytes[at..at + part.len()].copy_from_slice(part);
-            at + part.len()
-        });
+        let packed = if is_large { &[] } else { value.bytes };
         let count = self.len();
+        let length = 2 + key.len() + note.len() + packed.len();
+        self.reserve(self.bytes.len() + length);
+        self.count += 1;
+        self.bytes.extend_from_slice(&[key.len() as u8, note.len() as u8]);
+        [key, note, packed].into_iter().for_each(|part| self.bytes.extend_from_slice(part));
+        if index < count {
+            self.bytes[self.starts[index].into()..].rotate_right(length);
+        }
         self.starts.copy_within(index..=count, index + 1);
         self.starts[index + 1..count + 2].iter_mut().for_each(|later| *later += length as u16);
-        self.count += 1;
+    }
+
+    /// Replaces the entry at `index` by one with the same key. No other entry moves if both have the same size.
+    pub(crate) fn replace(&mut self, index: usize, entry: Entry<'_>) {
+        let span = self.span(index);
+        let is_packed = self.large_place(index).is_none();
+        if is_packed && span.len() == 2 + entry.key.len() + entry.note.len() + entry.value.len() {
+            self.bytes[span.start + 1] = entry.note.len() as u8;
+            let (note, value) = self.bytes[span][2 + entry.key.len()..].split_at_mut(entry.note.len());
+            note.copy_from_slice(entry.note);
+            value.copy_from_slice(&entry.value);
+        } else {
+            self.remove(index..index + 1);
+            self.insert(index, entry);
+        }
+    }
+
+    /// Makes room for `bytes` in all, rounded up as the allocator would anyway. Doubling would leave a quarter unused.
+    fn reserve(&mut self, bytes: usize) {
+        if bytes > self.bytes.capacity() {
+            let step = bytes.next_power_of_two().div_ceil(8);
+            self.bytes.reserve_exact(bytes.next_multiple_of(step) - self.bytes.len());
+        }
     }
 
     /// Calls `push` until that returns false, or the leaf has to be split. Returns whether it has to be.
@@ -196,16 +229,18 @@ impl Leaf {
         false
     }
 
-    pub(crate) fn remove(&mut self, index: usize) {
-        if let Some(place) = self.large_place(index) {
-            self.large.remove(place);
+    pub(crate) fn remove(&mut self, Range { start, end }: Range<usize>) {
+        if self.is_large != 0 {
+            self.large.drain(self.large_before(start)..self.large_before(end));
+            self.is_large = self.is_large >> end << start | self.is_large & below(start);
         }
-        self.is_large = self.is_large >> 1 & !below(index) | self.is_large & below(index);
-        let length = self.bytes.drain(self.span(index)).len() as u16;
         let count = self.len();
-        self.starts.copy_within(index + 1..=count, index);
-        self.starts[index..count].iter_mut().for_each(|later| *later -= length);
-        self.count -= 1;
+        let length = self.starts[end] - self.starts[start];
+        self.bytes.copy_within(usize::from(self.starts[end]).., self.starts[start].into());
+        self.bytes.truncate(self.bytes.len() - usize::from(length));
+        self.starts.copy_within(end..=count, start);
+        self.count -= (end - start) as u8;
+        self.starts[start..usize::from(self.count) + 1].iter_mut().for_each(|later| *later -= length);
         if self.bytes.capacity() > 2 * self.bytes.len() {
             self.bytes.shrink_to_fit();
         }

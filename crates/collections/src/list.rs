@@ -4,9 +4,10 @@ use std::ops::Range;
 
 use jumpgate_types::base::Blob;
 
-use crate::collection::typed;
+use crate::collection::{Form, typed};
 use crate::leaf::Item;
 use crate::rows::Rows;
+use crate::sizes::sizes;
 
 /// The position of the first member of a list that has just become large.
 const MIDDLE: u128 = 1 << 127;
@@ -44,6 +45,21 @@ impl List {
         self.insert(if end == End::Left { 0 } else { self.len() }, member);
     }
 
+    /// Adds members at one end, one after another.
+    pub fn push_all<'a>(&mut self, end: End, mut members: impl Iterator<Item = &'a [u8]>) {
+        while let Some(member) = members.next() {
+            self.push(end, member);
+            if let Form::Rows(rows) = &self.0.form
+                && end == End::Right
+                && members.size_hint().1 >= Some(sizes().appended_rows_min())
+                && let Some(last) = position(rows, rows.len() - 1)
+            {
+                let addresses = (1..).map(|nth| (last + nth * GAP).to_be_bytes());
+                return self.0.append_rows(addresses.zip(members.map(Item::from)));
+            }
+        }
+    }
+
     /// Takes the member at one end.
     pub fn pop(&mut self, end: End) -> Option<Blob> {
         let index = if end == End::Left { 0 } else { self.len().checked_sub(1)? };
@@ -55,11 +71,12 @@ impl List {
         if self.0.splice_inline(index..index, Some(member)) {
             return;
         }
-        if bounds(self.rows(), index..index).is_tight() {
+        let mut around = bounds(self.rows(), index..index);
+        if around.is_tight() {
             self.spread_around(index);
+            around = bounds(self.rows(), index..index);
         }
-        let Bounds { low, high } = bounds(self.rows(), index..index);
-        self.0.put_row(&low.midpoint(high).to_be_bytes(), member.into());
+        self.0.insert_row(index, &around.low.midpoint(around.high).to_be_bytes(), member.into());
     }
 
     /// Replaces the member at `index`, if there is one.
@@ -74,25 +91,20 @@ impl List {
 
     /// Removes the member at `index`, if there is one.
     pub fn remove(&mut self, index: usize) {
-        if index < self.len()
-            && !self.0.splice_inline(index..index + 1, None)
-            && let Some(position) = position(self.rows(), index)
-        {
-            self.0.remove_row(&position.to_be_bytes());
-        }
+        self.0.remove_ranks(index..index.saturating_add(1).min(self.len()));
     }
 
-    /// Removes all members but those at these indices, one by one.
+    /// Removes all members but those at these indices.
     pub fn trim(&mut self, kept: Range<usize>) {
-        let (length, end) = (self.len(), kept.end.min(self.len()));
-        (end..length).rev().chain((0..kept.start.min(end)).rev()).for_each(|index| self.remove(index));
+        self.0.remove_ranks(kept.end..self.len());
+        self.0.remove_ranks(0..kept.start.min(self.len()));
     }
 
     /// A new list of the members at these indices. The time doesn't depend on the other members.
     #[must_use]
     pub fn part(&self, kept: Range<usize>) -> Self {
         let mut part = Self::default();
-        self.range(kept).for_each(|member| part.push(End::Right, &member));
+        part.push_all(End::Right, self.range(kept).map(Item::bytes));
         Self(part.0.copied())
     }
 

@@ -81,13 +81,15 @@ impl LongString {
     #[must_use]
     pub fn part(&self, range: Range<usize>) -> Vec<u8> {
         let (start, end) = (range.start.min(self.len()), range.end.min(self.len()));
-        let mut bytes = vec![0; end.saturating_sub(start)];
+        let mut bytes = Vec::with_capacity(end.saturating_sub(start));
         for (offset, piece) in self.pieces(start..end) {
             let (from, to) = (offset.max(start), (offset + piece.len()).min(end));
             if from < to {
-                bytes[from - start..to - start].copy_from_slice(&piece[from - offset..to - offset]);
+                bytes.resize(from - start, 0);
+                bytes.extend_from_slice(&piece[from - offset..to - offset]);
             }
         }
+        bytes.resize(end.saturating_sub(start), 0);
         bytes
     }
 
@@ -150,7 +152,7 @@ mod tests {
                     assert_eq!((long.len(), &long.part(start..end)[..]), (plain.len(), expected));
                 }
                 let (head, changed) = long.into_collection().finish(|| 7);
-                let read = LongString::read(&head, changed.map(|it| it.rows)).expect("they fit");
+                let read = LongString::read(&head, changed.and_then(|it| it.rows)).expect("they fit");
                 assert_eq!(read.part(0..usize::MAX), plain);
             });
         }
@@ -159,7 +161,7 @@ mod tests {
     #[test]
     fn a_write_replicates_only_the_pieces_that_it_touches() {
         let (head, changed) = LongString::new(&Blob::from(vec![1; 1 << 20])).into_collection().finish(|| 7);
-        let mut long = LongString::read(&head, changed.map(|it| it.rows)).expect("they fit");
+        let mut long = LongString::read(&head, changed.and_then(|it| it.rows)).expect("they fit");
         long.write(5000, b"x");
         long.write(100 << 20, b"y");
         let changes = long.into_collection().finish(|| 8).1.expect("it has rows").changes;

@@ -132,8 +132,8 @@ impl RowChanges {
     /// How many of the last changes are worth [appending](Rows::append) to `rows`, once the others are applied.
     #[must_use]
     pub fn appended_to(&self, rows: &Rows) -> usize {
-        let count_min = sizes().leaf_items_max / 4 + 1;
-        if self.count() < count_min || rows.order.is_some() {
+        let count_min = sizes().appended_rows_min();
+        if self.count() < count_min {
             return 0;
         }
         let mut highest = rows.range(0..rows.len()).next_back().map_or(&[][..], |last| last.address);
@@ -144,6 +144,16 @@ impl RowChanges {
             highest = if is_higher { address } else { highest };
         }
         if count < count_min { 0 } else { count }
+    }
+
+    /// Makes these changes to `rows`, as a draft would.
+    pub fn redo_on(&self, rows: &mut Rows) {
+        for (address, value) in self.iter() {
+            match value {
+                Some(value) => _ = rows.put_in_draft(address, value),
+                None => _ = rows.remove(address),
+            }
+        }
     }
 
     /// The address of each row, with its value unless it is deleted.

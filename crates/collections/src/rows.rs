@@ -15,7 +15,6 @@ use jumpgate_types::base::{Blob, Mover, Version};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::leaf::{Entry, Item};
-use crate::row_changes::RowChanges;
 use crate::sizes::PACKED_BYTES_MAX;
 use crate::tree::Tree;
 
@@ -131,6 +130,7 @@ impl<'a> Row<'a> {
 
     /// The version and the hash that the row was stored with.
     #[must_use]
+    #[inline]
     pub fn stamp(&self) -> Stamp {
         // Each number has 7 of the note's 14 bytes. Only damaged memory has a shorter note.
         let number = |bytes: Option<&[u8; 8]>| bytes.copied().map_or(0, u64::from_le_bytes);
@@ -295,18 +295,8 @@ impl Rows {
         if replaces { Put::Replaced } else { Put::Added }
     }
 
-    /// Makes these changes as a draft would.
-    pub fn redo(&mut self, changes: &RowChanges) {
-        for (address, value) in changes.iter() {
-            match value {
-                Some(value) => _ = self.put_in_draft(address, value),
-                None => _ = self.remove(address),
-            }
-        }
-    }
-
     /// Stores a row that belongs at `rank`. If it `replaces` one, that is forgotten already.
-    fn store(&mut self, rank: usize, replaces: bool, (address, value, stamp): (&[u8], Item<'_>, Stamp)) {
+    pub(crate) fn store(&mut self, rank: usize, replaces: bool, (address, value, stamp): (&[u8], Item<'_>, Stamp)) {
         // The row and its entry in the order share a large value.
         let shared = (self.order.is_some() && value.len() > PACKED_BYTES_MAX).then(|| value.to_blob());
         let entry = Entry { key: address, note: &stamp.to_note(), value: shared.as_ref().map_or(value, Item::from) };
@@ -322,24 +312,51 @@ impl Rows {
     }
 
     /// Stores rows whose addresses rise, and are above all that are here.
-    pub fn append<'a>(&mut self, mut rows: impl Iterator<Item = (&'a [u8], Item<'a>, Stamp)>) {
-        if self.order.is_some() {
-            return rows.for_each(|(address, value, stamp)| _ = self.put(address, value, stamp));
-        }
+    pub fn append<'a>(&mut self, mut rows: impl Iterator<Item = (impl AsRef<[u8]>, Item<'a>, Stamp)>) {
+        let start = self.len();
+        let has_order = self.order.is_some();
         self.tree.append(|leaf| {
             let Some((key, value, stamp)) = rows.next() else { return false };
-            let entry = Entry { key, note: &stamp.to_note(), value };
+            let entry = Entry { key: key.as_ref(), note: &stamp.to_note(), value };
             leaf.insert(leaf.len(), entry);
-            self.sums.add(Row::of(entry), false);
+            self.sums.add(Row::of(entry), has_order);
             true
         });
+        if let Some(order) = &mut self.order {
+            order.insert_all(self.tree.range(start..usize::MAX).map(|entry| Row::of(entry).in_order()));
+        }
+    }
+
+    /// Removes the rows with these ranks, as far as there are any. `removed` sees each before.
+    pub(crate) fn remove_ranks(&mut self, ranks: Range<usize>, mut removed: impl FnMut(Row<'_>)) {
+        for row in self.tree.range(ranks.clone()).map(Row::of) {
+            forget(&mut self.sums, &mut self.order, row);
+            removed(row);
+        }
+        self.tree.remove(ranks.start..ranks.end.min(self.len()));
+    }
+
+    /// Removes the rows at the first of these `addresses`, as long as they are neighbours here and older than `version`.
+    /// `removed` gets their stamps. Returns their number.
+    pub fn remove_neighbours<'a>(
+        &mut self,
+        addresses: impl Iterator<Item = &'a [u8]>,
+        version: Version,
+        mut removed: impl FnMut(Stamp),
+    ) -> usize {
+        let mut addresses = addresses.peekable();
+        let Some(start) = addresses.peek().map(|first| self.rank(first)) else { return 0 };
+        let pairs = addresses.zip(self.range(start..usize::MAX));
+        let count = pairs.take_while(|(address, row)| row.address == *address && row.stamp().version < version).count();
+        self.remove_ranks(start..start + count, |row| removed(row.stamp()));
+        count
     }
 
     /// Removes the row at `address`, and returns its stamp.
     pub fn remove(&mut self, address: &[u8]) -> Option<Stamp> {
         let (rank, row) = find(&self.tree, address);
         let removed = forget(&mut self.sums, &mut self.order, row?);
-        self.tree.remove(rank);
+        self.tree.remove(rank..rank + 1);
         Some(removed)
     }
 
@@ -364,7 +381,7 @@ fn forget(sums: &mut Sums, order: &mut Option<Tree>, row: Row<'_>) -> Stamp {
         let expected = found.is_some_and(|it| it.note == note).then_some(rank);
         // The entry is at another rank only if memory is damaged.
         if let Some(rank) = expected.or_else(|| order.range(0..order.len()).position(|it| it.note == note)) {
-            order.remove(rank);
+            order.remove(rank..rank + 1);
         }
     }
     sums.subtract(row, order.is_some());

@@ -1,10 +1,8 @@
 //! Combines large sets. Their rows are in the order of their addresses, so a merge hashes no member and searches for none.
 
-use jumpgate_types::base::Version;
-
 use crate::collection::Form;
 use crate::leaf::Item;
-use crate::rows::{Row, RowHash, Rows, Stamp};
+use crate::rows::{Row, Rows, Stamp};
 use crate::set::Set;
 use crate::sizes::sizes;
 use crate::tree::Prefix;
@@ -87,9 +85,8 @@ impl<'a> MergedSet<'a> {
             self.members().for_each(|member| _ = set.insert(&member));
             return set;
         }
-        let stamp = |row: &Row<'_>| Stamp { version: Version::ZERO, hash: RowHash::of(row.address, &row.value) };
         let mut rows = Rows::new(set.0.kind());
-        rows.append(self.0.iter().map(|(_, row)| (row.address, row.value, stamp(row))));
+        rows.append(self.0.iter().map(|(_, row)| (row.address, row.value, Stamp::in_draft(row.address, &row.value))));
         set.0.form = Form::Rows(rows);
         Set(set.0.copied())
     }

@@ -24,6 +24,13 @@ pub(crate) struct Sizes {
     pub piece_bytes: usize,
 }
 
+impl Sizes {
+    /// From this many rows on, filling leaves is cheaper than inserting one row after the other.
+    pub(crate) const fn appended_rows_min(&self) -> usize {
+        self.leaf_items_max / 4 + 1
+    }
+}
+
 const USUAL: Sizes = Sizes {
     inline_members_max: 128,
     inline_bytes_max: 1024,

@@ -9,6 +9,7 @@ use crate::head::Head;
 use crate::leaf::Item;
 use crate::members::address_of;
 use crate::rows::SCORE_BYTES;
+use crate::sizes::sizes;
 
 const SIGN: u64 = 1 << 63;
 /// Longer members aren't prefetched: hashing them a second time takes longer than the cache miss.
@@ -20,6 +21,29 @@ typed! {
 }
 
 impl SortedSet {
+    /// A new set of these distinct members. Sorting them first takes memory, and is much faster than inserting them.
+    #[must_use]
+    pub fn of_members(members: &[(&[u8], f64)]) -> Self {
+        let mut set = Self::default();
+        if members.len() <= sizes().inline_members_max {
+            members.iter().for_each(|(member, score)| set.put(member, *score));
+            return set;
+        }
+        let mut values = Vec::new();
+        let mut rows = Vec::with_capacity(members.len());
+        for (member, score) in members {
+            let start = values.len();
+            values.extend_from_slice(&encode(*score).to_be_bytes());
+            values.extend_from_slice(member);
+            rows.push((u128::from_be_bytes(address_of(member)), start..values.len()));
+        }
+        rows.sort_unstable_by_key(|(address, _)| *address);
+        rows.dedup_by_key(|(address, _)| *address);
+        set.0.enlarge(|_, _| unreachable!("it is empty"));
+        set.0.append_rows(rows.into_iter().map(|(address, value)| (address.to_be_bytes(), values[value].into())));
+        set
+    }
+
     /// The score of `member`.
     #[must_use]
     pub fn score(&self, member: &[u8]) -> Option<f64> {

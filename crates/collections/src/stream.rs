@@ -18,6 +18,7 @@ mod members;
 use std::ops::{Range, RangeInclusive};
 use std::sync::LazyLock;
 
+use jumpgate_types::api::ADDRESS_BYTES_MAX;
 pub use jumpgate_types::api::StreamId;
 pub use jumpgate_types::api::stream_members::StreamState;
 use jumpgate_types::base::Blob;
@@ -56,7 +57,7 @@ enum Part {
     Restored,
 }
 
-type Address = SmallVec<[u8; 64]>;
+type Address = SmallVec<[u8; ADDRESS_BYTES_MAX]>;
 
 impl Part {
     /// The address with these hashes and IDs, or its beginning.
@@ -69,14 +70,15 @@ impl Part {
     /// The ranks of the rows whose addresses begin with `numbers`.
     fn ranks(self, rows: &Rows, numbers: &[u128]) -> Range<usize> {
         let first = self.address(numbers);
-        rows.rank(&first)..rank_after(rows, first)
+        rows.rank(&first)..rank_after(rows, &first)
     }
 }
 
 /// The rank after all rows whose addresses begin with `prefix`.
-fn rank_after(rows: &Rows, mut prefix: Address) -> usize {
-    prefix.resize(prefix.inline_size(), u8::MAX);
-    rows.rank(&prefix)
+fn rank_after(rows: &Rows, prefix: &[u8]) -> usize {
+    let mut last = [u8::MAX; ADDRESS_BYTES_MAX];
+    last[..prefix.len()].copy_from_slice(prefix);
+    rows.rank(&last)
 }
 
 /// The number of entries among the rows of a stream.
@@ -211,13 +213,11 @@ impl Stream {
 
     /// Removes the rows with these ranks, which ascend.
     fn remove_ranks(&mut self, removed: &[Range<usize>]) {
-        let before = self.clone();
         if self.rebuild_cost(removed).is_some() {
-            *self = Self::default();
+            let before = std::mem::take(self);
             before.rows_without(removed).for_each(|row| self.put_at(row.address, row.value));
         } else {
-            let rows = removed.iter().flat_map(|ranks| before.rows_at(ranks.clone()));
-            rows.for_each(|row| _ = self.0.remove_row(row.address));
+            removed.iter().rev().for_each(|ranks| self.0.remove_ranks(ranks.clone()));
         }
     }
 
@@ -261,7 +261,7 @@ impl Stream {
         let [mut first, mut last] = [(); 2].map(|()| part.address(numbers));
         first.extend_from_slice(&ids.start().0.to_be_bytes());
         last.extend_from_slice(&ids.end().0.to_be_bytes());
-        let (start, end) = self.rows().map_or((0, 0), |rows| (rows.rank(&first), rank_after(rows, last)));
+        let (start, end) = self.rows().map_or((0, 0), |rows| (rows.rank(&first), rank_after(rows, &last)));
         self.rows_at(start..end.max(start))
     }
 

@@ -84,7 +84,12 @@ fn a_list_is_like_a_deque() {
                 }
                 *model = model.range(range).cloned().collect();
             }
-            1..40 => _ = (list.push(End::Left, &member), model.push_front(member)),
+            1..4 => {
+                let members: Vec<_> = (0..rng.below(70)).map(|_| self::member(rng)).collect();
+                list.push_all(End::Right, members.iter().map(Vec::as_slice));
+                model.extend(members);
+            }
+            4..40 => _ = (list.push(End::Left, &member), model.push_front(member)),
             40..80 => _ = (list.push(End::Right, &member), model.push_back(member)),
             80..120 => _ = (list.insert(range.end, &member), model.insert(range.end, member)),
             120..140 => assert_eq!(list.pop(End::Left).map(|it| it.to_vec()), model.pop_front()),
@@ -132,6 +137,45 @@ fn a_sorted_set_is_like_a_sorted_vector() {
             }
         }
         assert!(!compares || set.range(0..set.len()).map(|(it, score)| (score, it.to_vec())).eq(model.iter().cloned()));
+    });
+}
+
+#[test]
+fn a_sorted_set_that_is_made_at_once_equals_one_that_has_grown() {
+    let run = |count: u64| {
+        let mut rng = Rng::new(count);
+        let names: BTreeSet<_> = (0..count).map(|_| member(&mut rng)).collect();
+        let members: Vec<_> = names.iter().rev().map(|name| (&name[..], rng.below(9) as f64 - 4.0)).collect();
+        let (made, mut grown) = (SortedSet::of_members(&members), SortedSet::default());
+        members.iter().for_each(|(member, score)| grown.put(member, *score));
+        let [made, grown] = [made, grown].map(|set| {
+            let all: Vec<_> = set.range(0..set.len()).map(|(it, _)| (it.to_vec(), set.rank(&it))).collect();
+            (all, Copy::default().replicate(set).into_collection().head())
+        });
+        assert_eq!(made, grown);
+    };
+    [0, 2, 3, 40].into_iter().for_each(|count| with_tiny_trees(|| run(count)));
+    run(2000);
+}
+
+/// A copy that is being filled may have a row that is newer than a delete, or lack one.
+#[test]
+fn removing_neighbours_ends_at_a_newer_row_or_a_gap() {
+    let remove = |addresses: &[u8]| {
+        let mut rows = Rows::new(CollectionKind::List);
+        for (address, version) in [(1, 1), (2, 1), (3, 1), (4, 1), (6, 1), (7, 5), (8, 1)] {
+            let stamp = Stamp { version: Version(version), hash: RowHash::of(&[address], b"") };
+            rows.put(&[address], Item::default(), stamp);
+        }
+        let count = rows.remove_neighbours(addresses.chunks(1), Version(5), drop);
+        rows.check_invariants();
+        (count, rows.range(0..rows.len()).map(|row| row.address[0]).collect::<Vec<_>>())
+    };
+    with_tiny_trees(|| {
+        assert_eq!(remove(&[1, 2, 3, 4, 5, 6]), (4, vec![6, 7, 8]));
+        assert_eq!(remove(&[1, 2, 4]), (2, vec![3, 4, 6, 7, 8]));
+        assert_eq!(remove(&[6, 7, 8]), (1, vec![1, 2, 3, 4, 7, 8]));
+        assert_eq!(remove(&[5, 6]).0, 0);
     });
 }
 

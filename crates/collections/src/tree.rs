@@ -19,6 +19,8 @@ use crate::sizes::sizes;
 
 /// Lower trees aren't prefetched: they have a few thousand entries, which stay in the processor's cache.
 const PREFETCHED_HEIGHT_MIN: u8 = 3;
+/// An insert with its search takes about as long as appending this many entries.
+const APPENDS_PER_INSERT: usize = 2;
 
 /// Entries in order.
 #[derive(Clone, Debug, Default)]
@@ -65,13 +67,6 @@ impl Prefix {
             bytes[..key.len()].copy_from_slice(key);
             bytes
         })))
-    }
-
-    /// The places of the `children` that may have a key with this prefix. The last one is the end of the range.
-    fn candidates(self, children: &[Child]) -> Range<usize> {
-        let later = &children[1..];
-        let below = later.iter().filter(|child| child.prefix < self).count();
-        below..below + later[below..].iter().take_while(|child| child.prefix == self).count()
     }
 }
 
@@ -128,7 +123,7 @@ impl Tree {
         for _ in 0..root.height {
             for (node, prefix) in &mut paths {
                 if let Node::Inner(children) = node {
-                    *node = &children[prefix.candidates(children).end].node;
+                    *node = &children[children[1..].iter().filter(|child| child.prefix <= *prefix).count()].node;
                 }
             }
             black_box(paths.iter().fold(0, |sum, (node, _)| match node {
@@ -174,16 +169,35 @@ impl Tree {
         }
     }
 
-    /// Replaces the entry at `rank` by one that belongs there, too.
-    pub(crate) fn replace(&mut self, rank: usize, entry: Entry<'_>) {
-        self.change(rank, Split::InTheMiddle, &mut |leaf, index| {
-            leaf.remove(index);
-            leaf.insert(index, entry);
-        });
+    /// Inserts entries in any order. If they are many for this tree, it is built anew.
+    pub(crate) fn insert_all<'a>(&mut self, entries: impl ExactSizeIterator<Item = Entry<'a>>) {
+        if entries.len() * APPENDS_PER_INSERT < self.len() {
+            return entries.for_each(|entry| self.insert(self.rank(entry.key, &entry.value), entry));
+        }
+        let before = std::mem::take(self);
+        let mut all: Vec<Entry<'_>> = before.range(0..usize::MAX).collect();
+        entries.for_each(|entry| all.push(entry));
+        let mut places: Vec<(Prefix, &Entry<'_>)> = all.iter().map(|entry| (Prefix::of(entry.key), entry)).collect();
+        places.sort_by_key(|(prefix, entry)| (*prefix, entry.key, entry.value.bytes()));
+        let mut places = places.into_iter();
+        self.append(|leaf| places.next().map(|(_, entry)| leaf.insert(leaf.len(), *entry)).is_some());
     }
 
-    pub(crate) fn remove(&mut self, rank: usize) {
-        self.change(rank, Split::InTheMiddle, &mut Leaf::remove);
+    /// Replaces the entry at `rank` by one with the same key.
+    pub(crate) fn replace(&mut self, rank: usize, entry: Entry<'_>) {
+        self.change(rank, Split::InTheMiddle, &mut |leaf, index| leaf.replace(index, entry));
+    }
+
+    /// Removes the entries with these ranks, with one descent for each leaf.
+    pub(crate) fn remove(&mut self, ranks: Range<usize>) {
+        let mut left = ranks.len();
+        while left > 0 {
+            self.change(ranks.start, Split::InTheMiddle, &mut |leaf, index| {
+                let count = left.min(leaf.len() - index);
+                leaf.remove(index..index + count);
+                left -= count;
+            });
+        }
     }
 
     /// Passes its blocks to `mover`, from the leaf with `rank` on. Returns the rank at which `mover` was spent, or the tree's length.
@@ -228,9 +242,18 @@ impl Tree {
                     ));
                 }
                 Node::Inner(children) => {
-                    let place =
-                        partition_point(prefix.candidates(children), |place| is_below(children[place + 1].first()));
-                    before += children[..place].iter().map(Child::len).sum::<usize>();
+                    let mut place = 0;
+                    for pair in children.windows(2).take_while(|pair| pair[1].prefix < prefix) {
+                        place += 1;
+                        before += pair[0].len();
+                    }
+                    let alike = children[place + 1..].iter().take_while(|child| child.prefix == prefix).count();
+                    if alike > 0 {
+                        let found =
+                            partition_point(place..place + alike, |place| is_below(children[place + 1].first()));
+                        before += children[place..found].iter().map(Child::len).sum::<usize>();
+                        place = found;
+                    }
                     child = &children[place];
                 }
             }
@@ -238,19 +261,23 @@ impl Tree {
     }
 
     fn change(&mut self, rank: usize, split: Split, change: &mut dyn FnMut(&mut Leaf, usize)) {
-        let mut root = self.root.take().unwrap_or_else(|| Child::of(Node::Leaf(Leaf::default())));
-        if let Some(upper) = root.change(rank, split, change) {
-            root = Child::of(Node::Inner(vec![root, upper]));
+        let root = self.root.get_or_insert_with(|| Child::of(Node::Leaf(Leaf::default())));
+        if root.change(rank, split, change) {
+            let upper = root.split(split);
+            *root = Child::of(Node::Inner(vec![root.clone(), upper]));
         }
         while let Node::Inner(children) = &*root.node
             && let [only] = &children[..]
         {
-            root = only.clone();
+            *root = only.clone();
         }
-        self.root = Some(root).filter(|root| root.count > 0);
+        if root.count == 0 {
+            self.root = None;
+        }
     }
 
     /// The leaf that has `rank`, and the ranks of its entries.
+    #[inline(never)]
     fn leaf_with(&self, rank: usize) -> Option<(&Leaf, Range<usize>)> {
         let (mut child, mut index) = (self.root.as_ref().filter(|root| rank < root.len())?, rank);
         loop {
@@ -291,36 +318,55 @@ impl Child {
         };
     }
 
-    /// Changes the leaf that has `rank`. Returns the upper part if this node had to be split.
-    fn change(&mut self, mut rank: usize, split: Split, change: &mut dyn FnMut(&mut Leaf, usize)) -> Option<Self> {
+    /// Changes the leaf that has `rank`. Returns whether this node has to be split.
+    fn change(&mut self, mut rank: usize, split: Split, change: &mut dyn FnMut(&mut Leaf, usize)) -> bool {
         if Arc::strong_count(&self.node) > 1 {
             self.node.touch_children();
         }
-        let upper = match Arc::make_mut(&mut self.node) {
+        match Arc::make_mut(&mut self.node) {
             Node::Leaf(leaf) => {
                 change(leaf, rank);
-                leaf.is_overfull().then(|| Node::Leaf(leaf.split_off(split.place(leaf.len()))))
+                self.count = leaf.len() as u32;
+                if rank == 0 && leaf.len() > 0 {
+                    self.prefix = Prefix::of(leaf.get(0).key);
+                }
+                leaf.is_overfull()
             }
             Node::Inner(children) => {
                 let place = descend(children, &mut rank);
-                let before = children[place].count;
-                let upper = children[place].change(rank, split, change);
-                let after = children[place].count;
-                let Some(upper) = upper else {
-                    if after < before {
-                        maybe_join(children, place);
-                    }
-                    self.count = self.count + after - before;
-                    self.prefix = children.first().map_or(self.prefix, |first| first.prefix);
-                    return None;
-                };
-                children.insert(place + 1, upper);
-                let is_overfull = children.len() > sizes().children_max;
-                is_overfull.then(|| Node::Inner(children.split_off(split.place(children.len()))))
+                let child = &mut children[place];
+                let before = child.count;
+                let is_overfull = child.change(rank, split, change);
+                self.count = self.count + child.count - before;
+                if is_overfull {
+                    let upper = child.split(split);
+                    children.insert(place + 1, upper);
+                } else if child.count < before && child.may_join() {
+                    maybe_join(children, place);
+                }
+                self.prefix = children.first().map_or(self.prefix, |first| first.prefix);
+                children.len() > sizes().children_max
             }
+        }
+    }
+
+    /// Keeps the lower part of an overfull node, and returns the upper one.
+    #[cold]
+    fn split(&mut self, split: Split) -> Self {
+        let upper = match Arc::make_mut(&mut self.node) {
+            Node::Leaf(leaf) => Node::Leaf(leaf.split_off(split.place(leaf.len()))),
+            Node::Inner(children) => Node::Inner(children.split_off(split.place(children.len()))),
         };
         self.describe();
-        upper.map(Self::of)
+        Self::of(upper)
+    }
+
+    /// Whether it could fit with any neighbour. Looking at those costs cache misses.
+    fn may_join(&self) -> bool {
+        match &*self.node {
+            Node::Leaf(leaf) => leaf.len() < sizes().leaf_items_max * 2 / 3,
+            Node::Inner(children) => children.len() < sizes().children_max * 2 / 3,
+        }
     }
 
     /// See [`Tree::defragment`].
@@ -381,6 +427,7 @@ fn descend(children: &[Child], rank: &mut usize) -> usize {
 }
 
 /// Removes the child at `place` if it is empty, or joins it with a neighbour if both are small.
+#[inline(never)]
 fn maybe_join(children: &mut Vec<Child>, place: usize) {
     if children[place].count == 0 {
         children.remove(place);
@@ -416,6 +463,7 @@ pub(crate) struct Entries<'a> {
 }
 
 impl<'a> Entries<'a> {
+    #[inline]
     fn get(&mut self, rank: usize) -> Option<Entry<'a>> {
         if self.leaf.as_ref().is_none_or(|(_, ranks)| !ranks.contains(&rank)) {
             self.leaf = self.tree.leaf_with(rank);
@@ -427,6 +475,7 @@ impl<'a> Entries<'a> {
 impl<'a> Iterator for Entries<'a> {
     type Item = Entry<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<Entry<'a>> {
         self.ranks.next().and_then(|rank| self.get(rank))
     }

@@ -69,6 +69,10 @@ pub fn begins_with(text: &[u8], word: &str) -> bool {
 
 /// Parses a score or a weight. It is no NaN, and nothing stands around it.
 pub fn parse(text: &[u8]) -> Option<f64> {
+    // Most scores are counts or times, and so many digits are exact.
+    if (1..=15).contains(&text.len()) && text.iter().all(u8::is_ascii_digit) {
+        return Some(text.iter().fold(0, |number, digit| 10 * number + i64::from(digit - b'0')) as f64);
+    }
     parse_whole(text).filter(|number| !is_out_of_range(text, *number))
 }
 
@@ -146,6 +150,9 @@ mod tests {
         let again = |text: &str| parse(text.as_bytes()).map(shortest);
         for text in ["0.1", "-inf", "1700000000.123456", "4503599627370496", "1e+25", "1e-7", "1.23456e-4", "5e-324"] {
             assert_eq!(again(text).as_deref(), Some(text));
+        }
+        for text in ["0", "007", "999999999999999", "9007199254740993", "99999999999999999999"] {
+            assert_eq!(parse(text.as_bytes()), text.parse().ok(), "{text}");
         }
         assert_eq!((again("0x1p4").as_deref(), again("0e999").as_deref()), (Some("16"), Some("0")));
         for text in ["", " 1", "1 ", "nan", "1e999", "1e-999", "1e", "(1"] {

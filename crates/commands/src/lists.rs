@@ -11,7 +11,7 @@ use crate::args::Args;
 use crate::draft::Draft;
 use crate::events::EventClass;
 use crate::indices::Indices;
-use crate::members::is_rest_smaller;
+use crate::members::{self, is_rest_smaller};
 use crate::multi_pop::MultiPop;
 use crate::spec::{FILL, GROW, Handler, L3, MoreKeys, NO_KEYS, ONE, READ, Spec, TWO, WRITE, row};
 
@@ -108,10 +108,13 @@ pub(crate) fn push<'a>(
 ) -> Result<usize, Failure> {
     let mut list: List = draft.borrow(key)?;
     draft.note_push();
-    for member in members {
-        draft.spend(1 + member.len() / 1024, 0)?;
-        list.push(end, member);
-    }
+    let mut spent = Ok(());
+    let paid_members = members.take_while(|member| {
+        spent = draft.spend(1 + member.len() / 1024, 0);
+        spent.is_ok()
+    });
+    list.push_all(end, paid_members);
+    spent?;
     let length = list.len();
     draft.notify(EventClass::List, if end == End::Left { "lpush" } else { "rpush" }, key);
     draft.save(key, list).map(|()| length)
@@ -179,7 +182,12 @@ pub(crate) fn move_member(args: Args<'_>, draft: &mut Draft<'_>, from: End, to: 
 /// Copies the members at these indices for a reply.
 fn copy(draft: &mut Draft<'_>, list: &List, indices: Range<usize>) -> Result<Vec<Blob>, Failure> {
     draft.spend(indices.len() / 4, indices.len() * size_of::<Reply>())?;
-    list.range(indices).map(|member| draft.spend(0, member.len()).map(|()| member.to_blob())).collect()
+    let mut copies = Vec::with_capacity(indices.len());
+    for member in list.range(indices) {
+        draft.spend(0, member.len())?;
+        copies.push(member.to_blob());
+    }
+    Ok(copies)
 }
 
 fn lindex(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
@@ -194,7 +202,8 @@ fn lindex(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
 fn lrange(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     let indices = Indices::parse(args, 2)?;
     let list: List = draft.view(&args.key(1)?)?;
-    copy(draft, &list, indices.within(list.len())).map(texts)
+    let indices = indices.within(list.len());
+    members::texts(draft, indices.len(), list.range(indices)).map(Reply::List)
 }
 
 fn lset(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {

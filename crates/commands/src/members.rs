@@ -13,6 +13,7 @@ pub(crate) mod scan;
 
 use std::ops::Range;
 
+use either::Either;
 use jumpgate_collections::{Hash, Item, Set, SortedSet, Typed};
 use jumpgate_types::api::Key;
 use jumpgate_types::redis::{Failure, Reply};
@@ -30,6 +31,10 @@ const CHANGE_WORK: usize = 2;
 const HASHED_PER_WORK: usize = 1024;
 /// About what a changed row takes between nodes, besides its value.
 const ROW_BYTES: usize = 21;
+/// The first members of a new sorted set are sorted at once, in about this much memory. The draft isn't charged for it.
+const SORTED_AT_ONCE_BYTES_MAX: usize = 1 << 20;
+/// The memory that sorting takes for a member, besides its bytes.
+const SORTED_MEMBER_BYTES: usize = 192;
 /// Redis keeps a set of up to so many integers sorted, and programs have come to rely on it.
 pub(crate) const SORTED_INTEGERS_MAX: usize = 512;
 
@@ -177,9 +182,7 @@ fn sorted_if_integers<'a>(
     count: usize,
     members: impl Iterator<Item = Item<'a>> + Clone,
 ) -> impl Iterator<Item = Item<'a>> {
-    let sorted = sorted_integers(count, members.clone());
-    let unsorted = sorted.is_none().then_some(members);
-    sorted.into_iter().flatten().chain(unsorted.into_iter().flatten())
+    sorted_integers(count, members.clone()).map_or(Either::Right(members), |sorted| Either::Left(sorted.into_iter()))
 }
 
 // ---- costs ----------------------------------------------------------------------------------------------------------
@@ -204,12 +207,20 @@ pub(crate) fn spend_on_copy(draft: &mut Draft<'_>, bytes: usize) -> Result<(), F
     draft.spend(CHANGE_WORK + bytes / HASHED_PER_WORK, bytes)
 }
 
-/// A new sorted set of these members.
+/// A new sorted set of these distinct members.
 pub(crate) fn collect_sorted_set<'a>(
     draft: &mut Draft<'_>,
     members: impl Iterator<Item = (&'a [u8], f64)>,
 ) -> Result<SortedSet, Failure> {
-    let mut set = SortedSet::default();
+    let mut members = members.fuse().peekable();
+    let mut first = Vec::new();
+    let mut bytes = 0;
+    while let Some((member, score)) = members.next_if(|(member, _)| bytes + member.len() <= SORTED_AT_ONCE_BYTES_MAX) {
+        spend_on_copy(draft, member.len())?;
+        first.push((member, score));
+        bytes += member.len() + SORTED_MEMBER_BYTES;
+    }
+    let mut set = SortedSet::of_members(&first);
     for (member, score) in members {
         spend_on_copy(draft, member.len())?;
         set.insert(member, score);
@@ -239,6 +250,7 @@ pub(crate) fn spend_on_items(draft: &mut Draft<'_>, count: usize) -> Result<(), 
 // ---- replies --------------------------------------------------------------------------------------------------------
 
 /// A member or a value as a reply.
+#[inline]
 pub(crate) fn text(draft: &mut Draft<'_>, item: Item<'_>) -> Result<Reply, Failure> {
     draft.spend(0, item.len()).map(|()| Reply::Text(item.to_blob()))
 }
@@ -252,7 +264,8 @@ pub(crate) fn texts<'a>(
     spend_on_items(draft, count)?;
     let mut replies = Vec::with_capacity(count);
     for item in items {
-        replies.push(text(draft, item)?);
+        draft.spend(0, item.len())?;
+        replies.push(Reply::Text(item.to_blob()));
     }
     Ok(replies)
 }

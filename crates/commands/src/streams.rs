@@ -91,14 +91,16 @@ fn notify(draft: &mut Draft<'_>, event: &'static str, key: &Key) {
 }
 
 fn id_reply(id: StreamId) -> Reply {
-    Reply::text(id.to_string())
+    let [mut ms, mut number] = [itoa::Buffer::new(); 2];
+    Reply::text([ms.format(id.ms()), "-", number.format(id.0 as u64)].concat())
 }
 
 /// An entry's ID, and its fields with their values.
 fn entry_reply(draft: &mut Draft<'_>, entry: StreamEntry<'_>) -> Result<Reply, Failure> {
     let words = entry.words().count();
     draft.spend(1 + words / 8, entry.bytes() + (words + 4) * size_of::<Reply>())?;
-    let words = entry.words().map(|word| Reply::Text(word.to_blob())).collect();
+    let mut words = Vec::with_capacity(words);
+    words.extend(entry.words().map(|word| Reply::Text(word.to_blob())));
     Ok(Reply::List(vec![id_reply(entry.id), Reply::List(words)]))
 }
 

@@ -109,7 +109,7 @@ impl Store {
             let addresses = changed.changes.iter().flat_map(RowChanges::iter).map(|(address, _)| address);
             assert!(addresses.is_sorted_by(|one, next| one < next), "a row is written twice");
             let rows = self.rows.entry(*id).or_insert_with(|| Rows::new(id.kind));
-            changed.changes.iter().for_each(|changes| rows.redo(changes));
+            changed.changes.iter().for_each(|changes| changes.redo_on(rows));
             assert!(changed.rows.as_ref().is_none_or(|of_draft| RowChanges::between(rows, of_draft).is_empty()));
         }
         for (key, state) in outcome.changes.iter().cloned() {

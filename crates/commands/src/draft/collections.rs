@@ -137,7 +137,9 @@ impl Draft<'_> {
         self.may_lend = false;
         let (id, named) = self.entries[key].rows(key).expect("only rows are lent");
         let mut rows = self.stored_rows(id)?.unwrap_or_else(|| Rows::new(id.kind));
-        self.logged_rows.iter().filter(|(number, _)| *number == id.number).for_each(|(_, log)| rows.redo(log));
+        for (_, log) in self.logged_rows.iter().filter(|(number, _)| *number == id.number) {
+            log.redo_on(&mut rows);
+        }
         let entry = self.entries.get_mut(key).expect("the key is loaded");
         let (head, collection) = entry.state.record.as_ref().zip(entry.collection.as_mut()).expect("it has rows");
         if rows.sum() != named.sum {

@@ -46,7 +46,9 @@ impl Sparse {
 
     /// `None` unless the spans cover exactly all registers.
     pub(super) fn parse(bytes: &[u8]) -> Option<Self> {
-        let (mut bytes, mut spans, mut start) = (bytes.iter().copied(), Vec::new(), 0);
+        let mut spans = Vec::with_capacity(bytes.len().min(REGISTERS));
+        let mut bytes = bytes.iter().copied();
+        let mut start = 0;
         while usize::from(start) < REGISTERS {
             let (rank, more) = match bytes.next()? {
                 byte @ ..0x40 => (0, byte.into()),

@@ -9,7 +9,10 @@ use jumpgate_types::api::Key;
 use jumpgate_types::base::Level;
 use jumpgate_types::redis::{Failure, Reply};
 
-use super::{Member, collect_sorted_set, listing, sorted_if_integers, spend_on_copy, spend_on_search, store, texts};
+use super::{
+    Member, collect_sorted_set, foresee_changes, listing, sorted_if_integers, spend_on_copy, spend_on_search, store,
+    texts,
+};
 use crate::args::Args;
 use crate::double;
 use crate::draft::Draft;
@@ -50,13 +53,13 @@ enum Aggregate {
 
 /// One of the sets, with the factor for its scores. A missing key is an empty one.
 struct Operand {
-    members: Either,
+    members: AnySet,
     weight: f64,
     /// Whether each score counts as 1.
     ignores_scores: bool,
 }
 
-enum Either {
+enum AnySet {
     Set(Set),
     Sorted(SortedSet),
 }
@@ -149,6 +152,9 @@ pub(crate) fn of_sorted_sets(
     if let Aggregate::Count = combination.aggregate {
         draft.check_command("aggregate count", Level::SIXTH)?;
         combination.operands.iter_mut().for_each(|operand| operand.ignores_scores = true);
+    }
+    if operation == Operation::Union && matches!(output, Output::Store(_)) {
+        foresee_changes(draft, combination.operands.iter().map(Operand::len).sum())?;
     }
     let has_scores = combination.has_scores;
     let mut result = combination.combine(draft)?;
@@ -330,19 +336,19 @@ impl Aggregate {
 impl Operand {
     fn read(draft: &mut Draft<'_>, key: &Key, may_be_sorted: bool) -> Result<Self, Failure> {
         let is_sorted = may_be_sorted && draft.read(key)?.is_some_and(|it| it.kind() == Some(SortedSet::KIND));
-        let members = if is_sorted { Either::Sorted(draft.view(key)?) } else { Either::Set(draft.view(key)?) };
+        let members = if is_sorted { AnySet::Sorted(draft.view(key)?) } else { AnySet::Set(draft.view(key)?) };
         Ok(Self { members, weight: 1.0, ignores_scores: false })
     }
 
     fn len(&self) -> usize {
         match &self.members {
-            Either::Set(set) => set.len(),
-            Either::Sorted(set) => set.len(),
+            AnySet::Set(set) => set.len(),
+            AnySet::Sorted(set) => set.len(),
         }
     }
 
     const fn as_large_set(&self) -> Option<LargeSet<'_>> {
-        if let Either::Set(set) = &self.members { set.as_large() } else { None }
+        if let AnySet::Set(set) = &self.members { set.as_large() } else { None }
     }
 
     fn weigh(&self, score: f64) -> f64 {
@@ -353,8 +359,8 @@ impl Operand {
     fn weighted(&self) -> Box<dyn Iterator<Item = Scored<'_>> + '_> {
         let weigh = |score: f64| or_zero(self.weigh(score));
         match &self.members {
-            Either::Set(set) => Box::new(set.range(0..set.len()).map(move |member| (member.bytes(), weigh(1.0)))),
-            Either::Sorted(set) => Box::new(set.range(0..set.len()).map(move |(it, score)| (it.bytes(), weigh(score)))),
+            AnySet::Set(set) => Box::new(set.range(0..set.len()).map(move |member| (member.bytes(), weigh(1.0)))),
+            AnySet::Sorted(set) => Box::new(set.range(0..set.len()).map(move |(it, score)| (it.bytes(), weigh(score)))),
         }
     }
 
@@ -362,8 +368,8 @@ impl Operand {
     fn find(&self, draft: &mut Draft<'_>, member: &[u8]) -> Result<Option<f64>, Failure> {
         spend_on_search(draft, member)?;
         Ok(match &self.members {
-            Either::Set(set) => set.contains(member).then_some(1.0),
-            Either::Sorted(set) => set.score(member),
+            AnySet::Set(set) => set.contains(member).then_some(1.0),
+            AnySet::Sorted(set) => set.score(member),
         })
     }
 }

@@ -220,6 +220,6 @@ impl Pending {
 /// The committed rows of `id` with all uncommitted changes.
 pub(super) fn newest_rows(table: &Table, log: &EffectLog, id: CollectionId) -> Rows {
     let mut rows = table.rows(id).cloned().unwrap_or_else(|| Rows::new(id.kind));
-    log.uncommitted_rows(id).iter().for_each(|changes| rows.redo(changes));
+    log.uncommitted_rows(id).iter().for_each(|changes| changes.redo_on(&mut rows));
     rows
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use jumpgate_collections::{Item, Row, RowChanges, RowHash, Rows, RowsPlace, Stamp};
-use jumpgate_types::api::{CollectionId, Key};
+use jumpgate_types::api::{CollectionId, CollectionKind, Key};
 use jumpgate_types::base::{Mover, Version};
 
 use super::digest::{BUCKETS, Buckets, RecordHash, bucket_of};
@@ -88,7 +88,16 @@ impl Collections {
         self.change(id, version, |collection| {
             let mut rest = changes.iter();
             let appended = changes.appended_to(&collection.rows);
-            for nth in 0..changes.count() - appended {
+            let mut trimmed = 0;
+            // Lists are popped and trimmed at their ends.
+            if id.kind == CollectionKind::List && changes.count() > 2 {
+                let deleted = rest.clone().map_while(|(address, value)| value.is_none().then_some(address));
+                trimmed = collection.rows.remove_neighbours(deleted, version, |stamp| {
+                    collection.sum = collection.sum.wrapping_sub(RecordHash::of_row(id, stamp).0);
+                    rest.next();
+                });
+            }
+            for nth in trimmed..changes.count() - appended {
                 if nth % FETCHED_AT_ONCE == 0 && changes.count() > nth + 1 {
                     collection.rows.prefetch(rest.clone().take(FETCHED_AT_ONCE));
                 }

@@ -67,7 +67,7 @@ impl RecordHash {
         // Each part has a fixed place, so no two records give the same bytes.
         let parts = [
             xxh3_64(key),
-            xxh3_64(value),
+            hash_of_value(value),
             value.len() as u64,
             xxh3_64(content_type.unwrap_or_default()),
             version.0,
@@ -241,4 +241,23 @@ pub(super) fn buckets_of<'a>(records: impl Iterator<Item = &'a Stored>) -> Bucke
     let mut sums = Sums { buckets: Some(Box::new([0; BUCKETS])), ..Sums::default() };
     records.for_each(|stored| sums.add(stored.key_bytes(), stored.hash()));
     sums.buckets.map_or([0; BUCKETS], |buckets| *buckets)
+}
+
+/// XXH3 of a value. Both libraries give the same result, but `twox_hash` chooses the processor's widest instructions at run
+/// time, which pays only for long values.
+fn hash_of_value(value: &[u8]) -> u64 {
+    if value.len() < 1024 { xxh3_64(value) } else { twox_hash::XxHash3_64::oneshot(value) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_of_any_length_have_the_hash_of_earlier_releases() {
+        let bytes: Vec<u8> = (0..40_000_u64).flat_map(|nth| xxh3_64(&nth.to_le_bytes()).to_le_bytes()).collect();
+        for value in (0..4200).chain([65_536, 300_001]).map(|length| &bytes[length % 7..][..length]) {
+            assert_eq!(hash_of_value(value), xxh3_64(value), "{} bytes", value.len());
+        }
+    }
 }

@@ -38,7 +38,8 @@ impl Separators {
     #[inline(never)]
     pub(super) fn count_through<'a>(&self, key: &[u8], separator: impl Fn(usize) -> &'a [u8]) -> usize {
         let (start, rest) = key.split_at(key.len().min(self.prefix.len()));
-        if *start != *self.prefix {
+        // Comparing with an empty allocation is slow with AVX-512, which loads from its dangling address.
+        if !self.prefix.is_empty() && *start != *self.prefix {
             return if *start < *self.prefix { 0 } else { self.firsts.len() };
         }
         // The first word of the head, mostly without a copy.

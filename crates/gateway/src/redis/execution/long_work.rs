@@ -91,7 +91,12 @@ impl Wake for Woken {
 
 /// The items in these replies, with nested ones. It stops counting once they are long work.
 pub(crate) fn count_items(replies: &[Reply]) -> usize {
+    #[inline]
     fn add(count: usize, reply: &Reply) -> usize {
+        if let Reply::Text(_) = reply { count } else { add_nested(count, reply) }
+    }
+    #[inline(never)]
+    fn add_nested(count: usize, reply: &Reply) -> usize {
         match reply {
             Reply::List(items) | Reply::Set(items) => match count + items.len() {
                 count @ ..=PARTS_MAX => items.iter().fold(count, add),

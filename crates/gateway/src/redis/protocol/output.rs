@@ -187,6 +187,7 @@ impl Output {
         }
     }
 
+    #[inline]
     fn head(&mut self, kind: u8, number: i64) {
         // Arrays of a fixed length are copied without a call.
         let digit = |unit: u16| b'0' + (number as u16 / unit % 10) as u8;

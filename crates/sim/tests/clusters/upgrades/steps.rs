@@ -137,11 +137,12 @@ impl Primary {
         }
         for (id, changed) in outcome.rows {
             self.transcript.extend(changed.changes.iter().map(|changes| format!("rows {}", hex(&encoded(changes)))));
-            for row in changed.rows.range(0..changed.rows.len()) {
+            let rows = changed.rows.expect("none were lent");
+            for row in rows.range(0..rows.len()) {
                 self.transcript.push(format!("record {}", record(&Key::of_row(id, row.address), None, &row.value)));
             }
             self.environment.collection_number = self.environment.collection_number.max(Some(id.number + 1));
-            self.rows.insert(id, changed.rows);
+            self.rows.insert(id, rows);
         }
     }
 

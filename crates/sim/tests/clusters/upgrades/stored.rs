@@ -84,7 +84,7 @@ fn head_and_rows(space: KeySpace, content_type: &ContentType, collection: Collec
     let mut lines = vec![record(&key(space, kind.name().as_bytes()), Some(content_type), &head)];
     if let Some(changed) = changed {
         let id = CollectionId { space, kind, number: changed.number };
-        let rows = changed.rows.range(0..changed.rows.len());
+        let rows = changed.rows.iter().flat_map(|rows| rows.range(0..rows.len()));
         lines.extend(rows.map(|row| record(&Key::of_row(id, row.address), None, &row.value)));
     }
     lines

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use jumpgate_commands::table::Spec;
-use jumpgate_types::base::KeyHash;
+use jumpgate_types::base::{BlobRef, KeyHash};
 use jumpgate_types::redis::{ErrorCode, Failure, Protocol, Reply};
 use tokio::time::Instant;
 
@@ -60,7 +60,9 @@ impl Client {
                     for (name, value) in pairs {
                         self.write_item(&name);
                         self.write_item(&value);
-                        self.flush_if_full().await?;
+                        if self.outgoing.is_due() {
+                            self.flush_if_full().await?;
+                        }
                     }
                 }
                 Some(reply) => {
@@ -70,8 +72,24 @@ impl Client {
                 None => drop(lists.pop()),
             }
             let Some(items) = lists.last_mut() else { return Ok(()) };
-            next = items.next();
+            next = items.nth(self.write_texts(items.as_slice()));
         }
+    }
+
+    /// Writes the strings with which `items` begin, as long as no answers become due. Returns their number.
+    fn write_texts(&mut self, items: &[Reply]) -> usize {
+        if self.session.replies != ReplyMode::On || !matches!(items.first(), Some(Reply::Text(_))) {
+            return 0;
+        }
+        let bytes_enough = self.outgoing.due_bytes();
+        let output = &mut self.outgoing.output;
+        for (nth, item) in items.iter().enumerate() {
+            match item {
+                Reply::Text(text) if output.len() + text.len() < bytes_enough => output.string(BlobRef::Shared(text)),
+                _ => return nth,
+            }
+        }
+        items.len()
     }
 
     pub(super) fn write_item(&mut self, reply: &Reply) {
