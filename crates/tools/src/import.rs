@@ -47,7 +47,6 @@ mod strings;
 mod table;
 mod verify;
 
-use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -73,6 +72,7 @@ use redis_keys::{Choice, space_name};
 pub(super) use redis_server::PASSWORD;
 use redis_server::{Server, TlsOptions};
 use report::Report;
+use rustc_hash::FxHashSet;
 use strings::Shortcuts;
 use table::TableOptions;
 use tokio::sync::mpsc;
@@ -321,7 +321,7 @@ pub(super) fn found_in_backup(bytes: Vec<u8>, files: NewFileBackup) -> Result<us
 #[derive(Default)]
 struct Gathered {
     records: Vec<(u64, Record)>,
-    keys: HashSet<Key>,
+    keys: FxHashSet<Key>,
     batch_bytes: usize,
 }
 
@@ -331,6 +331,14 @@ impl Gathered {
             && self.batch_bytes + record.batch_bytes() <= BATCH_BYTES_MAX
             && self.records.first().is_none_or(|(_, first)| Scope::of(&first.key) == Scope::of(&record.key))
             && !self.keys.contains(&record.key)
+    }
+
+    /// Takes the records, and keeps room for as many.
+    fn take(&mut self) -> Vec<(u64, Record)> {
+        let next = Vec::with_capacity(self.records.len());
+        self.keys.clear();
+        self.batch_bytes = 0;
+        std::mem::replace(&mut self.records, next)
     }
 
     fn add(&mut self, number: u64, record: Record) {
@@ -360,6 +368,9 @@ impl Destination {
             return vec![records.remove(0).put_upload(&self.client, self.merge_upload).await];
         }
         let is_string = |record: &Record| record.chunk.is_none();
+        if records.iter().all(is_string) {
+            return strings::store(self, records).await;
+        }
         in_two_groups(
             records,
             is_string,
@@ -423,7 +434,7 @@ struct Importer {
     /// The collection whose next line is expected.
     upload: Option<Upload>,
     in_flight: JoinSet<Done>,
-    keys_in_flight: HashSet<Key>,
+    keys_in_flight: FxHashSet<Key>,
     bytes_in_flight: usize,
     stored: u64,
     /// Keys that had a value, which was kept.
@@ -467,7 +478,7 @@ impl Importer {
             gathered: Gathered::default(),
             upload: None,
             in_flight: JoinSet::new(),
-            keys_in_flight: HashSet::new(),
+            keys_in_flight: FxHashSet::default(),
             bytes_in_flight: 0,
             stored: 0,
             kept: 0,
@@ -663,9 +674,9 @@ impl Importer {
     }
 
     async fn send_gathered(&mut self) {
-        let gathered = std::mem::take(&mut self.gathered);
-        if !gathered.records.is_empty() {
-            self.send(gathered.records).await;
+        if !self.gathered.records.is_empty() {
+            let records = self.gathered.take();
+            self.send(records).await;
         }
     }
 

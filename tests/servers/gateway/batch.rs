@@ -83,6 +83,19 @@ async fn each_operation_has_its_own_outcome_in_order() {
 }
 
 #[tokio::test]
+async fn many_writes_keep_the_order_of_their_results_and_of_each_key() {
+    let served = Served::new().await;
+    let create = |nth: usize| json!({"op": "create", "key": format!("key{nth}"), "value": ""});
+    results(&served, &(0..400).step_by(3).map(create).collect()).await;
+    let deletes = (0..400).map(|nth| json!({"op": "delete", "key": format!("key{nth}")}));
+    let found = results(&served, &deletes.chain((0..400).map(create)).collect()).await;
+    let of_deletes = (0..400).map(|nth| if nth % 3 == 0 { 204 } else { 404 });
+    for (nth, status) in of_deletes.chain([201; 400]).enumerate() {
+        assert_eq!(found[nth]["status"], status, "operation {nth}");
+    }
+}
+
+#[tokio::test]
 async fn an_invalid_operation_fails_alone_and_an_unknown_one_fails_the_batch() {
     let options = GatewayOptions { value_bytes_max: 100, ..GatewayOptions::default() };
     let served = Served::start(options).await;

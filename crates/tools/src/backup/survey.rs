@@ -81,7 +81,7 @@ impl Selection {
             || key.is_text() && key.is_reserved()
             || key.space().database().is_some_and(Database::is_hidden)
             || key.name().starts_with(STAGING.as_bytes());
-        !is_ours && self.has_space(key.space()) && key.name().starts_with(&self.prefix)
+        !is_ours && self.has_space(key.space()) && (self.prefix.is_empty() || key.name().starts_with(&self.prefix))
     }
 
     fn has_space(&self, space: KeySpace) -> bool {

@@ -1,11 +1,10 @@
 //! Checks a request against the limits and the cluster's level, and checks that one partition can execute all of it.
 
-use std::collections::BTreeSet;
-
 use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{BatchPart, Change, ContentType, Error, Idempotency, Key, KeySpace, Operation, Request};
 use jumpgate_types::base::{KeyHash, PartitionId, limits};
 use jumpgate_types::redis::{Attempt, Run};
+use rustc_hash::{FxBuildHasher, FxHashSet};
 
 use super::context::Context;
 
@@ -59,7 +58,7 @@ pub(super) fn is_too_long(key: &Key, context: &Context) -> bool {
 /// Whether a batch is within the limits, and has each key once.
 fn check_batch(parts: &[BatchPart], pending: usize, context: &Context) -> Result<(), Error> {
     let options = &context.options;
-    let mut keys = BTreeSet::new();
+    let mut keys = FxHashSet::with_capacity_and_hasher(parts.len().min(limits::BATCH_OPS_MAX), FxBuildHasher);
     let twice = parts.iter().find(|part| !keys.insert(part.key.as_bytes()));
     let too_long = parts.iter().filter(|part| is_too_long(&part.key, context)).map(|part| part.key.name().len()).max();
     let foreign = parts.iter().find_map(|part| match &part.change {

@@ -168,7 +168,12 @@ async fn execute(
     let mut stopped: HashSet<Key> = HashSet::new();
     let mut bytes_left = body_bytes_max(shared);
     let mut reads_at_once = READS_AT_FIRST;
-    for wave in waves(&ops) {
+    for mut wave in waves(&ops) {
+        // Writes to one partition that begin together share their messages. Reads keep their order, because they fill
+        // the answer in it.
+        if wave.len() > OPS_AT_ONCE && wave.iter().all(|&nth| ops[nth].is_write) {
+            wave.sort_by_cached_key(|&nth| shared.core.place(&ops[nth].key).map(|place| place.partition));
+        }
         let mut rest = &wave[..];
         while !rest.is_empty() {
             let part;
