@@ -491,6 +491,24 @@ async fn below_level_3_nothing_is_published_and_the_error_says_why() {
 }
 
 #[tokio::test]
+async fn nothing_of_a_skipped_answer_is_sent_whatever_its_type() {
+    let served = Served::new().await;
+    let mut client = served.connect().await;
+    for command in ["HSET h f v", "SADD s m", "ZADD z 1 m"] {
+        assert_eq!(client.ask(command).await, ":1");
+    }
+    for hello in ["HELLO 2", "HELLO 3"] {
+        for skipped in [hello, "HGETALL h", "SMEMBERS s", "ZRANGE z 0 -1 WITHSCORES", "MGET a b"] {
+            client.send("CLIENT REPLY SKIP").await;
+            client.send(skipped).await;
+            client.send("PING").await;
+            assert_eq!(client.ask("ECHO next").await, "PONG", "after {skipped}");
+            assert_eq!(client.answer().await, "\"next\"");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_client_can_do_without_answers_but_still_gets_messages() {
     let served = Served::new().await;
     let mut client = served.connect().await;

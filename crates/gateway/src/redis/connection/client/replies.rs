@@ -13,6 +13,7 @@ use super::{Client, Goal};
 use crate::redis::Port;
 use crate::redis::connection::session::ReplyMode;
 use crate::redis::execution::{count_items, is_cut_off};
+use crate::redis::protocol::Output;
 use crate::telemetry::traffic::Verb;
 
 impl Client {
@@ -45,18 +46,18 @@ impl Client {
                     lists.push(items.into_iter());
                 }
                 Some(Reply::Set(items)) => {
-                    self.outgoing.output.begin_set(self.session.protocol, items.len());
+                    self.write_head(|output, protocol| output.begin_set(protocol, items.len()));
                     lists.push(items.into_iter());
                 }
                 Some(Reply::Pairs(pairs)) if self.session.protocol == Protocol::Resp3 => {
-                    self.outgoing.output.begin_list(pairs.len());
+                    self.begin_list(pairs.len());
                     for pair in pairs {
                         self.write_item(&Reply::List(<[Reply; 2]>::from(pair).into()));
                         self.flush_if_full().await?;
                     }
                 }
                 Some(Reply::Map(pairs) | Reply::Pairs(pairs)) => {
-                    self.outgoing.output.begin_map(self.session.protocol, pairs.len());
+                    self.write_head(|output, protocol| output.begin_map(protocol, pairs.len()));
                     for (name, value) in pairs {
                         self.write_item(&name);
                         self.write_item(&value);
@@ -106,8 +107,13 @@ impl Client {
     }
 
     pub(super) fn begin_list(&mut self, count: usize) {
+        self.write_head(|output, _| output.begin_list(count));
+    }
+
+    /// Begins a reply with several items, unless the client has turned replies off.
+    fn write_head(&mut self, write: impl FnOnce(&mut Output, Protocol)) {
         if self.session.replies == ReplyMode::On {
-            self.outgoing.output.begin_list(count);
+            write(&mut self.outgoing.output, self.session.protocol);
         }
     }
 
