@@ -19,7 +19,7 @@ from harness import Failure  # noqa: E402
 from harness.tools import exit_at_signals  # noqa: E402
 
 SUITES = """figures commands sweep round-trips hot-key collections jobs capacity hit-rate journal backup http compare curves
-    profile counts instructions""".split()
+    profile counts serial instructions""".split()
 EXAMPLES = """examples, after `cargo build --release`:
   python3 benches/run.py figures                         all figures of the manual, and README's chart
   python3 benches/run.py commands --only SET             SET beside Redis and Valkey

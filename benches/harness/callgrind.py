@@ -51,7 +51,15 @@ class Counter:
 
 
 def read_dump(path: pathlib.Path, in_stages: bool) -> collections.Counter[str]:
-    """A line of numbers is a cost of the last function, unless it follows `calls=`: then it is that of the call."""
+    by_function, callers = read_calls(path)
+    return without_helpers(by_function, callers) if in_stages else by_function
+
+
+def read_calls(path: pathlib.Path) -> tuple[collections.Counter[str], dict[str, collections.Counter[str]]]:
+    """Each function's own instructions, and what its calls have cost, by caller.
+
+    A line of numbers is a cost of the last function, unless it follows `calls=`: then it is that of the call.
+    """
     by_function, function, called, is_call = collections.Counter[str](), "", "", False
     callers = collections.defaultdict[str, collections.Counter[str]](collections.Counter)
     for line in path.read_text(errors="replace").splitlines():
@@ -64,4 +72,4 @@ def read_dump(path: pathlib.Path, in_stages: bool) -> collections.Counter[str]:
         is_call = line.startswith("calls=")
     if not by_function:
         raise Failure(f"callgrind has counted nothing in {path.name}")
-    return without_helpers(by_function, callers) if in_stages else by_function
+    return by_function, callers

@@ -44,8 +44,8 @@ class Launcher(contextlib.ExitStack):
         return pathlib.Path(tempfile.mkdtemp(dir=self.root))
 
     def server(self, program: str, *words: object) -> subprocess.Popen[bytes]:
-        """A process of another store."""
-        with open(self.folder() / f"{program}.log", "wb") as log:
+        """A server of one process."""
+        with open(self.folder() / f"{pathlib.Path(program).name}.log", "wb") as log:
             return self.enter_context(running(program, *words, stdout=log, stderr=log))
 
     def jumpgate(self, program: str, wrapper: Sequence[str] = (), kind: type[Cluster] = Cluster, **settings: object) -> Jumpgate:
@@ -62,6 +62,13 @@ class Launcher(contextlib.ExitStack):
             raise Failure(f"the nodes of {program} didn't start: {reason}") from error
         self.callback(cluster.stop)
         return Jumpgate(cluster)
+
+    def single(self, program: str) -> Redis:
+        """The node of `jumpgate single`."""
+        port = free_port() + 1
+        node = self.server(program, "single", "--redis-port", port, "--http-port", port + 1)
+        wait_until(lambda: int(ask(port, "DBSIZE")) == 0, "the single node")
+        return Redis([node], port)
 
     def redis(self, *options: object, program: str = "redis-server", wrapper: Sequence[str] = ()) -> Redis:
         """One server of Redis or Valkey."""

@@ -1,8 +1,9 @@
 """The cost of commands, as a ratio to Redis' and Valkey's.
 
 `jumpgate bench` makes the load for all stores: random keys, values of 128 bytes, and 32 connections with 1 or 64 commands
-in flight on each. Each master has a replica, and `WAIT 1` follows its writes. A ratio is the median of those of the
-rounds. Needs redis-server and redis-cli. Valkey is measured if valkey-server is found.
+in flight on each. Each master has a replica, and `WAIT 1` follows its writes; only `jumpgate single` is compared with a lone
+server. A ratio is the median of those of the rounds. Needs redis-server and redis-cli.
+Valkey is measured if valkey-server is found.
 """
 
 import contextlib
@@ -78,18 +79,20 @@ def cost(options: Namespace, load: str, target: Target, depth: int) -> float:
 
 def start(launcher: Launcher, options: Namespace, peers: list[str]) -> list[tuple[str, list[Target]]]:
     """Starts all stores, and writes their keys. For each kind of client, the targets: jumpgate's, and then its peers'."""
-    singles = [at(*launcher.redis_with_replica(it), "--wait") for it in peers]
+    masters = [at(*launcher.redis_with_replica(it), "--wait") for it in peers]
     clusters = [at(*launcher.redis_cluster(it), "--cluster", "--wait") for it in peers]
     jumpgate = launcher.jumpgate(options.jumpgate)
     nodes, ports, primary, leader = jumpgate.servers, jumpgate.cluster, jumpgate.primary(), jumpgate.leader
     at_primary, spread = at(nodes, ports.standalone_port(primary)), at(nodes, ports.redis_port(1), "--cluster")
-    for target in (at_primary, spread, *singles, *clusters):
+    lone = [at(*launcher.single(options.jumpgate)), *(at(*launcher.redis(program=it)) for it in peers)]
+    for target in (at_primary, spread, *masters, *clusters, *lone):
         execute(*bench(options, target, 1, 1))
     return [
         (SPREAD, [spread, *clusters]),
-        (PRIMARY, [at_primary, *singles]),
-        (ELSEWHERE, [at(nodes, ports.standalone_port(jumpgate.bystander())), *singles]),
-        ("plain client at a follower's cluster port", [at(nodes, ports.redis_port(leader % 3 + 1)), *singles]),
+        (PRIMARY, [at_primary, *masters]),
+        (ELSEWHERE, [at(nodes, ports.standalone_port(jumpgate.bystander())), *masters]),
+        ("plain client at a follower's cluster port", [at(nodes, ports.redis_port(leader % 3 + 1)), *masters]),
+        ("`single`", lone),
         ("HTTP", [Target(nodes, 0, ["--url", jumpgate.url()]), *clusters]),
     ]
 
