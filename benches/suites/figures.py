@@ -27,7 +27,7 @@ OTHERS = [
     "capacity --mebibytes 512",
     "hit-rate --memory 64MiB --rounds 1",
     "journal",
-    "backup --rounds 1",
+    "backup --keys 2000000 --rounds 1 --seconds 5",
 ]
 SCENARIOS = ["failover --trials 200", "large-database --rounds 1"]
 # The exit code of `faults` if nothing was lost, but a time was longer than it should be. That is a figure, too.
