@@ -145,7 +145,7 @@ def measure(run, work, options):
         drain(work, APPLICATIONS)
         for worker in workers.values():
             worker.end()
-        return [[*count(store, work, it, workers[it].restarts)[1], longest_pause(work, it)] for it in APPLICATIONS]
+        return [[*count(store, work, it, workers[it].restarts)[-1], longest_pause(work, it)] for it in APPLICATIONS]
 
 
 def main():

@@ -1,6 +1,7 @@
 """Celery, RQ and Sidekiq do numbered jobs while the hosts of their store fail. It needs root, for network namespaces.
 
-The exit code is 1 if jumpgate has lost an acknowledged job, or a worker has exited while its own node was sound.
+The exit code is 1 if jumpgate has lost an acknowledged job, or repeated one without a fault, or if a worker has exited while its
+own node was sound.
 """
 
 import argparse
@@ -150,7 +151,13 @@ def stops_of_all(store, witness):
         yield True
 
 
-MODES = {"faults": faults, "rolling": rolling_restarts, "keep": stops_of_all}
+def no_faults(_store, _witness):
+    while True:
+        time.sleep(1)
+        yield True
+
+
+MODES = {"calm": no_faults, "faults": faults, "rolling": rolling_restarts, "keep": stops_of_all}
 
 
 def read(ledger, application, kind):
@@ -184,7 +191,7 @@ def drain(ledger, applications):
 
 
 def count(store, ledger, application, restarts):
-    """The number of missing jobs, and a row of the table."""
+    """The numbers of missing and of repeated jobs, and a row of the table."""
     acknowledged, done, kept = read(ledger, application, "acknowledged"), read(ledger, application, "done"), in_store(store, application)
     jobs, later = ({job for job in acknowledged if job.startswith(kind)} for kind in ("job", "later"))
     missing, missing_later = (sorted(it - done.keys() - kept) for it in (jobs, later))
@@ -194,7 +201,7 @@ def count(store, ledger, application, restarts):
     wait = max(done[job][0] - acknowledged[job][0] for job in jobs & done.keys())
     twice = sum(len(times) > 1 for times in done.values())
     figures = [len(jobs), len(missing), len(jobs & kept - done.keys()), twice, f"{wait:.1f} s", f"{len(missing_later)} of {len(later)}", restarts]
-    return len(missing), [store.name, application, *figures]
+    return len(missing), twice, [store.name, application, *figures]
 
 
 def drill(store, mode, options):
@@ -225,9 +232,9 @@ def drill(store, mode, options):
             for worker in own:
                 for at in worker.exits:
                     say(f"a worker of {application} exited at {time.strftime('%H:%M:%S', time.localtime(at))}")
-            missing, row = count(store, store.work, application, sum(worker.restarts for worker in own))
+            missing, twice, row = count(store, store.work, application, sum(worker.restarts for worker in own))
             needless = sum(len(witness.exits_at_sound_nodes(worker)) for worker in own)
-            results.append((missing + needless > 0, [*row, needless]))
+            results.append((missing + needless > 0 or mode == "calm" and twice > 0, [*row, needless]))
         return results
 
 
