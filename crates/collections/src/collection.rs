@@ -233,15 +233,16 @@ impl Collection {
         matches!(self.origin, Origin::Untouched)
     }
 
-    /// Lets an untouched collection change its rows in place, and log the writes. The caller [takes](Self::take_log) them
-    /// before it keeps or finishes the collection.
+    /// Lets an untouched collection change its rows in place, and log the writes. The caller [takes](Self::take_log)
+    /// them before it keeps or finishes the collection.
     pub fn begin_log(&mut self) {
         if self.is_untouched() {
             self.origin = Origin::Logged(RowLog::default());
         }
     }
 
-    /// The logged writes since the last call, in their order. They must be [merged](RowChanges::merged) for replication.
+    /// The logged writes since the last call, in their order. They must be [merged](RowChanges::merged) for
+    /// replication.
     pub fn take_log(&mut self) -> Option<RowChanges> {
         if let Origin::Logged(log) = &mut self.origin { log.take() } else { None }
     }

@@ -101,8 +101,8 @@ impl RowChanges {
         parts.finish()
     }
 
-    /// The last change of each row in `logs`, in the same order and parts as [`Self::between`] has them. A table ignores
-    /// a second write with the same version, so logs can't be replicated as they are.
+    /// The last change of each row in `logs`, in the same order and parts as [`Self::between`] has them. A table
+    /// ignores a second write with the same version, so logs can't be replicated as they are.
     #[must_use]
     pub fn merged(logs: Vec<Self>) -> Vec<Self> {
         let count = logs.iter().map(Self::count).sum();

@@ -336,8 +336,8 @@ impl Rows {
         self.tree.remove(ranks.start..ranks.end.min(self.len()));
     }
 
-    /// Removes the rows at the first of these `addresses`, as long as they are neighbours here and older than `version`.
-    /// `removed` gets their stamps. Returns their number.
+    /// Removes the rows at the first of these `addresses`, as long as they are neighbours here and older than
+    /// `version`. `removed` gets their stamps. Returns their number.
     pub fn remove_neighbours<'a>(
         &mut self,
         addresses: impl Iterator<Item = &'a [u8]>,

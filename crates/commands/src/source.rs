@@ -54,8 +54,8 @@ pub trait DraftSource {
         Ok(if let Found::Size(size) = self.ask(Query::Size(key.clone()))? { size } else { None })
     }
 
-    /// Like [`Query::Rows`], for a draft that changes the rows in place. The source may give up its own clone, but must still
-    /// answer that query. `None` if the draft should ask for a clone: the log of its writes could grow long.
+    /// Like [`Query::Rows`], for a draft that changes the rows in place. The source may give up its own clone, but must
+    /// still answer that query. `None` if the draft should ask for a clone: the log of its writes could grow long.
     fn lend_rows(&mut self, _id: CollectionId) -> Option<Rows> {
         None
     }

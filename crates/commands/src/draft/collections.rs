@@ -1,8 +1,9 @@
 //! Collections in a draft. A command opens a clone, changes the clone, and saves it. If the command fails before it saves,
 //! nothing has changed.
 //!
-//! Changing a clone copies nodes of its tree. So the most frequent writes *borrow* the rows instead, change them in place, and log
-//! their writes. Borrowed rows are only a cache: if a command fails or is undone, the source's rows and the log give them again.
+//! Changing a clone copies nodes of its tree. So the most frequent writes *borrow* the rows instead, change them in
+//! place, and log their writes. Borrowed rows are only a cache: if a command fails or is undone, the source's rows and
+//! the log give them again.
 
 use jumpgate_collections::{Collection, LongString, Rows, Typed, Written};
 use jumpgate_types::api::{CollectionId, Key};
@@ -25,7 +26,8 @@ impl Draft<'_> {
         }
     }
 
-    /// Like [`Self::open`], for a command that [saves](Self::save) the collection unless it fails, even without a change.
+    /// Like [`Self::open`], for a command that [saves](Self::save) the collection unless it fails, even without a
+    /// change.
     pub(crate) fn borrow<T: Typed>(&mut self, key: &Key) -> Result<T, Failure> {
         if self.read(key)?.is_some_and(|record| record.kind() != Some(T::KIND)) {
             return Err(Failure::wrong_type());

@@ -5,8 +5,8 @@
 //! tail: … │ Run(4) │ Rows of 7 │ Rows of 7 │ Put a, the head of 7 │ Delete b │ drop 5, which b named │ …
 //! ```
 //!
-//! A draft changes a clone of a collection's rows. The primary keeps that clone (in `pending`), and lends it to the next
-//! drafts, until the changes are committed and its table has applied them like every other copy.
+//! A draft changes a clone of a collection's rows. The primary keeps that clone (in `pending`), and lends it to the
+//! next drafts, until the changes are committed and its table has applied them like every other copy.
 //!
 //! Each effect that replaces or deletes a head is followed by a *drop*, which deletes the head's rows. A table can't
 //! infer the drop by itself: while it is filled it may lack the head, and a rename deletes a head whose rows must stay.

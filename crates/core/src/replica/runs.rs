@@ -170,7 +170,8 @@ impl Replica {
         Ok(Some(edit::Record { value: bytes, content_type, ttl }))
     }
 
-    /// Answers [`Query::Rows`] with a quorum. A draft that `borrows` the rows may get the only clone of the pending ones.
+    /// Answers [`Query::Rows`] with a quorum. A draft that `borrows` the rows may get the only clone of the pending
+    /// ones.
     pub(crate) fn rows_for_draft(
         &mut self,
         id: CollectionId,

@@ -243,8 +243,8 @@ pub(super) fn buckets_of<'a>(records: impl Iterator<Item = &'a Stored>) -> Bucke
     sums.buckets.map_or([0; BUCKETS], |buckets| *buckets)
 }
 
-/// XXH3 of a value. Both libraries give the same result, but `twox_hash` chooses the processor's widest instructions at run
-/// time, which pays only for long values.
+/// XXH3 of a value. Both libraries give the same result, but `twox_hash` chooses the processor's widest instructions at
+/// run time, which pays only for long values.
 fn hash_of_value(value: &[u8]) -> u64 {
     if value.len() < 1024 { xxh3_64(value) } else { twox_hash::XxHash3_64::oneshot(value) }
 }

@@ -60,8 +60,8 @@ impl Call {
         }
     }
 
-    /// The headers, for looking up one that isn't [usual](is_usual). Most requests have none of those, and a search in an
-    /// empty map hashes no name.
+    /// The headers, for looking up one that isn't [usual](is_usual). Most requests have none of those, and a search in
+    /// an empty map hashes no name.
     pub(crate) fn unusual_headers(&self) -> &HeaderMap {
         static NONE: LazyLock<HeaderMap> = LazyLock::new(HeaderMap::new);
         if self.has_unusual_headers { &self.headers } else { &NONE }

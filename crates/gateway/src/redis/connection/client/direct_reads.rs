@@ -20,7 +20,8 @@ use crate::telemetry::traffic::Verb;
 
 /// The most `GET`s that are read together, so that their cache misses overlap.
 const TOGETHER_MAX: usize = 64;
-/// After this many failures in a row, the keys are probably at another node. Only one of so many commands is tried then.
+/// After this many failures in a row, the keys are probably at another node. Only one of so many commands is tried
+/// then.
 const FAILURES_MAX: u8 = 16;
 
 /// What a connection has learnt from its last direct reads, so that it prepares few in vain.
