@@ -417,7 +417,8 @@ fn takes(again: &str, bytes: u64, bytes_max: u64, effect: &str) -> String {
 /// The text that says how much memory this process takes, and what follows for writes.
 fn process_takes(bytes: u64, bytes_max: u64, fullness: Fullness) -> String {
     let effect = match fullness {
-        Fullness::Full | Fullness::Overfull => follows(fullness, WhenFull::Refuse),
+        Fullness::Full => "caches evict, and other writes that need room here are refused",
+        Fullness::Overfull => follows(fullness, WhenFull::Refuse),
         _ => "that is no reason to refuse writes any more",
     };
     let (taken, limit) = (mebibytes(bytes), mebibytes(bytes_max));

@@ -7,6 +7,7 @@ use std::cmp::Ordering;
 use std::time::Duration;
 
 use jumpgate_types::api::Database;
+use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{Instant, Slot, SlotSet, WhenFull};
 
 use super::ControlEvent;
@@ -28,7 +29,7 @@ pub(super) const TIGHT_PERCENT: u64 = 90;
 pub(super) const FITS_PERCENT: u64 = 110;
 /// A node is less full again only when it is this far below the limit. Otherwise every few writes would change the log
 /// and all views.
-const BACK_PERCENT: u64 = 5;
+pub(super) const BACK_PERCENT: u64 = 5;
 /// The interval for measuring how fast learners are filled. The rate is smoothed.
 const MEASURED_EVERY: Duration = Duration::from_secs(1);
 
@@ -157,12 +158,31 @@ pub(super) struct LoadWatch {
     /// How full the node is by its data, and by its resident size. It reports the higher one.
     by_data: Fullness,
     by_process: Fullness,
+    /// Set while a node that evicts is full by its resident size.
+    strain: Option<Strain>,
     fullness: FullnessReport,
     /// See [`Self::hide_tightness`].
     hides_tightness: bool,
     /// When the rate was last measured, and the bytes sent by then.
     measured: Option<(Instant, u64)>,
     bytes_per_second: u64,
+}
+
+/// A cache whose process is full takes the data that it had at that moment as its limit. So it goes on evicting and writing, but
+/// loses no more than at any other limit. The resident size can't be its measure, because that falls only long after an eviction.
+#[derive(Clone, Copy, Debug)]
+struct Strain {
+    bytes_max: u64,
+    fullness: Fullness,
+}
+
+/// How full a node with `bytes` of `bytes_max` is, if it was as full as `before`.
+fn fullness_of(bytes: u64, bytes_max: u64, before: Fullness) -> Fullness {
+    let percent = u128::from(bytes) * 100 / u128::from(bytes_max.max(1));
+    let is_reached = |(level, from): &&(Fullness, u64)| {
+        percent >= u128::from(if *level <= before { from - BACK_PERCENT } else { *from })
+    };
+    LEVELS.iter().find(is_reached).map_or(Fullness::Ample, |(level, _)| *level)
 }
 
 impl LoadWatch {
@@ -177,13 +197,12 @@ impl LoadWatch {
         self.load = load;
         self.measure(now, load.filling.sent_bytes);
         let (evicts, bytes) = (when_full == WhenFull::Evict, load.memory_bytes);
-        let percent = u128::from(bytes) * 100 / u128::from(bytes_max.max(1));
         let before = self.by_data;
-        let is_reached = |(level, from): &&(Fullness, u64)| {
-            percent >= u128::from(if *level <= before { from - BACK_PERCENT } else { *from })
-        };
-        let fullness = LEVELS.iter().find(is_reached).map_or(Fullness::Ample, |(level, _)| *level);
+        let fullness = fullness_of(bytes, bytes_max, before);
         self.by_data = fullness;
+        if let Some(strain) = &mut self.strain {
+            strain.fullness = fullness_of(bytes, strain.bytes_max, strain.fullness);
+        }
         self.update_report();
         // An evicting node keeps moving between `Crowded` and `Tight`, so don't report that.
         let said = |level: Fullness| if evicts && level == Fullness::Tight { Fullness::Crowded } else { level };
@@ -195,9 +214,12 @@ impl LoadWatch {
         }
     }
 
-    /// Takes how full the node is by its resident size.
-    pub(super) fn handle_process(&mut self, fullness: Fullness) {
+    /// Takes how full the node is by its resident size, and whether it `evicts` any keys.
+    pub(super) fn handle_process(&mut self, fullness: Fullness, evicts: bool) {
         self.by_process = fullness;
+        let is_strained = forbids(Rule::StrainedCachesKeepTheirSize, evicts && fullness >= Fullness::Full);
+        let begun = Strain { bytes_max: self.load.memory_bytes, fullness: Fullness::Full };
+        self.strain = is_strained.then_some(self.strain.unwrap_or(begun));
         self.update_report();
     }
 
@@ -208,7 +230,11 @@ impl LoadWatch {
     }
 
     fn update_report(&mut self) {
-        let level = match self.by_data.max(self.by_process) {
+        let by_process = match self.strain {
+            Some(strain) if self.by_process == Fullness::Full => strain.fullness.min(Fullness::Full),
+            _ => self.by_process,
+        };
+        let level = match self.by_data.max(by_process) {
             Fullness::Tight if self.hides_tightness => Fullness::Crowded,
             level => level,
         };
@@ -309,6 +335,23 @@ mod tests {
             watch.fullness().level
         });
         assert_eq!(reported, [Fullness::Crowded, Fullness::Full, Fullness::Crowded, Fullness::Tight]);
+    }
+
+    #[test]
+    fn a_cache_whose_process_is_full_takes_its_data_of_that_moment_as_its_limit() {
+        let (full, overfull) = (Fullness::Full, Fullness::Overfull);
+        let reported = |evicts| {
+            let mut watch = LoadWatch::default();
+            [(500, full), (460, full), (420, full), (420, overfull), (500, full), (500, Fullness::Ample)].map(
+                |(bytes, process)| {
+                    watch.handle(Instant::ZERO, holding(bytes), 1000, WhenFull::Evict);
+                    watch.handle_process(process, evicts);
+                    watch.fullness().level
+                },
+            )
+        };
+        assert_eq!(reported(true), [full, Fullness::Tight, Fullness::Crowded, overfull, full, Fullness::Ample]);
+        assert_eq!(reported(false), [full, full, full, overfull, full, Fullness::Ample]);
     }
 
     #[test]

@@ -148,7 +148,7 @@ pub struct RoomReport {
     needed_copy_bytes: u64,
     /// The size of the largest copy that it accepts if `min_copies` doesn't need that copy.
     spare_copy_bytes: u64,
-    /// Whether the node is full by its resident size. Eviction wouldn't lower that size in time.
+    /// Whether the node is full by its resident size. Its data must not grow then.
     is_strained: bool,
     /// Whether unread replies take so much of the node's pool that it has no room for another long reply.
     has_unread_replies: bool,

@@ -365,8 +365,8 @@ impl Flood {
 }
 
 /// Floods a cluster in which n2 has by far the smallest container.
-fn flooded(evicts: bool) -> (World, Flood) {
-    let mut world = in_containers(&[16, 4, 12], WorldOptions { evicts, partitions: 64, ..WorldOptions::default() });
+fn flooded() -> (World, Flood) {
+    let mut world = in_containers(&[16, 4, 12], WorldOptions { partitions: 64, ..WorldOptions::default() });
     let mut flood = Flood::default();
     flood.write(&mut world, 0, 480);
     (world, flood)
@@ -382,17 +382,46 @@ fn reply(world: &mut World, line: &str) -> Reply {
 
 #[test]
 fn a_backup_near_its_real_limit_has_writes_refused_and_takes_them_again_after_deletes() {
-    for evicts in [false, true] {
-        let (mut world, flood) = flooded(evicts);
-        assert!(flood.refused > 0 && (85..100).contains(&flood.peak_percent), "{flood:?}");
-        assert_eq!(flood.missing(&mut world), 0);
-        let nth = (1000..).find(|nth| record(&world, *nth).in_sync.contains(N2)).expect("it has copies");
-        assert!(!is_done(&mut world, put(nth, 100)));
-        flood.acknowledged.iter().for_each(|nth| assert!(is_done(&mut world, delete(*nth))));
-        world.run(Duration::from_secs(2));
-        assert!(is_done(&mut world, put(nth, 100)), "{} % are taken", world.resident_percent(N2));
-        assert!(!world.is_broken(), "{:?}", world.complaints());
+    let (mut world, flood) = flooded();
+    assert!(flood.refused > 0 && (85..100).contains(&flood.peak_percent), "{flood:?}");
+    assert_eq!(flood.missing(&mut world), 0);
+    let nth = (1000..).find(|nth| record(&world, *nth).in_sync.contains(N2)).expect("it has copies");
+    assert!(!is_done(&mut world, put(nth, 100)));
+    flood.acknowledged.iter().for_each(|nth| assert!(is_done(&mut world, delete(*nth))));
+    world.run(Duration::from_secs(2));
+    assert!(is_done(&mut world, put(nth, 100)), "{} % are taken", world.resident_percent(N2));
+    assert!(!world.is_broken(), "{:?}", world.complaints());
+}
+
+#[test]
+fn a_cache_that_meets_its_container_first_evicts_and_stays_within_it() {
+    let mut world = in_containers(&[16, 4, 12], WorldOptions { evicts: true, partitions: 64, ..WorldOptions::default() });
+    for nth in 0..2000 {
+        assert!(is_done(&mut world, put(nth, 4 << 10)), "write {nth} is refused");
+        world.run(Duration::from_millis(5));
+        assert!(world.resident_percent(N2) < 92, "after write {nth}");
     }
+    assert!(world.resident_percent(N2) >= 65 && !world.is_broken(), "{} %", world.resident_percent(N2));
+}
+
+/// The share of its data, in percent, that a cache keeps while it is written and something else fills its processes.
+fn kept_under_lasting_strain() -> u64 {
+    let mut world = formed(WorldOptions { evicts: true, ..WorldOptions::default() });
+    (0..300).for_each(|nth| assert!(is_done(&mut world, put(nth, 1000))));
+    world.run(Duration::from_secs(1));
+    let before = held(&world, N1);
+    for nth in 300..900 {
+        world.running().into_iter().for_each(|slot| world.take_process_memory(slot, 87 << 20, 100 << 20));
+        world.run(Duration::from_millis(20));
+        assert!(is_done(&mut world, put(nth, 1000)) || held(&world, N1) < before / 2, "write {nth} is refused");
+    }
+    held(&world, N1) * 100 / before
+}
+
+#[test]
+fn a_cache_in_a_process_that_stays_full_neither_grows_nor_empties() {
+    let percent = kept_under_lasting_strain();
+    assert!((70..=105).contains(&percent), "{percent}");
 }
 
 /// How long 120 such commands take in turn, on nodes that are near their real limits. None may be refused.
@@ -736,11 +765,8 @@ fn a_copy_that_does_not_fit_is_not_begun_until_it_does() {
 fn each_broken_rule_of_real_limits_does_harm() {
     for rule in Rule::OF_REAL_LIMITS {
         let is_harmful = with_broken(rule, || match rule {
-            Rule::ResidentSizeCounts | Rule::PrimariesKeepPace => flooded(false).1.peak_percent >= 100,
-            Rule::ResidentSizeEvictsNothing => {
-                let (mut world, flood) = flooded(true);
-                flood.missing(&mut world) > 0
-            }
+            Rule::ResidentSizeCounts | Rule::PrimariesKeepPace => flooded().1.peak_percent >= 100,
+            Rule::StrainedCachesKeepTheirSize => kept_under_lasting_strain() < 30,
             Rule::OverwritesNeedRoom => huge_overwrite(14, true).is_ok_and(|reply| !is_oom(&reply)),
             Rule::OverwritesKeepPace => overwritten_at_once("SET", true) < PACED_MIN,
             Rule::RewritesKeepPaceNearLimit => rewritten_near_the_limit(shorter_value) < Duration::from_secs(1),

@@ -172,6 +172,12 @@ impl Options {
         self.earlier_memory_bytes_max.filter(|_| level < Level::FOURTH).unwrap_or(self.memory_bytes_max)
     }
 
+    /// Whether the node, or some database, evicts keys.
+    #[must_use]
+    pub fn evicts_any(&self) -> bool {
+        self.when_full == WhenFull::Evict || self.databases.has_cache()
+    }
+
     /// The copies for `replicas = "auto"`: enough to survive the loss of half of the nodes, rounded down.
     #[must_use]
     pub const fn replicas_auto(slots: usize) -> u8 {

@@ -416,8 +416,8 @@ rules! {
     WritesAwaitRoom,
     /// A node accepts writes although its process is near its real limit.
     ResidentSizeCounts,
-    /// A cache evicts because a process is near its real limit.
-    ResidentSizeEvictsNothing,
+    /// A cache evicts for as long as a process is near its real limit, and ends up empty.
+    StrainedCachesKeepTheirSize,
     /// Primaries send a node more than it has room for before it can say that it is full.
     PrimariesKeepPace,
     /// A run replaces more values at once than its processes have room for beside the old ones.
@@ -799,7 +799,7 @@ mod switch {
         /// `crates/sim/tests/clusters/memory.rs` notices these. They need processes that are near their real limits.
         pub const OF_REAL_LIMITS: [Self; 13] = [
             Self::ResidentSizeCounts,
-            Self::ResidentSizeEvictsNothing,
+            Self::StrainedCachesKeepTheirSize,
             Self::PrimariesKeepPace,
             Self::OverwritesNeedRoom,
             Self::OverwritesKeepPace,

@@ -290,7 +290,7 @@ impl ControlCore {
     pub fn handle_resident(&mut self, now: Instant, resident: Resident) {
         self.has_news_of_memory = true;
         self.outputs.extend(self.room.handle_resident(resident).map(ControlOutput::Event));
-        self.load.handle_process(self.room.fullness());
+        self.load.handle_process(self.room.fullness(), self.options.evicts_any());
         self.advance(now);
     }
 

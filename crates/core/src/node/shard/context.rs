@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jumpgate_types::api::{Error, KeySpace};
 use jumpgate_types::base::rule::{Rule, forbids, requires};
-use jumpgate_types::base::{Instant, NodeId, Options, PartitionId, ShardId, WhenFull};
+use jumpgate_types::base::{Instant, NodeId, Options, PartitionId, ShardId};
 
 use crate::node::View;
 use crate::replica::{Replica, RunClock};
@@ -21,7 +21,7 @@ pub(super) struct Context {
     pub(super) lease_until: Instant,
     /// The memory that the node's other shards use.
     pub(super) other_shards_bytes: u64,
-    /// Whether the node, or some database, evicts keys.
+    /// [`Options::evicts_any`], which each write asks for.
     pub(super) evicts_any: bool,
     /// The time of day at which the node's clock was zero. Unlike the one in `options`, it follows the system's clock.
     unix_micros_at_zero: u64,
@@ -34,7 +34,7 @@ impl Context {
             view: Arc::new(View { me: options.me, ..View::default() }),
             lease_until: Instant::ZERO,
             other_shards_bytes: 0,
-            evicts_any: options.when_full == WhenFull::Evict || options.databases.has_cache(),
+            evicts_any: options.evicts_any(),
             unix_micros_at_zero: options.unix_micros_at_zero,
             options,
         }

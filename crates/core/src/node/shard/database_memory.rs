@@ -123,7 +123,7 @@ impl ShardCore {
         match self.limited(space) {
             Some((database, limit)) if internal::is_overdrawing(&run.steps) && !self.context.evicts_keys_of(space) => {
                 let own = limit.saturating_mul(RESTORE_FACTOR).saturating_sub(self.database_bytes(index, database));
-                MemoryQuota { overdraft_bytes: own.min(self.node_quota(index, is_full).overdraft_bytes), ..quota }
+                MemoryQuota { overdraft_bytes: own.min(self.node_quota(index, space, is_full).overdraft_bytes), ..quota }
             }
             _ => quota,
         }

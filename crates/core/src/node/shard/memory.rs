@@ -96,10 +96,10 @@ impl Memory<'_> {
         !tight.is_empty() && !tight.intersection(replica.holders()).is_empty()
     }
 
-    /// Whether one of `holders` is full by the resident size of its process. Writes are refused then. The resident size falls
-    /// only long after an eviction, so evicting for it would empty a cache.
-    fn is_strained(self, holders: SlotSet) -> bool {
-        forbids(Rule::ResidentSizeEvictsNothing, self.context.view.rooms.is_any_strained(holders))
+    /// Whether writes to `space` are refused because one of `holders` is full by the resident size of its process. A cache
+    /// evicts instead, for as long as that node says that it is short of memory.
+    fn is_strained(self, space: KeySpace, holders: SlotSet) -> bool {
+        self.context.view.rooms.is_any_strained(holders) && !self.context.evicts_keys_of(space)
     }
 
     /// The nodes on which `bytes` more don't fit into `replica`'s partition: this node if it would use more than `percent` of
@@ -137,7 +137,7 @@ impl ShardCore {
         let holders = self.replicas[index].holders();
         let space = space_of(operation);
         let evicts = self.context.evicts_any;
-        let fits = !self.memory().is_strained(holders)
+        let fits = !self.memory().is_strained(space, holders)
             && bytes <= self.within_database(index, space, false, MemoryQuota::ANY).bytes
             && bytes <= self.context.view.rooms.write_bytes_max(holders)
             && (evicts || self.memory().too_full_for(&self.replicas[index], bytes, 100).is_empty());
@@ -273,21 +273,21 @@ impl ShardCore {
     /// How much a run may add to `space` in the partition at `index`, by the limits for data. If `is_full`, nothing can be
     /// evicted for it.
     pub(super) fn data_quota(&self, index: usize, space: KeySpace, is_full: bool) -> MemoryQuota {
-        self.within_database(index, space, is_full, self.node_quota(index, is_full))
+        self.within_database(index, space, is_full, self.node_quota(index, space, is_full))
     }
 
     /// Like [`Self::data_quota`], without the limit of a database.
-    pub(super) fn node_quota(&self, index: usize, is_full: bool) -> MemoryQuota {
+    pub(super) fn node_quota(&self, index: usize, space: KeySpace, is_full: bool) -> MemoryQuota {
         let memory = self.memory();
         let memory_bytes_max = memory.bytes_max;
         let evicts = self.context.evicts_any;
         let replica = &self.replicas[index];
         let holders = replica.holders();
-        let is_strained = memory.is_strained(holders);
-        if evicts && !is_full && !is_strained {
+        if evicts && !is_full && !memory.is_strained(space, holders) {
             let bytes = memory_bytes_max;
             return MemoryQuota { bytes, overdraft_bytes: bytes, memory_bytes_max, ..MemoryQuota::ANY };
         }
+        let is_strained = self.context.view.rooms.is_any_strained(holders);
         let free = |percent| memory.share(percent).saturating_sub(memory.node_bytes);
         let bytes = if !is_strained && memory.too_full_for(replica, 0, 100).is_empty() { free(100) } else { 0 };
         let overdraft_bytes = free(FITS_PERCENT);
@@ -320,7 +320,7 @@ impl ShardCore {
             return self.at_pace(now, holders, paced_bytes, |_| Admission::Now);
         }
         let (operation, space) = (&work.request.operation, space_of(&work.request.operation));
-        if is_full || !self.context.evicts_any || self.memory().is_strained(holders) {
+        if is_full || !self.context.evicts_any || self.memory().is_strained(space, holders) {
             // Other partitions may have used that quota during the run's turn.
             let quota = match operation {
                 Operation::Run(_, run) => self.data_quota_for(index, run, true),
