@@ -46,7 +46,7 @@ use crate::source::{DEADLINE_BYTES, DraftSource, Environment, Found, Halt, Memor
 /// The approximate overhead of a record in a table, besides its key, value and content type.
 pub(crate) const RECORD_BYTES: usize = 64;
 /// What a script that begins with a pop may add beyond its quota, for a lock, a result or a member of another collection.
-const DRAINING_BYTES: i64 = 2048;
+const DRAINING_BYTES: u64 = 2048;
 /// A table copies values up to this size for a read, and shares larger ones.
 const COPIED_BYTES_MAX: usize = 1024;
 /// The draft's memory for each key, besides name and value: a slot in a partly filled map, an undo record and a key event.
@@ -805,7 +805,8 @@ impl<'a> Draft<'a> {
         let StepState { before, denies_oom, may_overdraw, drains, pushes, .. } = self.step;
         let full = || Err(api::Error::MemoryFull { bytes_max: memory_bytes_max }.into());
         let growth = self.totals.growth();
-        let free_bytes = if drains && self.environment.room.may_drain { DRAINING_BYTES } else { 0 };
+        let draining_bytes = self.environment.room.draining_bytes.saturating_sub(before.added_bytes.max(0) as u64);
+        let free_bytes = if drains { draining_bytes.min(DRAINING_BYTES) as i64 } else { 0 };
         if self.is_step_storing() && self.totals.changed_bytes as u64 > written_bytes
             || growth > before.growth().max(0) + free_bytes && growth as u64 > process_bytes && !self.has_hold()
         {

@@ -240,8 +240,8 @@ pub struct MemoryQuota {
     pub written_bytes: u64,
     /// For all commands but pops, even those that a full node allows, such as `EXPIRE` or `RENAME`: what the processes have room for.
     pub process_bytes: u64,
-    /// Whether a script that begins with a pop may add a little beyond all these, to record its job.
-    pub may_drain: bool,
+    /// Scripts that begin with a pop may each add a little beyond all these to record their jobs, up to this sum.
+    pub draining_bytes: u64,
     /// The node's limit, for the error.
     pub memory_bytes_max: u64,
 }
@@ -254,7 +254,7 @@ impl MemoryQuota {
         overdraft_bytes: u64::MAX,
         written_bytes: u64::MAX,
         process_bytes: u64::MAX,
-        may_drain: true,
+        draining_bytes: u64::MAX,
         memory_bytes_max: u64::MAX,
     };
 }

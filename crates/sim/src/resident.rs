@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jumpgate_core::node::{Node, Resident};
+use jumpgate_core::node::{Node, Resident, ShardCore};
 use jumpgate_types::base::{Instant, Slot};
 
 use super::world::World;
@@ -45,5 +45,6 @@ impl World {
 
 /// The allocator adds a quarter.
 fn in_use(node: &Node) -> u64 {
-    node.load().memory_bytes / 4 * 5
+    let ring_bytes: u64 = node.shards().iter().map(ShardCore::ring_bytes).sum();
+    (node.load().memory_bytes + ring_bytes) / 4 * 5
 }

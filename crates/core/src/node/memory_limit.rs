@@ -37,6 +37,11 @@ impl DataLimit {
         self.floor.max(self.budget.saturating_sub(self.elsewhere_bytes))
     }
 
+    /// The limit if this node held all data of the cluster. While that data is smaller, no node like this one is full.
+    pub(super) fn most_bytes(self) -> u64 {
+        self.floor.max(self.budget)
+    }
+
     /// Up to which size the node takes copies that `min_copies` needs.
     pub(super) fn with_needed_copies(self) -> u64 {
         share(self.floor, OVERFULL_PERCENT).max(share(self.budget, FITS_PERCENT))

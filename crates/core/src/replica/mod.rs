@@ -638,7 +638,13 @@ impl Replica {
     }
 
     fn bytes(&self) -> usize {
-        self.table.bytes() + self.table.fill_bytes() + self.log.tail().bytes()
+        self.table.bytes() + self.table.fill_bytes() + self.uncommitted_bytes()
+    }
+
+    /// The size of the effects that aren't in the table yet, or that a backup still lacks.
+    #[must_use]
+    pub fn uncommitted_bytes(&self) -> usize {
+        self.log.tail().bytes()
     }
 
     fn counters(&self) -> Counters {

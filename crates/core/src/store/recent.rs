@@ -163,9 +163,9 @@ impl Recent {
         }
     }
 
-    /// The accounted size.
+    /// The accounted size of the dedup entries. Stored replies last only seconds, and don't count as data.
     pub fn bytes(&self) -> usize {
-        (self.by_key.len() + self.of_gateways.len()) * BYTES_EACH + self.replies.bytes()
+        (self.by_key.len() + self.of_gateways.len()) * BYTES_EACH
     }
 
     /// Remembers a write whose effect arrived at `at`, and forgets old ones. An entry that is already known stays as it

@@ -133,7 +133,7 @@ impl Table {
         self.records_in(space).map(Records::census).unwrap_or_default()
     }
 
-    /// The accounted memory: [`Stored::bytes`] of each record, the rows, the dedup entries and the stored replies.
+    /// The accounted memory: [`Stored::bytes`] of each record, the rows, and the dedup entries.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let databases: usize = self.databases.iter().map(Records::all_bytes).sum();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use jumpgate_sim::{World, WorldOptions, is_whole};
 use jumpgate_types::api::{Database, Error, Key, KeySpace, Operation, Precondition, PutMode, Request, Response};
 use jumpgate_types::base::rule::{Rule, with_broken};
-use jumpgate_types::base::{DatabaseLimit, DatabaseLimits, Slot, WhenFull};
+use jumpgate_types::base::{DatabaseLimit, DatabaseLimits, Rng, Slot, WhenFull};
 use jumpgate_types::redis::Reply;
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -20,6 +20,10 @@ fn formed(cache_bytes: Option<u64>, options: WorldOptions) -> World {
     databases.0[usize::from(QUEUE)].memory_bytes = Some(LIMIT);
     databases.0[usize::from(SESSIONS)].when_full = Some(WhenFull::Refuse);
     databases.0[usize::from(CACHE)] = DatabaseLimit { memory_bytes: cache_bytes, when_full: Some(WhenFull::Evict) };
+    formed_with(databases, options)
+}
+
+fn formed_with(databases: DatabaseLimits, options: WorldOptions) -> World {
     let mut world = World::new(WorldOptions { databases, partitions: 1, shards: 1, ..options }, 3);
     assert!(world.run_until(PATIENCE, is_whole), "{:?}", world.complaints());
     world
@@ -30,8 +34,8 @@ fn key(database: u8, name: &str) -> Key {
 }
 
 fn ask(world: &mut World, database: u8, line: &str) -> Reply {
-    let (request, at) = (world.run_of(&key(database, "any"), line), world.running()[0]);
-    match world.ask(at, request) {
+    let request = world.run_of(&key(database, "any"), line);
+    match world.ask(world.running()[0], request) {
         Some(Ok(Response::Run(run))) => run.replies[0].clone(),
         other => panic!("{line:.40}: {other:?}"),
     }
@@ -151,4 +155,106 @@ fn a_node_that_ignores_the_rules_of_databases_evicts_sessions() {
     };
     assert_eq!(sessions_left(), Reply::number(20));
     assert_ne!(with_broken(Rule::DatabasesHaveOwnRules, sessions_left), Reply::number(20));
+}
+
+// ---- neighbours -----------------------------------------------------------------------------------------------------
+
+const NODE_BYTES: u64 = 1_000_000;
+/// A worker's script, which stores more than it pops.
+const FINISH_JOB: &str = "EVAL return(redis.call('LPOP',KEYS[1])and(redis.call('SET',KEYS[2],ARGV[1]))) 2 jobs";
+
+/// A queue, sessions and a cache with these limits, on nodes with a viewer, for whom they keep their latest writes.
+fn neighbours(queue_bytes: u64, sessions_bytes: u64, cache_bytes: u64) -> World {
+    let mut databases = DatabaseLimits::NONE;
+    databases.0[usize::from(QUEUE)].memory_bytes = Some(queue_bytes);
+    databases.0[usize::from(SESSIONS)].memory_bytes = Some(sessions_bytes);
+    databases.0[usize::from(CACHE)] =
+        DatabaseLimit { memory_bytes: Some(cache_bytes), when_full: Some(WhenFull::Evict) };
+    assert!(databases.claimed_bytes() <= NODE_BYTES, "the limits fit");
+    let mut world = formed_with(databases, WorldOptions { memory_bytes: Some(NODE_BYTES), ..WorldOptions::default() });
+    world.running().into_iter().for_each(|slot| world.watch(slot));
+    world
+}
+
+fn is_error(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(_))
+}
+
+/// Pushes jobs of `bytes` until the queue is full. Returns its length.
+fn fill_queue(world: &mut World, bytes: usize) -> Reply {
+    let push = format!("RPUSH jobs{}", format!(" {}", "j".repeat(bytes)).repeat(10));
+    while !is_error(&ask(world, QUEUE, &push)) {
+        world.run(Duration::from_millis(10));
+    }
+    ask(world, QUEUE, "LLEN jobs")
+}
+
+/// Finishes jobs until the queue is empty, or the script is refused. Returns how many.
+fn finish_jobs(world: &mut World) -> usize {
+    let result = "r".repeat(1500);
+    let finishes = |nth: &usize| {
+        world.run(Duration::from_millis(2));
+        ask(world, QUEUE, &format!("{FINISH_JOB} result{nth} {result}")) == Reply::OK
+    };
+    (0..).take_while(finishes).count()
+}
+
+/// Whether `database` takes keys up to nine tenths of its `limit`, and has them all afterwards. It has the `first` ones already.
+fn is_filled(world: &mut World, database: u8, first: u64, limit: u64) -> bool {
+    let mut count = first;
+    while bytes_of(world, database) + 1200 < limit / 10 * 9 {
+        world.run(Duration::from_millis(10));
+        if set(world, database, count, 1000) != Reply::OK {
+            return false;
+        }
+        count += 1;
+        if ask(world, database, "DBSIZE") != Reply::number(count) {
+            return false;
+        }
+    }
+    ask(world, database, "DBSIZE") == Reply::number(count)
+}
+
+/// Whether a cache and sessions keep their keys and take new ones, after the queue has been filled and, if it `has_workers`, drained.
+fn are_neighbours_untouched(queue_bytes: u64, sessions_bytes: u64, cache_bytes: u64, has_workers: bool) -> bool {
+    let mut world = neighbours(queue_bytes, sessions_bytes, cache_bytes);
+    (0..10).for_each(|nth| assert_eq!(set(&mut world, CACHE, nth, 1000), Reply::OK));
+    fill_queue(&mut world, if has_workers { 100 } else { 1000 });
+    if has_workers {
+        finish_jobs(&mut world);
+    }
+    world.run(Duration::from_secs(1));
+    assert!(!world.is_broken(), "{:?}", world.complaints());
+    is_filled(&mut world, SESSIONS, 0, sessions_bytes) && is_filled(&mut world, CACHE, 10, cache_bytes)
+}
+
+#[test]
+fn databases_whose_limits_fit_never_affect_each_other() {
+    for seed in 0..6 {
+        let mut rng = Rng::new(seed);
+        let sessions_bytes = 20_000 + rng.below(200_000);
+        let cache_bytes = 20_000 + rng.below(200_000);
+        let has_workers = seed % 2 == 1;
+        let left_bytes = NODE_BYTES / 11 * 10 - sessions_bytes - cache_bytes;
+        let queue_bytes = if has_workers { left_bytes / 3 } else { left_bytes };
+        assert!(are_neighbours_untouched(queue_bytes, sessions_bytes, cache_bytes, has_workers), "seed {seed}");
+    }
+}
+
+#[test]
+fn each_broken_rule_for_neighbours_lets_a_queue_affect_them() {
+    let after_backlog = || are_neighbours_untouched(850_000, 20_000, 39_000, false);
+    assert!(after_backlog() && !with_broken(Rule::FittingLimitsKeepTheirKeys, after_backlog));
+    let after_workers = || are_neighbours_untouched(200_000, 200_000, 100_000, true);
+    assert!(after_workers() && !with_broken(Rule::WorkersRespectClaims, after_workers));
+}
+
+#[test]
+fn workers_drain_beyond_their_limit_and_a_script_that_is_refused_pops_nothing() {
+    let mut world = neighbours(200_000, 200_000, 100_000);
+    let Reply::Number(jobs) = fill_queue(&mut world, 100) else { panic!("a length is a number") };
+    let finished = finish_jobs(&mut world);
+    assert!((550_000..=670_000).contains(&bytes_of(&world, QUEUE)), "{}", bytes_of(&world, QUEUE));
+    assert_eq!(ask(&mut world, QUEUE, "LLEN jobs"), Reply::Number(jobs - finished as i64));
+    assert!(ask(&mut world, QUEUE, "LPOP jobs").bytes() >= 100, "a plain pop passes");
 }

@@ -395,7 +395,8 @@ fn a_backup_near_its_real_limit_has_writes_refused_and_takes_them_again_after_de
 
 #[test]
 fn a_cache_that_meets_its_container_first_evicts_and_stays_within_it() {
-    let mut world = in_containers(&[16, 4, 12], WorldOptions { evicts: true, partitions: 64, ..WorldOptions::default() });
+    let mut world =
+        in_containers(&[16, 4, 12], WorldOptions { evicts: true, partitions: 64, ..WorldOptions::default() });
     for nth in 0..2000 {
         assert!(is_done(&mut world, put(nth, 4 << 10)), "write {nth} is refused");
         world.run(Duration::from_millis(5));

@@ -1,7 +1,7 @@
 //! Slows a restore down before it makes a cache evict keys that would have fitted, and counts the keys that an import has cost.
 //!
 //! A record that is under way takes several times the memory that it takes once stored: the nodes also hold its write until the commit,
-//! and the reply for up to three seconds. A cache counts that memory, and evicts for it. So a restore sends only as many records as
+//! and releases before 0.6.0 count its reply for up to three seconds. A cache counts that memory, and evicts for it. So a restore sends only as many records as
 //! are sure to fit. Then it waits for the answers, and asks the cluster again how full it is.
 
 use std::time::Duration;

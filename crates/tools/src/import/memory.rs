@@ -23,7 +23,7 @@ use crate::memory_estimate::ROW_BYTES;
 
 /// What a merged collection takes in its ledger, which is a sorted set.
 pub(super) const LEDGER_ENTRY_BYTES: usize = 2 * FINGERPRINT_BYTES + ROW_BYTES + 50;
-/// Keys and ledgers may fill this share of a node. The latest changes add an eighth, and a cache evicts from 90 % on.
+/// Keys and ledgers may fill this share of a node. In releases before 0.6.0 the latest changes add an eighth. A cache evicts from 90 % on.
 const FILLED_PERCENT: u64 = 70;
 /// If the size of the source is unknown, ledgers get this part of the free memory.
 const UNKNOWN_PART: u64 = 8;

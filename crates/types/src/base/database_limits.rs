@@ -14,6 +14,14 @@ pub struct DatabaseLimit {
     pub when_full: Option<WhenFull>,
 }
 
+impl DatabaseLimit {
+    /// The memory that no other database's workers may take: the limit, and the tenth by which the database may exceed it.
+    #[must_use]
+    pub fn claimed_bytes(self) -> u64 {
+        self.memory_bytes.map_or(0, |bytes| bytes.saturating_add(bytes / 10))
+    }
+}
+
 /// The settings of all databases, by their numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DatabaseLimits(pub [DatabaseLimit; DATABASES]);
@@ -26,5 +34,19 @@ impl DatabaseLimits {
     #[must_use]
     pub fn has_cache(&self) -> bool {
         self.0.iter().any(|limit| limit.when_full == Some(WhenFull::Evict))
+    }
+
+    /// Whether some keys are evicted only when the node is full, on a node with the rule `node`.
+    #[must_use]
+    pub fn has_unlimited_cache(&self, node: WhenFull) -> bool {
+        let is_unlimited_cache =
+            |it: &DatabaseLimit| it.when_full == Some(WhenFull::Evict) && it.memory_bytes.is_none();
+        node == WhenFull::Evict || self.0.iter().any(is_unlimited_cache)
+    }
+
+    /// The sum of each database's [`DatabaseLimit::claimed_bytes`]. The limits *fit* if a node may hold that much.
+    #[must_use]
+    pub fn claimed_bytes(&self) -> u64 {
+        self.0.iter().map(|limit| limit.claimed_bytes()).fold(0, u64::saturating_add)
     }
 }

@@ -534,6 +534,10 @@ rules! {
     FoundersAwaitSurvivors,
     /// Which keys are evicted depends only on the node's setting, and not on that of their database.
     DatabasesHaveOwnRules,
+    /// A cache below its own limit loses keys to a neighbour, although the limits of both fit into the node.
+    FittingLimitsKeepTheirKeys,
+    /// The workers of a queue take the memory that another database's limit claims.
+    WorkersRespectClaims,
     /// A journal that was behind never gets its promise back while its node knows no leader.
     JournalsCatchUpWithoutLeaders,
     /// A founder becomes a learner if the first message of another founder overtakes that founder's announcement.

@@ -75,6 +75,11 @@ impl Context {
         self.view.memory_bytes_max(&self.options)
     }
 
+    /// How much all databases may hold together without filling this node.
+    pub(super) fn shared_bytes(&self) -> u64 {
+        self.view.memory_limit(&self.options).most_bytes()
+    }
+
     /// Whether keys of `space` may be evicted.
     #[inline]
     pub(super) fn evicts_keys_of(&self, space: KeySpace) -> bool {

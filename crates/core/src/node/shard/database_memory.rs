@@ -3,6 +3,9 @@
 //! A database lies in one partition, so its primary knows its size and has all its keys. No other shard is asked. A database
 //! that evicts makes room before each write, by its own least recently used keys. What is too much for one write is evicted at
 //! the next timeouts, and the write waits for that only if it doesn't fit otherwise.
+//!
+//! A refused script can stall a worker. So workers may take a queue beyond its limit, as far as no other database's limit claims
+//! that memory.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,6 +13,7 @@ use std::time::Duration;
 use jumpgate_commands::internal;
 use jumpgate_commands::source::MemoryQuota;
 use jumpgate_types::api::{Database, KeySpace, Operation};
+use jumpgate_types::base::rule::{Rule, requires};
 use jumpgate_types::base::{Instant, Seq};
 use jumpgate_types::redis::Run;
 
@@ -18,13 +22,9 @@ use super::eviction::{Progress, STEPS_AT_ONCE_MAX, STEPS_BY_WRITE_MAX};
 use super::in_flight::keys_of;
 use super::memory::Admission;
 use super::{SWEEP_EVERY, ShardCore};
-use crate::node::load::FITS_PERCENT;
+use crate::node::load::{BACK_PERCENT, FITS_PERCENT};
 use crate::node::memory_limit::share;
 use crate::replica::Replica;
-
-/// A restore may fill a database to this multiple of its limit. Its backup has the jobs that workers held, too, and a collection
-/// that it replaces stays until the new one is complete.
-const RESTORE_FACTOR: u64 = 2;
 
 /// The evictions under way in the databases of a shard.
 #[derive(Debug)]
@@ -90,6 +90,18 @@ impl ShardCore {
         bytes.saturating_sub(self.database_evictions.freeing_bytes(database, replica))
     }
 
+    /// The size up to which workers may fill the database `space`, which has a limit.
+    fn unclaimed_bytes(&self, space: KeySpace) -> u64 {
+        let databases = &self.context.options.databases;
+        let own = databases.of(space).claimed_bytes();
+        let others = databases.claimed_bytes() - own;
+        if requires(Rule::WorkersRespectClaims, others == 0) {
+            return u64::MAX;
+        }
+        // A node that is full for a moment stays full until it has that much less.
+        share(self.context.shared_bytes(), 100 - BACK_PERCENT).saturating_sub(others).max(own)
+    }
+
     /// The part of the node's `quota` that the limit of `space` leaves. If `is_full`, nothing can be evicted.
     #[inline]
     pub(super) fn within_database(
@@ -106,8 +118,15 @@ impl ShardCore {
         let overdraft_bytes = quota.overdraft_bytes.min(share(limit, FITS_PERCENT).saturating_sub(used));
         // Producers take the room of a popped job at once, but its worker must still be able to record it.
         let lent_bytes = quota.lent_bytes + if self.holds.is_watched(index) { quota.bytes - bytes } else { 0 };
+        // The claims of the others matter only beyond the database's own limit.
+        let draining_bytes = if used < limit {
+            quota.draining_bytes
+        } else {
+            self.unclaimed_bytes(space).saturating_sub(used + self.replicas[index].uncommitted_bytes() as u64)
+        };
         MemoryQuota {
             bytes,
+            draining_bytes,
             lent_bytes: lent_bytes.min(overdraft_bytes - bytes),
             overdraft_bytes,
             memory_bytes_max: if bytes < quota.bytes { limit } else { quota.memory_bytes_max },
@@ -115,15 +134,20 @@ impl ShardCore {
         }
     }
 
-    /// The [quota](Self::data_quota) for `run`. A part of a restore has a larger overdraft in a database that doesn't evict.
+    /// The [quota](Self::data_quota) for `run`. A part of a restore has a larger overdraft in a database that doesn't evict:
+    /// its backup has all that workers have added, and a collection that it replaces stays until the new one is complete.
     #[inline]
     pub(super) fn data_quota_for(&self, index: usize, run: &Run, is_full: bool) -> MemoryQuota {
         let space = run.key.space();
         let quota = self.data_quota(index, space, is_full);
         match self.limited(space) {
             Some((database, limit)) if internal::is_overdrawing(&run.steps) && !self.context.evicts_keys_of(space) => {
-                let own = limit.saturating_mul(RESTORE_FACTOR).saturating_sub(self.database_bytes(index, database));
-                MemoryQuota { overdraft_bytes: own.min(self.node_quota(index, space, is_full).overdraft_bytes), ..quota }
+                let most = self.unclaimed_bytes(space).saturating_add(limit);
+                let own = most.saturating_sub(self.database_bytes(index, database));
+                MemoryQuota {
+                    overdraft_bytes: own.min(self.node_quota(index, space, is_full).overdraft_bytes),
+                    ..quota
+                }
             }
             _ => quota,
         }

@@ -16,7 +16,7 @@ use jumpgate_commands::source::{DEADLINE_BYTES, MemoryQuota};
 use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{Change, Consistency, Error, Key, KeySpace, Operation, Response, UPLOADS};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
-use jumpgate_types::base::{Blob, Instant, PartitionId, Slot, SlotSet};
+use jumpgate_types::base::{Blob, Instant, Options, PartitionId, Slot, SlotSet};
 use jumpgate_types::redis::{Attempt, ErrorCode, Reply, Run, RunReplies};
 
 use super::ShardCore;
@@ -24,7 +24,7 @@ use super::context::Context;
 use super::eviction::{Payment, Progress, STEPS_BY_WRITE_MAX};
 use super::in_flight::{Work, keys_of};
 use super::pace::UNPACED_BYTES_MAX;
-use crate::node::load::FITS_PERCENT;
+use crate::node::load::{FITS_PERCENT, Shortage};
 use crate::replica::{Reads, Replica};
 use crate::store::{LastUse, RECORD_OVERHEAD_BYTES};
 
@@ -90,10 +90,20 @@ impl Memory<'_> {
         self.node_bytes > self.share(SHORT_PERCENT)
     }
 
-    /// Whether a node with a copy of `replica`'s partition has reported that it is short of memory.
-    fn is_any_holder_tight(self, replica: &Replica) -> bool {
-        let tight = self.context.view.shortage.tight;
-        !tight.is_empty() && !tight.intersection(replica.holders()).is_empty()
+    /// The nodes for which caches evict, by their reports. A cache that only the node limits makes room early, so that writes
+    /// needn't wait. Caches whose limits fit keep their keys until a node is full.
+    fn reported_short(self) -> SlotSet {
+        let Shortage { tight, full, .. } = self.context.view.shortage;
+        let Options { databases, when_full, .. } = &*self.context.options;
+        let limits_fit =
+            || !databases.has_unlimited_cache(*when_full) && databases.claimed_bytes() <= self.context.shared_bytes();
+        if forbids(Rule::FittingLimitsKeepTheirKeys, tight != full && limits_fit()) { full } else { tight }
+    }
+
+    /// Whether caches evict for a node with a copy of `replica`'s partition.
+    fn is_any_holder_short(self, replica: &Replica) -> bool {
+        let short = self.reported_short();
+        !short.is_empty() && !short.intersection(replica.holders()).is_empty()
     }
 
     /// Whether writes to `space` are refused because one of `holders` is full by the resident size of its process. A cache
@@ -234,7 +244,7 @@ impl ShardCore {
             written_bytes: with_margin(most),
             process_bytes: if is_enforced(Rule::AllGrowthNeedsRoom) { most } else { u64::MAX },
             // Clients may fill a process for a moment, and queues drain meanwhile. But data that has filled it must not grow.
-            may_drain: most > 0 || quota.overdraft_bytes > 0,
+            draining_bytes: if most > 0 || quota.overdraft_bytes > 0 { quota.draining_bytes } else { 0 },
             memory_bytes_max: if most <= quota.bytes {
                 self.context.memory_bytes_max()
             } else {
@@ -356,7 +366,7 @@ impl ShardCore {
         let memory = self.memory();
         let replica = &self.replicas[index];
         let too_full = memory.too_full_for(replica, bytes, FITS_PERCENT);
-        if too_full.is_empty() && !memory.is_short() && !memory.is_any_holder_tight(replica) {
+        if too_full.is_empty() && !memory.is_short() && !memory.is_any_holder_short(replica) {
             return Admission::Now;
         }
         if bytes > memory.share(100) {
@@ -398,10 +408,10 @@ impl ShardCore {
     /// of memory.
     pub(super) fn short_nodes(&self) -> SlotSet {
         let too_full = self.evictor.too_full();
-        let tight = self.context.view.shortage.tight;
+        let memory = self.memory();
         match too_full.is_empty() {
-            true if self.memory().is_short() => tight.with(self.context.view.me.slot),
-            true => tight,
+            true if memory.is_short() => memory.reported_short().with(self.context.view.me.slot),
+            true => memory.reported_short(),
             false => too_full,
         }
     }

@@ -644,10 +644,17 @@ impl ShardCore {
         }
     }
 
-    /// The size of the shard's tables, including their dedup entries, and of its rings.
+    /// The size of the shard's data: its tables with their dedup entries, and its uncommitted effects. Rings and stored replies
+    /// have bounds of their own, and count only in the resident size: otherwise one database's traffic would fill another.
     #[must_use]
     pub const fn memory_bytes(&self) -> u64 {
-        self.replicas.table_bytes() + self.rings.bytes()
+        self.replicas.table_bytes()
+    }
+
+    /// The size of the committed effects that the shard keeps for viewers, subscribers and backups.
+    #[must_use]
+    pub const fn ring_bytes(&self) -> u64 {
+        self.rings.bytes()
     }
 
     /// The size of the replies to reads that wait for a commit. They are no data, so the caller charges them to its clients.
