@@ -252,7 +252,7 @@ impl Setbacks {
         let cause = Cause::of(error);
         let is_kept_busy = cause == Some(Cause::KeptBusy);
         self.lost_turns += u8::from(cause == Some(Cause::TurnExpired));
-        let is_refused = !is_kept_busy && (was_at_work || lacks_memory(error));
+        let is_refused = !is_kept_busy && cause != Some(Cause::AnswerTooLong) && (was_at_work || lacks_memory(error));
         if is_refused {
             self.refused_for = now.since(*self.first_refused_at.get_or_insert(now));
         }
@@ -265,7 +265,7 @@ fn empty_run(key: Key) -> Arc<Run> {
 }
 
 fn lacks_memory(error: &Error) -> bool {
-    Cause::of(error) == Some(Cause::MemoryInUse)
+    matches!(Cause::of(error), Some(Cause::MemoryInUse | Cause::AnswerTooLong))
 }
 
 impl Lane {

@@ -278,7 +278,8 @@ impl Engine {
         let admit = || {
             let charge = long.charge_for_peer(&self.pool)?;
             let has_room = |bytes, is_one_value| view.rooms.admit_answer(self.now(), to.slot, bytes, is_one_value);
-            long.check_receiver(response, has_room).map(|()| charge)
+            let may_have_room = |bytes, is_one_value| view.rooms.may_admit_answer_later(to.slot, bytes, is_one_value);
+            long.check_receiver(response, has_room, may_have_room).map(|()| charge)
         };
         match earlier.map_or_else(admit, Ok) {
             Ok(charge) => Some((*id, charge)),

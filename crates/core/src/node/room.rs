@@ -52,6 +52,8 @@ const ANSWER_PERCENT_MAX: u64 = 40;
 /// No answer with a single value is too long, because it stays in the buffer in which it arrives. Any other is copied, and may
 /// be half as long. A full node has enough left for such answers from two primaries.
 const ASSURED_ANSWER_BYTES: u64 = limits::VALUE_BYTES_MAX as u64 + (1 << 20);
+/// A node's room *at rest* is the most that it has reported within this time.
+const REST_WITHIN: Duration = Duration::from_secs(10);
 /// A report is repeated after this time, because datagrams get lost.
 const TOLD_EVERY: Duration = Duration::from_secs(1);
 /// A size that has changed by more than one part in this many is reported at once.
@@ -185,6 +187,9 @@ pub struct Rooms(Box<[Room]>);
 #[derive(Debug, Default)]
 struct Room {
     bytes: AtomicU64,
+    /// The room [at rest](REST_WITHIN), and when it was reported, in nanoseconds.
+    rest_bytes: AtomicU64,
+    rested_at: AtomicU64,
     needed_copy_bytes: AtomicU64,
     spare_copy_bytes: AtomicU64,
     is_strained: AtomicBool,
@@ -259,12 +264,26 @@ impl Rooms {
     pub fn admit_answer(&self, now: Instant, slot: Slot, bytes: usize, is_one_value: bool) -> bool {
         let Some(room) = self.0.get(slot.index()).filter(|_| bytes > limits::LONG_BYTES) else { return true };
         let (bytes, room_bytes) = (bytes as u64, room.bytes.load(Ordering::Relaxed));
-        let assured_bytes = if is_one_value { ASSURED_ANSWER_BYTES } else { ASSURED_ANSWER_BYTES / 2 };
-        let bytes_max = (room_bytes / 100 * ANSWER_PERCENT_MAX).max(assured_bytes);
         let take_turn = |until: u64| (until <= now.0).then(|| (now + COST_MAX).0);
         bytes <= room_bytes / MODEST_ANSWER_PART
-            || bytes <= bytes_max
+            || bytes <= answer_bytes_max(room_bytes, is_one_value)
                 && room.answered_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_turn).is_ok()
+    }
+
+    /// Whether such an answer would be [admitted](Self::admit_answer) if the node in `slot` had its room at rest.
+    #[must_use]
+    pub fn may_admit_answer_later(&self, slot: Slot, bytes: usize, is_one_value: bool) -> bool {
+        let rest_bytes = self.0.get(slot.index()).map_or(u64::MAX, |room| room.rest_bytes.load(Ordering::Relaxed));
+        bytes as u64 <= answer_bytes_max(rest_bytes, is_one_value)
+    }
+
+    fn note_rest(&self, now: Instant, slot: Slot, bytes: u64) {
+        let Some(room) = self.0.get(slot.index()) else { return };
+        let is_outdated = now.since(Instant(room.rested_at.load(Ordering::Relaxed))) > REST_WITHIN;
+        if is_outdated || bytes >= room.rest_bytes.load(Ordering::Relaxed) {
+            room.rest_bytes.store(bytes, Ordering::Relaxed);
+            room.rested_at.store(now.0, Ordering::Relaxed);
+        }
     }
 
     /// The size of the largest copy that the node in `slot` takes. `is_needed` says whether `min_copies` needs it.
@@ -297,6 +316,12 @@ impl Rooms {
         let earlier = |until: u64| Some(until.saturating_sub(cost.as_nanos() as u64));
         let _ = room.paced_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, earlier);
     }
+}
+
+/// The longest answer for a node with `room_bytes`.
+fn answer_bytes_max(room_bytes: u64, is_one_value: bool) -> u64 {
+    let assured_bytes = if is_one_value { ASSURED_ANSWER_BYTES } else { ASSURED_ANSWER_BYTES / 2 };
+    (room_bytes / 100 * ANSWER_PERCENT_MAX).max(assured_bytes)
 }
 
 /// This node's resident size over time, and the reports of the others.
@@ -350,10 +375,11 @@ impl RoomWatch {
     }
 
     /// Takes the report of a registered node.
-    pub(super) fn handle_report(&mut self, from: NodeId, report: RoomReport) {
+    pub(super) fn handle_report(&mut self, now: Instant, from: NodeId, report: RoomReport) {
         if self.heard.get(&from).is_none_or(|known| known.number < report.number) {
             self.heard.insert(from, report);
             self.rooms.set(from.slot, &report);
+            self.rooms.note_rest(now, from.slot, report.bytes);
         }
     }
 
@@ -476,10 +502,20 @@ mod tests {
     }
 
     #[test]
+    fn an_answer_is_worth_a_wait_if_its_receiver_has_lately_had_the_room() {
+        let rooms = Rooms::new(1);
+        let is_worth = [(1, 100), (5, 20), (11, 20), (12, 20), (13, 100)].map(|(second, room_mib)| {
+            rooms.note_rest(Instant::ZERO + Duration::from_secs(second), Slot(0), room_mib << 20);
+            rooms.may_admit_answer_later(Slot(0), 30 << 20, false)
+        });
+        assert_eq!(is_worth, [true, true, true, false, true]);
+    }
+
+    #[test]
     fn late_room_reports_are_ignored_and_those_of_ended_processes_forgotten() {
         let (mut watch, node) = (RoomWatch::new(2), NodeId::new(Slot(1), Incarnation(1)));
-        watch.handle_report(node, RoomReport { number: 2, is_strained: true, ..RoomReport::UNLIMITED });
-        watch.handle_report(node, RoomReport { number: 1, ..RoomReport::UNLIMITED });
+        watch.handle_report(Instant::ZERO, node, RoomReport { number: 2, is_strained: true, ..RoomReport::UNLIMITED });
+        watch.handle_report(Instant::ZERO, node, RoomReport { number: 1, ..RoomReport::UNLIMITED });
         assert!(watch.rooms.is_any_strained(SlotSet::first(2)));
         watch.retain(|_| false);
         assert!(!watch.rooms.is_any_strained(SlotSet::first(2)));

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{Error, Response};
 use jumpgate_types::redis::Reply;
 
@@ -63,18 +64,26 @@ impl LongAnswer {
         pool.reserve_passage(bytes).map_err(|refusal| self.error(refusal))
     }
 
-    /// Asks whether the node that would get this `response` `has_room` for it, by its size and by whether most of it is one value.
-    /// For a write, its primary has asked before.
+    /// Asks whether the node that would get this `response` `has_room` for it, or `may_have_room` later, by its size and by whether
+    /// most of it is one value. For a write, its primary has asked before.
     ///
     /// # Errors
     /// The error to answer instead, if that node has no room.
-    pub fn check_receiver(self, response: &Response, has_room: impl FnOnce(usize, bool) -> bool) -> Result<(), Error> {
+    pub fn check_receiver(
+        self,
+        response: &Response,
+        has_room: impl FnOnce(usize, bool) -> bool,
+        may_have_room: impl FnOnce(usize, bool) -> bool,
+    ) -> Result<(), Error> {
         let is_most = |reply: &Reply| matches!(reply, Reply::Text(text) if text.len() > self.bytes / 2);
         let is_one_value = if let Response::Run(run) = response { run.replies.iter().any(is_most) } else { true };
         if self.is_of_write || has_room(self.bytes, is_one_value) {
-            return Ok(());
+            Ok(())
+        } else if may_have_room(self.bytes, is_one_value) {
+            Err(self.error(Refusal::InUse { bytes: self.bytes }))
+        } else {
+            Err(Cause::AnswerTooLong.error())
         }
-        Err(self.error(Refusal::InUse { bytes: self.bytes }))
     }
 
     /// Whether the answer is kept although the pool has refused it. The reply to a pop has the only copy of its job.

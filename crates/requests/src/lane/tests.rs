@@ -281,6 +281,14 @@ fn a_run_that_finds_no_memory_is_tried_four_times_a_second_and_its_error_says_wh
 }
 
 #[test]
+fn a_read_whose_answer_can_not_fit_gets_no_extra_time() {
+    let mut sender = Sender::new(&["MGET a b"], false);
+    let refuse = |sender: &mut Sender| _ = sender.fail_after(100, true, |_| Cause::AnswerTooLong.error());
+    assert_eq!(sender.outlast(refuse).0, 1);
+    assert_eq!(sender.lane.poll_reply(), Some(Failure::from(Cause::AnswerTooLong.error()).into()));
+}
+
+#[test]
 fn waiting_behind_others_between_refusals_does_not_keep_a_request_alive() {
     let (seconds, _) = Sender::new(&["EVAL x 0"], false).outlast(|sender| {
         sender.fail_after(250, false, no_memory);

@@ -24,10 +24,14 @@ pub enum Cause {
     MemoryInUse,
     /// The request needs a higher level than the cluster has, as far as the refusing node knows.
     AboveLevel,
+    /// The asking node hasn't had the room for the answer to this read lately, so a long wait is of no use. Releases before 0.6.0
+    /// don't know this cause.
+    AnswerTooLong,
 }
 
 impl Cause {
-    const ALL: [Self; 4] = [Self::TurnExpired, Self::KeptBusy, Self::MemoryInUse, Self::AboveLevel];
+    const ALL: [Self; 5] =
+        [Self::TurnExpired, Self::KeptBusy, Self::MemoryInUse, Self::AboveLevel, Self::AnswerTooLong];
 
     /// The frozen text that stands for this cause in an error's detail.
     pub(super) const fn code(self) -> &'static str {
@@ -36,6 +40,7 @@ impl Cause {
             Self::KeptBusy => "scripts or long commands have kept ",
             Self::MemoryInUse => "the memory for large commands is in use",
             Self::AboveLevel => "this works only after the cluster's upgrade is finished (jumpgate upgrade --finish)",
+            Self::AnswerTooLong => "the reply needs more memory than the client's node has left; ask for less at once",
         }
     }
 
@@ -47,6 +52,7 @@ impl Cause {
             Self::KeptBusy => "scripts or long commands have kept ",
             Self::MemoryInUse => "the memory for large commands is in use",
             Self::AboveLevel => "this works only after the cluster's upgrade is finished (jumpgate upgrade --finish)",
+            Self::AnswerTooLong => "the reply needs more memory than the client's node has left; ask for less at once",
         }
     }
 
@@ -156,9 +162,13 @@ mod tests {
         assert!(recorded(type_name).iter().any(|(released, _)| *released == bytes), "no release has sent {value:?}");
     }
 
+    fn released_causes() -> impl Iterator<Item = Cause> {
+        Cause::ALL.into_iter().filter(|cause| *cause != Cause::AnswerTooLong)
+    }
+
     #[test]
     fn errors_of_released_nodes_have_their_causes() {
-        assert_eq!(check_causes("Error", Cause::of), Cause::ALL.len());
+        assert_eq!(check_causes("Error", Cause::of), released_causes().count());
     }
 
     #[test]
@@ -169,7 +179,7 @@ mod tests {
 
     #[test]
     fn causes_are_sent_as_released_nodes_send_them() {
-        for cause in Cause::ALL {
+        for cause in released_causes() {
             let error = if cause == Cause::KeptBusy { Cause::kept_busy("p0 busy") } else { cause.error() };
             assert_is_recorded("Error", &error);
         }

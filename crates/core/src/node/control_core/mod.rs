@@ -568,7 +568,7 @@ impl ControlCore {
             }
             (Phase::Member(_), PulseMessage::Room(report)) if !is_outside => {
                 if self.view.registered(from.slot) == Some(from) {
-                    self.room.handle_report(from, report);
+                    self.room.handle_report(now, from, report);
                 }
             }
             (Phase::Member(member), message) if !is_outside => {
