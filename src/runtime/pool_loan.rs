@@ -31,6 +31,9 @@ pub(super) struct Lender {
     beside_data_bytes: u64,
     refusals: usize,
     frees_until: Instant,
+    /// What the pool had granted at the last measurement, and how much the process could still grow then.
+    granted_bytes: u64,
+    utmost_bytes: u64,
 }
 
 impl Lender {
@@ -48,14 +51,23 @@ impl Lender {
             // Connections may hold more than they are charged. Closing some is better than being killed with all.
             lasting_bytes = lasting_bytes.min(pool.used_bytes_for(Purpose::Connection) / 5 * 2);
         }
-        let unused_bytes = beyond_fixed(spare.unused_bytes + pool.counted_bytes() as u64);
+        let resident_bytes = self.resident_grants(pool.counted_bytes() as u64, spare.utmost_bytes);
+        let unused_bytes = beyond_fixed(spare.unused_bytes + resident_bytes);
         // Otherwise a stream of large requests would keep out the copy of a dead node, or a large job, for as long as it lasts.
         let now_bytes = if spare.is_needed { unused_bytes.min(lasting_bytes) } else { unused_bytes };
         pool.set_loan(Loan { bytes: beyond_fixed(whole), now_bytes, lasting_bytes });
-        pool.set_ceiling(pool.counted_bytes().saturating_add(spare.utmost_bytes.try_into().unwrap_or(usize::MAX)));
+        pool.set_ceiling(resident_bytes.saturating_add(spare.utmost_bytes).try_into().unwrap_or(usize::MAX));
         pool.set_recalled(spare.is_needed);
         let is_busy = spare.unused_bytes + connection_bytes < measured - measured / BUSY_PART;
         self.wants_purge(now, spare.beside_data_bytes, pool.refusals()) || is_busy
+    }
+
+    /// How much of `granted_bytes` is in the measured size. A new grant is only as far as the process has grown: its owner may not
+    /// have allocated it yet, and its room must not be granted a second time.
+    const fn resident_grants(&mut self, granted_bytes: u64, utmost_bytes: u64) -> u64 {
+        let new_bytes = granted_bytes.saturating_sub(std::mem::replace(&mut self.granted_bytes, granted_bytes));
+        let grown_bytes = std::mem::replace(&mut self.utmost_bytes, utmost_bytes).saturating_sub(utmost_bytes);
+        granted_bytes - new_bytes.saturating_sub(grown_bytes)
     }
 
     /// What the process would have unused without its requests, by recent measurements and the change of its data since.
@@ -107,6 +119,20 @@ mod tests {
             pool.counted_connection_bytes() / MIB
         });
         assert_eq!(staying_mib, [100, 16 + 40]);
+    }
+
+    #[test]
+    fn a_grant_counts_once_whether_or_not_it_is_allocated_yet() {
+        const MIB: usize = 1 << 20;
+        for is_allocated in [false, true] {
+            let (pool, mut lender, mut spare) = (Pool::new(60 * MIB), Lender::default(), SpareMemory::default());
+            spare.utmost_bytes = 40 << 20;
+            lender.lend(at(0), &pool, spare);
+            let _granted = pool.reserve(Purpose::Request, 24 * MIB).expect("room");
+            spare.utmost_bytes -= if is_allocated { 24 << 20 } else { 0 };
+            lender.lend(at(0), &pool, spare);
+            assert_eq!([16, 17].map(|mib| pool.has_room(Purpose::Request, mib * MIB)), [true, false], "{is_allocated}");
+        }
     }
 
     #[test]
