@@ -38,8 +38,8 @@ x-image: &image
     driver: json-file
     options: {max-size: 10m, max-file: "3"}
 
-# Where nodes keep their data while all of them are stopped: in the host's memory, which the limit below counts, too. Docker
-# Desktop has no such folder: set JUMPGATE_KEPT=./kept.
+# Where nodes without a journal keep their data while all of them are stopped: in the host's memory, which the limit below
+# counts, too. Docker Desktop has no such folder: set JUMPGATE_KEPT=./kept.
 x-kept: &kept
   JUMPGATE_CLUSTER_KEEP: /kept/${COMPOSE_PROJECT_NAME:-jumpgate}
   # Empty is off. Releases before 0.4.0 only warn of this variable.
@@ -78,8 +78,8 @@ x-node: &node
   # A stopping node ends within seconds, unless it has the last copy of some data. Then it waits until others have
   # copies: ten minutes suffice for 4 GiB at 100 Mbit/s.
   stop_grace_period: 10m
-  # A node takes about 40 % of this for data: 2 GiB. The rest is for copies of dead nodes, clients, the allocator and kept
-  # data. For less data lower this alone; for more, also set [limits] memory = "40%".
+  # A node takes 40 % of this for data, 2 GiB, or up to 65 % with the journal. The rest is for copies of dead nodes, clients,
+  # the allocator and kept data.
   mem_limit: 5200m
   pids_limit: 256
   # Open files are limited by the engine, whose default suffices. Otherwise set ulimits: {nofile: 65536}.

@@ -24,6 +24,7 @@ use super::ServerError;
 use super::foreign_files::ForeignFiles;
 use super::journal::Journaler;
 use super::keep_space::{self, Space};
+use super::kept_folder::{self, folder_of};
 use super::memory_plan::MemoryPlan;
 use super::private_files::{self, unless_missing};
 use crate::config::Config;
@@ -73,7 +74,7 @@ impl Keeper {
     /// # Errors
     /// If a folder can't be used, or another process writes this node's journal.
     pub(super) fn of(config: &Config, slot: Slot) -> Result<Option<Arc<Self>>, ServerError> {
-        let Some(file) = config.kept_file(slot) else { return Ok(None) };
+        let Some(file) = kept_folder::kept_file(config, slot) else { return Ok(None) };
         let keeper = Self::new(config, slot, file);
         if let Some(Journaler { paths, .. }) =
             keeper.journaler.as_ref().filter(|journaler| journaler.paths.are_in_use())
@@ -85,7 +86,8 @@ impl Keeper {
             )));
         }
         keeper.journaler.as_ref().map_or(Ok(()), Journaler::require_folder)?;
-        if config.cluster.keep.is_some() {
+        if let Some(configured) = config.kept_file(slot).filter(|_| config.cluster.keep.is_some()) {
+            kept_folder::fetch_files(config, slot).map_err(|error| refusal(&error, folder_of(&configured)))?;
             keeper.require_folder(keeper.folder())?;
             // Nothing shows whether this is the node's first start, and an upgrade must not keep a node from starting.
             keeper.require_private_files(keeper.folder()).unwrap_or_else(|refusal| error!("{refusal}"));
@@ -98,14 +100,22 @@ impl Keeper {
     /// # Errors
     /// If the folder or the file can't be used.
     pub(super) fn check(config: &Config, slot: Slot) -> Result<(), ServerError> {
-        let Some(file) = config.kept_file(slot) else { return Ok(()) };
+        Journaler::of(config, slot).as_ref().map_or(Ok(()), Journaler::check)?;
+        let mut files = Vec::from_iter(config.kept_file(slot).into_iter().chain(kept_folder::kept_file(config, slot)));
+        files.dedup();
+        files.into_iter().try_for_each(|file| Self::check_file(config, slot, file))
+    }
+
+    fn check_file(config: &Config, slot: Slot, file: PathBuf) -> Result<(), ServerError> {
+        let is_written = kept_folder::kept_file(config, slot).as_ref() == Some(&file);
         let keeper = Self::new(config, slot, file);
-        keeper.journaler.as_ref().map_or(Ok(()), Journaler::check)?;
         // Probe the nearest existing folder: one that the check created might belong to the wrong user. The probe gets
         // a name of its own, because a running node may be using the usual one.
         let existing = keeper.folder().ancestors().find(|folder| fs::symlink_metadata(folder).is_ok());
         let stand_in = existing.unwrap_or(Path::new(".")).join(format!("check-{}", std::process::id()));
-        let stand_in = Self::new(config, slot, stand_in);
+        let mut stand_in = Self::new(config, slot, stand_in);
+        // A folder that is only read needs no room.
+        stand_in.memory_bytes_max *= u64::from(is_written);
         stand_in.require_folder(keeper.folder()).and_then(|()| stand_in.require_private_files(keeper.folder()))?;
         let Some(name) = keeper.names().into_iter().find(|name| !name.is_aside()) else { return Ok(()) };
         keeper.open(name).and_then(|source| Reader::begin(source, &keeper.cluster)).map(drop).map_err(|error| {
@@ -147,13 +157,11 @@ impl Keeper {
     }
 
     fn folder(&self) -> &Path {
-        self.file.parent().unwrap_or(Path::new("."))
+        folder_of(&self.file)
     }
 
     fn with_end(&self, end: &str) -> PathBuf {
-        let mut name = self.file.clone().into_os_string();
-        name.push(end);
-        PathBuf::from(name)
+        kept_folder::with_end(&self.file, end)
     }
 
     fn part(&self) -> PathBuf {

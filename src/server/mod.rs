@@ -47,6 +47,7 @@ mod journal;
 mod journal_folder;
 mod keep;
 mod keep_space;
+mod kept_folder;
 mod machine_memory;
 mod memory_plan;
 mod metrics;

@@ -268,3 +268,22 @@ fn the_last_node_of_a_stopped_majority_founds_the_next_cluster_with_it() {
     cluster.wait_until_whole();
     cluster.expect(&[0, 1, 2], &stored);
 }
+
+#[test]
+fn with_a_journal_no_file_is_kept_in_memory_and_a_start_without_the_journal_finds_the_data() {
+    let Some([memory, disk]) = Scratch::in_memory_and_on_disk() else { return };
+    let mut cluster = Cluster::start_with(3, |config| {
+        config.cluster.keep = Some(memory.file("{node}"));
+        config.cluster.journal = Some(disk.file("{node}"));
+    });
+    let stored = contents("kept/", 50);
+    cluster.put_all(&[0, 1, 2], &stored);
+    let limits = cluster.http(0).ask("GET /v1/limits", b"").expect("it runs").json();
+    assert!(limits["memory"]["budget_bytes"].is_u64(), "{limits}");
+    stop_all(&mut cluster);
+    assert!((0..3).all(|node| file(&disk, node).exists() && !file(&memory, node).exists()));
+    cluster.set_views(|_, config| config.cluster.journal = None);
+    (0..3).for_each(|node| cluster.spawn(node));
+    cluster.wait_until_whole();
+    cluster.expect(&[0, 1, 2], &stored);
+}

@@ -338,6 +338,22 @@ fn a_cluster_continues_with_the_kept_files_of_0_5_0_beside_its_journals() {
 }
 
 #[test]
+fn a_cluster_with_journals_fetches_the_files_that_0_5_0_kept_in_memory() {
+    let Some([memory, disk]) = Scratch::in_memory_and_on_disk() else { return };
+    let kept = ["n1.kept", "n2.kept", "n3.kept"];
+    for name in kept {
+        std::fs::copy(released("0.5.0", "stopped").join(name), memory.file(name)).expect("it is small");
+    }
+    // Without the journals' own files, so that only the kept files can have the data.
+    let cluster = Cluster::start_with(Level::NEWEST, |config| {
+        config.cluster.keep = Some(memory.folder().to_owned());
+        config.cluster.journal = Some(disk.folder().to_owned());
+    });
+    cluster.assert_continues_the_cluster_of_0_5_0();
+    assert!(kept.iter().all(|name| !memory.file(name).exists()));
+}
+
+#[test]
 fn exports_of_0_5_0_are_imported() {
     import_exports("0.5.0", 22, Cluster::assert_has_the_records_of_0_5_0);
 }

@@ -15,9 +15,24 @@ impl Default for Scratch {
 
 impl Scratch {
     pub fn new() -> Self {
+        Self::below(&std::env::temp_dir())
+    }
+
+    /// A folder on tmpfs, and one on a disk; `None` if this machine's temporary files aren't on a disk.
+    #[allow(dead_code, reason = "not every test asks for all of it")]
+    pub fn in_memory_and_on_disk() -> Option<[Self; 2]> {
+        let is_in_memory = |folder: &Path| {
+            let shown = std::process::Command::new("stat").args(["-f", "-c", "%T"]).arg(folder).output();
+            shown.is_ok_and(|shown| shown.stdout == b"tmpfs\n")
+        };
+        let memory = Path::new("/dev/shm");
+        (is_in_memory(memory) && !is_in_memory(&std::env::temp_dir())).then(|| [Self::below(memory), Self::new()])
+    }
+
+    fn below(parent: &Path) -> Self {
         static NEXT: AtomicU16 = AtomicU16::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let path = std::env::temp_dir().join(format!("jumpgate-test-{}-{number}", std::process::id()));
+        let path = parent.join(format!("jumpgate-test-{}-{number}", std::process::id()));
         fs::create_dir_all(&path).expect("a directory for the test");
         Self(path)
     }

@@ -1,0 +1,111 @@
+//! Chooses the folder for a node's kept file, and fetches the files that an earlier start has left in another one.
+//!
+//! A kept file in memory costs over a third of a node's capacity. So a node with a journal on a disk writes its file beside that,
+//! even if `[cluster] keep` names a folder in memory. A link there, `n1.kept.moved`, leads a later start without the journal
+//! to the files.
+
+use std::ffi::OsString;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use jumpgate_core::keep::FileName;
+use jumpgate_types::base::Slot;
+use tracing::info;
+
+use super::keep_space::lies_in_memory;
+use super::private_files::{self, unless_missing};
+use crate::config::Config;
+
+/// The suffix of the link to the folder in use.
+const LINK: &str = ".moved";
+/// The suffix of a copy that isn't complete yet.
+const MOVING: &str = ".moving";
+
+/// The kept file of the node in `slot`; `None` if neither `keep` nor `journal` is set.
+pub(super) fn kept_file(config: &Config, slot: Slot) -> Option<PathBuf> {
+    let configured = config.kept_file(slot)?;
+    let journal = config.journal_folder(slot).filter(|it| would_lie_in_memory(&configured) && !would_lie_in_memory(it));
+    journal.and_then(|folder| Some(folder.join(configured.file_name()?))).or(Some(configured))
+}
+
+/// Whether the kept file of the node in `slot` takes memory.
+pub(super) fn is_in_memory(config: &Config, slot: Slot) -> bool {
+    kept_file(config, slot).is_some_and(|file| would_lie_in_memory(&file))
+}
+
+/// Whether `path`, which may not exist yet, is on tmpfs.
+fn would_lie_in_memory(path: &Path) -> bool {
+    path.ancestors().find(|it| it.is_dir()).is_some_and(lies_in_memory)
+}
+
+/// Moves the files of the node in `slot` to the folder of its [`kept_file`], from wherever its last start has left them.
+///
+/// # Errors
+/// If a file can't be moved. It stays whole where it is.
+pub(super) fn fetch_files(config: &Config, slot: Slot) -> io::Result<()> {
+    let Some((configured, file)) = config.kept_file(slot).zip(kept_file(config, slot)) else { return Ok(()) };
+    let link = with_end(&configured, LINK);
+    let linked = fs::read_link(&link).ok();
+    for former in linked.iter().chain([&configured]).filter(|former| **former != file) {
+        move_files(former, &file, config.cluster.trust_folders)?;
+    }
+    if file == configured {
+        return linked.map_or(Ok(()), |_| fs::remove_file(link));
+    }
+    // This also makes the link's folder.
+    private_files::replace(&link)?;
+    fs::remove_file(&link)?;
+    symlink(std::path::absolute(file)?, link)
+}
+
+/// Moves each file whose name is that of `from`, or that with a suffix, to the same name beside `to`.
+fn move_files(from: &Path, to: &Path, is_trusted: bool) -> io::Result<()> {
+    let stem = from.file_name().unwrap_or_default().to_string_lossy();
+    let entries = match fs::read_dir(folder_of(from)) {
+        Ok(entries) => entries.collect::<io::Result<Vec<_>>>()?,
+        Err(error) => return unless_missing(error),
+    };
+    let ends = entries.iter().filter_map(|entry| Some(entry.file_name().to_str()?.strip_prefix(&*stem)?.to_owned()));
+    for end in ends.filter(|end| FileName::from_suffix(end).is_some() || [".part", ".running"].contains(&&**end)) {
+        let source = with_end(from, &end);
+        let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", source.display()));
+        move_file(&source, to, &end, is_trusted).map_err(named)?;
+    }
+    Ok(())
+}
+
+/// Moves `source` to the path `to` with this `end`. A file that has this name already is older, and is set aside.
+fn move_file(source: &Path, to: &Path, end: &str, is_trusted: bool) -> io::Result<()> {
+    let copy_path = with_end(to, MOVING);
+    let mut original = private_files::open(source, is_trusted)?;
+    let mut copy = private_files::replace(&copy_path)?;
+    let bytes = io::copy(&mut original, &mut copy).inspect_err(|_| _ = fs::remove_file(&copy_path))?;
+    copy.sync_all()?;
+    let target = with_end(to, end);
+    if let Some(name) = FileName::from_suffix(end).filter(|_| target.exists()) {
+        let mut taken = Vec::new();
+        while with_end(to, &name.aside(&taken).suffix()).exists() {
+            taken.push(name.aside(&taken));
+        }
+        fs::rename(&target, with_end(to, &name.aside(&taken).suffix()))?;
+    }
+    fs::rename(copy_path, &target)?;
+    private_files::sync_folder(folder_of(&target))?;
+    fs::remove_file(source)?;
+    if bytes > 0 {
+        info!("{} is moved to {}", source.display(), target.display());
+    }
+    Ok(())
+}
+
+pub(super) fn folder_of(file: &Path) -> &Path {
+    file.parent().unwrap_or(Path::new("."))
+}
+
+/// The path of `file` with a longer name.
+pub(super) fn with_end(file: &Path, end: &str) -> PathBuf {
+    let mut name = OsString::from(file);
+    name.push(end);
+    name.into()
+}
