@@ -102,6 +102,7 @@ all_on+=,podLabels.team=shop,priorityClassName=high,resources.limits.cpu=2,servi
 all_on+=',podSecurityContext.fsGroup=7,securityContext.runAsUser=7,extraEnv[0].name=TZ,extraEnv[0].value=UTC,backup.then=rclone'
 all_on+=',extraVolumes[0].name=own,extraVolumes[0].emptyDir.medium=Memory,extraVolumeMounts[0].name=own,extraVolumeMounts[0].mountPath=/own'
 has_no_fixed_user() { chart --api-versions security.openshift.io/v1 --set backup.enabled=true >"$work/rendered.yaml" && ! grep 65532 "$work/rendered.yaml"; }
+has_no_fixed_limit() { chart --set memory=6Gi >"$work/rendered.yaml" && ! grep LIMITS_MEMORY "$work/rendered.yaml"; }
 # kubernetes-validate doesn't know the kinds of the Prometheus Operator.
 operator=metrics.podMonitor=true,metrics.alerts=true
 if command -v helm >/dev/null; then
@@ -110,8 +111,10 @@ if command -v helm >/dev/null; then
     done
     good "the chart, by helm lint" helm lint --strict deploy/helm --kube-version 1.34.0
     good "the chart with all parts, by helm lint" helm lint --strict deploy/helm --kube-version 1.34.0 --set "$all_on,$operator"
-    good "the chart gives data 40 % of a large container" renders '{name: JUMPGATE_LIMITS_MEMORY, value: "3257MiB"}' memory=8Gi
-    good "resources override the chart's memory" renders '{name: JUMPGATE_LIMITS_MEMORY, value: "3257MiB"}' resources.limits.memory=8Gi
+    fixed_limit='{name: JUMPGATE_LIMITS_MEMORY, value: "3257MiB"}'
+    good "the chart gives 0.5.0 40 % of a large container" renders "$fixed_limit" image=jumpgate:0.5.0,memory=8Gi
+    good "resources override the chart's memory" renders "$fixed_limit" image=jumpgate:0.5.0,resources.limits.memory=8Gi
+    good "the chart lets this release size itself" has_no_fixed_limit
     good "a low limit lowers the request for processor time" renders '"requests":{"cpu":"100m"' resources.limits.cpu=100m
     good "a high limit leaves that request" renders '"requests":{"cpu":"250m"' resources.limits.cpu=2
     good "the chart leaves the user to OpenShift" has_no_fixed_user

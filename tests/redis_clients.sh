@@ -58,6 +58,7 @@ else
 fi
 start pipelines.py
 start held_jobs.py
+start neighbours.py
 start lagging_subscriber.py
 start round_trip.py --keys 2000
 start backups.py

@@ -10,7 +10,7 @@ toolsImage: ""
 imagePullPolicy: IfNotPresent
 imagePullSecrets: [] # names
 
-# The limit of each node's container, in Mi or Gi. A node takes 40 to 60 % of it for data.
+# The limit of each node's container, in Mi or Gi. A node takes 40 to 65 % of it for data.
 memory: 1Gi
 # The processor time that is reserved for each node. Give it 1 in production.
 cpu: 250m

@@ -7,14 +7,12 @@
 //! pool   = 20 % of the room, and a loan of what the data leaves
 //! ```
 
-use std::path::PathBuf;
-
 use indicatif::BinaryBytes;
 use jumpgate_types::api::MemoryLimits;
-use jumpgate_types::base::{Slot, WhenFull};
+use jumpgate_types::base::Slot;
 use tracing::{info, warn};
 
-use super::keep_space::lies_in_memory;
+use super::kept_folder;
 use super::machine_memory::{LimitOrigin, MemoryLimit};
 use crate::config::{Config, LimitsConfig, Memory};
 use crate::runtime::pool_loan::{POOL_BYTES_MAX, PROGRAM_BYTES};
@@ -39,6 +37,8 @@ pub(super) struct MemoryPlan {
     pub(super) budget_bytes: Option<u64>,
     /// The size of the pool for connections, requests and replies.
     pub(super) pool_bytes: u64,
+    /// What the limits of all databases claim together.
+    claimed_bytes: u64,
     /// The nodes that share the process.
     nodes: u64,
     setting: Memory,
@@ -47,34 +47,36 @@ pub(super) struct MemoryPlan {
 impl MemoryPlan {
     /// The plan for each of `nodes` in this process.
     pub(super) fn find(config: &Config, nodes: u16) -> Self {
-        let plan = Self::new(&config.limits, MemoryLimit::find(), nodes.into());
-        // A cache is always full, and changes all the time. Its hot keys pin the pages of evicted ones. Only the floor leaves room for that.
-        let caches = config.database_limits().0.into_iter().filter(|it| it.when_full == Some(WhenFull::Evict));
-        let cached_bytes = caches.map(|it| it.memory_bytes.unwrap_or(u64::MAX)).fold(0, u64::saturating_add);
-        let is_cache = config.limits.when_full == WhenFull::Evict || cached_bytes > plan.data_bytes / 2;
-        let mut kept_files = (0..config.nodes.len()).filter_map(|slot| config.kept_file(Slot(slot as u8)));
-        // The folder may not exist yet.
-        let is_in_memory = |file: PathBuf| file.ancestors().find(|it| it.is_dir()).is_some_and(lies_in_memory);
-        // A kept file in memory takes as much again as the data, and only the floor leaves room for that.
-        if is_cache || kept_files.any(is_in_memory) { Self { budget_bytes: None, ..plan } } else { plan }
+        Self::of(config, MemoryLimit::find(), nodes.into())
+    }
+
+    fn of(config: &Config, process: Option<MemoryLimit>, nodes: u64) -> Self {
+        let databases = config.database_limits();
+        let plan = Self { claimed_bytes: databases.claimed_bytes(), ..Self::new(&config.limits, process, nodes) };
+        // Such a cache is always full, and its hot keys pin the pages of evicted ones. A kept file in memory takes as much again
+        // as the data. Only the floor leaves room for either.
+        let needs_floor = databases.has_unlimited_cache(config.limits.when_full)
+            || (0..config.nodes.len()).any(|slot| kept_folder::is_in_memory(config, Slot(slot as u8)));
+        if needs_floor { Self { budget_bytes: None, ..plan } } else { plan }
     }
 
     fn new(limits: &LimitsConfig, process: Option<MemoryLimit>, nodes: u64) -> Self {
         let room = process.as_ref().map_or(UNKNOWN_ROOM_BYTES, |limit| room(limit.bytes / nodes).max(ROOM_BYTES_MIN));
         let share = |percent: u64| room.saturating_mul(percent) / 100;
         let setting = limits.memory();
+        // Other programs may share a machine.
+        let is_shared = process.as_ref().is_none_or(|limit| limit.origin == LimitOrigin::Machine);
         let data_bytes = match setting {
-            Memory::Auto => share(DATA_PERCENT).min(Memory::AUTO_BYTES_MAX),
+            Memory::Auto if is_shared => share(DATA_PERCENT).min(Memory::AUTO_BYTES_MAX),
+            Memory::Auto => share(DATA_PERCENT),
             Memory::Percent(percent) => share(percent.into()),
             Memory::Bytes(bytes) => bytes,
         };
         let pool_bytes = share(POOL_PERCENT).min(POOL_BYTES_MAX);
-        let budget_bytes = process.as_ref().filter(|_| setting == Memory::Auto).map(|limit| match limit.origin {
-            // Other programs may share the machine, so the cap of the data applies to the budget, too.
-            LimitOrigin::Machine => data_bytes * BUDGET_PERCENT / DATA_PERCENT,
-            LimitOrigin::Cgroup(_) | LimitOrigin::Ulimit => share(BUDGET_PERCENT),
-        });
-        Self { process, data_bytes, budget_bytes, pool_bytes, nodes, setting }
+        let budget_bytes =
+            if is_shared { data_bytes.saturating_mul(BUDGET_PERCENT) / DATA_PERCENT } else { share(BUDGET_PERCENT) };
+        let budget_bytes = (process.is_some() && setting == Memory::Auto).then_some(budget_bytes);
+        Self { process, data_bytes, budget_bytes, pool_bytes, claimed_bytes: 0, nodes, setting }
     }
 
     /// The most data that clients can put on the node.
@@ -105,7 +107,8 @@ impl MemoryPlan {
 
     /// The limits that `node` reports at `/v1/limits`, once its cluster has the newest level.
     pub(super) fn limits(&self, node: String) -> MemoryLimits {
-        MemoryLimits::new(node, self.data_bytes, self.pool_bytes, self.process_bytes_max(), self.misfit())
+        let warning = self.misfits().reduce(|first, second| format!("{first}. Also, {second}"));
+        MemoryLimits::new(node, self.data_bytes, self.pool_bytes, self.process_bytes_max(), warning)
             .with_budget(self.budget_bytes)
     }
 
@@ -125,11 +128,9 @@ impl MemoryPlan {
         self.warn_of_misfit();
     }
 
-    /// Warns if the kernel may kill the node before its data reaches the limit.
+    /// Warns of each limit that doesn't fit.
     pub(super) fn warn_of_misfit(&self) {
-        if let Some(misfit) = self.misfit() {
-            warn!("{misfit}");
-        }
+        self.misfits().for_each(|misfit| warn!("{misfit}"));
     }
 
     /// Warns that `node` doesn't use this plan yet. Call it if its cluster is below level 4.
@@ -137,6 +138,22 @@ impl MemoryPlan {
         let Some(earlier) = self.earlier_data_bytes() else { return };
         let (earlier, data, origin) = (BinaryBytes(earlier), BinaryBytes(self.data_bytes), self.origin());
         warn!("{node} keeps its limit of {earlier} for data until `jumpgate upgrade --finish`, then {data}: {origin}");
+    }
+
+    fn misfits(&self) -> impl Iterator<Item = String> {
+        self.misfit().into_iter().chain(self.misfit_of_databases())
+    }
+
+    /// Why the limits of the databases don't fit into the node's; `None` if they do.
+    fn misfit_of_databases(&self) -> Option<String> {
+        (self.claimed_bytes > self.most_data_bytes()).then(|| {
+            format!(
+                "the limits of the databases DO NOT FIT: with the tenth by which each may be exceeded, they take {}, and a node \
+                 holds {}. So one database can fill the node for all. Lower them, or give the node more memory",
+                BinaryBytes(self.claimed_bytes),
+                BinaryBytes(self.most_data_bytes()),
+            )
+        })
     }
 
     /// Why the plan doesn't fit into the process; `None` if it does.
@@ -189,7 +206,11 @@ const fn at_worst(data_bytes: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use jumpgate_types::base::{DatabaseLimit, WhenFull};
+
     use super::*;
+    use crate::config::Ports;
+    use crate::server::keep_space::lies_in_memory;
 
     fn plan(setting: Memory, process_mib: u64, nodes: u64) -> MemoryPlan {
         let mut limits = LimitsConfig::default();
@@ -204,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_setting_a_node_takes_its_share_up_to_2_gib() {
+    fn without_a_setting_a_node_takes_its_share_of_a_machine_up_to_2_gib() {
         assert_eq!(sum(Memory::Auto, 256), (83, 41, true));
         assert_eq!(sum(Memory::Auto, 1024), (390, 195, true));
         assert_eq!(sum(Memory::Auto, 5168), (2048, 1024, true));
@@ -227,18 +248,58 @@ mod tests {
         assert_eq!([Memory::Percent(40), Memory::Bytes(MIB)].map(|setting| mib(plan(setting, 512, 1))), [None; 2]);
     }
 
+    /// The plan for a container of `mebibytes`, after a `change` of the default configuration.
+    fn in_container(mebibytes: u64, change: impl FnOnce(&mut Config)) -> MemoryPlan {
+        let mut config = Config::loopback("store", &[Ports { pulse: 1, stream: 2, gateway: 3 }]);
+        change(&mut config);
+        MemoryPlan::of(&config, Some(MemoryLimit { bytes: mebibytes * MIB, origin: LimitOrigin::Ulimit }), 1)
+    }
+
+    fn set_queue_and_cache(config: &mut Config, queue_mib: u64, cache_mib: u64) {
+        config.cluster.databases[0].limit.memory_bytes = Some(queue_mib * MIB);
+        config.cluster.databases[2].limit =
+            DatabaseLimit { memory_bytes: Some(cache_mib * MIB), when_full: Some(WhenFull::Evict) };
+    }
+
     #[test]
-    fn a_cache_and_a_node_that_keeps_its_data_in_memory_have_no_budget() {
-        let has_budget = |change: fn(&mut Config)| {
-            let mut config = Config::loopback("store", &[crate::config::Ports { pulse: 1, stream: 2, gateway: 3 }]);
-            change(&mut config);
-            MemoryPlan::find(&config, 1).budget_bytes.is_some()
-        };
+    fn a_cache_without_a_limit_and_a_node_that_keeps_its_data_in_memory_have_no_budget() {
+        let has_budget = |change: fn(&mut Config)| in_container(1024, change).budget_bytes.is_some();
         assert!(has_budget(|_| {}));
         assert!(!has_budget(|config| config.limits.when_full = WhenFull::Evict));
         assert!(!has_budget(|config| config.cluster.databases[2].limit.when_full = Some(WhenFull::Evict)));
         let is_tmpfs = lies_in_memory("/dev/shm".as_ref());
         assert_eq!(has_budget(|config| config.cluster.keep = Some("/dev/shm/none/yet".into())), !is_tmpfs);
+    }
+
+    #[test]
+    fn the_example_of_the_manual_fits_and_a_larger_sum_is_named() {
+        let warning = |cache_mib| {
+            in_container(1024, |config| set_queue_and_cache(config, 200, cache_mib)).limits(String::new()).warning
+        };
+        assert_eq!(warning(300), None);
+        let warning = warning(400).expect("it doesn't fit");
+        assert!(warning.contains("they take 660.00 MiB, and a node holds 634.40 MiB"), "{warning}");
+    }
+
+    #[test]
+    fn more_memory_never_holds_less_and_no_limit_is_below_that_of_0_5_0() {
+        let changes: [(fn(&mut Config), bool); 3] = [
+            (|_| {}, false),
+            (|config| set_queue_and_cache(config, 200, 300), false),
+            (|config| config.limits.when_full = WhenFull::Evict, true),
+        ];
+        for (change, is_cache) in changes {
+            let mut smaller = [0; 2];
+            for mebibytes in (64..20_000).step_by(61) {
+                let plan = in_container(mebibytes, change);
+                let limits = [plan.data_bytes, plan.most_data_bytes()];
+                // The chart of 0.5.0 gave a large container 40 %, beyond the program's cap.
+                let [floor, budget] = [40, 65].map(|percent| (mebibytes - 48) * MIB * percent / 100);
+                let released = [floor, if is_cache { floor } else { budget }];
+                assert!((0..2).all(|nth| limits[nth] >= smaller[nth].max(released[nth])), "{mebibytes}: {limits:?}");
+                smaller = limits;
+            }
+        }
     }
 
     #[test]

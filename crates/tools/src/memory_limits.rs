@@ -15,7 +15,7 @@ const STATUS_WAITS: Duration = Duration::from_millis(500);
 /// The plan of an upgrade is worth a longer wait.
 const PLAN_WAITS: Duration = Duration::from_secs(3);
 
-/// A line for each node whose setting doesn't fit its machine. `client` has just got `status`.
+/// A line for each node whose limits don't fit. `client` has just got `status`.
 pub(super) async fn warnings(client: &Client, status: &ClusterStatus) -> Vec<String> {
     let line = |(node, limits): (&NodeStatus, Option<MemoryLimits>)| {
         Some(format!("WARNING: {}: {}", printable(&node.name), printable(&limits?.warning?)))

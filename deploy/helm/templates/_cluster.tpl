@@ -34,8 +34,8 @@ bind_gateway = "[::]:7501"
 {{- $_ := set $all "JUMPGATE_URL" "http://127.0.0.1:7501" }}
 {{- $memory := include "jumpgate.memory" . }}
 {{- $mebibytes := mul (regexFind "[0-9]+" $memory) (ternary 1024 1 (hasSuffix "Gi" $memory)) }}
-{{- /* By itself a node may have only 2 GiB. This is "40%", which earlier releases can't read. */}}
-{{- if gt $mebibytes 5200 }}
+{{- /* Before 0.6.0, a node may have only 2 GiB by itself. This is "40%", which the first releases can't read. */}}
+{{- if and (gt $mebibytes 5200) (regexMatch ":v?0\\.[1-5]([.@-]|$)" .Values.image) }}
 {{- $_ := set $all "JUMPGATE_LIMITS_MEMORY" (print (div (mul (sub $mebibytes 48) 40) 100) "MiB") }}
 {{- end }}
 {{- if .Values.journal.enabled }}

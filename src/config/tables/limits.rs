@@ -30,7 +30,7 @@ pub struct LimitsConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Memory {
-    /// The limit follows from the memory of the container or the machine, up to [`Self::AUTO_BYTES_MAX`].
+    /// The limit follows from the memory of the container, or from that of the machine up to [`Self::AUTO_BYTES_MAX`].
     Auto,
     /// The limit is this percentage, from 1 to 100, of the node's share of the memory of the container or the machine, after
     /// what the program itself needs is subtracted.
@@ -40,7 +40,7 @@ pub enum Memory {
 }
 
 impl Memory {
-    /// The highest automatic limit, and the fixed default of releases before 0.4.0.
+    /// The highest automatic limit without a container, and the fixed default of releases before 0.4.0.
     pub const AUTO_BYTES_MAX: u64 = 2 << 30;
 }
 

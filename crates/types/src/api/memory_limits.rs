@@ -27,7 +27,7 @@ pub struct MemoryLimits {
     pub pool_bytes: u64,
     /// The lowest limit of the machine and the process's cgroups; `None` if it isn't known.
     pub process_bytes: Option<u64>,
-    /// Why the node's setting doesn't fit into the process's limit; `None` if it fits.
+    /// Why the node's limit doesn't fit into the process's, or those of the databases not into the node's; `None` if all fit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
