@@ -16,6 +16,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, BufReader, Read, Seek as _, Write as _};
+use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle, Thread};
 
 use jumpgate_core::journal::{DefragmentingPass, Disk, Listing};
+use rustix::fs::{Advice, fadvise};
 use tracing::warn;
 
 use super::private_files;
@@ -34,6 +36,8 @@ const PROMISE: &str = "promise";
 /// No promise file is longer.
 const PROMISE_BYTES_MAX: u64 = 4096;
 const BUFFER_BYTES: usize = 1 << 20;
+/// The page cache is dropped in whole steps of this size, so that the next append needn't read its page from the disk.
+const UNCACHED_STEP_BYTES: u64 = 1 << 20;
 /// How many bytes identify a file. They include the salt in its header.
 const BEGINNING_BYTES: usize = 64;
 /// With more known files than this, those that have vanished are forgotten. Until then they are remembered, because
@@ -210,10 +214,35 @@ fn append(mut file: &File, bytes: &[u8]) -> io::Result<()> {
 /// Syncs a file, and checks that its path still leads to it. Writes succeed even if the file was deleted or its volume
 /// is gone.
 fn sync(path: &Path, file: &File) -> io::Result<()> {
+    let metadata = file.metadata()?;
     file.sync_data()?;
+    drop_page_cache(file, metadata.len());
     let place = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
-    let is_there = fs::metadata(path).map(place).ok() == Some(place(file.metadata()?));
+    let is_there = fs::metadata(path).map(place).ok() == Some(place(metadata));
     if is_there { Ok(()) } else { Err(io::Error::other("its file was deleted or replaced")) }
+}
+
+/// Lets the kernel forget about the first `bytes` of a synced file. The page cache would otherwise keep the container at its limit.
+/// There, cgroups v2 drop incoming packets, because the kernel can't reclaim memory while it receives one.
+fn drop_page_cache(file: &File, bytes: u64) {
+    if let Some(length) = NonZeroU64::new(bytes - bytes % UNCACHED_STEP_BYTES) {
+        let _ = fadvise(file, 0, Some(length), Advice::DontNeed);
+    }
+}
+
+/// A file that is read once, and then leaves the page cache.
+struct ReadOnce(File);
+
+impl Read for ReadOnce {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer)
+    }
+}
+
+impl Drop for ReadOnce {
+    fn drop(&mut self) {
+        drop_page_cache(&self.0, self.0.metadata().map_or(0, |metadata| metadata.len()));
+    }
 }
 
 impl Disk for JournalFolder {
@@ -235,7 +264,7 @@ impl Disk for JournalFolder {
         let file = private_files::open(&self.paths.file(number), self.is_trusted)?;
         // A disk that has become read-only still has its data.
         let _ = file.sync_data();
-        Ok(Box::new(BufReader::with_capacity(BUFFER_BYTES, file)))
+        Ok(Box::new(BufReader::with_capacity(BUFFER_BYTES, ReadOnce(file))))
     }
 
     fn maybe_defragment(&mut self, data_bytes: u64, pass: &mut DefragmentingPass<'_>) {

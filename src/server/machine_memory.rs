@@ -84,7 +84,7 @@ impl Cgroup {
         })
     }
 
-    fn limit_bytes(&self) -> Option<u64> {
+    pub(super) fn limit_bytes(&self) -> Option<u64> {
         let limits = match self.version {
             CgroupVersion::V1 => {
                 let with_parents = number_after(&self.read("memory.stat"), "hierarchical_memory_limit");

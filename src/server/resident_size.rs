@@ -21,9 +21,11 @@ const CGROUP_EVERY: Duration = Duration::from_millis(200);
 /// the limit, but report them only together with caches that the kernel would drop.
 const KERNEL_PART_OF_CONNECTION: u64 = 5;
 
-/// What the kernel charges to the cgroup beside the process's own pages, as of the last read.
+/// The process's limit, and what the kernel charges to its cgroup beside its own pages, as of the last read.
 #[derive(Default)]
-struct Beside {
+struct Figures {
+    /// A container may be resized while it runs.
+    bytes_max: AtomicU64,
     /// The buffers of sockets.
     socket_bytes: AtomicU64,
     /// Files on tmpfs, other processes, and the kernel's own structures.
@@ -34,44 +36,62 @@ struct Beside {
 pub(super) fn gauge(limit: &MemoryLimit, nodes: usize) -> Option<ResidentGauge> {
     // The file stays open, because a node may run out of descriptors.
     let status = File::open("/proc/self/status").ok()?;
-    let (beside, bytes_max) = (Arc::new(Beside::default()), limit.bytes);
+    let figures = Arc::new(Figures { bytes_max: limit.bytes.into(), ..Figures::default() });
     if let Some(cgroup) = limit.cgroup().cloned() {
-        watch_cgroup(cgroup, &beside);
+        watch_cgroup(cgroup, &figures);
     }
     let is_v1 = limit.cgroup().is_some_and(|cgroup| cgroup.version == CgroupVersion::V1);
     Some(Box::new(move |pool: &Pool| {
         let mut text = [0; 8192];
         let length = status.read_at(&mut text, 0).ok()?;
         let own = own_bytes(&String::from_utf8_lossy(&text[..length]))?;
+        let [bytes_max, sockets, rest] =
+            [&figures.bytes_max, &figures.socket_bytes, &figures.rest_bytes].map(|it| it.load(Ordering::Relaxed));
         #[cfg(feature = "mimalloc")]
         crate::allocator::set_trimming(own > bytes_max / 2);
-        let [sockets, rest] = [&beside.socket_bytes, &beside.rest_bytes].map(|bytes| bytes.load(Ordering::Relaxed));
         let connections =
             if is_v1 { pool.used_bytes_for(Purpose::Connection) as u64 / KERNEL_PART_OF_CONNECTION } else { 0 };
         Some(Resident::new(own + sockets + rest + connections, bytes_max, nodes).with_socket_bytes(sockets))
     }))
 }
 
-/// Keeps `beside` up to date until it is dropped.
-fn watch_cgroup(cgroup: Cgroup, beside: &Arc<Beside>) {
-    let beside = Arc::downgrade(beside);
+/// Keeps `figures` up to date until they are dropped.
+fn watch_cgroup(cgroup: Cgroup, figures: &Arc<Figures>) {
+    let figures = Arc::downgrade(figures);
     let started = std::thread::Builder::new().name("cgroup".to_owned()).spawn(move || {
         let own =
             || std::fs::read_to_string("/proc/self/status").ok().and_then(|it| own_bytes(&it)).unwrap_or(u64::MAX);
-        let mut others_before = 0;
-        while let Some(beside) = beside.upgrade() {
+        let (mut others_before, mut limit_before) = (0, cgroup.limit_bytes());
+        while let Some(figures) = figures.upgrade() {
             let (before, stat) = (own(), cgroup.read("memory.stat"));
-            let others = others_bytes(&stat, before.max(own()));
-            // The kernel's statistics lag, so memory that this process has just freed looks like that of another.
-            let lasting = others.min(std::mem::replace(&mut others_before, others));
-            beside.rest_bytes.store(tmpfs_bytes(&stat) + lasting, Ordering::Relaxed);
-            beside.socket_bytes.store(socket_bytes(&stat), Ordering::Relaxed);
-            drop(beside);
+            figures.note(&stat, before.max(own()), &mut others_before);
+            // After a change, another limit may be the lowest. A failed read looks like no limit, and so changes nothing.
+            if let Some(limit) = cgroup.limit_bytes().filter(|limit| Some(*limit) != limit_before) {
+                let lowest = MemoryLimit::find().map_or(limit, |lowest| lowest.bytes.min(limit));
+                figures.bytes_max.store(lowest, Ordering::Relaxed);
+                limit_before = Some(limit);
+            }
+            drop(figures);
             std::thread::sleep(CGROUP_EVERY);
         }
     });
     if let Err(error) = started {
         warn!("can't watch the memory of files on tmpfs and of sockets: {error}");
+    }
+}
+
+impl Figures {
+    /// Takes the group's `stat`, beside a process of `own` bytes. `others_before` is what the last call has found for other processes.
+    fn note(&self, stat: &str, own: u64, others_before: &mut u64) {
+        // A read fails when descriptors or memory run out, which is when these figures matter most.
+        if stat.is_empty() {
+            return;
+        }
+        let others = others_bytes(stat, own);
+        // The kernel's statistics lag, so memory that this process has just freed looks like that of another.
+        let lasting = others.min(std::mem::replace(others_before, others));
+        self.rest_bytes.store(tmpfs_bytes(stat) + lasting, Ordering::Relaxed);
+        self.socket_bytes.store(socket_bytes(stat), Ordering::Relaxed);
     }
 }
 
@@ -107,6 +127,15 @@ fn others_bytes(stat: &str, own: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_failed_read_leaves_the_last_figures() {
+        let figures = Figures::default();
+        for stat in ["sock 30\nshmem 400\n", ""] {
+            figures.note(stat, 0, &mut 0);
+            assert_eq!([&figures.socket_bytes, &figures.rest_bytes].map(|it| it.load(Ordering::Relaxed)), [30, 400]);
+        }
+    }
 
     #[test]
     fn only_unreclaimable_memory_counts() {
