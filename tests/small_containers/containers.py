@@ -10,18 +10,22 @@ from servers import Cluster
 
 
 class Containers(Cluster):
-    def __init__(self, program, work, groups, limit, memory):
+    def __init__(self, program, work, groups, limit, memory, has_journals=False):
         """`memory` is the text of `[limits] memory`, or None."""
+        self.has_journals = has_journals
         self.groups, self.limit, self.memory = groups, limit, memory
         self.kills_before = {node: group.kills() for node, group in groups.items()}
         # The node that the drill has killed and not yet started again.
         self.absent = None
+        self.restarting = set()
         os.environ.pop("JUMPGATE_LIMITS_MEMORY", None)
         work.mkdir(parents=True)
         super().__init__(program, work, size=len(groups))
 
     def settings(self):
         settings = re.sub(r"(?m)^memory *=.*\n", "", super().settings("--ftp"))
+        if self.has_journals:
+            settings = settings.replace("[cluster]\n", f'[cluster]\njournal = "{self.work / "journals"}"\n')
         return settings.replace("[limits]\n", f'[limits]\nmemory = "{self.memory}"\n') if self.memory else settings
 
     def command(self, node):
@@ -39,13 +43,34 @@ class Containers(Cluster):
         node, self.absent = self.absent, None
         self.wait(node, "/readyz")
 
+    def restart(self, nodes, program):
+        """Kills `nodes` at once, and starts them as `program` in the same groups."""
+        self.restarting = set(nodes)
+        for node in nodes:
+            self.nodes[node].kill()
+        for node in nodes:
+            self.nodes[node].wait()
+        self.program = program
+        for node in nodes:
+            self.start(node)
+        self.restarting = set()
+
+    def journals_behind(self):
+        """Every write that is older than so many seconds is on a disk."""
+        texts = (self.wait(node, "/metrics") for node in self.nodes)
+        return max(float(re.search(rb"(?m)^jumpgate_journal_behind_seconds (\S+)", text)[1]) for text in texts)
+
     def deaths(self):
         """A sentence for each node that has ended without the drill's doing."""
         for node in self.present():
             if self.groups[node].kills() > self.kills_before[node]:
                 yield f"the kernel has killed n{node} for lack of memory"
-            elif (status := self.nodes[node].poll()) is not None and node != self.absent:
+            elif (status := self.nodes[node].poll()) is not None and self.has_ended_by_itself(node):
                 yield f"n{node} has ended with status {status}"
+
+    def has_ended_by_itself(self, node):
+        """The drill may have killed or replaced it since it was polled."""
+        return node != self.absent and node not in self.restarting and self.nodes[node].poll() is not None
 
     def locate(self, database=0):
         return json.loads(self.wait(self.present()[0], f"/v1/db/{database}/locate/any"))

@@ -20,11 +20,12 @@ CLIENTS = [SlowReaders, BlockedClients, Subscribers, Scripts, SlowBodies]
 LOADS = {load.name: [[load]] for load in [*DATA, *FRAGMENTING, *CLIENTS, IdleConnections, *UNFINISHED, *SERVED]}
 LOADS["together"] = [DATA, CLIENTS, [IdleConnections]]
 LOADS["reversed"] = [[IdleConnections], CLIENTS, DATA]
+# These have journals, and end with a restart: what a node has held, it has to load in the same container.
+RESTARTED = {load.name for load in [*DATA, *FRAGMENTING]}
 # `[cluster] replace_after`. With more than two copies, the survivors take those of a dead node only then.
 REPLACE_SECONDS = 10
-# A flushed node still keeps its latest writes for viewers that return: up to an eighth of `memory`, which is 40 % of
-# the container at most. Its tables take a little, too.
-LATEST_WRITES_SHARE, EMPTY_BYTES = 0.4 / 8, 4 * MIB
+# The tables of a flushed node still take a little.
+EMPTY_BYTES = 4 * MIB
 
 
 class Course:
@@ -52,12 +53,16 @@ class Course:
         try:
             downs_before = self.cluster.declared_down()
             self.press(stages, loads)
+            downs = self.cluster.declared_down()
+            if self.name in RESTARTED:
+                with self.phase("restart"):
+                    self.restart()
             with self.phase("proofs"):
                 self.check_proofs()
             with self.phase("flush"):
                 self.flush()
             self.left_bytes = self.gauge.now().anonymous
-            downs = self.cluster.declared_down()
+            downs = downs if self.name in RESTARTED else self.cluster.declared_down()
             counts = [downs[node] - downs_before[node] for node in downs.keys() & downs_before.keys() - {trial.victim}]
             self.downs = max(0, max(counts, default=0) - self.has_kill)
         except Aborted:
@@ -121,6 +126,16 @@ class Course:
             before = now
             self.trial.hold(1)
 
+    def restart(self):
+        """Kills all nodes once their journals have everything."""
+        cluster, idle_since = self.cluster, time.monotonic()
+        self.trial.wait_until(lambda: cluster.journals_behind() < time.monotonic() - idle_since, "the journals' syncs")
+        for caller in [*self.gauge.askers, *self.application.workers]:
+            caller.close()
+        cluster.restart(list(cluster.nodes), cluster.program)
+        for node in cluster.nodes:
+            cluster.wait(node, "/readyz/copies")
+
     def check_proofs(self):
         readers = [Reader(self.trial, nth) for nth in range(self.cluster.size)]
         wrong = [it for nth, proof in enumerate(self.trial.proofs) if (it := proof(readers[nth % len(readers)]))]
@@ -131,7 +146,7 @@ class Course:
 
     def flush(self):
         """Memory has to come back: the nodes hold little, and take large writes again."""
-        trial, bytes_max = self.trial, int(LATEST_WRITES_SHARE * self.cluster.limit) + EMPTY_BYTES
+        trial, bytes_max = self.trial, EMPTY_BYTES
         # The main key space is flushed key by key. That takes about as long as writing them, on any machine.
         patience = PATIENCE + 2 * self.phases["load"]
         ports, http = [Redis(trial, "flush", 0, is_main, patience) for is_main in (False, True)], Http(trial, "flush")

@@ -36,13 +36,8 @@ RESTARTS = {
 }
 
 
-class JournaledContainers(Containers):
-    def settings(self) -> str:
-        return super().settings().replace("[cluster]\n", f'[cluster]\njournal = "{self.work / "journals"}"\n')
-
-
 class RestartCourse(Course):
-    def __init__(self, cluster: JournaledContainers, name: str, program: str) -> None:
+    def __init__(self, cluster: Containers, name: str, program: str) -> None:
         """The killed nodes start again as `program`."""
         super().__init__(cluster, name, None)
         self.program = program
@@ -59,7 +54,7 @@ class RestartCourse(Course):
                 batches = self.fragment()
             with self.phase("restart"):
                 survivor = self.cluster.primary() if self.restart.has_survivor else None
-                self.restart_nodes(survivor)
+                self.cluster.restart([node for node in self.cluster.nodes if node != survivor], self.program)
                 gauge.repeat(self.measure)
                 for node in self.cluster.nodes:
                     self.cluster.wait(node, "/readyz/copies")
@@ -101,16 +96,6 @@ class RestartCourse(Course):
 
     def memory(self, field: str) -> int:
         return int(re.findall(rf"\b{field}:(\d+)", self.redis.insist("INFO", "memory").value.decode())[0])
-
-    def restart_nodes(self, survivor: int | None) -> None:
-        killed = [node for node in self.cluster.nodes if node != survivor]
-        for node in killed:
-            self.cluster.nodes[node].kill()
-        for node in killed:
-            self.cluster.nodes[node].wait()
-        self.cluster.program = self.program
-        for node in killed:
-            self.cluster.start(node)
 
     def measure(self) -> float:
         """Often, because a replay takes only a second."""

@@ -2,7 +2,8 @@
 """Fills nodes that run in small memory cgroups, without swap and without a setting for their memory.
 
 The loads run in turn on one cluster, with FLUSHALL between them. Two loads get a new cluster, and so does the one after a failure.
-Each load with journals has a cluster of its own, and its row shows the peaks after the restart.
+The loads from `small-keys` to `expiring` have journals: at their end all nodes are killed, and start again in the same groups.
+Each load whose name begins with `journal` has a cluster of its own, and its row shows the peaks after the restart.
 A load fails if:
 
   - a node ends, for example because the kernel kills it;
@@ -31,10 +32,10 @@ sys.path += [str(ROOT / "tests/redis_clients"), str(ROOT / "benches")]
 from answers import Kind  # noqa: E402
 from cgroups import NoCgroups, limited_groups  # noqa: E402
 from containers import Containers  # noqa: E402
-from course import LOADS, Course  # noqa: E402
+from course import LOADS, RESTARTED, Course  # noqa: E402
 from harness import Table  # noqa: E402
 from load import MIB  # noqa: E402
-from restarts import RESTARTS, JournaledContainers, RestartCourse  # noqa: E402
+from restarts import RESTARTS, RestartCourse  # noqa: E402
 
 EXAMPLES = """the table, in MiB and for the fullest node:
   anonymous, total   the peaks of the group's anonymous memory, and of all that counts against its limit
@@ -113,17 +114,20 @@ def run_loads(options, groups, logs, courses):
     loads = [name for name in options.loads if name in LOADS]
     try:
         for name in filter(RESTARTS.get, options.loads):
-            cluster = JournaledContainers(options.written_by or options.program, logs / name, groups, options.limit, options.memory)
+            writer = options.written_by or options.program
+            cluster = Containers(writer, logs / name, groups, options.limit, options.memory, has_journals=True)
             courses.append(RestartCourse(cluster, name, options.program))
             courses[-1].run()
             add_row(table, courses[-1])
             cluster.stop()
             cluster = None
         for nth, name in enumerate(loads, 1):
-            if cluster and LOADS[name][0][0].needs_new_nodes:
+            has_journals = name in RESTARTED
+            if cluster and (LOADS[name][0][0].needs_new_nodes or cluster.has_journals != has_journals):
                 cluster.stop()
                 cluster = None
-            cluster = cluster or Containers(options.program, logs / f"{nth}-{name}", groups, options.limit, options.memory)
+            work = logs / f"{nth}-{name}"
+            cluster = cluster or Containers(options.program, work, groups, options.limit, options.memory, has_journals)
             has_kill = options.kill_in_each or options.kill and nth == len(loads)
             course = Course(cluster, name, options.victim if has_kill else None)
             for node in cluster.nodes:
