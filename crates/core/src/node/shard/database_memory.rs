@@ -145,7 +145,8 @@ impl ShardCore {
                 let most = self.unclaimed_bytes(space).saturating_add(limit);
                 let own = most.saturating_sub(self.database_bytes(index, database));
                 MemoryQuota {
-                    overdraft_bytes: own.min(self.node_quota(index, space, is_full).overdraft_bytes),
+                    overdraft_bytes: own
+                        .min(self.node_quota(index, !is_full && self.evicts_for(index, space)).overdraft_bytes),
                     ..quota
                 }
             }

@@ -203,7 +203,7 @@ impl ShardCore {
     /// Counts the memory that a run which is about to be ordered lends with a new hold, or borrows from earlier ones.
     pub(super) fn note_loans(&mut self, index: usize, outcome: &Outcome) {
         if self.holds.is_watched(index) {
-            let free_bytes = self.within_room(index, self.node_quota(index, true)).bytes;
+            let free_bytes = self.within_room(index, self.node_quota(index, false)).bytes;
             self.holds.count_loans(index, outcome, free_bytes, &self.replicas);
         }
     }

@@ -283,17 +283,22 @@ impl ShardCore {
     /// How much a run may add to `space` in the partition at `index`, by the limits for data. If `is_full`, nothing can be
     /// evicted for it.
     pub(super) fn data_quota(&self, index: usize, space: KeySpace, is_full: bool) -> MemoryQuota {
-        self.within_database(index, space, is_full, self.node_quota(index, space, is_full))
+        self.within_database(index, space, is_full, self.node_quota(index, !is_full && self.evicts_for(index, space)))
     }
 
-    /// Like [`Self::data_quota`], without the limit of a database.
-    pub(super) fn node_quota(&self, index: usize, space: KeySpace, is_full: bool) -> MemoryQuota {
+    /// Whether evictions may make room for a write to `space` in the partition at `index`.
+    #[inline]
+    pub(super) fn evicts_for(&self, index: usize, space: KeySpace) -> bool {
+        self.context.evicts_any && !self.memory().is_strained(space, self.replicas[index].holders())
+    }
+
+    /// Like [`Self::data_quota`], without the limit of a database, for a write that `evicts` or not.
+    pub(super) fn node_quota(&self, index: usize, evicts: bool) -> MemoryQuota {
         let memory = self.memory();
         let memory_bytes_max = memory.bytes_max;
-        let evicts = self.context.evicts_any;
         let replica = &self.replicas[index];
         let holders = replica.holders();
-        if evicts && !is_full && !memory.is_strained(space, holders) {
+        if evicts {
             let bytes = memory_bytes_max;
             return MemoryQuota { bytes, overdraft_bytes: bytes, memory_bytes_max, ..MemoryQuota::ANY };
         }
@@ -330,7 +335,7 @@ impl ShardCore {
             return self.at_pace(now, holders, paced_bytes, |_| Admission::Now);
         }
         let (operation, space) = (&work.request.operation, space_of(&work.request.operation));
-        if is_full || !self.context.evicts_any || self.memory().is_strained(space, holders) {
+        if is_full || !self.evicts_for(index, space) {
             // Other partitions may have used that quota during the run's turn.
             let quota = match operation {
                 Operation::Run(_, run) => self.data_quota_for(index, run, true),
