@@ -283,7 +283,8 @@ mod tests {
 
     #[test]
     fn more_memory_never_holds_less_and_no_limit_is_below_that_of_0_5_0() {
-        let changes: [(fn(&mut Config), bool); 3] = [
+        type Change = fn(&mut Config);
+        let changes: [(Change, bool); 3] = [
             (|_| {}, false),
             (|config| set_queue_and_cache(config, 200, 300), false),
             (|config| config.limits.when_full = WhenFull::Evict, true),

@@ -128,6 +128,8 @@ class Course:
 
     def restart(self):
         """Kills all nodes once their journals have everything."""
+        # The last popped job is confirmed a moment after its worker has it. Without that it would return after the flush.
+        self.trial.hold(1)
         cluster, idle_since = self.cluster, time.monotonic()
         self.trial.wait_until(lambda: cluster.journals_behind() < time.monotonic() - idle_since, "the journals' syncs")
         for caller in [*self.gauge.askers, *self.application.workers]:

@@ -693,20 +693,28 @@ mod tests {
     fn a_power_cut_right_after_journals_were_set_aside_does_not_set_their_successor_aside() {
         let slot = Slot(1);
         let set_aside = |world: &World| world.nodes[slot.index()].journal.disk.set_aside;
-        let complaints = tell_in(PowerCuts::of(4).world, 0, |operator| {
-            outlast_restarts_in_memory(operator);
-            operator.world.nodes[slot.index()].journal.disk.sync_takes = 2 * WRITE_EVERY;
-            operator.world.nodes.iter_mut().for_each(|it| it.journal.scans_slowly = false);
-            let before = set_aside(operator.world);
-            assert!(operator.work_until(ANSWERS_WITHIN, |world| set_aside(world) > before));
-            operator.world.kill(slot);
-            let disk = &mut operator.world.nodes[slot.index()].journal.disk;
-            *disk = disk.synced_part();
-            operator.start_all();
-            assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
-            assert_eq!(set_aside(operator.world), 0);
-        });
-        assert_eq!(complaints, [""; 0]);
+        let was_cut = std::cell::Cell::new(false);
+        // Whether journals are set aside at all depends on the seed.
+        for seed in (0..8).take_while(|_| !was_cut.get()) {
+            let complaints = tell_in(PowerCuts::of(4).world, seed, |operator| {
+                outlast_restarts_in_memory(operator);
+                operator.world.nodes[slot.index()].journal.disk.sync_takes = 2 * WRITE_EVERY;
+                operator.world.nodes.iter_mut().for_each(|it| it.journal.scans_slowly = false);
+                let before = set_aside(operator.world);
+                if !operator.work_until(ANSWERS_WITHIN, |world| set_aside(world) > before) {
+                    return;
+                }
+                was_cut.set(true);
+                operator.world.kill(slot);
+                let disk = &mut operator.world.nodes[slot.index()].journal.disk;
+                *disk = disk.synced_part();
+                operator.start_all();
+                assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
+                assert_eq!(set_aside(operator.world), 0);
+            });
+            assert_eq!(complaints, [""; 0], "seed {seed}");
+        }
+        assert!(was_cut.get(), "no seed has set journals aside");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use jumpgate_types::api::{
     AdminAction, AdminReport, AdminRequest, Error, FeedEvent, Idempotency, Key, Operation, Request, Response,
 };
 use jumpgate_types::base::{PartitionId, RequestId, ShardId, Slot};
-use jumpgate_types::redis::{Access, Attempt, Protocol, Run, Step};
+use jumpgate_types::redis::{Access, Attempt, Call, Protocol, Run, Step};
 
 use super::redis::command;
 use super::world::{Answer, Event, World};
@@ -139,8 +139,13 @@ impl World {
 
     /// A request for one Redis command on `key`, whose words are separated by spaces. No other has its idempotency key.
     pub fn run_of(&mut self, key: &Key, line: &str) -> Request {
+        self.run_of_call(key, command(line))
+    }
+
+    /// Like [`Self::run_of`], for any `call`, such as a [script](crate::script).
+    pub fn run_of_call(&mut self, key: &Key, call: Call) -> Request {
         self.count("single command");
-        let (steps, number) = (vec![Step::Call(command(line))], self.counts["single command"]);
+        let (steps, number) = (vec![Step::Call(call)], self.counts["single command"]);
         let run = Run { key: key.clone(), steps, access: Access::ALL, protocol: Protocol::Resp2, settled: 0 };
         let once = Some(Idempotency::of_gateway(0xc011, number));
         Request { once, ..Request::new(Operation::Run(Attempt::First, Arc::new(run)), 1500) }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use jumpgate_sim::{World, WorldOptions, is_whole};
+use jumpgate_sim::{World, WorldOptions, command, is_whole, script};
 use jumpgate_types::api::{Database, Error, Key, KeySpace, Operation, Precondition, PutMode, Request, Response};
 use jumpgate_types::base::rule::{Rule, with_broken};
 use jumpgate_types::base::{DatabaseLimit, DatabaseLimits, Rng, Slot, WhenFull};
-use jumpgate_types::redis::Reply;
+use jumpgate_types::redis::{Call, Reply};
 
 const PATIENCE: Duration = Duration::from_secs(20);
 const LIMIT: u64 = 100_000;
@@ -34,10 +34,14 @@ fn key(database: u8, name: &str) -> Key {
 }
 
 fn ask(world: &mut World, database: u8, line: &str) -> Reply {
-    let request = world.run_of(&key(database, "any"), line);
+    call(world, database, command(line))
+}
+
+fn call(world: &mut World, database: u8, call: Call) -> Reply {
+    let request = world.run_of_call(&key(database, "any"), call);
     match world.ask(world.running()[0], request) {
         Some(Ok(Response::Run(run))) => run.replies[0].clone(),
-        other => panic!("{line:.40}: {other:?}"),
+        other => panic!("{other:?}"),
     }
 }
 
@@ -160,8 +164,6 @@ fn a_node_that_ignores_the_rules_of_databases_evicts_sessions() {
 // ---- neighbours -----------------------------------------------------------------------------------------------------
 
 const NODE_BYTES: u64 = 1_000_000;
-/// A worker's script, which stores more than it pops.
-const FINISH_JOB: &str = "EVAL return(redis.call('LPOP',KEYS[1])and(redis.call('SET',KEYS[2],ARGV[1]))) 2 jobs";
 
 /// A queue, sessions and a cache with these limits, on nodes with a viewer, for whom they keep their latest writes.
 fn neighbours(queue_bytes: u64, sessions_bytes: u64, cache_bytes: u64) -> World {
@@ -189,12 +191,13 @@ fn fill_queue(world: &mut World, bytes: usize) -> Reply {
     ask(world, QUEUE, "LLEN jobs")
 }
 
-/// Finishes jobs until the queue is empty, or the script is refused. Returns how many.
+/// Runs a worker's script, which stores more than it pops, until the queue is empty or the script is refused. Returns how many.
 fn finish_jobs(world: &mut World) -> usize {
     let result = "r".repeat(1500);
     let finishes = |nth: &usize| {
         world.run(Duration::from_millis(2));
-        ask(world, QUEUE, &format!("{FINISH_JOB} result{nth} {result}")) == Reply::OK
+        let reply = call(world, QUEUE, script(&format!("LPOP jobs; SET result{nth} {result}")));
+        matches!(&reply, Reply::List(replies) if matches!(replies[..], [Reply::Text(_), _]) && replies[1] == Reply::OK)
     };
     (0..).take_while(finishes).count()
 }
@@ -221,7 +224,7 @@ fn are_neighbours_untouched(queue_bytes: u64, sessions_bytes: u64, cache_bytes: 
     (0..10).for_each(|nth| assert_eq!(set(&mut world, CACHE, nth, 1000), Reply::OK));
     fill_queue(&mut world, if has_workers { 100 } else { 1000 });
     if has_workers {
-        finish_jobs(&mut world);
+        assert!(finish_jobs(&mut world) > 0, "no job was finished");
     }
     world.run(Duration::from_secs(1));
     assert!(!world.is_broken(), "{:?}", world.complaints());
@@ -243,8 +246,9 @@ fn databases_whose_limits_fit_never_affect_each_other() {
 
 #[test]
 fn each_broken_rule_for_neighbours_lets_a_queue_affect_them() {
-    let after_backlog = || are_neighbours_untouched(850_000, 20_000, 39_000, false);
-    assert!(after_backlog() && !with_broken(Rule::FittingLimitsKeepTheirKeys, after_backlog));
+    let after_backlog = || are_neighbours_untouched(860_000, 10_000, 39_000, false);
+    assert!(after_backlog());
+    assert!(!with_broken(Rule::FittingLimitsKeepTheirKeys, after_backlog));
     let after_workers = || are_neighbours_untouched(200_000, 200_000, 100_000, true);
     assert!(after_workers() && !with_broken(Rule::WorkersRespectClaims, after_workers));
 }

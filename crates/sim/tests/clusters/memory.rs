@@ -407,7 +407,7 @@ fn a_cache_that_meets_its_container_first_evicts_and_stays_within_it() {
 
 /// The share of its data, in percent, that a cache keeps while it is written and something else fills its processes.
 fn kept_under_lasting_strain() -> u64 {
-    let mut world = formed(WorldOptions { evicts: true, ..WorldOptions::default() });
+    let mut world = formed(WorldOptions { evicts: true, memory_bytes: Some(10 << 20), ..WorldOptions::default() });
     (0..300).for_each(|nth| assert!(is_done(&mut world, put(nth, 1000))));
     world.run(Duration::from_secs(1));
     let before = held(&world, N1);
