@@ -54,6 +54,8 @@ const ANSWER_PERCENT_MAX: u64 = 40;
 const ASSURED_ANSWER_BYTES: u64 = limits::VALUE_BYTES_MAX as u64 + (1 << 20);
 /// A node's room *at rest* is the most that it has reported within this time.
 const REST_WITHIN: Duration = Duration::from_secs(10);
+/// How often a node that evicts logs that its process has become full, or less so.
+const CACHES_LOGGED_EVERY: Duration = Duration::from_secs(60);
 /// A report is repeated after this time, because datagrams get lost.
 const TOLD_EVERY: Duration = Duration::from_secs(1);
 /// A size that has changed by more than one part in this many is reported at once.
@@ -330,6 +332,8 @@ pub(super) struct RoomWatch {
     rooms: Arc<Rooms>,
     resident: Option<Resident>,
     fullness: Fullness,
+    /// The fullness of the last event, and until when a node that evicts logs no further one.
+    logged: (Fullness, Instant),
     /// This node's last report, and when it was sent.
     told: (RoomReport, Option<Instant>),
     heard: BTreeMap<NodeId, RoomReport>,
@@ -341,6 +345,7 @@ impl RoomWatch {
             rooms: Arc::new(Rooms::new(slots)),
             resident: None,
             fullness: Fullness::Ample,
+            logged: (Fullness::Ample, Instant::ZERO),
             told: (RoomReport::UNLIMITED, None),
             heard: BTreeMap::new(),
         }
@@ -356,7 +361,7 @@ impl RoomWatch {
     }
 
     /// Takes a new measurement. Returns an event if the fullness has changed.
-    pub(super) fn handle_resident(&mut self, resident: Resident) -> Option<ControlEvent> {
+    pub(super) fn handle_resident(&mut self, now: Instant, resident: Resident, evicts: bool) -> Option<ControlEvent> {
         self.resident = Some(resident).filter(|_| is_enforced(Rule::ResidentSizeCounts));
         let (Resident { bytes, bytes_max, .. }, before) = (self.resident?, self.fullness);
         let is_reached = |&(level, from): &(Fullness, u64)| {
@@ -365,7 +370,14 @@ impl RoomWatch {
         let levels = [(Fullness::Overfull, NO_ROOM_PERCENT), (Fullness::Full, STRAINED_PERCENT)];
         let fullness = levels.into_iter().find(is_reached).map_or(Fullness::Ample, |(level, _)| level);
         self.fullness = fullness;
-        (fullness != before).then_some(ControlEvent::ProcessMemory { fullness, bytes, bytes_max })
+        // A cache at this limit becomes full and less so every second, for as long as it is written.
+        let (told, quiet_until) = self.logged;
+        let is_repeat = evicts && now < quiet_until && fullness.max(told) <= Fullness::Full;
+        if fullness == told || is_repeat {
+            return None;
+        }
+        self.logged = (fullness, now + CACHES_LOGGED_EVERY);
+        Some(ControlEvent::ProcessMemory { fullness, bytes, bytes_max })
     }
 
     /// See [`SpareMemory::new`]; `None` before the first measurement.
@@ -454,7 +466,7 @@ mod tests {
         let mut told = Vec::new();
         for bytes in [849, 850, 830, 919, 920, 890, 889, 820, 819, 849] {
             if let Some(ControlEvent::ProcessMemory { fullness, .. }) =
-                watch.handle_resident(Resident::new(bytes, 1000, 1))
+                watch.handle_resident(Instant::ZERO, Resident::new(bytes, 1000, 1), false)
             {
                 told.push((bytes, fullness));
             }

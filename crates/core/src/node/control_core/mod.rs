@@ -289,7 +289,8 @@ impl ControlCore {
     /// Notes the resident size of this node's process. Call it about every 50 ms, after [`Self::handle_load`].
     pub fn handle_resident(&mut self, now: Instant, resident: Resident) {
         self.has_news_of_memory = true;
-        self.outputs.extend(self.room.handle_resident(resident).map(ControlOutput::Event));
+        self.outputs
+            .extend(self.room.handle_resident(now, resident, self.options.evicts_any()).map(ControlOutput::Event));
         self.load.handle_process(self.room.fullness(), self.options.evicts_any());
         self.advance(now);
     }
