@@ -61,11 +61,17 @@ impl Change {
 pub(super) async fn wait(client: &Client, name: &str, change: Change) -> Result<(), Failure> {
     let style = ProgressStyle::with_template("{spinner} {msg}, {elapsed}").expect("the template is a constant");
     let bar = ProgressBar::new_spinner().with_style(style);
+    let mut was_draining = false;
     loop {
         let status = client.status().await?;
         let node = status.nodes.iter().find(|node| node.name == name);
         let node = node.ok_or_else(|| Failure::Failed(format!("the status names no node {}", printable(name))))?;
         let Some(left) = change.left(&status, node) else { break };
+        if change == Change::Drain && was_draining && !node.draining && status.partitions.total > 0 {
+            let why = "it has restarted or was added again, or too few other nodes are up";
+            return Err(Failure::Failed(format!("the drain of {} has ended unfinished: {why}", printable(name))));
+        }
+        was_draining |= node.draining;
         bar.set_message(format!("{left} partitions are still to be copied"));
         bar.tick();
         tokio::time::sleep(ASK_EVERY).await;

@@ -218,7 +218,7 @@ pub struct Roster {
     /// All slots that belong to the cluster. The leader lets in only processes of these slots.
     pub slots: SlotSet,
     /// Slots that an operator drains: their copies move to other nodes, and they keep their votes. A restart or
-    /// `jumpgate node add` ends the drain.
+    /// `jumpgate node add` ends the drain, and so does the leader if too few other nodes are up.
     pub draining: SlotSet,
     /// Slots that leave the cluster once they hold nothing.
     pub leaving: SlotSet,

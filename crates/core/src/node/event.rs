@@ -117,6 +117,11 @@ pub enum ControlEvent {
         /// Its slot.
         slot: Slot,
     },
+    /// A drained node gets data again, because too few other nodes are up.
+    DrainEnded {
+        /// Its slot.
+        slot: Slot,
+    },
     /// The leader finds that a node confirms no log entries over its connection, although it answers heartbeats.
     StreamStalls {
         /// The node.
@@ -252,6 +257,7 @@ impl ControlEvent {
                     | Self::LeaderStarves { .. }
                     | Self::Demoted { .. }
                     | Self::Replaced { .. }
+                    | Self::DrainEnded { .. }
                     | Self::Removed
                     | Self::TooOld { .. }
                     | Self::OutOfDate { .. }
@@ -301,6 +307,9 @@ impl ControlEvent {
             }
             Self::Replaced { slot } => {
                 format!("{} is still down: other nodes get its copies until it returns", options.name(*slot))
+            }
+            Self::DrainEnded { slot } => {
+                format!("the drain of {} ends, because too few other nodes are up for min_copies", options.name(*slot))
             }
             Self::StreamStalls { node } => {
                 format!(

@@ -534,6 +534,10 @@ rules! {
     FoundersAwaitSurvivors,
     /// Which keys are evicted depends only on the node's setting, and not on that of their database.
     DatabasesHaveOwnRules,
+    /// Replicas go on evicting by the rules of their start, after an operator has changed those.
+    ReplicasTakeNewRules,
+    /// A drained node gets no data, even if deaths have left too few other nodes for `min_copies`.
+    NeededNodesStopDraining,
     /// A cache below its own limit loses keys to a neighbour, although the limits of both fit into the node.
     FittingLimitsKeepTheirKeys,
     /// The workers of a queue take the memory that another database's limit claims.

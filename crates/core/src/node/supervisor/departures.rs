@@ -14,6 +14,8 @@ use crate::raft::Raft;
 /// A learner that was silent this long is dropped. A live learner waits at least as long for a leader before it starts
 /// over.
 const LEARNER_LOST_AFTER: Duration = Duration::from_secs(3);
+/// How long too few nodes must hold data before a drain ends. A false suspicion of a death passes sooner.
+const DRAIN_ENDS_AFTER: Duration = Duration::from_secs(1);
 
 impl Supervisor {
     /// Takes away the votes of nodes that were silent for `demote_after`, if most of the remaining voters are up. So a
@@ -99,6 +101,28 @@ impl Supervisor {
             let absent = roster.absent.union(away);
             if self.propose_roster(now, raft, state, Roster { absent, ..roster }).is_some() {
                 away.iter().for_each(|slot| self.events.push(ControlEvent::Replaced { slot }));
+            }
+        }
+    }
+
+    /// Ends the drain of a running node if deaths have left fewer than `min_copies` nodes for data. Otherwise no write could
+    /// commit, and a new primary couldn't even answer reads, although the cluster has a quorum.
+    pub(super) fn end_needed_drain(&mut self, now: Instant, raft: &mut Raft, state: &ControlState) {
+        let (Some(leadership), Some(settings)) = (&mut self.leadership, state.settings()) else { return };
+        let roster = state.roster();
+        let needed = usize::from(settings.min_copies);
+        let meant = roster.slots.difference(roster.draining).difference(roster.leaving);
+        let is_up = |slot: &Slot| state.node(*slot).up;
+        let is_short =
+            !roster.draining.is_empty() && meant.len() >= needed && meant.iter().filter(is_up).count() < needed;
+        leadership.short_of_nodes_since = is_short.then(|| leadership.short_of_nodes_since.unwrap_or(now));
+        let is_due = leadership.short_of_nodes_since.is_some_and(|since| now.since(since) >= DRAIN_ENDS_AFTER);
+        if forbids(Rule::NeededNodesStopDraining, is_due)
+            && let Some(slot) = roster.draining.difference(state.stopping()).iter().find(is_up)
+        {
+            let draining = roster.draining.without(slot);
+            if self.propose_roster(now, raft, state, Roster { draining, ..roster }).is_some() {
+                self.events.push(ControlEvent::DrainEnded { slot });
             }
         }
     }

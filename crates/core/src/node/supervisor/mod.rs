@@ -12,6 +12,7 @@
 //! | all nodes have journals; or their number changes | `Promise`. While it is in force, the voters change only with it |
 //! | a voter silent for `demote_after` | a joint change without it |
 //! | a node away for `replace_after` | `SetRoster` with its slot absent |
+//! | a drained node, and fewer than `min_copies` others | `SetRoster` without the drain |
 //! | a node that was told to stop | `Stopping`; `NodeDown`, once it leads nothing and the others can do without it |
 //! | a stopping node whose vote the others need | a joint change to the nodes that answer and stay |
 //! | a leaving node that holds nothing | `SetRoster` without its slot; then a joint change without it |
@@ -135,6 +136,8 @@ struct Leadership {
     failures: FailureHistory,
     /// The slots of the roster that have no registered node, and since when this leader has waited for one.
     awaited: BTreeMap<Slot, Instant>,
+    /// Since when fewer than `min_copies` nodes are up beside the drained ones.
+    short_of_nodes_since: Option<Instant>,
     /// The proposed `Stopping` entries that aren't applied yet, by node.
     stopping: BTreeMap<NodeId, LogIndex>,
     /// The nodes that are stopping according to the log, and when this leader first saw that.
@@ -285,6 +288,7 @@ impl Supervisor {
                 streams: Streams::new(now, predecessor.map(|(node, _)| node)),
                 failures: FailureHistory::default(),
                 awaited: BTreeMap::new(),
+                short_of_nodes_since: None,
                 stopping: BTreeMap::new(),
                 told_at: BTreeMap::new(),
                 node_states: BTreeMap::new(),
@@ -328,6 +332,7 @@ impl Supervisor {
         self.demote_silent(now, raft, state, options);
         self.shrink_voters(now, raft, state, options);
         self.replace_absent(now, raft, state, options);
+        self.end_needed_drain(now, raft, state);
         self.remove_drained(now, raft, state, options);
     }
 

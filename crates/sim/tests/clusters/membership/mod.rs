@@ -160,6 +160,24 @@ fn a_drained_leader_hands_over_holds_nothing_and_gets_its_share_back_by_a_restar
 }
 
 #[test]
+fn a_drained_node_takes_copies_again_when_a_death_leaves_too_few_others() {
+    let takes_writes = || {
+        let mut world = formed(3, 3);
+        fill(&mut world, Slot(0));
+        let leader = world.leader().expect("one leads");
+        let drained = other_than(leader, 3);
+        admin(&mut world, leader, AdminAction::Drain { node: name(drained) }).expect("it is drained");
+        assert!(world.run_until(PATIENCE, |world| world.node(leader).is_some_and(|node| !holds(node, drained))));
+        world.kill(other_than(drained, 3));
+        world.run(Duration::from_secs(4));
+        assert_all_there(&mut world, drained);
+        (0..KEYS).all(|nth| put(&mut world, drained, nth).is_ok())
+    };
+    assert!(takes_writes());
+    assert!(!with_broken(Rule::NeededNodesStopDraining, takes_writes));
+}
+
+#[test]
 fn a_removed_node_leaves_starts_over_and_stays_outside_until_it_is_added() {
     let mut world = formed(4, 4);
     fill(&mut world, Slot(0));
