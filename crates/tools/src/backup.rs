@@ -37,7 +37,7 @@ use rustix::fs::{Advice, fadvise};
 
 use self::fetch::{Fetcher, unreadable};
 use self::file::{BackupFile, Head, Totals};
-use self::folder::{Folder, Listed, Reason, reasons_to_stay};
+use self::folder::{Folder, Listed, Reason, reasons_to_stay, unsent_mark};
 use self::hand_over::HandOver;
 use self::supplement::Supplements;
 use self::survey::{Selection, Survey};
@@ -67,8 +67,8 @@ The cluster needs level 4 and a quorum, and a token needs the role read for all 
 you no longer need them. Give each cluster a folder or a name of its own.
 
 --then runs a command without a shell; {} in it stands for the file, which is otherwise its last argument. If the command fails,
-the cluster doesn't note the backup, so its alert fires, and the file stays as long as --retain keeps it. The exit code is 1 then;
-with --every the command is tried again each minute.
+the cluster doesn't note the backup, so its alert fires. The exit code is 1 then; with --every the command is tried again each
+minute. An empty FILE.unsent keeps --retain from deleting the file, until a later backup has handed it over too.
 
 Examples:
   jumpgate backup /var/backups/jumpgate
@@ -169,6 +169,10 @@ impl Backup {
                 elusive.len()
             )));
         }
+        if HandOver::parse(self.then.as_deref())?.is_some() {
+            let mark = unsent_mark(&path);
+            fs::write(&mark, "").map_err(|error| cannot_write(&mark, &error))?;
+        }
         let handed_over = self.hand_over(&path, began + every).await;
         if handed_over.is_ok()
             && let Err(error) = client.note_backup(began.elapsed(), totals.keys, bytes).await
@@ -177,6 +181,9 @@ impl Backup {
                 "the cluster hasn't noted this backup, so its status and alert don't know it: {}",
                 explain(&error)
             )));
+        }
+        if handed_over.is_ok() {
+            self.hand_over_unsent(&earlier, began + every).await;
         }
         // The new backup counts as the newest, even if the clock was set back.
         earlier.push(Listed { path, began_at: SystemTime::UNIX_EPOCH, totals: Ok(totals) });
@@ -190,9 +197,27 @@ impl Backup {
         loop {
             match command.run(path, left().max(AGAIN_AFTER)).await {
                 Err(failure) if self.every.is_some() && left() > AGAIN_AFTER => _ = failure.report(),
-                result => return result,
+                result => return result.inspect(|()| _ = fs::remove_file(unsent_mark(path))),
             }
             tokio::time::sleep(AGAIN_AFTER).await;
+        }
+    }
+
+    /// Hands over those `earlier` backups for which the command has failed, the newest first, until the next backup is `due`.
+    async fn hand_over_unsent(&self, earlier: &[Listed], due: Instant) {
+        let Ok(Some(command)) = HandOver::parse(self.then.as_deref()) else { return };
+        for Listed { path, .. } in earlier.iter().rev().filter(|backup| unsent_mark(&backup.path).exists()) {
+            let left = self.every.map_or(Duration::MAX, |_| due.saturating_duration_since(Instant::now()));
+            match command.run(path, left.max(AGAIN_AFTER)).await {
+                Ok(()) => _ = fs::remove_file(unsent_mark(path)),
+                Err(failure) => {
+                    _ = failure.report();
+                    return;
+                }
+            }
+            if left <= AGAIN_AFTER {
+                return;
+            }
         }
     }
 
@@ -263,6 +288,10 @@ impl Backup {
         let Some(count) = self.retain else { return Ok(()) };
         for (path, reason) in paths.iter().zip(reasons_to_stay(&totals, count as usize)) {
             let name = path.display();
+            if reason.is_none() && unsent_mark(path).exists() {
+                note(&one_line(&format!("{name} stays: it was never handed over. Delete {name}.unsent to let it go")));
+                continue;
+            }
             match reason.map_or_else(|| fs::remove_file(path).map(|()| None), |reason| Ok(Some(reason))) {
                 Ok(None) => note(&one_line(&format!("deleted {name}"))),
                 Ok(Some(Reason::BeforeShrinking)) => {

@@ -73,9 +73,13 @@ fn a_backup_counts_only_once_the_operators_command_has_taken_it() {
     let is_noted = || cluster.succeed(&["status"], "").contains("last backup");
     let failed = cluster.run(&["backup", folder.to_str().expect("it is text"), "--then", "false s3cret"], "").1;
     assert!(failed.contains("not handed over: false has ended") && !failed.contains("s3cret"), "{failed}");
-    assert!(files_in(&folder).len() == 1 && !is_noted());
-    let file = cluster.back_up(&folder, &["--then", &format!("dd if={{}} 'of={}'", copy.display())]);
-    assert!(fs::read(file).expect("it is there") == fs::read(copy).expect("it is there") && is_noted());
+    cluster.run(&["backup", folder.to_str().expect("it is text"), "--retain", "1", "--then", "false"], "");
+    assert!(files_in(&folder).len() == 4 && !is_noted(), "two backups, each with its mark");
+    fs::create_dir(&copy).expect("the folder takes it");
+    let file = cluster.back_up(&folder, &["--retain", "1", "--then", &format!("cp {{}} '{}'", copy.display())]);
+    assert!(files_in(&folder).len() == 1 && files_in(&copy).len() == 3 && is_noted());
+    let copied = copy.join(Path::new(&file).file_name().expect("it has a name"));
+    assert!(fs::read(file).expect("it is there") == fs::read(copied).expect("it is there"));
 }
 
 #[test]

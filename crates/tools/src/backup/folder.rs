@@ -9,6 +9,8 @@ use super::file::{BackupFile, Flaw, Totals};
 
 /// How the names of backups end.
 pub(crate) const ENDING: &str = ".backup";
+/// Added to a backup's name for the empty file which says that `--then` hasn't succeeded for it.
+const UNSENT: &str = ".unsent";
 /// The length of a time such as `20261229T020000Z`.
 const TIME_CHARS: usize = 16;
 /// An unlocked, unfinished file younger than this may belong to a backup that is just beginning.
@@ -47,9 +49,14 @@ impl<'a> Folder<'a> {
         Ok(finished.map(|(began_at, path, _)| Listed { totals: totals(&path), path, began_at }).collect())
     }
 
-    /// Deletes the unfinished files of backups that were killed. A running backup has locked its file.
+    /// Deletes the unfinished files of backups that were killed, and the marks of backups that are gone. A running backup has
+    /// locked its file.
     pub(super) fn delete_abandoned(&self) -> io::Result<()> {
-        for (_, path, _) in self.files()?.into_iter().filter(|(.., rest)| rest.starts_with(".new-")) {
+        let files = self.files()?;
+        for (_, mark, _) in files.iter().filter(|(_, mark, rest)| rest == UNSENT && !mark.with_extension("").exists()) {
+            _ = fs::remove_file(mark);
+        }
+        for (_, path, _) in files.into_iter().filter(|(.., rest)| rest.starts_with(".new-")) {
             let is_old = |file: &File| {
                 file.metadata().and_then(|it| it.modified()).is_ok_and(|at| at + UNLOCKED_FOR < SystemTime::now())
             };
@@ -74,6 +81,13 @@ impl<'a> Folder<'a> {
         files.sort();
         Ok(files)
     }
+}
+
+/// The file that marks the backup at `path` as not handed over.
+pub(super) fn unsent_mark(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(UNSENT);
+    name.into()
 }
 
 /// Why a backup stays.
