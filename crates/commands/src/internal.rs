@@ -16,8 +16,8 @@ pub mod string_parts;
 
 use std::time::Duration;
 
-pub use jumpgate_collections::End;
-use jumpgate_collections::{Collection, Hash, Head, List, Set, SortedSet, Stream, Typed};
+pub use jumpgate_collections::{Collection, End};
+use jumpgate_collections::{Hash, Head, List, Set, SortedSet, Stream, Typed};
 use jumpgate_types::api::members::{ExpiringPart, Member, MemberPage, PageAnswer, PageQuery};
 use jumpgate_types::api::{CollectionKind, Item, Key};
 use jumpgate_types::base::limits;
@@ -325,14 +325,14 @@ fn add_all<T: Restorable>(draft: &mut Draft<'_>, collection: &mut T, expiring: &
 }
 
 /// Gives a field that was added to a hash its deadline.
-pub(crate) fn expire_member(collection: &mut Collection, member: &Member, deadline: u64) {
+pub fn expire_member(collection: &mut Collection, member: &Member, deadline: u64) {
     let mut hash = Hash::of(std::mem::replace(collection, Collection::new(CollectionKind::Hash)));
     hash.expire(member, Some(deadline));
     *collection = hash.into_collection();
 }
 
 /// Adds a member that fits to a collection of any type. Returns whether it is new.
-pub(crate) fn add_member(collection: &mut Collection, member: &Member) -> bool {
+pub fn add_member(collection: &mut Collection, member: &Member) -> bool {
     fn add<T: Restorable>(collection: &mut Collection, member: &Member) -> bool {
         let mut typed = T::of(std::mem::replace(collection, Collection::new(T::KIND)));
         let is_new = typed.add(member);

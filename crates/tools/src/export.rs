@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 use futures_util::future::{LocalBoxFuture, join_all};
 use indicatif::{BinaryBytes, ProgressBar};
+use jumpgate_backup::snapshot::{Contents, Entry};
 use jumpgate_client::client::Client;
 use jumpgate_types::api::follow::MARK;
 use jumpgate_types::api::json::{ItemJson, Listed, from_base64, to_base64};
@@ -21,6 +22,7 @@ use jumpgate_types::api::{ContentType, Database, FILES, HeadersJson, Key, KeySpa
 use serde::Serialize;
 
 use self::collections::Reading;
+use self::rdb::RdbExport;
 use self::redis_commands::Commands;
 use super::clock::unix_ms;
 use super::failure::is_unknown_scope;
@@ -65,7 +67,8 @@ With --format redis, the export is commands for `redis-cli --pipe`. Database N g
 database 0, or to that of `redis-cli -n`. Files and content types are left out.
 
 With --format rdb, it is a file that Redis 7 or later and Valkey load, with the same databases. Each of them is at one moment, as in
-`jumpgate backup`. That needs level 4, and room for the largest database beside --output, or in TMPDIR.
+`jumpgate backup`. That needs level 4, and room for the largest database beside --output, or in TMPDIR. With a token that reaches
+only some keys, name those with --db or --prefix; the file is no snapshot then.
 
 Examples:
   jumpgate export --output store.ndjson
@@ -166,14 +169,15 @@ impl Export {
     }
 
     async fn export(self, mut files: Box<dyn FileBackup>, check_library: CheckLibrary) -> Result<(), Failure> {
-        if self.format == Format::Rdb {
-            return rdb::export(self, check_library).await;
-        }
         let (client, sink) = (self.target.client()?, Sink::open(self.output.as_deref())?);
+        if self.format == Format::Rdb && (self.standalone || rdb::may_read_snapshots(&client).await?) {
+            return rdb::export_snapshots(self, client, sink, check_library).await;
+        }
         let mut exporter = Exporter {
             client,
             as_text: self.text,
             commands: (self.format == Format::Redis).then(Commands::default),
+            rdb: (self.format == Format::Rdb).then(|| RdbExport::new(self.db.is_none(), false)),
             files_left_out: 0,
             started: Instant::now(),
             bar: spinner(matches!(sink, Sink::Stdout(_))),
@@ -197,7 +201,7 @@ impl Export {
                     page => page?,
                 };
                 while let Some(mut items) = page {
-                    if scope == Scope::Text && self.format == Format::Redis {
+                    if scope == Scope::Text && self.format != Format::Json {
                         let listed = items.len();
                         items.retain(|item| !is_of_tree(&item.json.key, item.json.content_type.as_deref()));
                         exporter.files_left_out += listed - items.len();
@@ -228,6 +232,8 @@ struct Exporter {
     as_text: bool,
     /// With `--format redis`.
     commands: Option<Commands>,
+    /// With `--format rdb`.
+    rdb: Option<RdbExport>,
     files_left_out: usize,
     started: Instant,
     bar: ProgressBar,
@@ -297,19 +303,22 @@ impl Exporter {
         {
             held.exported_as = Some(None);
         }
-        if let Some(commands) = &mut self.commands {
+        let decoded = || {
             let value = item.json.value.as_deref().and_then(|value| from_base64(value).ok());
-            let (Ok(key), Some(value)) = (scope.key(item.name()), value) else {
-                return Err(Failure::Failed(format!("the gateway listed {} without its value", item.json.key)));
-            };
-            return commands.write_string(
-                &mut self.sink,
-                &key,
-                &value,
-                expiry(item.json.expires_in_ms, listed_at_ms).1,
-            );
+            let missing = || Failure::Failed(format!("the gateway listed {} without its value", item.json.key));
+            scope.key(item.name()).ok().zip(value).ok_or_else(missing)
+        };
+        let (ttl_ms, expires_at_ms) = expiry(item.json.expires_in_ms, listed_at_ms);
+        if let Some(commands) = &mut self.commands {
+            let (key, value) = decoded()?;
+            commands.write_string(&mut self.sink, &key, &value, expires_at_ms)
+        } else if let Some(rdb) = &mut self.rdb {
+            let (key, value) = decoded()?;
+            let contents = Contents::String(value.into(), None);
+            rdb.write(&mut self.sink, Entry { key, contents, ttl_ms, read_at_ms: listed_at_ms })
+        } else {
+            self.sink.line(&record_line(scope, item, self.as_text, listed_at_ms)?)
         }
-        self.sink.line(&record_line(scope, item, self.as_text, listed_at_ms)?)
     }
 
     fn on_progress(&mut self, is_degraded: bool) -> Result<(), Failure> {
@@ -324,9 +333,19 @@ impl Exporter {
 
     fn finish(self, files: &dyn FileBackup) -> Result<(), Failure> {
         self.bar.finish_and_clear();
-        let kept = self.sink.finish_keeping_larger()?;
-        note(&format!("exported {} keys ({}) in {:.2?}", self.keys, BinaryBytes(self.bytes), self.started.elapsed()));
-        note_kept(kept);
+        if let Some(rdb) = self.rdb {
+            rdb.finish(self.sink, self.started)?;
+            note("this token reaches only some keys, so they were read one after the other, and aren't of one moment");
+        } else {
+            let kept = self.sink.finish_keeping_larger()?;
+            note(&format!(
+                "exported {} keys ({}) in {:.2?}",
+                self.keys,
+                BinaryBytes(self.bytes),
+                self.started.elapsed()
+            ));
+            note_kept(kept);
+        }
         if self.may_lack_held {
             note(
                 "jobs that are on their way to workers may be missing, except in database 0: a node of release 0.3.0 can't \

@@ -17,6 +17,9 @@ pub struct WriteLimits {
     pub string_bytes: usize,
     /// Whether the token has the role `write`.
     pub may_write: bool,
+    /// The only databases that the token reaches; `None` if it reaches all key spaces.
+    #[serde(default)]
+    pub databases: Option<Vec<u8>>,
     prefixes_base64: Vec<String>,
 }
 

@@ -162,6 +162,9 @@ impl Exporter {
         if let Some(commands) = &mut self.commands {
             return commands.write_chunk(&mut self.sink, key, chunk);
         }
+        if let Some(rdb) = &mut self.rdb {
+            return rdb.write_chunk(&mut self.sink, key, chunk);
+        }
         let line = Some(line(key, chunk, self.as_text)).filter(|line| line.len() < LINE_BYTES_MAX);
         let line = line.unwrap_or_else(|| self::line(key, chunk, false));
         if line.len() >= LINE_BYTES_MAX {

@@ -1,15 +1,19 @@
 //! An export as an RDB file. It is made from the same snapshots as a backup, so each database is of one moment.
 //!
-//! A snapshot is read twice, so it is stored in a temporary file until its keys are written.
+//! A snapshot is read twice, so it is stored in a temporary file until its keys are written. A snapshot has a whole
+//! partition, so for a token that reaches only some keys the file is made from listings, like other exports.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
 
 use indicatif::BinaryBytes;
 use jumpgate_backup::snapshot::{Contents, Entry};
+use jumpgate_client::client::Client;
+use jumpgate_commands::internal::{Collection, add_member, expire_member};
 use jumpgate_rdb::{FileWriter, Value};
 use jumpgate_types::api::{ContentType, Database, Key, KeySpace};
 
+use super::collections::Chunk;
 use super::redis_commands::SharedNames;
 use super::{CheckLibrary, Export, libraries, note_kept, refused_library, unix_ms};
 use crate::Failure;
@@ -25,8 +29,7 @@ use crate::sink::{Sink, cannot_write};
 const WRITTEN_BYTES: usize = 256 << 10;
 
 /// The file so far.
-struct RdbExport {
-    sink: Sink,
+pub(super) struct RdbExport {
     writer: FileWriter,
     unwritten: Vec<u8>,
     /// The first error of the sink.
@@ -40,10 +43,26 @@ struct RdbExport {
     missing: Vec<String>,
     misread: Vec<Key>,
     has_expiring_fields: bool,
+    /// The collection whose last chunk hasn't come yet.
+    open: Option<Collection>,
 }
 
-pub(super) async fn export(export: Export, check_library: CheckLibrary) -> Result<(), Failure> {
-    let (client, sink, started) = (export.target.client()?, Sink::open(export.output.as_deref())?, Instant::now());
+/// Whether the client's token may read snapshots. If the node doesn't tell, the attempt will.
+pub(super) async fn may_read_snapshots(client: &Client) -> Result<bool, Failure> {
+    match client.write_limits().await {
+        Ok(limits) => Ok(limits.databases.is_none() && limits.prefixes().is_empty()),
+        Err(error) if error.is_unreachable() => Err(error.into()),
+        Err(_) => Ok(true),
+    }
+}
+
+pub(super) async fn export_snapshots(
+    export: Export,
+    client: Client,
+    mut sink: Sink,
+    check_library: CheckLibrary,
+) -> Result<(), Failure> {
+    let started = Instant::now();
     let folder = sink.folder().unwrap_or_else(std::env::temp_dir);
     let spool = unnamed_file(&folder).map_err(|error| cannot_write(&folder, &error))?;
     let head = Head { cluster: String::new(), began_at_ms: unix_ms() };
@@ -55,7 +74,7 @@ pub(super) async fn export(export: Export, check_library: CheckLibrary) -> Resul
         wanted.get_or_insert_default().insert(client.locate(&any_key_of(database)).await?.partition);
     }
     let is_wanted = |key: &Key| selection.has(key) && !(export.standalone && key.space() == KeySpace::Main);
-    let mut rdb = RdbExport::new(sink, wanted.is_none(), export.standalone);
+    let mut rdb = RdbExport::new(wanted.is_none(), export.standalone);
     let mut fetcher = Fetcher::new(&client, &folder);
     if export.db.is_none() && selection.prefix.is_empty() {
         for (name, code) in libraries(&client).await? {
@@ -71,7 +90,7 @@ pub(super) async fn export(export: Export, check_library: CheckLibrary) -> Resul
         let whole = fetcher
             .fetch(partition, &mut spool, |file, snapshot| file.records(snapshot, &mut |_| {}).map(|()| snapshot));
         if let Some(snapshot) = whole.await? {
-            let read = spool.entries(snapshot, &is_wanted, &mut |entry| rdb.add(entry));
+            let read = spool.entries(snapshot, &is_wanted, &mut |entry| rdb.add(&mut sink, entry));
             read.map_err(|flaw| unreadable(&folder, &flaw)).and(rdb.written.clone())?;
             spool.discard(snapshot);
         }
@@ -80,7 +99,7 @@ pub(super) async fn export(export: Export, check_library: CheckLibrary) -> Resul
     drop(fetcher);
     match rdb.missing.first() {
         Some(first) if export.standalone => Err(Failure::Failed(format!("the file would be incomplete: {first}"))),
-        _ => rdb.finish(started),
+        _ => rdb.finish(sink, started),
     }
 }
 
@@ -89,13 +108,12 @@ fn any_key_of(database: Database) -> Key {
 }
 
 impl RdbExport {
-    fn new(sink: Sink, has_all_spaces: bool, is_for_redis_6: bool) -> Self {
+    pub(super) fn new(has_all_spaces: bool, is_for_redis_6: bool) -> Self {
         let mut unwritten = Vec::new();
         let begin = if is_for_redis_6 { FileWriter::begin_for_redis_6 } else { FileWriter::begin };
         let writer = begin(unix_ms(), &mut unwritten);
         let names = has_all_spaces.then(SharedNames::default);
         Self {
-            sink,
             writer,
             unwritten,
             written: Ok(()),
@@ -106,10 +124,37 @@ impl RdbExport {
             missing: Vec::new(),
             misread: Vec::new(),
             has_expiring_fields: false,
+            open: None,
         }
     }
 
-    fn add(&mut self, Entry { key, contents, ttl_ms, read_at_ms }: Entry) {
+    /// Adds a key from a listing.
+    pub(super) fn write(&mut self, sink: &mut Sink, entry: Entry) -> Result<(), Failure> {
+        self.add(sink, entry);
+        self.written.clone()
+    }
+
+    /// Gathers the chunks of a collection, and adds it with the last one. A first chunk voids earlier ones.
+    pub(super) fn write_chunk(&mut self, sink: &mut Sink, key: &Key, chunk: &Chunk<'_>) -> Result<(), Failure> {
+        let earlier = self.open.take().filter(|_| chunk.offset > 0);
+        let mut collection = earlier.unwrap_or_else(|| Collection::new(chunk.kind));
+        for (nth, member) in chunk.members.iter().enumerate() {
+            add_member(&mut collection, member);
+            if let Some(Some(deadline)) = chunk.deadlines.get(nth) {
+                expire_member(&mut collection, member, *deadline);
+            }
+        }
+        if chunk.more {
+            self.open = Some(collection);
+        } else if chunk.offset > 0 || !chunk.members.is_empty() {
+            let contents = Contents::Collection(collection);
+            let Chunk { expires_in_ms: ttl_ms, read_at_ms, .. } = *chunk;
+            return self.write(sink, Entry { key: key.clone(), contents, ttl_ms, read_at_ms });
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, sink: &mut Sink, Entry { key, contents, ttl_ms, read_at_ms }: Entry) {
         let joined;
         let value = match &contents {
             _ if ttl_ms == Some(0) || self.written.is_err() => return,
@@ -141,17 +186,18 @@ impl RdbExport {
         self.writer.add_in_parts(database, key.name(), value, expires_at_ms, &mut self.unwritten, |unwritten| {
             if unwritten.len() >= WRITTEN_BYTES {
                 self.bytes += unwritten.len() as u64;
-                self.written = self.written.clone().and_then(|()| self.sink.bytes(unwritten));
+                self.written = self.written.clone().and_then(|()| sink.bytes(unwritten));
                 unwritten.clear();
             }
         });
         self.keys += 1;
     }
 
-    fn finish(mut self, started: Instant) -> Result<(), Failure> {
+    /// Ends the file. Says what it lacks, and which releases of Redis can't load it.
+    pub(super) fn finish(mut self, mut sink: Sink, started: Instant) -> Result<(), Failure> {
         self.writer.end(&mut self.unwritten);
-        self.sink.bytes(&self.unwritten)?;
-        let (kept, bytes) = (self.sink.finish_keeping_larger()?, self.bytes + self.unwritten.len() as u64);
+        sink.bytes(&self.unwritten)?;
+        let (kept, bytes) = (sink.finish_keeping_larger()?, self.bytes + self.unwritten.len() as u64);
         note(&format!("exported {} keys ({}) in {:.2?}", self.keys, BinaryBytes(bytes), started.elapsed()));
         note_kept(kept);
         if self.files > 0 {

@@ -49,6 +49,8 @@ struct Rules {
     /// `None` for the default.
     string_bytes: Option<usize>,
     may_write: bool,
+    /// `None` if the token reaches all key spaces.
+    databases: Option<Vec<u8>>,
     /// Empty if the token reaches all keys.
     prefixes: Vec<Vec<u8>>,
 }
@@ -88,6 +90,7 @@ impl DryRun {
             key_bytes: told.as_ref().map_or(limits::KEY_BYTES_MAX, |told| told.key_bytes),
             string_bytes: told.as_ref().map(|told| told.string_bytes),
             may_write: told.as_ref().is_none_or(|told| told.may_write),
+            databases: told.as_ref().and_then(|told| told.databases.clone()),
             prefixes: told.map(|told| told.prefixes()).unwrap_or_default(),
         };
         let memory = if is_reached { client.memory_limits().await.ok().flatten() } else { None };
@@ -225,6 +228,12 @@ impl DryRun {
 }
 
 impl Rules {
+    fn reaches(&self, space: KeySpace) -> bool {
+        let has_space =
+            |numbers: &Vec<u8>| space.database().is_some_and(|database| numbers.contains(&database.number()));
+        self.databases.as_ref().is_none_or(has_space)
+    }
+
     /// Refuses a write to `key` that needs this `level`, and whose value or largest member has so many `bytes`.
     fn check(&self, key: &Key, level: Level, ttl_ms: Option<u64>, bytes: usize) -> Result<(), String> {
         let default = if self.level >= Level::FOURTH { limits::STRING_BYTES_MAX } else { limits::VALUE_BYTES_DEFAULT };
@@ -235,6 +244,8 @@ impl Rules {
                  then run `jumpgate upgrade --finish`",
                 self.level
             )
+        } else if !self.reaches(key.space()) {
+            format!("this token doesn't reach {}", space_name(key.space()))
         } else if key.space() == KeySpace::Main && name.len() > self.key_bytes {
             KeyError::TooLong { bytes: name.len(), bytes_max: self.key_bytes }.to_string()
         } else if !self.prefixes.is_empty() && !self.prefixes.iter().any(|prefix| name.starts_with(prefix)) {
