@@ -12,6 +12,8 @@
 #   a Redis Sentinel    127.0.0.1:748i     jumpgate:26379
 #   a Redis Cluster     127.0.0.1:744i     jumpgate:6379
 #
+# Most Redis applications need 6380, not 6379: the Redis Cluster has the keys of HTTP, and no databases.
+#
 # All nodes read cluster.toml; JUMPGATE_NODE selects the container's node. Peers are names, looked up again when a
 # container returns with another address.
 #

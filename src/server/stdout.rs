@@ -16,29 +16,18 @@ pub(super) fn introduction(config: &Config) -> String {
     let mut text = String::new();
     for (slot, node) in config.nodes.iter().enumerate() {
         let ftp = config.ftp_address(Slot(slot as u8)).map_or_else(String::new, |address| format!("  ftp://{address}"));
-        let redis = node.redis.as_ref().map_or_else(String::new, |address| format!("  redis://{address}"));
+        let redis = node.redis_standalone_address().or_else(|| node.redis_address());
+        let redis = redis.map_or_else(String::new, |address| format!("  redis://{address}"));
         text +=
             &format!("  {}  {}{ftp}{redis}  (pulse {}, stream {})\n", node.id, node.advertise, node.pulse, node.stream);
     }
-    let last = config.nodes.last().map_or("", |node| node.advertise.as_str());
     text += &format!("{}\n", guarantee(config));
     text += match (&config.security.tokens_file, config.nodes[0].bind_gateway.is_loopback()) {
         (Some(_), _) => "clients need a token\n",
         (None, true) => "every user of this machine has full access; other machines have none\n",
         (None, false) => "EVERY CLIENT that reaches these ports has full access\n",
     };
-    text += &format!("try  curl -X PUT --data-binary 'hello' {}/v1/kv/greeting\n", config.nodes[0].advertise);
-    text += &format!("     curl {last}/v1/kv/greeting\n");
-    if let Some(redis) = &config.nodes[0].redis {
-        text += &format!("     redis-cli -p {} set greeting hello\n", redis.port);
-    }
-    if let Some(address) = config.nodes[0].redis_standalone_address() {
-        text += &format!("applications that expect one Redis server, with databases 0 to 15, use redis://{address}\n");
-    }
-    if let Some(address) = &config.nodes[0].redis_sentinel {
-        text +=
-            &format!("those that expect a Sentinel ask {address} for {}\n", config.gateway.sentinel_names.join(" or "));
-    }
+    text += &what_to_try(config);
     if cfg!(debug_assertions) {
         text += "this build is slow, and not for measuring: `cargo build --release` makes the fast one\n";
     }
@@ -48,6 +37,35 @@ pub(super) fn introduction(config: &Config) -> String {
         (None, None) => " and everything in it",
     };
     text + "Ctrl-C ends the cluster" + data
+}
+
+/// The standalone port comes first, because most Redis applications need that one.
+fn what_to_try(config: &Config) -> String {
+    let first = &config.nodes[0];
+    let last = config.nodes.last().unwrap_or(first);
+    let standalone = first.redis_standalone_address();
+    let port = standalone.as_ref().or(first.redis.as_ref()).map(|address| address.port);
+    let redis = port.map(|port| format!("redis-cli -p {port} set greeting hello"));
+    let examples = redis.into_iter().chain([
+        format!("curl -X PUT --data-binary 'hello' {}/v1/kv/greeting", first.advertise),
+        format!("curl {}/v1/kv/greeting", last.advertise),
+    ]);
+    let mut text = format!("try  {}\n", examples.collect::<Vec<_>>().join("\n     "));
+    if let Some(address) = &standalone {
+        text += &format!("applications that expect one Redis server, with databases 0 to 15, use redis://{address}\n");
+    }
+    if let Some(address) = &first.redis_sentinel {
+        text +=
+            &format!("those that expect a Sentinel ask {address} for {}\n", config.gateway.sentinel_names.join(" or "));
+    }
+    if let Some(address) = first.redis_address() {
+        text += &format!("those that expect a Redis Cluster use redis://{address}\n");
+    }
+    if standalone.is_some() {
+        let others = if first.redis.is_some() { "/v1/kv and the Redis Cluster have" } else { "/v1/kv has" };
+        text += &format!("{others} other keys than the databases; over HTTP database 0 is at /v1/db/0/kv\n");
+    }
+    text
 }
 
 /// Prints each new leader once, even if several nodes of this process report it, and logs other events.

@@ -44,13 +44,14 @@ fn dev_is_a_cluster_that_says_where_it_is_and_ends_when_it_is_told() {
             let line = format!(
                 "\n  n{node}  http://127.0.0.1:{}  redis://127.0.0.1:{}  (pulse",
                 first + node,
-                first + 40 + node
+                first + 60 + node
             );
             assert!(output.contains(&line), "{line:?} is not in {output}");
         }
         assert!(output.contains(&format!(" use redis://127.0.0.1:{}\n", first + 61)), "{output}");
         let url = format!("http://127.0.0.1:{}", first + 1);
-        assert!(output.contains(&format!("try  curl -X PUT --data-binary 'hello' {url}/v1/kv/greeting\n")), "{output}");
+        assert!(output.contains(&format!("try  redis-cli -p {} set ", first + 61)), "{output}");
+        assert!(output.contains(&format!("  curl -X PUT --data-binary 'hello' {url}/v1/kv/greeting\n")), "{output}");
         put(&mut Http::new(first + 1), "greeting", b"hello");
         assert_eq!(read(&mut Http::new(first + 3), "greeting").as_deref(), Some(&b"hello"[..]));
         assert_eq!(dev.stop(signal).code(), Some(0), "{signal}: {}", dev.log());

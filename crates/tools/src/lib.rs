@@ -28,6 +28,7 @@
 //! | `target` | the options that all of them have |
 //! | `files` | what `export`, `backup` and `import` need to know of files |
 //! | `key_options` | `--db` and `--binary` |
+//! | `other_spaces` | where the keys are, if a command finds none |
 //! | `operation`, `moving` | an operation's plan, question and report; waiting until copies have moved |
 //! | `pairs` | the part of `status` that shows how the nodes hear each other |
 //! | `memory_limits` | what `status` and `upgrade` say about each node's limit of memory |
@@ -62,6 +63,7 @@ mod memory_estimate;
 mod memory_limits;
 mod moving;
 mod operation;
+mod other_spaces;
 mod output;
 mod pairs;
 mod recover;

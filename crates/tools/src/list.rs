@@ -7,6 +7,7 @@ use indicatif::BinaryBytes;
 use jumpgate_types::api::json::{Listed, from_base64};
 
 use super::members::summary;
+use super::other_spaces::{Sought, note_other_spaces};
 use super::output::{Output, SURVIVORS, note, printable, value_for_people};
 use super::{Failure, KeyOptions, Target};
 
@@ -57,7 +58,8 @@ impl List {
         let page_items = if self.values { PAGE_ITEMS_WITH_VALUES } else { PAGE_ITEMS };
         let page_items = u32::try_from(left).unwrap_or(u32::MAX).min(page_items);
         let prefix = self.keys.bytes(&self.prefix)?;
-        let mut pages = self.target.client()?.pages_in(self.keys.scope(), &prefix, page_items, self.values);
+        let client = self.target.client()?;
+        let mut pages = client.pages_in(self.keys.scope(), &prefix, page_items, self.values);
         let mut output = Output::new();
         let (for_people, mut is_degraded) = (io::stdout().is_terminal(), false);
         while left > 0
@@ -73,6 +75,8 @@ impl List {
         }
         if is_degraded {
             note(SURVIVORS);
+        } else if left == self.limit.unwrap_or(u64::MAX) {
+            note_other_spaces(&client, self.keys.scope(), Sought::Prefix(&prefix)).await;
         }
         output.flush()
     }

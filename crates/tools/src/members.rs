@@ -6,6 +6,7 @@ use jumpgate_types::api::members::{Member, MemberJson, Order, score_text};
 use jumpgate_types::api::{CollectionKind, Key};
 
 use super::key_options::typed_key;
+use super::other_spaces::{Sought, note_other_spaces};
 use super::output::{Output, SURVIVORS, note, value_for_people};
 use super::{Failure, KeyOptions, Target};
 
@@ -47,11 +48,15 @@ impl Members {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let key = self.keys.resolve(&self.key)?;
         let mut left = self.limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX));
-        let mut pages = self.target.client()?.members(&key, left.min(PAGE_MEMBERS as usize) as u32, Order::Score);
+        let client = self.target.client()?;
+        let mut pages = client.members(&key, left.min(PAGE_MEMBERS as usize) as u32, Order::Score);
         let (mut output, mut is_first) = (Output::new(), true);
-        while left > 0
-            && let Some(page) = pages.next().await.map_err(|error| self.explain(&key, error, is_first))?
-        {
+        while left > 0 {
+            let page = pages.next().await;
+            if is_first && page.as_ref().is_err_and(ClientError::is_not_found) {
+                note_other_spaces(&client, self.keys.scope(), Sought::Key(key.name())).await;
+            }
+            let Some(page) = page.map_err(|error| self.explain(&key, error, is_first))? else { break };
             for member in page.members.iter().take(left) {
                 output.line(self.line(member))?;
             }

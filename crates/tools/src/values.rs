@@ -14,6 +14,7 @@ use jumpgate_types::base::{Blob, Version, limits};
 
 use super::key_options::typed_key;
 use super::members::not_a_string;
+use super::other_spaces::{Sought, note_other_spaces};
 use super::output::{Output, note, printable};
 use super::sink::Sink;
 use super::target::duration;
@@ -62,6 +63,7 @@ impl Get {
             value => value?,
         };
         let Some(value) = value else {
+            note_other_spaces(&client, self.keys.scope(), Sought::Key(key.name())).await;
             return Err(ClientError::NotFound { key: key.to_string() }.into());
         };
         if value.degraded {

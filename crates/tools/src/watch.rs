@@ -1,11 +1,14 @@
 //! `jumpgate watch`: prints the feed, one event a line, until it is stopped.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
+use futures_util::FutureExt as _;
 use jumpgate_client::client::{Client, ClientError, Feed};
 use jumpgate_types::api::json::{FeedMessage, from_base64};
 
+use super::other_spaces::{Sought, note_other_spaces};
 use super::output::{Output, note, one_line, printable, value_for_people};
 use super::signals::Signals;
 use super::{Failure, KeyOptions, Target};
@@ -13,6 +16,10 @@ use super::{Failure, KeyOptions, Target};
 /// How long to wait before a feed that ended is opened again. So a gateway that closes every feed at once isn't
 /// flooded.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
+
+/// If the main key space has no change for this long, the user may be watching the wrong keys. Further looks become rarer.
+const QUIET_FOR: Duration = Duration::from_secs(1);
+const LOOKS_APART_MAX: Duration = Duration::from_secs(60);
 
 /// The arguments of `watch`.
 #[derive(Debug, Args)]
@@ -68,8 +75,17 @@ impl Watch {
         let prefix = self.keys.bytes(&self.prefix)?;
         let mut feed = client.watch_in(self.keys.scope(), &prefix, self.values, cursor.as_deref()).await?;
         let mut left = self.limit.unwrap_or(u64::MAX);
+        let mut hint = pin!(self.hint_while_quiet(&client, &prefix).fuse());
         while left > 0 {
-            match feed.next_keyed().await {
+            let is_quiet = left == self.limit.unwrap_or(u64::MAX);
+            let next = {
+                let mut next = pin!(feed.next_keyed());
+                tokio::select! {
+                    next = &mut next => next,
+                    () = &mut hint, if is_quiet => next.await,
+                }
+            };
+            match next {
                 Ok(event) => {
                     cursor = event.json.cursor.clone().or(cursor);
                     if self.show(&event, feed.url())? {
@@ -84,6 +100,18 @@ impl Watch {
             }
         }
         Ok(())
+    }
+
+    /// Looks for the keys in databases until it has found some, unless the user has chosen a key space.
+    async fn hint_while_quiet(&self, client: &Client, prefix: &[u8]) {
+        let mut pause = QUIET_FOR;
+        while self.keys.db.is_none() {
+            tokio::time::sleep(pause).await;
+            if note_other_spaces(client, self.keys.scope(), Sought::Prefix(prefix)).await {
+                return;
+            }
+            pause = (pause + QUIET_FOR).min(LOOKS_APART_MAX);
+        }
     }
 
     /// Opens the feed again, until that is refused for good.
