@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_core::node::{Load, Node, Resident, View};
-use jumpgate_types::base::{Instant, NodeId, Slot};
+use jumpgate_types::base::{Instant, MemorySettings, NodeId, Slot};
 use jumpgate_types::codec::Keyring;
 
 use super::journals::JournalHost;
@@ -116,6 +116,20 @@ impl World {
             node.handle_load(local, Load { memory_bytes, ..node.load() });
         }
         self.settle(slot);
+    }
+
+    /// An operator changes the limits and rules of memory on all running nodes.
+    pub fn change_memory_settings(&mut self, change: impl Fn(&mut MemorySettings)) {
+        for slot in self.running() {
+            let process = &mut self.nodes[slot.index()];
+            let local = process.clock.show(self.now);
+            if let Some(node) = &mut process.node {
+                let mut settings = node.control().options().memory_settings();
+                change(&mut settings);
+                node.handle_memory_settings(local, &settings);
+            }
+            self.settle(slot);
+        }
     }
 
     /// The process of `slot` has `bytes` of at most `bytes_max`, until the next measurement.

@@ -12,7 +12,9 @@ use jumpgate_commands::source::{Found, Halt, Query};
 use jumpgate_types::api::{AdminReport, AdminRequest, Error, FeedCursor, FeedEvent, FeedPart, Key, Request, Response};
 #[cfg(any(test, feature = "sim"))]
 use jumpgate_types::base::Rng;
-use jumpgate_types::base::{Instant, NodeId, Options, PartitionId, RequestId, Seq, ShardId, Slot, StringSink};
+use jumpgate_types::base::{
+    Instant, MemorySettings, NodeId, Options, PartitionId, RequestId, Seq, ShardId, Slot, StringSink,
+};
 use jumpgate_types::codec::datagram::Datagram;
 use jumpgate_types::codec::{CodecError, Envelope, Keyring};
 use jumpgate_types::redis::{Delivery, TopicCount};
@@ -304,6 +306,16 @@ impl Node {
     /// Notes the time of day, which may have been set since the process started.
     pub fn handle_time_of_day(&mut self, now: Instant, unix_micros: u64) {
         self.shards.iter_mut().for_each(|shard| shard.handle_time_of_day(now, unix_micros));
+        self.drain(now);
+    }
+
+    /// Takes other limits and rules of memory.
+    pub fn handle_memory_settings(&mut self, now: Instant, settings: &MemorySettings) {
+        self.options = Arc::new(self.options.with_memory_settings(settings));
+        self.control.handle_memory_settings(settings);
+        for shard in self.shard_ids() {
+            self.shard(now, shard).handle_memory_settings(now, settings);
+        }
         self.drain(now);
     }
 

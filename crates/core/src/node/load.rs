@@ -63,6 +63,8 @@ pub struct Load {
     pub evicted_in_databases: [u64; Database::COUNT as usize],
     /// Keys that its primaries deleted because they had expired.
     pub expired_keys: u64,
+    /// Requests and Redis commands that other nodes have forwarded to it.
+    pub forwarded_requests: u64,
 }
 
 /// The progress of the learners that a node fills.
@@ -125,6 +127,7 @@ impl Load {
                 self.evicted_in_databases[db] + other.evicted_in_databases[db]
             }),
             expired_keys: self.expired_keys + other.expired_keys,
+            forwarded_requests: self.forwarded_requests + other.forwarded_requests,
         }
     }
 }

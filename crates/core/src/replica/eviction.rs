@@ -7,12 +7,14 @@
 //! and manifests need each other. In databases, keys without an expiry stay unless the setting says otherwise: they may be a
 //! queue, and the write that needs the memory may belong to a cache.
 
+use std::sync::Arc;
+
 use jumpgate_types::api::members::STAGING;
 use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::rule::{Rule, requires};
 use jumpgate_types::base::{EvictInDatabases, Instant, Level, Mover};
 
-use super::{Output, Replica};
+use super::{Output, Replica, ReplicaOptions};
 use crate::store::{Bookmark, Effect, LastUse, Stored};
 
 /// The leader answers reads from its own backup copy, so the primary doesn't see these uses. The leader passes a read
@@ -21,6 +23,11 @@ use crate::store::{Bookmark, Effect, LastUse, Stored};
 const REPORTS: u32 = 4;
 
 impl Replica {
+    /// Takes options with other rules of eviction.
+    pub(crate) fn set_options(&mut self, options: &Arc<ReplicaOptions>) {
+        self.options = Arc::clone(options);
+    }
+
     /// Whether this replica can order evictions now.
     #[must_use]
     pub fn can_evict(&self) -> bool {

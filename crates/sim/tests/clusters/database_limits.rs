@@ -161,6 +161,51 @@ fn a_node_that_ignores_the_rules_of_databases_evicts_sessions() {
     assert_ne!(with_broken(Rule::DatabasesHaveOwnRules, sessions_left), Reply::number(20));
 }
 
+// ---- changes while nodes run ----------------------------------------------------------------------------------------
+
+fn set_limit(world: &mut World, database: u8, memory_bytes: u64, when_full: WhenFull) {
+    let limit = DatabaseLimit { memory_bytes: Some(memory_bytes), when_full: Some(when_full) };
+    world.change_memory_settings(|settings| settings.databases.0[usize::from(database)] = limit);
+    world.run(Duration::from_secs(1));
+}
+
+#[test]
+fn a_limit_below_the_data_deletes_only_what_its_rule_evicts() {
+    let mut world = formed(Some(LIMIT), WorldOptions { memory_bytes: Some(10 * LIMIT), ..WorldOptions::default() });
+    for database in [QUEUE, CACHE] {
+        (0..60).for_each(|nth| assert_eq!(set(&mut world, database, nth, 1000), Reply::OK));
+    }
+    set_limit(&mut world, QUEUE, LIMIT / 4, WhenFull::Refuse);
+    set_limit(&mut world, CACHE, LIMIT / 4, WhenFull::Evict);
+    assert!((LIMIT / 5..=LIMIT / 4).contains(&bytes_of(&world, CACHE)), "{}", bytes_of(&world, CACHE));
+    assert!(is_error(&set(&mut world, QUEUE, "more", 1000)));
+    world.change_memory_settings(|settings| settings.memory_bytes_max = LIMIT / 4);
+    world.run(Duration::from_secs(1));
+    assert!(is_error(&set(&mut world, SESSIONS, "more", 1000)));
+    assert_eq!(ask(&mut world, QUEUE, "DBSIZE"), Reply::number(60));
+    world.change_memory_settings(|settings| settings.memory_bytes_max = 10 * LIMIT);
+    set_limit(&mut world, QUEUE, LIMIT, WhenFull::Refuse);
+    assert_eq!([QUEUE, SESSIONS].map(|database| set(&mut world, database, "more", 1000)), [Reply::OK, Reply::OK]);
+    assert!(is_whole(&world) && !world.is_broken(), "{:?}", world.complaints());
+}
+
+#[test]
+fn a_database_evicts_only_while_its_rule_says_so() {
+    let follows_rules = || {
+        let mut world = formed(Some(LIMIT), WorldOptions::default());
+        let refusals = |world: &mut World, names: std::ops::Range<u64>| {
+            names.filter(|nth| is_error(&set(world, QUEUE, nth, 1000))).count()
+        };
+        set_limit(&mut world, QUEUE, LIMIT, WhenFull::Evict);
+        let as_cache = refusals(&mut world, 0..200);
+        set_limit(&mut world, QUEUE, LIMIT / 2, WhenFull::Refuse);
+        let keys = ask(&mut world, QUEUE, "DBSIZE");
+        as_cache == 0 && refusals(&mut world, 200..210) == 10 && ask(&mut world, QUEUE, "DBSIZE") == keys
+    };
+    assert!(follows_rules());
+    assert!(!with_broken(Rule::ReplicasTakeNewRules, follows_rules));
+}
+
 // ---- neighbours -----------------------------------------------------------------------------------------------------
 
 const NODE_BYTES: u64 = 1_000_000;

@@ -60,7 +60,7 @@ pub use ids::{
 };
 pub use level::{Level, Release, SupportedLevels};
 pub use mover::Mover;
-pub use options::{EvictInDatabases, FollowerMode, Options, Timing, WhenFull};
+pub use options::{EvictInDatabases, FollowerMode, MemorySettings, Options, Timing, WhenFull};
 pub use priority::Priority;
 pub use record::{InSyncChange, PartitionRecord, Reserve};
 pub use rng::Rng;

@@ -75,6 +75,23 @@ pub enum EvictInDatabases {
     All,
 }
 
+/// The [`Options`] that may change while a node runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemorySettings {
+    /// See [`Options::memory_bytes_max`].
+    pub memory_bytes_max: u64,
+    /// See [`Options::earlier_memory_bytes_max`].
+    pub earlier_memory_bytes_max: Option<u64>,
+    /// See [`Options::memory_budget_bytes`].
+    pub memory_budget_bytes: u64,
+    /// See [`Options::when_full`].
+    pub when_full: WhenFull,
+    /// See [`Options::evict_in_databases`].
+    pub evict_in_databases: EvictInDatabases,
+    /// See [`Options::databases`].
+    pub databases: DatabaseLimits,
+}
+
 /// The options of every core of one process. The server takes them from the configuration, the simulator from a seed.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -164,6 +181,33 @@ impl Options {
     #[must_use]
     pub fn name(&self, slot: Slot) -> &str {
         self.names.get(slot.index()).map_or("?", String::as_str)
+    }
+
+    /// The options that may change while the node runs.
+    #[must_use]
+    pub const fn memory_settings(&self) -> MemorySettings {
+        MemorySettings {
+            memory_bytes_max: self.memory_bytes_max,
+            earlier_memory_bytes_max: self.earlier_memory_bytes_max,
+            memory_budget_bytes: self.memory_budget_bytes,
+            when_full: self.when_full,
+            evict_in_databases: self.evict_in_databases,
+            databases: self.databases,
+        }
+    }
+
+    /// These options with other `settings`.
+    #[must_use]
+    pub fn with_memory_settings(&self, settings: &MemorySettings) -> Self {
+        Self {
+            memory_bytes_max: settings.memory_bytes_max,
+            earlier_memory_bytes_max: settings.earlier_memory_bytes_max,
+            memory_budget_bytes: settings.memory_budget_bytes,
+            when_full: settings.when_full,
+            evict_in_databases: settings.evict_in_databases,
+            databases: settings.databases,
+            ..self.clone()
+        }
     }
 
     /// The least memory for keys, values and their overhead in a cluster of `level`.

@@ -45,7 +45,7 @@ use journal::JournalWatch;
 use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, Error};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{
-    ClusterId, Generation, InSyncChange, Incarnation, Instant, Level, NodeId, Options, Rng, Slot,
+    ClusterId, Generation, InSyncChange, Incarnation, Instant, Level, MemorySettings, NodeId, Options, Rng, Slot,
 };
 use jumpgate_types::codec::datagram::{self, Datagram};
 use jumpgate_types::codec::{CodecError, Envelope, Keyring, NameHash};
@@ -275,6 +275,11 @@ impl ControlCore {
             }
         }
         self.advance(now);
+    }
+
+    /// Takes other limits and rules of memory. The next [`Self::handle_load`] judges by them.
+    pub fn handle_memory_settings(&mut self, settings: &MemorySettings) {
+        self.options = self.options.with_memory_settings(settings);
     }
 
     /// Notes the load of this node's tables, for the status of all nodes.

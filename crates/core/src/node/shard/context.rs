@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jumpgate_types::api::{Error, KeySpace};
 use jumpgate_types::base::rule::{Rule, forbids, requires};
-use jumpgate_types::base::{Instant, NodeId, Options, PartitionId, ShardId};
+use jumpgate_types::base::{Instant, MemorySettings, NodeId, Options, PartitionId, ShardId};
 
 use crate::node::View;
 use crate::replica::{Replica, RunClock};
@@ -38,6 +38,16 @@ impl Context {
             unix_micros_at_zero: options.unix_micros_at_zero,
             options,
         }
+    }
+
+    pub(super) fn set_memory_settings(&mut self, settings: &MemorySettings) {
+        self.options = Arc::new(self.options.with_memory_settings(settings));
+        self.evicts_any = self.options.evicts_any();
+    }
+
+    /// This shard's part of the least memory that the node has.
+    pub(super) fn own_memory_bytes(&self) -> u64 {
+        self.options.memory_bytes_max / u64::from(self.options.shards)
     }
 
     pub(super) fn has_lease(&self, now: Instant) -> bool {

@@ -77,9 +77,14 @@ impl Cursors {
     }
 
     /// Limits the cursors to a part of the shard's `memory_bytes`.
-    pub(super) fn within(self, memory_bytes: u64) -> Self {
-        let open_bytes_max = (memory_bytes / MEMORY_PART).clamp(OPEN_BYTES_MIN as u64, OPEN_BYTES_MAX as u64) as usize;
-        Self { open_bytes_max, ..self }
+    pub(super) fn within(mut self, memory_bytes: u64) -> Self {
+        self.set_memory_bytes(memory_bytes);
+        self
+    }
+
+    /// Like [`Self::within`]. Cursors beyond a lower limit close when the next one opens.
+    pub(super) fn set_memory_bytes(&mut self, memory_bytes: u64) {
+        self.open_bytes_max = (memory_bytes / MEMORY_PART).clamp(OPEN_BYTES_MIN as u64, OPEN_BYTES_MAX as u64) as usize;
     }
 
     /// Draws from the generator of the cursors' numbers, which also serves all other random choices of runs.

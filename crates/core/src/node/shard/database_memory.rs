@@ -194,6 +194,19 @@ impl ShardCore {
         admission
     }
 
+    /// Lets each database that evicts shrink to its limit, which has changed. Earlier targets may be too low now.
+    pub(super) fn shrink_databases_to_limits(&mut self, now: Instant) {
+        let mut targets = BTreeMap::new();
+        for &index in self.replicas.led() {
+            let spaces = self.replicas[index].table().databases().map(KeySpace::Database);
+            let caches = spaces.filter(|space| self.context.evicts_keys_of(*space));
+            let limits = caches.filter_map(|space| self.limited(space));
+            targets.extend(limits.map(|(database, limit)| (database, (index, limit))));
+        }
+        self.database_evictions.targets = targets;
+        self.database_evictions.due_at = now;
+    }
+
     /// Evicts further keys of the databases that are too large, and retries the waiting writes once one has room.
     pub(super) fn go_on_shrinking_databases(&mut self, now: Instant) {
         self.database_evictions.due_at = Instant::FAR;

@@ -118,7 +118,9 @@ use in_flight::{InFlightRequests, Origin, WaitingRequests, Work};
 use journal::ChangeQueue;
 use jumpgate_types::api::{ClusterCensus, Consistency, Error, FeedEvent, FeedPart, Operation, Request, Response};
 use jumpgate_types::base::rule::{Rule, is_enforced};
-use jumpgate_types::base::{ClusterId, InSyncChange, Instant, NodeId, Options, PartitionId, RequestId, ShardId, Slot};
+use jumpgate_types::base::{
+    ClusterId, InSyncChange, Instant, MemorySettings, NodeId, Options, PartitionId, RequestId, ShardId, Slot,
+};
 use jumpgate_types::redis::{Delivery, Publication};
 use kept_copies::KeptCopies;
 use listings::Listings;
@@ -270,6 +272,8 @@ pub struct ShardCore {
     give_back_at: Instant,
 
     rejected: BTreeMap<&'static str, u64>,
+    /// See [`Load::forwarded_requests`].
+    forwarded_requests: u64,
     #[cfg(any(test, feature = "sim"))]
     pub(super) has_tiny_steps: bool,
 }
@@ -279,7 +283,8 @@ impl ShardCore {
     #[must_use]
     pub fn new(id: ShardId, options: Arc<Options>) -> Self {
         let seed = options.seed ^ u64::from(id.0);
-        let memory_bytes = options.memory_bytes_max / u64::from(options.shards);
+        let context = Context::new(id, Arc::clone(&options));
+        let memory_bytes = context.own_memory_bytes();
         Self {
             replicas: Replicas::new(id, options.shards),
             outbox: Outbox::new(id, &options),
@@ -313,7 +318,8 @@ impl ShardCore {
             database_evictions: DatabaseEvictions::new(),
             give_back_at: Instant::FAR,
             rejected: BTreeMap::new(),
-            context: Context::new(id, options),
+            forwarded_requests: 0,
+            context,
             #[cfg(any(test, feature = "sim"))]
             has_tiny_steps: false,
         }
@@ -499,6 +505,20 @@ impl ShardCore {
         self.handle_lease(now, lease_until);
     }
 
+    /// Takes other limits and rules of memory. Nothing is deleted but what the new rules evict.
+    pub fn handle_memory_settings(&mut self, now: Instant, settings: &MemorySettings) {
+        self.context.set_memory_settings(settings);
+        self.cursors.set_memory_bytes(self.context.own_memory_bytes());
+        self.sizes.set_memory_bytes(self.context.own_memory_bytes());
+        if let Some(options) = self.replica_options().filter(|_| is_enforced(Rule::ReplicasTakeNewRules)) {
+            self.replicas.iter_mut().for_each(|replica| replica.set_options(&options));
+        }
+        self.evictor.forget();
+        self.shrink_databases_to_limits(now);
+        self.waiting.retry_all();
+        self.maybe_retry(now);
+    }
+
     /// Takes a lease: the shard may answer reads until `until`.
     pub fn handle_lease(&mut self, now: Instant, until: Instant) {
         if now >= self.context.lease_until && now < until {
@@ -640,6 +660,7 @@ impl ShardCore {
             evicted_bytes: self.evictor.evicted_bytes(),
             evicted_in_databases: self.database_evictions.by_database(),
             expired_keys: self.replicas.expired_keys(),
+            forwarded_requests: self.forwarded_requests,
             ..self.verifier.load()
         }
     }

@@ -180,9 +180,9 @@ impl ShardCore {
         }
     }
 
-    /// Creates the replicas of this shard once the number of partitions is known.
-    pub(super) fn open_partitions(&mut self) {
-        let Some(settings) = self.context.view.settings.filter(|_| self.replicas.is_empty()) else { return };
+    /// The options of this shard's replicas; `None` without a cluster.
+    pub(super) fn replica_options(&self) -> Option<Arc<ReplicaOptions>> {
+        let settings = self.context.view.settings?;
         let options = ReplicaOptions {
             tail_effects_max: self.context.options.tail_effects_max,
             large_table_bytes: LARGE_TABLE_WINDOWS.saturating_mul(self.context.options.filling_bytes_max as usize),
@@ -199,7 +199,13 @@ impl ShardCore {
         };
         #[cfg(any(test, feature = "sim"))]
         let options = if self.has_tiny_steps { options.with_tiny_steps() } else { options };
-        let options = Arc::new(options);
+        Some(Arc::new(options))
+    }
+
+    /// Creates the replicas of this shard once the number of partitions is known.
+    pub(super) fn open_partitions(&mut self) {
+        let Some(settings) = self.context.view.settings.filter(|_| self.replicas.is_empty()) else { return };
+        let Some(options) = self.replica_options() else { return };
         self.replicas.open(settings.partitions, |partition| Replica::new(partition, &options));
         self.open_change_queue();
         self.restore_kept();

@@ -322,6 +322,8 @@ impl ShardCore {
             return self.answer_survivor(now, origin, partition, &forward);
         }
         let Forward { request, hops, epoch: epoch_min, .. } = forward;
+        self.forwarded_requests +=
+            if let Operation::Run(_, run) = &request.operation { run.steps.len() as u64 } else { 1 };
         let mut work = Work::new(origin, request, deadline, Path::Configured);
         (work.hops, work.epoch_min) = (hops, epoch_min);
         if work.is_repeat() && epoch_min < self.context.view.revived_in(partition) {

@@ -38,6 +38,11 @@ impl Sizes {
         Self { heard: Vec::new(), told_at: Instant::ZERO, told_bytes: 0, news_bytes: memory_bytes / NEWS_PART }
     }
 
+    /// The shard's part of the node's memory has changed.
+    pub(super) const fn set_memory_bytes(&mut self, memory_bytes: u64) {
+        self.news_bytes = memory_bytes / NEWS_PART;
+    }
+
     /// Forgets what was heard, because the cluster is gone.
     pub(super) fn forget(&mut self) {
         self.heard.clear();
