@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `serve`, `dev`, `single` | the server: one node of a cluster, a whole cluster on loopback, or one node alone |
 //! | `redis_names` | the program under the names `redis-server` and `redis-cli` |
+//! | `overview` | the groups of commands in `--help` |
 //! | `local` | `--url local` |
 //! | `check` | `check`: what is wrong with a configuration and its files |
 //! | `service` | the user and the variables of the systemd unit, for `check` |
@@ -30,6 +31,7 @@ mod dev;
 mod drill;
 mod files;
 mod local;
+mod overview;
 mod plan;
 mod redis_names;
 mod secret;
@@ -47,8 +49,8 @@ use futures_util::future::LocalBoxFuture;
 use jumpgate_gateway::files::imported_record;
 pub use jumpgate_tools::{
     AcceptLoss, Add, Append, Backup, Bench, Delete, DeleteSetAside, Drill, Export, Failure, Get, Health, Import, Init,
-    KeyOptions, Kubernetes, List, Locate, Members, Node, NodeCommand, Operating, Put, Recover, Status, Target, Touch,
-    Transfer, UnsafeRecover, Upgrade, Watch,
+    KeyOptions, Kubernetes, List, Locate, Members, Node, NodeCommand, Operating, Put, Recover, Reload, Status, Target,
+    Top, Touch, Transfer, UnsafeRecover, Upgrade, Watch,
 };
 use jumpgate_tools::{Tool as _, run_backup, run_drill, run_export, run_import, without_passwords};
 pub use plan::Plan;
@@ -65,7 +67,7 @@ pub use token::Token;
 #[command(
     name = "jumpgate",
     version,
-    about = "A distributed in-memory key-value datastore that survives losing half of its servers",
+    about = "A distributed in-memory key-value datastore for Redis and HTTP clients that survives losing half of its servers",
     after_help = "\
 Examples:
   jumpgate dev                         a cluster of three nodes on this machine, nothing to configure
@@ -73,7 +75,8 @@ Examples:
   jumpgate put greeting hello          store a value
   jumpgate get greeting                read it back
   jumpgate list --db 0                 the keys of a Redis application in database 0
-  jumpgate watch                       see every change as it happens
+  jumpgate watch --db 0                see their changes as they happen
+  jumpgate top                         see what fills the memory, and which keys are busy
   jumpgate status                      see the nodes and what they hold
   jumpgate node drain n2               move a node's copies to others before it stops for long
 
@@ -91,6 +94,10 @@ pub enum CommandLine {
     Command(Command),
     /// Add or remove the nodes of a StatefulSet, or store its Secrets; the jobs of the Helm chart run this
     Kubernetes(Kubernetes),
+    /// Let all nodes read their cluster.toml again, without a restart
+    Reload(Reload),
+    /// Show the largest keys, the memory by prefix, and the busiest keys
+    Top(Top),
     /// The program was called under one of Redis' names.
     #[command(skip)]
     RedisName(RedisName),
@@ -113,6 +120,8 @@ impl CommandLine {
             Self::Single(single) => single.run(),
             Self::Command(command) => run(command),
             Self::Kubernetes(kubernetes) => run_client(kubernetes.execute(), || {}),
+            Self::Reload(reload) => run_client(reload.execute(), || {}),
+            Self::Top(top) => run_client(top.execute(), || {}),
             Self::RedisName(name) => name.run(),
         }
     }
@@ -136,7 +145,7 @@ impl Arguments {
 }
 
 fn parse_or_exit<T: CommandFactory + FromArgMatches>() -> T {
-    let matches = local::accept_in(T::command()).try_get_matches();
+    let matches = overview::with_groups(local::accept_in(T::command())).try_get_matches();
     matches.and_then(|mut matches| T::from_arg_matches_mut(&mut matches)).unwrap_or_else(|error| {
         let text = error.to_string();
         match without_passwords(&text) {

@@ -5,18 +5,18 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use jumpgate_tools::{note, one_line};
-use jumpgate_types::base::text;
 
 use super::Failure;
 use crate::config::{Config, ConfigError};
-use crate::server::{self, LogFormat, ServerError};
+pub(super) use crate::server::environment;
+use crate::server::{self, ConfigFile, LogFormat, ServerError};
 
 /// The arguments of `serve`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The node runs until SIGINT or SIGTERM. Then it finishes its requests and ends with exit code 0. A node that starts again is
 filled by the others. If all nodes end, all data is gone, unless [cluster] journal names a folder for it. [cluster] keep
-is enough for a planned stop.
+is enough for a planned stop. SIGHUP lets the node read its file again, as `jumpgate reload` does for all nodes.
 
 Examples:
   jumpgate serve --config cluster.toml --node n1
@@ -43,20 +43,22 @@ impl Serve {
     /// # Errors
     /// If the configuration is wrong, or the node can't start.
     pub fn run(self) -> Result<(), Failure> {
-        let config = read(&self.config).map_err(|failure| match failure {
+        let text = read_text(&self.config).map_err(|failure| match failure {
             Failure::Usage(why) if matches!(self.config.try_exists(), Ok(false)) => Failure::Usage(format!(
                 "{why}. For development and tests, one node needs none: `jumpgate single`, or `docker run -p \
                  127.0.0.1:6379:6379 jumpgate single --listen 0.0.0.0`"
             )),
             other => other,
         })?;
+        let config = parse(&self.config.display().to_string(), &text).map_err(usage)?;
         let node = self.node.filter(|node| !node.is_empty()).ok_or_else(|| {
             let known: Vec<&str> = config.nodes.iter().map(|node| node.id.as_str()).collect();
             let known = known.join(", ");
             Failure::Usage(format!("--node or JUMPGATE_NODE must say which node this is; the nodes are {known}"))
         })?;
         let slot = config.node(&node).map_err(usage)?;
-        server::serve(config, slot, self.insecure, self.log_format).map_err(Failure::from)
+        let file = Some(ConfigFile::new(&self.config, &text));
+        server::serve_with_file(file, config, slot, self.insecure, self.log_format).map_err(Failure::from)
     }
 }
 
@@ -76,16 +78,7 @@ pub(super) fn read(file: &Path) -> Result<Config, Failure> {
 
 /// The text of a configuration.
 pub(super) fn read_text(file: &Path) -> Result<String, Failure> {
-    let name = file.display();
-    let bytes = std::fs::read(file)
-        .map_err(|error| Failure::Usage(format!("cannot read the configuration {name}: {error}")))?;
-    let text = text::read(&bytes).map_err(|error| Failure::Usage(format!("{name}:{}: {error}", error.line())))?;
-    Ok(text.into_owned())
-}
-
-/// The process's environment variables. Those that aren't UTF-8 can't be settings, and are skipped.
-pub(super) fn environment() -> impl Iterator<Item = (String, String)> {
-    std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+    ConfigFile::read_text(file).map_err(Failure::Usage)
 }
 
 /// The configuration from a text and the environment. Prints warnings.

@@ -25,6 +25,7 @@
 //! | `redis_conf` | Redis' settings, for the program under the name `redis-server` |
 //! | `certificates` | names and files of nodes' certificates |
 //! | `values`, `show` | durations, sizes and addresses as people write them: read, and printed |
+//! | `changes` | the settings that change while a node runs, and the differences between two configurations |
 //! | `write` | from [`Config`] to commented text |
 //! | `error` | [`ConfigError`], [`Place`], [`Warning`] |
 //!
@@ -33,6 +34,7 @@
 
 mod all_errors;
 mod certificates;
+mod changes;
 mod check;
 mod error;
 mod read;

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use jumpgate_commands::renames::Renames;
 use jumpgate_commands::table;
+use jumpgate_types::api::EvictionPolicy;
 use jumpgate_types::base::text::{self, NotText};
 use jumpgate_types::redis::unquoted_words;
 use ring::digest::{SHA256, digest};
@@ -305,12 +306,8 @@ impl RedisConf {
             "appendfsync" => self.syncs_always = choice(&["always", "everysec", "no"], "write everysec or no")? == 0,
             "maxmemory" => self.memory_bytes = bytes_in(one()?).ok_or("write a size such as 512mb")?,
             "maxmemory-policy" => {
-                self.evicts_all = match one()?.to_ascii_lowercase().split_once('-') {
-                    Some((keys @ ("allkeys" | "volatile"), "lru" | "lfu" | "lrm" | "random" | "ttl")) => {
-                        Some(keys == "allkeys")
-                    }
-                    _ => choice(&["noeviction"], "write noeviction, allkeys-lru or volatile-lru").map(|_| None)?,
-                }
+                let policy = EvictionPolicy::of_redis(one()?).ok_or("write noeviction, allkeys-lru or volatile-lru")?;
+                self.evicts_all = (policy != EvictionPolicy::NoKeys).then_some(policy == EvictionPolicy::AllKeys);
             }
             "maxclients" => {
                 self.connections = Some(one()?.parse().ok().filter(|count| *count > 0).ok_or("write a number above 0")?)

@@ -8,6 +8,7 @@ mod lines;
 mod warnings;
 
 use std::io::IsTerminal as _;
+use std::sync::OnceLock;
 use std::time::SystemTime;
 
 pub use lines::{Flush, Lines, lines_dropped};
@@ -16,6 +17,11 @@ use tracing::Level;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::util::SubscriberInitExt as _;
 pub(crate) use warnings::with_warnings;
+
+/// Replaces the filter of the process's log, by a level or by that of the start.
+type SetLevel = Box<dyn Fn(Option<Level>) + Send + Sync>;
+
+static SET_LEVEL: OnceLock<SetLevel> = OnceLock::new();
 
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,14 +72,28 @@ pub fn start_logging(format: LogFormat, level: Level) -> Option<Flush> {
     let (filter, complaint) = filter(level);
     let (Lines(errors), flush) = Lines::to(std::io::stderr());
     let lines = tracing_subscriber::fmt().with_env_filter(filter).with_writer(errors);
+    macro_rules! start {
+        ($lines:expr) => {{
+            let lines = $lines.with_filter_reloading();
+            let handle = lines.reload_handle();
+            let set_level = move |chosen: Option<Level>| _ = handle.reload(self::filter(chosen.unwrap_or(level)).0);
+            lines.finish().try_init().is_ok() && SET_LEVEL.set(Box::new(set_level)).is_ok()
+        }};
+    }
     let started = match format {
-        LogFormat::Text => lines.with_ansi(std::io::stderr().is_terminal()).finish().try_init().is_ok(),
-        LogFormat::Json => lines.json().flatten_event(true).finish().try_init().is_ok(),
+        LogFormat::Text => start!(lines.with_ansi(std::io::stderr().is_terminal())),
+        LogFormat::Json => start!(lines.json().flatten_event(true)),
     };
     if let Some(complaint) = complaint {
         tracing::warn!("{complaint}");
     }
     started.then_some(flush)
+}
+
+/// Logs everything of at least `level` from now on, or with `None` what [`start_logging`] was told. `RUST_LOG` still counts
+/// more.
+pub(crate) fn set_level(level: Option<Level>) {
+    SET_LEVEL.get().inspect(|set_level| set_level(level));
 }
 
 /// The filter from `RUST_LOG`, or else one for everything of at least `level`. Also returns a warning if the variable

@@ -6,6 +6,7 @@
 //! | `outputs` | runs a call under that lock, and passes on the shard's outputs |
 //! | `requests` | the gateways' calls |
 //! | `frames` | the messages of other nodes |
+//! | `questions` | operators' questions for all nodes |
 //! | `tasks` | the loop for timers and gathered writes, and reports of progress |
 //! | `defragment` | the task that moves the data out of sparse pages |
 //! | `turns` | the threads for scripts |
@@ -19,6 +20,7 @@ mod frames;
 mod journal;
 mod kept;
 mod outputs;
+mod questions;
 mod requests;
 mod shard;
 mod tasks;
@@ -38,13 +40,14 @@ use jumpgate_gateway::pool::Pool;
 use jumpgate_gateway::service::{Deliveries, FeedSender};
 use jumpgate_gateway::telemetry::metrics::Rejections;
 use jumpgate_types::api::{AdminReport, Error, KeptStatus};
-use jumpgate_types::base::{Instant, Options, PartitionId, ShardId, Slot};
+use jumpgate_types::base::{Instant, MemorySettings, Options, PartitionId, ShardId, Slot};
 use jumpgate_types::codec::Envelope;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 pub(crate) use self::defragment::ReplayDefragmenter;
 use self::defragment::Usage;
 use self::journal::JournalLink;
+use self::questions::Questions;
 use self::shard::LockedShard;
 use self::turns::Turns;
 use super::clock::Clock;
@@ -82,7 +85,10 @@ pub trait Host: Send + Sync {
 
 /// One node's shards, shared by all threads.
 pub struct Engine {
+    /// The options of the start.
     options: Arc<Options>,
+    /// The same, with the [`MemorySettings`] in force.
+    current_options: ArcSwap<Options>,
     /// The gateways' URLs for clients, by slot.
     advertised: Vec<Arc<str>>,
     clock: Clock,
@@ -121,6 +127,7 @@ pub struct Engine {
     /// The control core's latest status of the kept data.
     kept: ArcSwap<KeptStatus>,
     journal: JournalLink,
+    questions: Questions,
 }
 
 impl Engine {
@@ -177,7 +184,9 @@ impl Engine {
             usage: watch::Sender::default(),
             kept: ArcSwap::default(),
             journal: JournalLink::default(),
+            questions: Questions::default(),
             clock,
+            current_options: ArcSwap::new(Arc::clone(&options)),
             options,
         })
     }
@@ -215,7 +224,21 @@ impl Engine {
     /// The limit for data that is in force.
     #[must_use]
     pub fn memory_bytes_max(&self) -> u64 {
-        self.view.load().memory_bytes_max(&self.options)
+        self.view.load().memory_bytes_max(&self.current_options.load())
+    }
+
+    /// The limits and rules of memory in force.
+    pub(crate) fn memory_settings(&self) -> MemorySettings {
+        self.current_options.load().memory_settings()
+    }
+
+    /// Gives the shards other limits and rules of memory. The control core takes them with its next measurement. Calls
+    /// must not overlap.
+    pub(crate) fn set_memory_settings(&self, settings: &MemorySettings) {
+        self.current_options.store(Arc::new(self.options.with_memory_settings(settings)));
+        for shard in (0..self.options.shards).map(ShardId) {
+            self.with_shard(shard, |state, now| state.shard.handle_memory_settings(now, settings));
+        }
     }
 
     /// Raises the limit for data to at least `bytes`, until this is called with 0. The node must know its cluster.
@@ -226,17 +249,6 @@ impl Engine {
     /// Sets the names by which scripts call commands, once.
     pub(crate) fn set_renames(&self, renames: Arc<Renames>) {
         self.renames.get_or_init(|| renames);
-    }
-
-    /// How many puts and deletes this node's tables have applied.
-    pub(crate) fn changes(&self) -> u64 {
-        let of_shard = |locked: &LockedShard| {
-            let state = locked.lock();
-            let replicas = (0..state.shard.view().table.len() as u16)
-                .filter_map(|partition| state.shard.replica(PartitionId(partition)));
-            replicas.map(|replica| replica.table().changes()).sum::<u64>()
-        };
-        self.shards.iter().map(of_shard).sum()
     }
 
     pub(crate) fn options(&self) -> &Options {
@@ -293,7 +305,7 @@ impl Engine {
     }
 
     pub(super) fn handle_event(&self, event: &ControlEvent) {
-        (self.events)(event, &self.options);
+        (self.events)(event, &self.current_options.load());
     }
 
     /// Sets the process that takes the control core's orders. Only the first call counts.

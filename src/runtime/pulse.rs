@@ -128,6 +128,10 @@ impl<L: PulseTransport> Pulse<L> {
             let is_founded = self.core.view().settings.is_some();
             if now >= load_at || is_founded != was_founded {
                 (load_at, was_founded) = (now + LOAD_EVERY, is_founded);
+                let settings = self.engine.memory_settings();
+                if settings != self.core.options().memory_settings() {
+                    self.core.handle_memory_settings(&settings);
+                }
                 let load = self.engine.load();
                 self.core.handle_load(now, load);
                 if let Some(resident) = self.engine.resident() {

@@ -9,7 +9,7 @@
 
 use indicatif::BinaryBytes;
 use jumpgate_types::api::MemoryLimits;
-use jumpgate_types::base::Slot;
+use jumpgate_types::base::{MemorySettings, Slot};
 use tracing::{info, warn};
 
 use super::kept_folder;
@@ -48,6 +48,29 @@ impl MemoryPlan {
     /// The plan for each of `nodes` in this process.
     pub(super) fn find(config: &Config, nodes: u16) -> Self {
         Self::of(config, MemoryLimit::find(), nodes.into())
+    }
+
+    /// The plan of this running process for another `config`. The pool keeps its size, and only its loan changes.
+    pub(super) fn replanned(&self, config: &Config) -> Self {
+        Self { pool_bytes: self.pool_bytes, ..Self::of(config, self.process.clone(), self.nodes) }
+    }
+
+    /// Like [`Self::replanned`], if the process has another limit now.
+    pub(super) fn resized(&self, config: &Config, process: MemoryLimit) -> Option<Self> {
+        (self.process_bytes_max() != Some(process.bytes))
+            .then(|| Self { process: Some(process), ..self.clone() }.replanned(config))
+    }
+
+    /// The limits and rules for the node's cores.
+    pub(super) fn settings(&self, config: &Config) -> MemorySettings {
+        MemorySettings {
+            memory_bytes_max: self.data_bytes,
+            earlier_memory_bytes_max: self.earlier_data_bytes(),
+            memory_budget_bytes: self.budget_bytes.unwrap_or(0),
+            when_full: config.limits.when_full,
+            evict_in_databases: config.limits.evict_in_databases,
+            databases: config.database_limits(),
+        }
     }
 
     fn of(config: &Config, process: Option<MemoryLimit>, nodes: u64) -> Self {
@@ -107,9 +130,13 @@ impl MemoryPlan {
 
     /// The limits that `node` reports at `/v1/limits`, once its cluster has the newest level.
     pub(super) fn limits(&self, node: String) -> MemoryLimits {
-        let warning = self.misfits().reduce(|first, second| format!("{first}. Also, {second}"));
-        MemoryLimits::new(node, self.data_bytes, self.pool_bytes, self.process_bytes_max(), warning)
+        MemoryLimits::new(node, self.data_bytes, self.pool_bytes, self.process_bytes_max(), self.warning())
             .with_budget(self.budget_bytes)
+    }
+
+    /// Which limits don't fit; `None` if all do.
+    pub(super) fn warning(&self) -> Option<String> {
+        self.misfits().reduce(|first, second| format!("{first}. Also, {second}"))
     }
 
     /// Logs how much memory `node` takes, and why.

@@ -21,6 +21,7 @@ use jumpgate_types::api::{ClusterStatus, NodeStatus, Role};
 use jumpgate_types::base::{Options, pem};
 use reasons::{PULSE_REASONS, STREAM_REASONS};
 
+use super::steering::NodeSteering;
 use super::streams::{PeerStreams, Trust};
 use crate::logging::lines_dropped;
 use crate::net::Counters;
@@ -69,8 +70,7 @@ pub(super) struct Numbers {
     pub links: Arc<PeerStreams>,
     /// The nodes' names by slot.
     pub names: Vec<String>,
-    /// The most memory that the process may use, if that is known.
-    pub process_bytes_max: Option<u64>,
+    pub steering: Arc<NodeSteering>,
     pub tls: Option<Arc<Tls>>,
     pub trust: Trust,
 }
@@ -370,7 +370,7 @@ impl Numbers {
             Family::gauge("jumpgate_memory_limit_bytes", "The limit in force for jumpgate_memory_bytes.")
                 .of(Some(self.engine.memory_bytes_max())),
             Family::gauge("jumpgate_process_memory_limit_bytes", "The lowest memory limit of the machine and the cgroups.")
-                .of(self.process_bytes_max),
+                .of(self.steering.process_bytes_max()),
             Family::gauge("jumpgate_pool_bytes", "Memory that clients' requests, replies and connections take now.")
                 .of(Some(self.engine.pool().used_bytes() as u64)),
             Family::gauge("jumpgate_pool_limit_bytes", "The limit for jumpgate_pool_bytes.")

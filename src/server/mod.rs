@@ -23,7 +23,8 @@
 //! | `credential_files`, `private_files` | checks of file permissions |
 //! | `machine_memory`, `memory_plan`, `resident_size` | the process's memory limit, how a node divides it, and how much is in use |
 //! | `host`, `hand_over` | the control core's orders about files and the end of the process; an orderly stop |
-//! | `hangup` | SIGHUP, which a node survives |
+//! | `gateway_options` | the gateway's options, from the configuration |
+//! | `steering`, `config_file`, `hangup` | settings that change while the node runs; their file; SIGHUP |
 //! | `metrics` | `/metrics` |
 //! | `stdout`, `access_notice`, `startup_warnings` | what a starting node prints and logs |
 //! | `dev`, `check` | `jumpgate dev` and `single`; `jumpgate check` |
@@ -35,10 +36,12 @@
 mod access_notice;
 mod certificates;
 mod check;
+mod config_file;
 mod credential_files;
 mod dev;
 mod foreign_files;
 mod ftp;
+mod gateway_options;
 mod gateway_tls;
 mod hand_over;
 mod hangup;
@@ -61,6 +64,7 @@ mod secrets;
 mod sockets;
 mod startup_warnings;
 mod stdout;
+mod steering;
 mod streams;
 mod subcommand;
 mod tokens;
@@ -73,14 +77,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use certificates::NodeCertificateLoader;
 pub(crate) use check::obstacles;
+pub(crate) use config_file::{ConfigFile, environment};
 pub use dev::{add_ftp, add_redis, add_redis_standalone, dev};
 pub(crate) use dev::{add_redis_sentinel, single};
+use gateway_options::gateway_options;
 use jumpgate_core::node::{ControlCore, Ending};
 use jumpgate_gateway::pool::Pool;
 use jumpgate_gateway::service::Core;
-use jumpgate_gateway::{
-    Gateway, GatewayOptions, Guard, Neighbours, PeerGateway, ProcessOptions, RedisAddress, ReplicaPort, Subnets,
-};
+use jumpgate_gateway::{Gateway, GatewayOptions, Guard, ProcessOptions};
 use jumpgate_types::base::{self, Incarnation, NodeId, Options, Slot, limits};
 use jumpgate_types::codec::frame::Frame;
 use jumpgate_types::codec::{Keyring, NameHash};
@@ -92,6 +96,7 @@ pub(crate) use redis_server::{RedisFolder, RedisServer, RedisSockets, redis_serv
 use sockets::ClientSockets;
 pub use sockets::Sockets;
 use stdout::LeaderLines;
+use steering::NodeSteering;
 use streams::{PeerStreams, Plane, StreamSocket, Trust};
 pub(crate) use subcommand::allow_subcommands;
 use thiserror::Error;
@@ -99,9 +104,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::{Level, info, warn};
+use tracing::{Level, info};
 
-use crate::config::{Address, Config, NodeConfig, Replicas, Transport};
+use crate::config::{Config, Replicas, Transport};
 pub use crate::logging::LogFormat;
 use crate::logging::{self, Lines};
 use crate::net::listen::BindError;
@@ -181,6 +186,7 @@ pub struct Server {
     shutdown: CancellationToken,
     tasks: TaskTracker,
     keeper: Option<Arc<Keeper>>,
+    steering: Arc<NodeSteering>,
     /// How the process ends, once the control core has decided that.
     ending: watch::Receiver<Option<Ending>>,
 }
@@ -278,18 +284,33 @@ impl Server {
         let pulse = PulseThread::start(core, Arc::clone(&engine), inbox, link)
             .map_err(ServerError::system("starting the pulse thread"))?;
 
-        let (pool, limits) = (Some(Arc::clone(engine.pool())), Some(memory.limits(names[slot.index()].clone())));
-        let mut options = GatewayOptions { guard, tls, pool, memory: limits, ..gateway_options(config, slot) };
+        let steering = NodeSteering::new(config, slot, memory, Arc::clone(&engine));
+        tasks.spawn(shutdown.clone().run_until_cancelled_owned(Arc::clone(&steering).follow_process_limit()));
+        let pool = Some(Arc::clone(engine.pool()));
+        let mut options = GatewayOptions { guard, tls, pool, ..gateway_options(config, slot) };
         options.metrics = {
             let (engine, counters, guard) = (Arc::clone(&engine), Arc::clone(&counters), Arc::clone(&options.guard));
-            let (traffic, process_bytes_max) = (Arc::clone(&options.traffic), memory.process_bytes_max());
+            let traffic = Arc::clone(&options.traffic);
+            let steering = Arc::clone(&steering);
             let tls = options.tls.clone();
-            Numbers { engine, counters, traffic, guard, tally, links, names, process_bytes_max, tls, trust }.source()
+            Numbers { engine, counters, traffic, guard, tally, links, names, steering, tls, trust }.source()
         };
         let leaving = Arc::clone(&options.leaving);
         let (gateway_shutdown, gateway) = (CancellationToken::new(), TaskTracker::new());
         Ok((
-            Self { engine, pulse, counters, leaving, gateway_shutdown, gateway, shutdown, tasks, keeper, ending },
+            Self {
+                engine,
+                pulse,
+                counters,
+                leaving,
+                gateway_shutdown,
+                gateway,
+                shutdown,
+                tasks,
+                keeper,
+                steering,
+                ending,
+            },
             options,
         ))
     }
@@ -299,9 +320,10 @@ impl Server {
         &self,
         config: &Config,
         options: GatewayOptions,
-        process: ProcessOptions,
+        mut process: ProcessOptions,
         sockets: ClientSockets,
     ) -> Result<(), ServerError> {
+        process.steering = Some(Arc::<NodeSteering>::clone(&self.steering));
         let (listeners, ftp) = sockets.register().map_err(ServerError::system("watching the gateway's listeners"))?;
         if let Some(listener) = ftp {
             ftp::start(listener, config, self.core(), options.clone(), self.gateway_shutdown.clone(), &self.gateway)?;
@@ -368,9 +390,24 @@ pub fn check_gateway(config: &Config, slot: Slot) -> Result<(), ServerError> {
 /// # Errors
 /// If the node can't start, or has to stop because of an error.
 pub fn serve(config: Config, slot: Slot, insecure: bool, format: LogFormat) -> Result<(), ServerError> {
+    serve_with_file(None, config, slot, insecure, format)
+}
+
+/// Like [`serve`], and the node reads the `file` of its `config` again when it is told to.
+pub(crate) fn serve_with_file(
+    file: Option<ConfigFile>,
+    config: Config,
+    slot: Slot,
+    insecure: bool,
+    format: LogFormat,
+) -> Result<(), ServerError> {
     refuse_open_network(&config, slot, insecure)?;
     let _log = logging::start_logging(format, Level::INFO);
-    hangup::survive()?;
+    logging::set_level(config.cluster.log_level);
+    let reloads = match file {
+        Some(file) => Some((file, hangup::pass_on()?)),
+        None => hangup::survive().map(|()| None)?,
+    };
     let has_sentinel = config.nodes[slot.index()].redis_sentinel.is_some();
     open_files::warn_where_short(open_files::raise(), config.limits.connections, has_sentinel);
     let (out, _printed) = Lines::to_stdout();
@@ -380,6 +417,10 @@ pub fn serve(config: Config, slot: Slot, insecure: bool, format: LogFormat) -> R
         let leaders = LeaderLines::to(out, format);
         let events: EventSink = Arc::new(move |event, options| leaders.tell(event, options));
         let server = Server::start(&config, slot, sockets, events)?;
+        if let Some((file, hangups)) = reloads {
+            let following = Arc::clone(&server.steering).follow_file(file, hangups);
+            server.tasks.spawn(server.shutdown.clone().run_until_cancelled_owned(following));
+        }
         let node = &config.nodes[slot.index()];
         info!("{} answers at {}; {}", node.id, node.advertise, guarantee(&config));
         access_notice::log_access(&config, slot);
@@ -463,6 +504,7 @@ fn trust(
 fn options(config: &Config, slot: Slot, memory: &MemoryPlan) -> Options {
     let shards = workers::running().min(SHARDS_MAX);
     let cores_each = workers::cores().min(SHARDS_MAX).div_ceil(shards).min(CORES_EACH_MAX);
+    let settings = memory.settings(config);
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Options {
         cluster_name: config.cluster.name.clone(),
@@ -490,12 +532,12 @@ fn options(config: &Config, slot: Slot, memory: &MemoryPlan) -> Options {
         string_bytes_max: config.string_bytes(),
         script_time_max: config.gateway.script_time,
         key_bytes_max: config.limits.key_bytes.min(limits::KEY_BYTES_MAX),
-        memory_bytes_max: memory.data_bytes,
-        earlier_memory_bytes_max: memory.earlier_data_bytes(),
-        memory_budget_bytes: memory.budget_bytes.unwrap_or(0),
-        when_full: config.limits.when_full,
-        evict_in_databases: config.limits.evict_in_databases,
-        databases: config.database_limits(),
+        memory_bytes_max: settings.memory_bytes_max,
+        earlier_memory_bytes_max: settings.earlier_memory_bytes_max,
+        memory_budget_bytes: settings.memory_budget_bytes,
+        when_full: settings.when_full,
+        evict_in_databases: settings.evict_in_databases,
+        databases: settings.databases,
         requests_max: REQUESTS_MAX * cores_each,
         tail_effects_max: TAIL_EFFECTS_MAX,
         filling_bytes_max: FILLING_BYTES_MAX,
@@ -504,70 +546,6 @@ fn options(config: &Config, slot: Slot, memory: &MemoryPlan) -> Options {
         unix_micros_at_zero: since_epoch.as_micros() as u64,
         seed: rand::random(),
     }
-}
-
-fn gateway_options(config: &Config, slot: Slot) -> GatewayOptions {
-    // Other containers and monitoring use the names in `gateway`.
-    let names = config.nodes.iter().flat_map(|node| [node.advertise.clone(), node.gateway.to_string()]);
-    let peer =
-        |node: &NodeConfig| PeerGateway { advertised: node.advertise.clone(), address: node.gateway.to_string() };
-    let redis = |address| redis_addresses(config, address);
-    let me = &config.nodes[slot.index()];
-    let mut redis_replica = ReplicaPort::default();
-    redis_replica.port = me.redis_replica.as_ref().map(|address| address.port);
-    redis_replica.addresses = redis(NodeConfig::redis_replica_address);
-    redis_replica.direct_addresses = redis(|node| Some(node.direct_address(node.redis_replica.as_ref()?)));
-    GatewayOptions {
-        redis_replica,
-        redis_patience: config.gateway.patience.clone(),
-        script_time: config.gateway.script_time,
-        redis_own_slots_only: config.gateway.own_slots_only,
-        redis_server_name: config.gateway.server_name,
-        redis_reads_without_quorum: config.gateway.reads_without_quorum,
-        redis_standalone_reads_without_quorum: config.gateway.standalone_reads_without_quorum,
-        redis_port: me.redis.as_ref().map(|address| address.port),
-        redis_standalone_port: me.redis_standalone.as_ref().map(|address| address.port),
-        redis_addresses: redis(NodeConfig::redis_address),
-        redis_standalone_addresses: redis(NodeConfig::redis_standalone_address),
-        redis_sentinel_addresses: redis(NodeConfig::redis_sentinel_address),
-        neighbours: config.gateway.direct_neighbours.then(|| neighbours(config)).flatten(),
-        sentinel_names: config.gateway.sentinel_names.clone(),
-        peers: config.nodes.iter().map(peer).collect(),
-        value_bytes_max: config.limits.value_bytes,
-        string_bytes_max: Some(config.string_bytes()),
-        key_bytes_max: config.limits.key_bytes,
-        connections_max: config.limits.connections,
-        when_full: config.limits.when_full,
-        evict_in_databases: config.limits.evict_in_databases,
-        databases: config.database_limits(),
-        database_names: config.cluster.databases.each_ref().map(|database| database.name.clone()),
-        database_queues: config.cluster.databases.each_ref().map(|database| database.queues.clone()),
-        http: config.speaks_http(),
-        slow_request: config.gateway.slow_request,
-        idle_timeout: config.gateway.idle_timeout,
-        at_most_once_lists: config.gateway.at_most_once_lists.clone(),
-        hosts: names.chain(config.gateway.hosts.iter().cloned()).collect(),
-        ..GatewayOptions::default()
-    }
-}
-
-/// Each node's `address`, by slot.
-fn redis_addresses(config: &Config, address: fn(&NodeConfig) -> Option<Address>) -> Vec<Option<RedisAddress>> {
-    config.nodes.iter().map(|node| address(node).map(|Address { host, port }| RedisAddress { host, port })).collect()
-}
-
-/// The Redis clients that reach the nodes directly, and the addresses for them.
-fn neighbours(config: &Config) -> Option<Neighbours> {
-    let routes = std::fs::read_to_string("/proc/net/route").inspect_err(|error| {
-        warn!("[redis] direct_neighbours changes nothing: /proc/net/route can't be read: {error}")
-    });
-    let redis = |address| redis_addresses(config, address);
-    Some(Neighbours {
-        subnets: Subnets::of_routes(&routes.ok()?),
-        redis_addresses: redis(|node| Some(node.direct_address(node.redis.as_ref()?))),
-        redis_standalone_addresses: redis(|node| Some(node.direct_address(node.redis_standalone.as_ref()?))),
-        redis_sentinel_addresses: redis(|node| Some(node.direct_address(node.redis_sentinel.as_ref()?))),
-    })
 }
 
 /// Refuses to start without a secret beyond loopback, because any process that reaches the ports could act as a node.

@@ -11,11 +11,11 @@ use jumpgate_testing::processes::{Cluster, PortBlock, Process, Scratch, contents
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 
-/// Sends the signal twice, and waits for one line each time.
-fn hang_up(process: &Process) {
+/// Sends the signal twice, and waits for one line with these `words` each time.
+fn hang_up(process: &Process, words: &str) {
     for count in 1..=2 {
         process.signal("HUP");
-        until("it logs the signal", || (process.log().matches("SIGHUP is ignored").count() == count).then_some(()));
+        until("it logs the signal", || (process.log().matches(words).count() == count).then_some(()));
     }
 }
 
@@ -28,7 +28,7 @@ fn a_cluster_without_journals_keeps_its_data() {
     let cluster = Cluster::start(3);
     let values = contents("key", 20);
     cluster.put_all(&[0], &values);
-    (0..3).for_each(|node| hang_up(cluster.process(node)));
+    (0..3).for_each(|node| hang_up(cluster.process(node), "has changed 0 of its settings"));
     cluster.expect(&[0, 1, 2], &values);
 }
 
@@ -46,7 +46,7 @@ fn servers_in_one_process_keep_their_data() {
     for arguments in modes {
         let mut server = Process::start(program(arguments), &scratch, arguments[0]);
         ask(port, &["SET", "key", "value"]);
-        hang_up(&server);
+        hang_up(&server, "SIGHUP is ignored");
         assert_eq!(ask(port, &["GET", "key"]), Reply::text("value"));
         assert_eq!(server.stop("TERM").code(), Some(0), "{}", server.log());
     }

@@ -128,6 +128,8 @@ pub struct TrackingTable {
     by_key: BTreeMap<(u64, u64), bool>,
     by_client: BTreeSet<(u64, u64)>,
     prefixes: BTreeMap<Blob, BTreeSet<u64>>,
+    /// The number of different keys in `by_key`.
+    key_count: usize,
 }
 
 impl TrackingTable {
@@ -136,7 +138,18 @@ impl TrackingTable {
 
     /// Notes that `client` is about to read `key`. Returns whether that is new.
     pub fn add(&mut self, client: u64, key: u64) -> bool {
+        self.key_count += usize::from(!self.is_tracked(key));
         self.by_key.insert((key, client), false).is_none() && self.by_client.insert((client, key))
+    }
+
+    /// The number of different keys that clients have read.
+    #[must_use]
+    pub const fn key_count(&self) -> usize {
+        self.key_count
+    }
+
+    fn is_tracked(&self, key: u64) -> bool {
+        self.by_key.range((key, 0)..=(key, u64::MAX)).next().is_some()
     }
 
     /// Notes that all further events of `key` are newer than the last read of `client`.
@@ -162,7 +175,9 @@ impl TrackingTable {
 
     /// Returns whether `client` had read `key`.
     pub fn remove(&mut self, client: u64, key: u64) -> bool {
-        self.by_key.remove(&(key, client)).is_some() && self.by_client.remove(&(client, key))
+        let had_read = self.by_key.remove(&(key, client)).is_some() && self.by_client.remove(&(client, key));
+        self.key_count -= usize::from(had_read && !self.is_tracked(key));
+        had_read
     }
 
     /// Removes up to `count` keys of `client`. Returns whether it may have more.

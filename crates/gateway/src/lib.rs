@@ -55,6 +55,8 @@ pub use ftp::{Ftp, FtpOptions};
 pub use http::QUEUE_NAME_BYTES_MAX;
 pub use listen::{AllListeners, Gateway, Listeners};
 pub use shared::guard::Guard;
+#[doc(hidden)]
+pub use shared::live_settings::{LiveSettings, Steering};
 pub use shared::options::{GatewayOptions, Neighbours, PeerGateway, RedisAddress, RedisPatience, ReplicaPort};
 #[doc(hidden)]
 pub use shared::process::{ProcessOptions, RdbExporter, RdbPiece, RedisProcess, SaveStatus};

@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::service::{BoxFuture, Core};
-use crate::shared::connection::{Connection, Permit, connection_bytes, connections_max, refuse, set_socket_options};
+use crate::shared::connection::{Connection, Places, connection_bytes, connections_max, refuse, set_socket_options};
 use crate::shared::process::ProcessOptions;
 use crate::shared::{Shared, collector};
 use crate::tcp_state::UNIX_PEER;
@@ -46,7 +46,7 @@ const SPARES_MAX: usize = 32;
 /// Connections to the Sentinel port for which the pool has no room. Through them clients find another node.
 const SENTINEL_SPARES_MAX: usize = 256;
 /// How often a node checks whether connections must give memory back.
-const RECALLS_EVERY: Duration = Duration::from_millis(100);
+const CHORES_EVERY: Duration = Duration::from_millis(100);
 /// How often refused connections are logged.
 const REFUSALS_LOGGED_EVERY: Duration = Duration::from_secs(60);
 /// Refused connections that wait for their clients to close. Further ones are closed at once, which may reset them before their
@@ -216,7 +216,7 @@ impl Gateway {
                         .map(|listener| (Listener::Tcp(listener), Protocol::RedisOverTls)),
                 );
             let accepting = all.map(|(listener, protocol)| acceptor.accept(listener, protocol));
-            tokio::join!(join_all(accepting), acceptor.closing.run_until_cancelled(acceptor.give_back_memory()));
+            tokio::join!(join_all(accepting), acceptor.closing.run_until_cancelled(acceptor.drive_chores()));
             acceptor.drain().await;
         })
     }
@@ -248,13 +248,13 @@ struct Acceptor {
     /// Cancelled when the gateway should stop accepting.
     closing: CancellationToken,
     http: Arc<http::Server>,
-    permits: Arc<Semaphore>,
-    spares: Arc<Semaphore>,
+    places: Places,
+    spares: Places,
     refusals: Arc<Semaphore>,
     redis: Arc<redis::ServerState>,
     sentinel: Arc<redis::Sentinel>,
-    sentinel_permits: Arc<Semaphore>,
-    sentinel_spares: Arc<Semaphore>,
+    sentinel_places: Places,
+    sentinel_spares: Places,
     refusal_logged_at: Mutex<Option<Instant>>,
     tracker: TaskTracker,
 }
@@ -269,21 +269,21 @@ impl Acceptor {
         options.value_bytes_max = options.value_bytes_max.min(limits::VALUE_BYTES_MAX);
         options.key_bytes_max = options.key_bytes_max.min(limits::KEY_BYTES_MAX);
         options.head_bytes_max = options.head_bytes_max.max(http::HEAD_BYTES_MIN);
-        let permits = Arc::new(Semaphore::new(options.connections_max.min(Semaphore::MAX_PERMITS)));
         let shared = Arc::new(Shared::new(core, options, process));
         let http = Arc::new(http::Server::new(&shared));
         let redis = Arc::new(redis::ServerState::new(&shared.pool));
         shared.redis_clients.get_or_init(|| Arc::clone(&redis) as _);
+        shared.answer_questions();
         Self {
             http,
             sentinel: Arc::new(redis::Sentinel::new(Arc::clone(&shared))),
-            sentinel_permits: Arc::new(Semaphore::new(permits.available_permits())),
-            sentinel_spares: Arc::new(Semaphore::new(SENTINEL_SPARES_MAX)),
+            sentinel_places: Places::default(),
+            sentinel_spares: Places::default(),
             refusal_logged_at: Mutex::default(),
             shared,
             closing,
-            permits,
-            spares: Arc::new(Semaphore::new(SPARES_MAX)),
+            places: Places::default(),
+            spares: Places::default(),
             refusals: Arc::new(Semaphore::new(REFUSALS_MAX)),
             redis,
             tracker: TaskTracker::new(),
@@ -331,17 +331,18 @@ impl Acceptor {
         if self.shared.process.is_protected && !peer.ip().to_canonical().is_loopback() {
             return self.refuse(stream, PROTECTED_REFUSAL);
         }
-        let (permits, spares, refusal) = match protocol {
-            Protocol::Http => (&self.permits, Some(&self.spares), http::REFUSAL),
-            Protocol::Redis(..) | Protocol::RedisOverTls => (&self.permits, None, redis::REFUSAL),
+        let limit = self.shared.settings.get().connections_max;
+        let (places, spares, spares_max, refusal) = match protocol {
+            Protocol::Http => (&self.places, &self.spares, SPARES_MAX, http::REFUSAL),
+            Protocol::Redis(..) | Protocol::RedisOverTls => (&self.places, &self.spares, 0, redis::REFUSAL),
             Protocol::Sentinel => {
-                let has_place = self.sentinel_permits.available_permits() > 0;
-                (&self.sentinel_permits, has_place.then_some(&self.sentinel_spares), redis::REFUSAL)
+                let spares_max = if self.sentinel_places.has_free(limit) { SENTINEL_SPARES_MAX } else { 0 };
+                (&self.sentinel_places, &self.sentinel_spares, spares_max, redis::REFUSAL)
             }
         };
-        let permit = Permit::take(permits, &self.shared.pool, connection_bytes(&self.shared.options));
+        let permit = places.take(limit, &self.shared.pool, connection_bytes(&self.shared.options));
         let is_spare = permit.is_none();
-        let Some(permit) = permit.or_else(|| Permit::take(spares?, &self.shared.pool, 0)) else {
+        let Some(permit) = permit.or_else(|| spares.take(spares_max, &self.shared.pool, 0)) else {
             self.shared.options.traffic.connections_refused.add();
             self.log_refusal();
             return self.refuse(stream, refusal);
@@ -384,26 +385,32 @@ impl Acceptor {
         }
     }
 
-    /// Closes connections whenever the node needs the memory that they have borrowed. HTTP and Redis clients each keep half of
-    /// the limit, so that neither pays for the other's connections, or for subscriptions.
-    async fn give_back_memory(&self) {
+    /// Does the gateway's periodic work, all at one wake-up.
+    async fn drive_chores(&self) {
         loop {
-            sleep(RECALLS_EVERY).await;
-            let count = self.shared.pool.recalled_bytes().checked_div(connection_bytes(&self.shared.options));
-            let Some(count @ 1..) = count else { continue };
-            let kept = connections_max(&self.shared) / 2;
-            let ended = self.http.end_connections_if_over(kept);
-            if ended > 0 {
-                tracing::warn!(
-                    "this node closes its {ended} HTTP connections after their answers, because it needs their memory for data"
-                );
-            }
-            let closed = self.redis.close_idlest(count.saturating_sub(ended), kept);
-            if closed > 0 {
-                tracing::warn!(
-                    "this node has closed its {closed} idlest Redis connections, because it needs their memory for data"
-                );
-            }
+            sleep(CHORES_EVERY).await;
+            self.give_back_memory();
+            self.redis.sample_counters(&self.shared);
+        }
+    }
+
+    /// Closes connections if the node needs the memory that they have borrowed. HTTP and Redis clients each keep half of
+    /// the limit, so that neither pays for the other's connections, or for subscriptions.
+    fn give_back_memory(&self) {
+        let count = self.shared.pool.recalled_bytes().checked_div(connection_bytes(&self.shared.options));
+        let Some(count @ 1..) = count else { return };
+        let kept = connections_max(&self.shared) / 2;
+        let ended = self.http.end_connections_if_over(kept);
+        if ended > 0 {
+            tracing::warn!(
+                "this node closes its {ended} HTTP connections after their answers, because it needs their memory for data"
+            );
+        }
+        let closed = self.redis.close_idlest(count.saturating_sub(ended), kept);
+        if closed > 0 {
+            tracing::warn!(
+                "this node has closed its {closed} idlest Redis connections, because it needs their memory for data"
+            );
         }
     }
 
@@ -411,10 +418,8 @@ impl Acceptor {
         let mut logged_at = self.refusal_logged_at.lock().unwrap_or_else(PoisonError::into_inner);
         if logged_at.is_none_or(|at| at.elapsed() >= REFUSALS_LOGGED_EVERY) {
             *logged_at = Some(Instant::now());
-            let cure = match self.permits.available_permits() {
-                0 => "raise `[limits] connections`",
-                _ => "give it more memory",
-            };
+            let has_places = self.places.has_free(self.shared.settings.get().connections_max);
+            let cure = if has_places { "give it more memory" } else { "raise `[limits] connections`" };
             let count = self.shared.options.traffic.connections.value();
             tracing::warn!(
                 "this node refuses new clients, because it has {count} connections: {cure}, or use fewer connections"

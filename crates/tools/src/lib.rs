@@ -11,6 +11,8 @@
 //! | `list`, `watch` | `list`; `watch` |
 //! | `members` | `members`: those of a collection |
 //! | `status`, `locate` | `status`, `health`; `locate` |
+//! | `top` | `top`: the largest and the busiest keys |
+//! | `reload` | `reload` |
 //! | `admin` | `node`, `transfer`, `init`, `unsafe-recover`, `accept-loss` |
 //! | `recover` | `recover`, which chooses among the last three |
 //! | `kept` | `delete-set-aside` |
@@ -68,12 +70,14 @@ mod output;
 mod pairs;
 mod recover;
 mod redis_cli;
+mod reload;
 mod signals;
 mod sink;
 mod status;
 mod subprocess;
 mod target;
 mod tool;
+mod top;
 mod upgrade;
 mod values;
 mod watch;
@@ -99,10 +103,12 @@ pub use operation::Operating;
 pub use output::{Output, note, one_line, printable};
 pub use recover::Recover;
 pub use redis_cli::run_redis_cli;
+pub use reload::Reload;
 pub use status::{Health, Status};
 pub use subprocess::run_to_end;
 pub use target::Target;
 pub use tool::Tool;
+pub use top::Top;
 pub use upgrade::Upgrade;
 pub use values::{Get, Put};
 pub use watch::Watch;

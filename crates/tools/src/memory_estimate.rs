@@ -1,16 +1,9 @@
 //! Estimates the memory that a node accounts for records and rows, for tools that plan an import.
 
-/// What a table accounts for a small record beyond its key and its value.
-const RECORD_OVERHEAD_BYTES: usize = 60;
-/// What a table accounts for a key's place in the expiry index, beside a second copy of the key.
-const EXPIRY_BYTES: usize = 96;
+pub(crate) use jumpgate_types::api::key_usage::record_bytes as of_record;
+
 /// The address, version and hash of a row.
 pub(crate) const ROW_BYTES: usize = 30;
-
-/// The memory of a string, or of a collection's head.
-pub(crate) const fn of_record(key_bytes: usize, value_bytes: usize, expires: bool) -> usize {
-    RECORD_OVERHEAD_BYTES + key_bytes + value_bytes + if expires { key_bytes + EXPIRY_BYTES } else { 0 }
-}
 
 /// The memory of a member of a large collection. The order of a sorted set has a second item.
 pub(crate) fn of_row(bytes: usize, is_sorted: bool) -> usize {
@@ -27,6 +20,6 @@ fn of_item(beside: usize, bytes: usize) -> usize {
 mod tests {
     #[test]
     fn a_record_has_the_overhead_that_a_table_accounts() {
-        assert_eq!(super::RECORD_OVERHEAD_BYTES, jumpgate_core::store::RECORD_OVERHEAD_BYTES);
+        assert_eq!(super::of_record(0, 0, false), jumpgate_core::store::RECORD_OVERHEAD_BYTES);
     }
 }

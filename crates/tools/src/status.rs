@@ -9,20 +9,26 @@ use std::time::Duration;
 use clap::Args;
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::BinaryBytes;
+use jumpgate_client::client::Client;
 use jumpgate_types::api::{
     ClusterStatus, HealingStatus, LastBackup, NodeStatus, PartitionCounts, UpgradeStatus, VerificationStatus, advice,
 };
+use jumpgate_types::base::Level;
 
 use super::backup::folder::{age_text, time_text};
 use super::operation::ranges;
 use super::output::{Output, note, one_line, printable};
 use super::pairs::{self, milliseconds};
+use super::reload::difference_lines;
 use super::signals::Signals;
 use super::watch::may_pass;
 use super::{Failure, Target};
 
 /// How often `--watch` updates.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the answering node may take to ask the others for their settings.
+const SETTINGS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The most ranges of lost partitions that are named.
 const RANGES_SHOWN: usize = 8;
@@ -51,7 +57,8 @@ partitions that it leads, holds in sync, and is being filled with.
 In the second table each row shows how one node hears the others: round trip, share of lost datagrams, and the time since the
 last one.
 
-The third table has the databases with keys. SIZE is the memory of one copy, and COPIES are the nodes that are in sync.
+The third table has the databases with keys. SIZE is the memory of one copy, and COPIES are the nodes that are in sync. The
+last lines name settings that differ from a node's file.
 
 Examples:
   jumpgate status
@@ -88,7 +95,7 @@ impl Status {
         let mut output = Output::new();
         let for_people = io::stdout().is_terminal();
         let mut has_answered = false;
-        // Limits change only with a restart, so `--watch` asks the nodes again only after one.
+        // Below level 6 each node is asked for its limits. `--watch` does that again only after a restart.
         let (mut asked_of, mut warnings) = (Vec::new(), Vec::new());
         loop {
             let answer = match client.full_status().await {
@@ -123,8 +130,10 @@ impl Status {
                 .iter()
                 .try_for_each(|line| output.line(line))?;
                 let processes: Vec<String> = answer.status.nodes.iter().map(|node| node.incarnation.clone()).collect();
-                if processes != asked_of {
-                    output.flush()?;
+                output.flush()?;
+                if let Some(lines) = settings_lines(&client, &answer.status).await {
+                    warnings = lines;
+                } else if processes != asked_of {
                     (asked_of, warnings) = (processes, super::memory_limits::warnings(&client, &answer.status).await);
                 }
                 warnings.iter().try_for_each(|line| output.line(line))?;
@@ -136,6 +145,15 @@ impl Status {
             tokio::time::sleep(WATCH_INTERVAL).await;
         }
     }
+}
+
+/// How the nodes' settings differ from their files, and which limits don't fit. `None` if the cluster can't tell, or won't.
+async fn settings_lines(client: &Client, status: &ClusterStatus) -> Option<Vec<String>> {
+    if Level(status.level) < Level::SIXTH {
+        return None;
+    }
+    let settings = client.of_last().with_timeout(SETTINGS_WITHIN).settings().await.ok()?;
+    Some(settings.nodes.iter().flat_map(difference_lines).collect())
 }
 
 fn last_backup(LastBackup { began_at_ms, age_ms, keys, bytes, .. }: LastBackup) -> String {

@@ -4,7 +4,7 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::{
     AcceptLoss, Add, Append, Bench, Delete, DeleteSetAside, Failure, Get, Health, Init, Kubernetes, List, Locate,
-    Members, Node, Put, Recover, Status, Touch, Transfer, UnsafeRecover, Upgrade, Watch,
+    Members, Node, Put, Recover, Reload, Status, Top, Touch, Transfer, UnsafeRecover, Upgrade, Watch,
 };
 
 /// The arguments of a command that needs nothing else to run.
@@ -26,7 +26,7 @@ macro_rules! tools {
     )+};
 }
 
-tools!(Get, Put, Delete, Touch, Add, Append, List, Members, Locate, Watch);
+tools!(Get, Put, Delete, Touch, Add, Append, List, Members, Locate, Watch, Top);
 tools!(
     Status,
     Health,
@@ -38,6 +38,7 @@ tools!(
     AcceptLoss,
     DeleteSetAside,
     Upgrade,
+    Reload,
     Bench,
     Kubernetes
 );

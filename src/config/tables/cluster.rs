@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use jumpgate_types::api::Database;
 use jumpgate_types::base::{Options, limits};
+use tracing::Level;
 
 use super::database::DatabaseConfig;
 use super::gateway::SWITCH;
@@ -39,6 +40,10 @@ pub struct ClusterConfig {
     pub replace_after: Duration,
     /// After this time a silent voter loses its vote.
     pub demote_after: Duration,
+    /// The least severe lines that are logged; by default it depends on the command.
+    pub log_level: Option<Level>,
+    /// Whether a node reloads its file whenever that changes.
+    pub watches_config: bool,
     /// `[database.N]`, by the database's number.
     pub databases: [DatabaseConfig; Database::COUNT as usize],
 }
@@ -92,6 +97,8 @@ impl Default for ClusterConfig {
             sync_interval: Duration::from_secs(10),
             replace_after: Duration::from_secs(10),
             demote_after: Duration::from_secs(30),
+            log_level: None,
+            watches_config: false,
         }
     }
 }
@@ -111,6 +118,14 @@ pub(in crate::config) const SECTION: Section =
     Section { name: "cluster", settings: SETTINGS, check: |_, _| Ok(()), when_default: DefaultSection::Printed };
 
 const NEEDS_ALL: [(&str, bool); 2] = [("majority", false), ("all", true)];
+
+const LOG_LEVELS: [(&str, Level); 5] = [
+    ("error", Level::ERROR),
+    ("warn", Level::WARN),
+    ("info", Level::INFO),
+    ("debug", Level::DEBUG),
+    ("trace", Level::TRACE),
+];
 
 const SETTINGS: &[Setting] = &[
     Setting::new(
@@ -189,6 +204,18 @@ const SETTINGS: &[Setting] = &[
         |config| show::duration(config.cluster.demote_after),
     )
     .always_printed(),
+    Setting::new(
+        "log_level",
+        "error | warn | info | debug | trace",
+        |config, raw| set(&mut config.cluster.log_level, values::choice(raw, &LOG_LEVELS)),
+        |config| show::choice(config.cluster.log_level?, &LOG_LEVELS),
+    ),
+    Setting::new(
+        "watch_config",
+        "on: nodes reload this file whenever it changes",
+        |config, raw| set(&mut config.cluster.watches_config, values::choice(raw, &SWITCH)),
+        |config| show::choice(config.cluster.watches_config, &SWITCH),
+    ),
 ];
 
 /// Reads `replicas`, and sets the default of `min_copies`, which is read afterwards.

@@ -4,7 +4,7 @@ use jumpgate_gateway::{QUEUE_NAME_BYTES_MAX, access};
 use jumpgate_types::api::Database;
 use jumpgate_types::base::{DatabaseLimit, DatabaseLimits};
 
-use super::limits::{MEMORY_BYTES_MIN, WHEN_FULL};
+use super::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, WHEN_FULL};
 use crate::config::read::{Raw, Settings};
 use crate::config::setting::{Row, set};
 use crate::config::{Config, ConfigError, show, values};
@@ -47,7 +47,7 @@ pub(in crate::config) const SETTINGS: &[Row<DatabaseConfig>] = &[
     Row::new(
         "memory",
         "its keys and values, counted once",
-        |database, raw| set(&mut database.limit.memory_bytes, values::size(raw, MEMORY_BYTES_MIN..=1 << 50)),
+        |database, raw| set(&mut database.limit.memory_bytes, values::size(raw, MEMORY_BYTES_MIN..=MEMORY_BYTES_MAX)),
         |database| show::size(database.limit.memory_bytes?),
     ),
     Row::new(

@@ -94,7 +94,9 @@ impl Default for LimitsConfig {
 }
 
 /// The lowest limit. Less could not hold one large value beside the other data.
-pub(super) const MEMORY_BYTES_MIN: u64 = 1 << 20;
+pub(in crate::config) const MEMORY_BYTES_MIN: u64 = 1 << 20;
+/// More than any machine has.
+pub(in crate::config) const MEMORY_BYTES_MAX: u64 = 1 << 50;
 /// How [`Memory::Auto`] is stored in the released field `memory_bytes`. A program that reads the field sees one byte
 /// less than the old default, and a program that sets it to 2 GiB gets exactly that.
 const MEMORY_AUTO: u64 = Memory::AUTO_BYTES_MAX - 1;
@@ -171,7 +173,7 @@ fn memory(raw: &Raw<'_>) -> Result<Memory, String> {
         return Ok(Memory::Auto);
     }
     let Some(percent) = text.strip_suffix('%') else {
-        return values::size(raw, MEMORY_BYTES_MIN..=1 << 50).map(Memory::Bytes);
+        return values::size(raw, MEMORY_BYTES_MIN..=MEMORY_BYTES_MAX).map(Memory::Bytes);
     };
     let percent = percent.trim_end().parse().ok().filter(|percent| (1..=100).contains(percent));
     percent

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use jumpgate_core::node::message::PeerMessage;
+use jumpgate_core::node::message::{ControlMessage, PeerMessage};
 use jumpgate_core::node::{Destination, HOLD_WORK_MAX};
 use jumpgate_types::base::{NodeId, ShardId, Slot};
 use jumpgate_types::codec::{CodecError, Frame, frame};
@@ -76,6 +76,16 @@ impl Engine {
         }
     }
 
+    /// Passes a message to the control core, which checks the sender itself, or to the gateway.
+    fn hand_over_control(&self, frame: &Frame, accepted: Result<(), &'static str>, message: ControlMessage) {
+        let from = frame.envelope.from;
+        match (message, accepted) {
+            (ControlMessage::Question { id, question }, Ok(())) => self.handle_question(from, id, question),
+            (ControlMessage::Answer { id, answer }, Ok(())) => self.questions.handle_answer(from, id, answer),
+            (message, _) => self.tell_control(ControlInput::Message(Box::new((frame.envelope, message)))),
+        }
+    }
+
     /// Decodes one message, and adds it to the list of its shard or passes it to the control core.
     fn sort(
         &self,
@@ -91,10 +101,9 @@ impl Engine {
             Err(error) => return self.rejections.add(error.reason()),
         };
         match (Destination::of(&message, self.options.shards), accepted) {
-            // The control core checks the sender itself.
             (Destination::Control, _) => {
                 if let PeerMessage::Control(message) = message {
-                    self.tell_control(ControlInput::Message(Box::new((frame.envelope, *message))));
+                    self.hand_over_control(frame, accepted, *message);
                 }
             }
             (_, Err(reason)) => self.rejections.add(reason),

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use jumpgate_core::node::{Destination, Load, Path, ShardCore};
 use jumpgate_gateway::service::{
-    Answer, BoxFuture, Core, DatabaseNodes, Deliveries, Faults, FeedSubscription, Health, Leadership, Place, Usage,
-    stopped,
+    Answer, Answerer, BoxFuture, Core, DatabaseNodes, Deliveries, Faults, FeedSubscription, Health, Leadership,
+    NodeAnswers, Place, Usage, stopped,
 };
 use jumpgate_types::api::{
     AdminAction, AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Database, Error, FeedCursor,
-    FeedPart, HashSlotMap, JournalStatus, KeptStatus, Key, KeySpace, LastCopies, Location, PartitionMap, Request,
-    Value,
+    FeedPart, HashSlotMap, JournalStatus, KeptStatus, Key, KeySpace, LastCopies, Location, NodeQuestion, PartitionMap,
+    Request, Value,
 };
 use jumpgate_types::base::Blob;
 use jumpgate_types::base::{
@@ -23,6 +23,7 @@ use jumpgate_types::redis::{TopicCount, TopicKind};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
+use super::shard::LockedShard;
 use super::{Engine, FEED_SHARD};
 use crate::runtime::control_input::ControlInput;
 
@@ -172,6 +173,28 @@ impl Core for Engine {
 
     fn evicted_in_databases(&self) -> [u64; Database::COUNT as usize] {
         self.load().evicted_in_databases
+    }
+
+    fn forwarded_requests(&self) -> u64 {
+        self.load().forwarded_requests
+    }
+
+    fn changes(&self) -> u64 {
+        let of_shard = |locked: &LockedShard| {
+            let state = locked.lock();
+            let replicas = (0..state.shard.view().table.len() as u16)
+                .filter_map(|partition| state.shard.replica(PartitionId(partition)));
+            replicas.map(|replica| replica.table().changes()).sum::<u64>()
+        };
+        self.shards.iter().map(of_shard).sum()
+    }
+
+    fn ask_nodes(&self, question: NodeQuestion, wait: Duration) -> BoxFuture<'_, NodeAnswers> {
+        Box::pin(self.ask_all(question, wait))
+    }
+
+    fn set_answerer(&self, answerer: Answerer) {
+        self.questions.set_answerer(answerer);
     }
 
     fn partition_map(&self) -> PartitionMap {

@@ -142,10 +142,13 @@ async fn databases_may_evict_all_keys() {
     let served = Served::cluster(1, Level::NEWEST, |config| {
         (config.limits.when_full, config.limits.evict_in_databases) = (WhenFull::Evict, EvictInDatabases::All);
     });
-    let refusal = "!ERR CONFIG SET failed: 'maxmemory-policy' is 'allkeys-lru'; change [limits] when_full and \
-                   evict_in_databases in cluster.toml";
     let served = served.await;
-    talk(&mut served.connect_standalone(0).await, &[("CONFIG SET maxmemory-policy noeviction", refusal)]).await;
+    let lines = [
+        ("CONFIG GET maxmemory-policy", "[\"maxmemory-policy\", \"allkeys-lru\"]"),
+        ("CONFIG SET maxmemory-policy volatile-lru", "OK"),
+        ("CONFIG GET maxmemory-policy", "[\"maxmemory-policy\", \"volatile-lru\"]"),
+    ];
+    talk(&mut served.connect_standalone(0).await, &lines).await;
 }
 
 #[tokio::test]
@@ -160,19 +163,23 @@ async fn the_peak_of_memory_stays_when_keys_go() {
 }
 
 #[tokio::test]
-async fn config_set_accepts_only_the_current_values() {
+async fn config_set_takes_the_memory_and_current_values_and_names_the_step_for_others() {
     let served = Served::cluster(1, Level::NEWEST, |config| config.limits.memory_bytes = 1 << 30).await;
-    let too_much = "!ERR CONFIG SET failed: 'maxmemory' is '1073741824'; change [limits] memory in cluster.toml";
+    let password = "!ERR Unknown option for CONFIG SET - 'requirepass': `jumpgate token` makes a password; add its line to \
+                    [security] tokens_file, which running nodes read again";
     let lines = [
         ("CONFIG GET maxmemory", "[\"maxmemory\", \"1073741824\"]"),
         ("CONFIG SET maxmemory 1gb", "OK"),
         ("CONFIG SET MAXMEMORY 1024MB maxmemory-policy NoEviction timeout 0", "OK"),
         ("CONFIG SET maxmemory 1073741824", "OK"),
-        ("CONFIG SET maxmemory 1g", too_much),
-        ("CONFIG SET timeout 0 maxmemory 0", too_much),
+        ("CONFIG SET maxmemory 1g", "OK"),
+        ("CONFIG SET maxmemory 2gb requirepass secret", password),
+        ("CONFIG SET maxmemory 1kb", "!ERR CONFIG SET failed: 'maxmemory' takes a size from 1mb to 1048576gb, or 0"),
+        ("CONFIG SET maxmemory much", "!ERR CONFIG SET failed: 'maxmemory' takes a size such as 512mb"),
+        ("CONFIG GET maxmemory", "[\"maxmemory\", \"1000000000\"]"),
         (
             "CONFIG SET appendonly yes",
-            "!ERR CONFIG SET failed: 'appendonly' is 'no'; change [cluster] journal in cluster.toml",
+            "!ERR CONFIG SET failed: 'appendonly' is 'no'; change [cluster] journal in cluster.toml, then restart the nodes one by one",
         ),
         ("CONFIG SET hz 10", "!ERR Unknown option for CONFIG SET - 'hz': jumpgate has no such setting"),
         ("CONFIG SET timeout", "!ERR wrong number of arguments for 'config|set' command"),

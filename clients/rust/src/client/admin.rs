@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, StatusCode};
-use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, FullStatus};
+use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, ClusterSettings, FullStatus};
 
 use super::address::encode_segment;
 use super::exchange::{Call, Safety};
@@ -17,6 +17,24 @@ impl Client {
     pub async fn full_status(&self) -> Result<FullStatus, ClientError> {
         let (status, _) = self.read_json(&Call::read("/v1/cluster".to_owned())).await?;
         Ok(status)
+    }
+
+    /// How each node's settings differ from its file. Nodes before release 0.6.0 answer 404.
+    ///
+    /// # Errors
+    /// If no gateway answered in time, or one refused.
+    pub async fn settings(&self) -> Result<ClusterSettings, ClientError> {
+        self.read_json(&Call::read("/v1/cluster/settings".to_owned())).await.map(|(settings, _)| settings)
+    }
+
+    /// Lets every running node read its file again. Nodes before release 0.6.0 answer 404.
+    ///
+    /// # Errors
+    /// If no gateway answered in time, or one refused. A node that can't use its file says so in the result.
+    pub async fn reload(&self) -> Result<ClusterSettings, ClientError> {
+        // Like a read, it may be repeated.
+        let call = Call { method: Method::POST, ..Call::read("/v1/admin/reload".to_owned()) };
+        self.read_json(&call).await.map(|(settings, _)| settings)
     }
 
     /// Does an operation, or only returns its plan (`dry_run`). A plan may be asked of several gateways. The operation

@@ -47,6 +47,7 @@
 //! | `strings`, `functions` | strings beyond HTTP's limit for values; libraries of Redis functions |
 //! | `backup`, `import` | the requests of `jumpgate backup` and `jumpgate import` |
 //! | `memory_limits`, `write_limits` | a node's limits, from `/v1/limits` |
+//! | `key_usage` | the largest and the busiest keys |
 //! | `feed` | [`Feed`]: changes as they happen, over WebSocket |
 //! | `admin` | [`Client::admin`]: operations |
 //! | `tls` | connections, with TLS or without |
@@ -65,6 +66,7 @@ mod exchange;
 mod feed;
 mod functions;
 mod import;
+mod key_usage;
 mod long_keys;
 mod members;
 mod memory_limits;

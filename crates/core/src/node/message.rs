@@ -2,7 +2,9 @@
 
 use bincode::{Decode, Encode};
 use jumpgate_types::api;
-use jumpgate_types::api::{Database, Error, FeedEvent, Item, Key, KeyCounts, Request, Response};
+use jumpgate_types::api::{
+    Database, Error, FeedEvent, Item, Key, KeyCounts, NodeAnswer, NodeQuestion, Request, Response,
+};
 use jumpgate_types::base::{
     Blob, ClusterId, Epoch, InSyncChange, Level, LogIndex, NodeId, PartitionId, Priority, RequestId, Seq, SlotSet,
     SupportedLevels, Version,
@@ -146,7 +148,11 @@ impl ControlMessage {
             Self::AskRecovery { .. } | Self::ConfirmRecovery { .. } | Self::Kept(_) => Level::SECOND,
             Self::KeptReport(_) | Self::FoundingWaits { .. } => Level::THIRD,
             Self::JournalReport(_) | Self::AskJournal { .. } | Self::JournalNote(_) => Level::FOURTH,
-            Self::EvidenceReport(_) | Self::Spares(_) | Self::Readable(_) => Level::SIXTH,
+            Self::EvidenceReport(_)
+            | Self::Spares(_)
+            | Self::Readable(_)
+            | Self::Question { .. }
+            | Self::Answer { .. } => Level::SIXTH,
         }
     }
 }
@@ -252,6 +258,20 @@ pub enum ControlMessage {
     Spares(Box<SpareReport>),
     /// The copies from which the sender can answer degraded reads. Sender and receiver needn't be in one cluster.
     Readable(Box<(Holdings, Evidence)>),
+    /// An operator's question for the receiver's gateway. No core takes part.
+    Question {
+        /// The sender's number for it.
+        id: u64,
+        /// The question.
+        question: NodeQuestion,
+    },
+    /// The answer to [`Self::Question`].
+    Answer {
+        /// The number of the question.
+        id: u64,
+        /// The answer.
+        answer: NodeAnswer,
+    },
 }
 
 /// What each node of a cluster with journals tells all others about its files.

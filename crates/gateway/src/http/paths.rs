@@ -12,6 +12,10 @@ pub(crate) const BATCH: &str = "/batch";
 pub(crate) const LIST: &str = "/list";
 /// The keys that match a pattern. POST takes a form as [`LIST`] does.
 pub(crate) const SEARCH: &str = "/search";
+/// The largest keys, and the memory by prefix. POST takes a form as [`LIST`] does.
+pub(crate) const USAGE: &str = "/usage";
+/// The keys that Redis clients name most often.
+pub(crate) const BUSIEST: &str = "/busiest";
 /// The members of a collection. Without a key in the path, it takes a form as [`LIST`] does.
 pub(crate) const MEMBERS: &str = "/members";
 /// The jobs that were popped but not yet confirmed by their workers.
@@ -45,14 +49,14 @@ pub(crate) fn route_of(path: &str) -> &str {
     Scope::split(path).map_or("", |(_, route)| route)
 }
 
-/// Whether a path is that of [`LIST`], [`MEMBERS`], [`SEARCH`], [`READ_STRING`] or a backup. These routes need only the
-/// role `read`, although their method is POST.
+/// Whether a path is that of [`LIST`], [`MEMBERS`], [`SEARCH`], [`USAGE`], [`READ_STRING`] or a backup. These routes need
+/// only the role `read`, although their method is POST.
 pub(crate) fn is_posted_listing(path: &str) -> bool {
     matches!(
         Scope::split(path),
         Some(
             (Scope::Binary | Scope::Database(_), LIST)
-                | (_, MEMBERS | SEARCH | READ_STRING)
+                | (_, MEMBERS | SEARCH | USAGE | READ_STRING)
                 | (Scope::Text, BACKUP_PART | BACKUP_DONE)
         )
     )
@@ -65,7 +69,7 @@ pub(crate) fn is_open(path: &str) -> bool {
 
 /// Whether a path is one of those that operators need at the connection limit.
 pub(crate) fn is_for_operators(path: &str) -> bool {
-    path == "/v1/cluster" || path.starts_with("/v1/admin/")
+    matches!(path, "/v1/cluster" | "/v1/cluster/settings") || path.starts_with("/v1/admin/")
 }
 
 /// Whether a path works under any host name and at the connection limit.

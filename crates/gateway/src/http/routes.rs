@@ -23,13 +23,13 @@ use super::answers::compress;
 use super::connection::HttpConnection;
 use super::handlers::feed::{sse, websocket};
 use super::handlers::{
-    admin, backup, batch, delete_prefix, files, follow, functions, held, kv, list, local, members, memory_use, restore,
-    search, strings,
+    admin, backup, batch, delete_prefix, files, follow, functions, held, key_usage, kv, list, local, members,
+    memory_use, restore, search, settings, strings,
 };
 use super::headers::finalize;
 use super::paths::{
-    BACKUP_DONE, BACKUP_PART, BATCH, EVENTS, FEED, FOLLOW, FUNCTIONS, HELD, LIST, MEMBERS, MERGE, READ_STRING, RESTORE,
-    RESTORE_STRING, SEARCH, STRING_PARTS,
+    BACKUP_DONE, BACKUP_PART, BATCH, BUSIEST, EVENTS, FEED, FOLLOW, FUNCTIONS, HELD, LIST, MEMBERS, MERGE, READ_STRING,
+    RESTORE, RESTORE_STRING, SEARCH, STRING_PARTS, USAGE,
 };
 use super::problem::Problem;
 use super::request::body::Body;
@@ -131,6 +131,10 @@ where
             functions::handle(shared, call, body).await
         }
         _ if route == SEARCH => search::handle(shared, call, body).await,
+        _ if route == USAGE => key_usage::usage(shared, call, body).await,
+        _ if route == BUSIEST => key_usage::busiest(shared, call).await,
+        _ if path == settings::PATH => settings::report(shared, call).await,
+        _ if path == settings::RELOAD => settings::reload(shared, call).await,
         _ if route == MEMBERS => members::handle_posted(shared, call, body).await,
         _ if is_below(MEMBERS, route) => members::handle(shared, call).await,
         FEED => websocket::handle(connection, call, handshake).await,

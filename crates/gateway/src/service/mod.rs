@@ -25,7 +25,8 @@ pub use jumpgate_requests::blocking::Faults;
 pub use jumpgate_requests::lane::Place;
 use jumpgate_types::api::{
     AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Database, Error, FeedCursor, FeedPart,
-    HashSlotMap, JournalStatus, KeptStatus, Key, LastCopies, Location, PartitionMap, Request, Value,
+    HashSlotMap, JournalStatus, KeptStatus, Key, LastCopies, Location, NodeAnswer, NodeQuestion, PartitionMap, Request,
+    Unanswered, Value,
 };
 use jumpgate_types::base::{Blob, FollowerMode, KeyHash, Level, NodeId, PartitionId, Seq, Slot, SlotSet, StringSink};
 use jumpgate_types::redis::{TopicCount, TopicKind};
@@ -35,6 +36,12 @@ pub use subscribers::{FeedEnd, FeedItem, FeedSender, FeedSubscription};
 
 /// A boxed future that can be sent between threads.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// Answers a question for this node; `None` if it can't at the moment.
+pub type Answerer = Box<dyn Fn(NodeQuestion) -> BoxFuture<'static, Option<NodeAnswer>> + Send + Sync>;
+
+/// The name of each configured node, with its answer.
+pub type NodeAnswers = Vec<(String, Result<NodeAnswer, Unanswered>)>;
 
 /// One node, as its gateways see it.
 ///
@@ -136,6 +143,24 @@ pub trait Core: Send + Sync + 'static {
     fn evicted_in_databases(&self) -> [u64; Database::COUNT as usize] {
         [0; _]
     }
+
+    /// The requests and Redis commands that other nodes have forwarded to this one since its start. Cheap.
+    fn forwarded_requests(&self) -> u64 {
+        0
+    }
+
+    /// How many puts and deletes this node's tables have applied.
+    fn changes(&self) -> u64 {
+        0
+    }
+
+    /// Asks the gateways of all nodes, this one's too, and returns what it has after `wait`.
+    fn ask_nodes(&self, _question: NodeQuestion, _wait: Duration) -> BoxFuture<'_, NodeAnswers> {
+        Box::pin(async { Vec::new() })
+    }
+
+    /// Sets who answers [`Core::ask_nodes`] for this node. Call it inside a runtime. Only the first call counts.
+    fn set_answerer(&self, _answerer: Answerer) {}
 
     /// The copies of each partition, as this node knows them.
     fn partition_map(&self) -> PartitionMap {

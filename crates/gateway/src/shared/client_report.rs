@@ -1,10 +1,14 @@
 //! What HTTP's routes tell of a node's Redis clients. The module `redis` provides it, so that `http` needn't use that module.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
+use jumpgate_types::api::KeySpace;
+use jumpgate_types::base::Blob;
 use serde::Serialize;
 
 use crate::access::Grant;
+use crate::service::BoxFuture;
 
 /// The Redis clients of one node.
 pub(crate) trait RedisClients: Send + Sync {
@@ -16,6 +20,10 @@ pub(crate) trait RedisClients: Send + Sync {
 
     /// The number of connections to the local `port`.
     fn count_at(&self, port: u16) -> u64;
+
+    /// The keys of `space` that commands name most often during the next `time`, with their numbers of commands. `None`
+    /// if too many counts are under way.
+    fn busiest_keys(&self, space: KeySpace, time: Duration) -> BoxFuture<'_, Option<Vec<(Blob, u64)>>>;
 }
 
 /// What the connections of one application's process, or of one host, have in common.

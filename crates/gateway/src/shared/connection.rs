@@ -3,11 +3,11 @@
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -38,7 +38,7 @@ pub(crate) fn connection_bytes(options: &GatewayOptions) -> usize {
 /// How many connections the node takes at the moment, by its setting and its memory.
 pub(crate) fn connections_max(shared: &Shared) -> usize {
     let fitting = shared.pool.share(Purpose::Connection).checked_div(connection_bytes(&shared.options));
-    fitting.unwrap_or(usize::MAX).min(shared.options.connections_max)
+    fitting.unwrap_or(usize::MAX).min(shared.settings.get().connections_max)
 }
 
 /// Until it is dropped, a connection counts as open, holds its place within the limit, and delays a shutdown.
@@ -49,17 +49,32 @@ pub(crate) struct Connection {
     _token: TaskTrackerToken,
 }
 
-/// One connection's place within the connection limit, and its memory in the pool.
+/// The connections that share a limit. The limit may change, so each caller brings it.
+#[derive(Default)]
+pub(crate) struct Places(Arc<AtomicUsize>);
+
+/// One connection's place within a limit, and its memory in the pool.
 pub(crate) struct Permit {
-    _place: OwnedSemaphorePermit,
+    taken: Arc<AtomicUsize>,
     _memory: Charge,
 }
 
-impl Permit {
-    /// `None` if no place is free, or the pool has no `bytes` for connections.
-    pub(crate) fn take(places: &Arc<Semaphore>, pool: &Arc<Pool>, bytes: usize) -> Option<Self> {
-        let place = Arc::clone(places).try_acquire_owned().ok()?;
-        Some(Self { _place: place, _memory: pool.reserve(Purpose::Connection, bytes).ok()? })
+impl Places {
+    pub(crate) fn has_free(&self, limit: usize) -> bool {
+        self.0.load(Ordering::Relaxed) < limit
+    }
+
+    /// `None` if `limit` places are taken, or the pool has no `bytes` for connections.
+    pub(crate) fn take(&self, limit: usize, pool: &Arc<Pool>, bytes: usize) -> Option<Permit> {
+        let memory = self.has_free(limit).then(|| pool.reserve(Purpose::Connection, bytes).ok())??;
+        let earlier = self.0.fetch_add(1, Ordering::Relaxed);
+        Some(Permit { taken: Arc::clone(&self.0), _memory: memory }).filter(|_| earlier < limit)
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.taken.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

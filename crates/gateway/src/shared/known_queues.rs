@@ -21,11 +21,20 @@ pub(crate) type Lengths = BTreeMap<String, Option<(CollectionKind, u64)>>;
 pub(crate) struct KnownQueues {
     /// The key behind which each pattern's listing goes on, by the pattern's number.
     pub(crate) cursors: BTreeMap<usize, Option<Key>>,
+    /// The patterns that were searched for.
+    patterns: Vec<String>,
     /// When each queue last had a key.
     seen_at: BTreeMap<String, Instant>,
 }
 
 impl KnownQueues {
+    /// Forgets what was found, unless that was for these `patterns`.
+    pub(crate) fn search_for(&mut self, patterns: &[String]) {
+        if self.patterns != patterns {
+            *self = Self { patterns: patterns.to_vec(), ..Self::default() };
+        }
+    }
+
     pub(crate) fn names(&self) -> impl Iterator<Item = &String> {
         self.seen_at.keys()
     }

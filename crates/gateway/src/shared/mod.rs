@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `options` | [`GatewayOptions`]: limits and time-outs |
 //! | `process` | [`ProcessOptions`]: what the node's process does for its gateway |
+//! | `live_settings` | [`LiveSettings`]: the options that change while the gateway runs |
+//! | `node_questions` | operators' questions for all nodes |
 //! | `submit` | how a request reaches the core |
 //! | `long_strings` | reads strings that are stored in pieces |
 //! | `connection` | an accepted connection, and its place within the connection limit |
@@ -31,7 +33,9 @@ pub(crate) mod file_store;
 pub(crate) mod guard;
 pub(crate) mod known_queues;
 mod last_backup;
+pub(crate) mod live_settings;
 pub(crate) mod long_strings;
+pub(crate) mod node_questions;
 pub(crate) mod options;
 pub(crate) mod pages;
 pub(crate) mod partition_keys;
@@ -55,6 +59,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::client_report::RedisClients;
 use self::known_queues::KnownQueues;
+use self::live_settings::LiveSettings;
 use self::options::GatewayOptions;
 use self::pages::Pages;
 use self::partition_keys::PartitionKeys;
@@ -79,6 +84,7 @@ const SEARCHES_MAX: usize = 8;
 pub(crate) struct Shared {
     pub(crate) core: Arc<dyn Core>,
     pub(crate) options: GatewayOptions,
+    pub(crate) settings: Arc<LiveSettings>,
     pub(crate) process: ProcessOptions,
     pub(crate) pool: Arc<Pool>,
     pub(crate) log_budget: LogBudget,
@@ -107,8 +113,10 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(core: Arc<dyn Core>, options: GatewayOptions, process: ProcessOptions) -> Self {
         let pool = options.pool_or_new();
+        let live = process.steering.as_ref().map(|steering| steering.live_settings());
         Self {
             core,
+            settings: live.unwrap_or_else(|| Arc::new(LiveSettings::new(&options))),
             options,
             process,
             log_budget: LogBudget::default(),

@@ -1,4 +1,4 @@
-//! What the process around a gateway does for it: it makes RDB files, and may stand in the place of `redis-server`.
+//! What the process around a gateway does for it: it makes RDB files, changes settings, and may stand in the place of `redis-server`.
 
 use std::sync::Arc;
 
@@ -8,6 +8,7 @@ use jumpgate_commands::renames::Renames;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use super::live_settings::Steering;
 use crate::service::BoxFuture;
 
 /// The services and settings that a gateway gets from its process. The default has none.
@@ -16,6 +17,8 @@ use crate::service::BoxFuture;
 pub struct ProcessOptions {
     /// For `redis-cli --rdb`.
     pub exporter: Option<Arc<dyn RdbExporter>>,
+    /// For reloads and `CONFIG SET`.
+    pub steering: Option<Arc<dyn Steering>>,
     /// Set if the program runs under the name `redis-server`.
     pub redis_server: Option<Arc<dyn RedisProcess>>,
     /// The names by which clients call commands.

@@ -35,6 +35,11 @@ pub(crate) fn resident_memory_bytes() -> Option<u64> {
     resident_bytes(&fs::read_to_string("/proc/self/status").ok()?)
 }
 
+/// The memory of the machine.
+pub(crate) fn system_memory_bytes() -> Option<u64> {
+    field(&fs::read_to_string("/proc/meminfo").ok()?, "MemTotal:").map(|kib| kib << 10)
+}
+
 /// The processor time of the process in seconds: in user mode, and in the kernel.
 pub(crate) fn user_and_system_seconds() -> Option<(f64, f64)> {
     let stat = fs::read_to_string("/proc/self/stat").ok()?;

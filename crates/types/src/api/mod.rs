@@ -30,6 +30,9 @@
 //! | `kept` | [`KeptStatus`]: the files that nodes write when all of them stop |
 //! | `backup` | [`LastBackup`]: when the last backup was taken |
 //! | `memory_limits` | [`MemoryLimits`]: how much memory a node may use |
+//! | `settings` | [`NodeSettings`]: settings that change while a node runs |
+//! | `node_question` | [`NodeQuestion`]: what one gateway asks of all |
+//! | `key_usage` | the largest and the busiest keys |
 //! | `census` | [`ClusterCensus`]: the numbers of keys, and [`DatabaseStatus`] |
 //! | `hash_slot_map` | [`HashSlotMap`]: the nodes that serve hash slots, for clients of Redis Cluster |
 //! | `admin` | [`AdminRequest`], [`AdminReport`]: operations |
@@ -58,12 +61,15 @@ pub mod json;
 mod kept;
 mod key;
 mod key_space;
+pub mod key_usage;
 pub mod members;
 mod memory_limits;
+mod node_question;
 pub mod redis;
 mod request;
 mod response;
 mod scope;
+mod settings;
 mod status;
 mod stream_id;
 pub mod stream_members;
@@ -85,9 +91,11 @@ pub use kept::{KeptStatus, SetAsideStatus};
 pub use key::{ContentType, FILES, Key, KeyError, RESERVED, UPLOADS};
 pub use key_space::{Database, KeySpace};
 pub use memory_limits::{MemoryLimits, MemoryUse};
+pub use node_question::{NodeAnswer, NodeQuestion, Unanswered};
 pub use request::{BatchPart, Change, Consistency, Match, Operation, Precondition, PutMode, Request, Returns};
 pub use response::{Item, Page, Response, Value};
 pub use scope::Scope;
+pub use settings::{ClusterSettings, EvictionPolicy, MemoryOverride, NodeSettings, SettingChange};
 pub use status::{
     ClusterStatus, DatabaseSettings, FullStatus, HealingStatus, HeldBackStatus, Location, NodeStatus, PartitionCounts,
     PartitionMap, PartitionState, PeerStatus, RedisPorts, Role, TimingStatus, TrafficStatus, UpgradeStatus,

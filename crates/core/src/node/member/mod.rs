@@ -367,6 +367,8 @@ impl Member {
             | ControlMessage::JournalNote(_)
             | ControlMessage::Spares(_)
             | ControlMessage::Readable(_) => {}
+            // The runtime passes these to the gateway.
+            ControlMessage::Question { .. } | ControlMessage::Answer { .. } => {}
             ControlMessage::FoundingWaits { slots, why } => self.handle_founding_waits(from, slots, why),
         }
         Ok(())

@@ -214,7 +214,7 @@ fn node_name(raw: &str) -> Result<String, Problem> {
 }
 
 /// Refuses any content type but JSON. An HTML form always sends another one, even without fields.
-fn refuse_forms(call: &Call) -> Result<(), Problem> {
+pub(super) fn refuse_forms(call: &Call) -> Result<(), Problem> {
     let mut lines = call.headers.get_all(CONTENT_TYPE).iter();
     let is_json = |value: &warp::http::HeaderValue| {
         let essence = value.to_str().ok().and_then(|text| text.split(';').next()).map(str::trim);

@@ -48,22 +48,25 @@ pub(super) async fn families(shared: &Shared, grant: &Grant) -> Vec<Family> {
 
 /// Whether the configuration sets anything for `database`.
 pub(super) fn has_settings(shared: &Shared, database: Database) -> bool {
-    let (options, index) = (&shared.options, usize::from(database.number()));
-    options.databases.of(KeySpace::Database(database)) != DatabaseLimit::default()
-        || options.database_names[index].is_some()
-        || !options.database_queues[index].is_empty()
+    let live = shared.settings.get();
+    let index = usize::from(database.number());
+    live.databases.of(KeySpace::Database(database)) != DatabaseLimit::default()
+        || live.database_names[index].is_some()
+        || !live.database_queues[index].is_empty()
 }
 
 pub(super) fn settings_of(shared: &Shared, database: Database) -> DatabaseSettings {
-    let (options, space, mut settings) = (&shared.options, KeySpace::Database(database), DatabaseSettings::default());
+    let live = shared.settings.get();
+    let space = KeySpace::Database(database);
+    let mut settings = DatabaseSettings::default();
     settings.db = database.number();
-    settings.name.clone_from(&options.database_names[usize::from(settings.db)]);
-    settings.limit_bytes = options.databases.of(space).memory_bytes;
-    settings.evicts = options.databases.evictable(space, options.when_full, options.evict_in_databases).is_some();
+    settings.name.clone_from(&live.database_names[usize::from(settings.db)]);
+    settings.limit_bytes = live.databases.of(space).memory_bytes;
+    settings.evicts = live.evictable(space).is_some();
     settings
 }
 
 fn labels(shared: &Shared, db: u8) -> Labels {
-    let name = shared.options.database_names[usize::from(db)].clone().unwrap_or_default();
+    let name = shared.settings.get().database_names[usize::from(db)].clone().unwrap_or_default();
     vec![("db", db.to_string().into()), ("name", name.into())]
 }

@@ -50,6 +50,8 @@ struct ClusterJson {
     redis_clients: Vec<RedisClientsJson>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     advice: Vec<String>,
+    /// What other nodes have forwarded to this one. Its `traffic` has only its own clients' requests.
+    forwarded_requests: u64,
 }
 
 /// This node's blocked and subscribed Redis clients in one key space.
@@ -125,7 +127,7 @@ fn limits(shared: &Shared, call: &Call) -> HandlerResult {
         "may_write": access.may_write,
         "databases": call.grant().reach().databases(),
         "prefixes_base64": Vec::from_iter(access.prefixes.iter().map(|prefix| to_base64(prefix))),
-        "memory": shared.options.memory.clone().map(|memory| memory.at_level(shared.core.level(), in_force)),
+        "memory": shared.settings.get().memory.clone().map(|memory| memory.at_level(shared.core.level(), in_force)),
     }))
 }
 
@@ -145,7 +147,12 @@ async fn cluster(shared: &Shared, grant: &Grant) -> HandlerResult {
     });
     status.database_settings = configured.map(|database| database_metrics::settings_of(shared, database)).collect();
     status.redis_ports = clients::ports(shared);
-    json(&ClusterJson { advice: advice::lines(&status), status, redis_clients: redis_clients(shared, grant) })
+    json(&ClusterJson {
+        advice: advice::lines(&status),
+        status,
+        redis_clients: redis_clients(shared, grant),
+        forwarded_requests: shared.core.forwarded_requests(),
+    })
 }
 
 fn damage(shared: &Shared, status: &ClusterStatus) -> Option<Damage> {

@@ -9,6 +9,8 @@
 //! | `/v1/strings/…` | `strings`, and `restore` for parts |
 //! | `/v1/cluster/memory` | `memory_use` |
 //! | `/v1/cluster/clients`, `/v1/cluster/queues` | `clients`, `queues`, through `local` |
+//! | `/v1/usage`, `/v1/busiest` | `key_usage` |
+//! | `/v1/cluster/settings`, `/v1/admin/reload` | `settings` |
 //! | `/v1/held` | `held` |
 //! | `/v1/db/{n}/follow` | `follow` |
 //! | `/v1/functions` | `functions` |
@@ -35,6 +37,7 @@ pub(super) mod files;
 pub(super) mod follow;
 pub(super) mod functions;
 pub(super) mod held;
+pub(super) mod key_usage;
 pub(super) mod kv;
 pub(super) mod list;
 pub(super) mod local;
@@ -46,4 +49,5 @@ pub(super) mod queues;
 mod relay;
 pub(super) mod restore;
 pub(super) mod search;
+pub(super) mod settings;
 pub(super) mod strings;

@@ -11,7 +11,7 @@ use warp::reply::Response;
 use crate::http::answers::compress;
 
 /// The routes that every scope has.
-const ROUTES: [&str; 15] = [
+const ROUTES: [&str; 17] = [
     "/kv",
     "/kv/{key}",
     "/members/{key}",
@@ -27,6 +27,8 @@ const ROUTES: [&str; 15] = [
     "/locate/{key}",
     "/search",
     "/held",
+    "/usage",
+    "/busiest",
 ];
 /// The schemas that get a second form, whose keys may be binary.
 const WITH_KEYS: [&str; 5] = ["Page", "Matches", "Item", "Batch", "Location"];

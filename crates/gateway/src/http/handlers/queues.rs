@@ -29,6 +29,8 @@ const UNNAMED_MAX: usize = 10;
 /// A database that needs longer is left out. Operators need the other metrics most while a primary is missing.
 const AWAITED_FOR: Duration = Duration::from_secs(1);
 const ASKED_AT_ONCE: usize = 16;
+/// The ends of the keys in which BullMQ records what has happened.
+const BULLMQ_RECORDS: [&str; 6] = [":events", ":completed", ":failed", ":marker", ":logs", ":data"];
 
 /// A list, sorted set or stream.
 #[derive(Serialize)]
@@ -77,15 +79,17 @@ async fn read(shared: &Shared, grant: &Grant, databases: impl Iterator<Item = Da
     queues
 }
 
-fn patterns_of(shared: &Shared, database: Database) -> &[String] {
-    &shared.options.database_queues[usize::from(database.number())]
+fn patterns_of(shared: &Shared, database: Database) -> Vec<String> {
+    shared.settings.get().database_queues[usize::from(database.number())].clone()
 }
 
 /// Searches on for the queues of `database`, and reads the lengths of all that are known.
 async fn look(shared: &Shared, database: Database) -> Result<Lengths, Problem> {
     let known = || shared.queues[usize::from(database.number())].lock().unwrap_or_else(PoisonError::into_inner);
-    let (all, patterns) = (["*".to_owned()], patterns_of(shared, database));
-    let (patterns, count) = if patterns.is_empty() { (&all[..], UNNAMED_MAX) } else { (patterns, NAMED_MAX) };
+    let configured = patterns_of(shared, database);
+    let is_guessed = configured.is_empty();
+    let (patterns, count) = if is_guessed { (vec!["*".to_owned()], UNNAMED_MAX) } else { (configured, NAMED_MAX) };
+    known().search_for(&patterns);
     let (names, patterns): (Vec<&String>, Vec<&String>) =
         patterns.iter().partition(|pattern| literal_prefix(pattern.as_bytes()) == pattern.as_bytes());
     let mut lengths = Lengths::new();
@@ -96,6 +100,7 @@ async fn look(shared: &Shared, database: Database) -> Result<Lengths, Problem> {
         let pattern = Pattern::for_keys_of(QUEUE_NAME_BYTES_MAX, text.as_bytes());
         let found = page.items.iter().filter_map(|item| Some((queue_in(item)?, name_of(&item.key)?)));
         let found = found.filter(|(_, name)| pattern.matches(name.as_bytes()));
+        let found = found.filter(|(_, name)| !is_guessed || !is_bookkeeping(name));
         lengths.extend(found.map(|(queue, name)| (name.to_owned(), Some(queue))));
         known().cursors.insert(nth, page.next_after);
     }
@@ -131,6 +136,13 @@ async fn list(
     let page = fetch_page(shared, request, AWAITED_FOR).await?;
     // Without a quorum a page may lack the whole database, and its queues would look empty.
     if page.degraded { Err(no_quorum()) } else { Ok(page) }
+}
+
+/// Whether a library of jobs keeps results or past jobs under `name`. No worker waits for those, and they outnumber the queues.
+fn is_bookkeeping(name: &str) -> bool {
+    let is_of_rq = name.starts_with("rq:") && !name.starts_with("rq:queue:") && !name.starts_with("rq:scheduled:");
+    let is_of_bullmq = name.starts_with("bull:") && BULLMQ_RECORDS.iter().any(|end| name.ends_with(end));
+    is_of_rq || is_of_bullmq || name.starts_with("_kombu.") || name == "unacked_index"
 }
 
 fn queue_in(item: &Item) -> Option<(CollectionKind, u64)> {

@@ -32,7 +32,7 @@ use crate::redis::execution::{REDIS_VERSION, disabled, not_in_transaction};
 use crate::redis::inspection::{Activity, Description, Listed};
 use crate::redis::pubsub::names_key_events;
 use crate::redis::{self, Port};
-use crate::{Guard, RedisPatience, Refused};
+use crate::{Guard, LiveSettings, Refused};
 
 /// The longest client name, in bytes.
 const NAME_BYTES_MAX: usize = 256;
@@ -484,9 +484,9 @@ impl Session {
         if self.role == redis::Role::Replica { Access { may_write: false, may_flush: false, ..access } } else { access }
     }
 
-    /// The time in `patience` that holds for this client.
-    pub(super) fn patience(&self, patience: &RedisPatience) -> Option<Duration> {
-        patience.of(self.grant.as_ref())
+    /// The patience in `settings` that holds for this client.
+    pub(super) fn patience(&self, settings: &LiveSettings) -> Option<Duration> {
+        settings.patience_of(self.grant.as_ref())
     }
 
     /// The commands of the transaction, unless one was refused.

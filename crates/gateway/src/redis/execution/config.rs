@@ -1,12 +1,14 @@
-//! `CONFIG`: the node's settings under Redis' names. Only cluster.toml changes them, except for `notify-keyspace-events`,
-//! those of `SLOWLOG`, and `save` and `appendonly` of `redis-server`.
+//! `CONFIG`: the node's settings under Redis' names. `CONFIG SET` changes `maxmemory` and `maxmemory-policy` on all nodes.
+//! It changes `notify-keyspace-events`, those of `SLOWLOG`, and `save` and `appendonly` of `redis-server`, too. For
+//! every other setting it names the step that works.
 
 use std::sync::Arc;
 
 use jumpgate_commands::glob::Pattern;
+use jumpgate_commands::level::needs_upgrade;
 use jumpgate_commands::number;
-use jumpgate_types::api::{Database, KeySpace};
-use jumpgate_types::base::EvictInDatabases;
+use jumpgate_types::api::{Database, EvictionPolicy, KeySpace, MemoryOverride, NodeQuestion};
+use jumpgate_types::base::{EvictInDatabases, Level};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 
 use super::cluster;
@@ -18,6 +20,8 @@ use crate::redis::inspection::SlowLogSetting;
 use crate::redis::pubsub::EventFlags;
 use crate::redis::{Port, Role};
 use crate::shared::Shared;
+use crate::shared::live_settings::Settings;
+use crate::shared::node_questions::CHANGES_WITHIN;
 
 /// The units in which Redis takes sizes.
 const UNITS: [(&str, u64); 8] = [
@@ -34,6 +38,38 @@ const UNITS: [(&str, u64); 8] = [
 const NAME_CHARACTERS_MAX: usize = 64;
 /// The setting of keyspace notifications.
 const EVENTS: &str = "notify-keyspace-events";
+
+const MEMORY: &str = "maxmemory";
+const POLICY: &str = "maxmemory-policy";
+
+/// The ends of the steps that change a setting of cluster.toml.
+const THEN_RELOAD: &str = "in cluster.toml, then run `jumpgate reload`";
+const THEN_RESTART: &str = "in cluster.toml, then restart the nodes one by one";
+/// The settings of cluster.toml that [`Setting::source`] names, and that change without a restart.
+const RELOADED: [&str; 4] = ["[limits] connections", "[limits] memory", "[limits] when_full", "[database.N]"];
+
+/// Settings of Redis that `CONFIG GET` doesn't have, by the beginnings of their names, and the step that has their effect.
+const STEPS_INSTEAD: [(&[&str], &str); 7] = [
+    (
+        &["requirepass", "aclfile", "protected-mode"],
+        "`jumpgate token` makes a password; add its line to [security] tokens_file, which running nodes read again",
+    ),
+    (&["loglevel"], "change [cluster] log_level in cluster.toml, then run `jumpgate reload`"),
+    (&["tls-"], "running nodes read the files of [security] tls_cert and tls_key again when those change"),
+    (&["bind", "unixsocket"], "change [[node]] or [redis] in cluster.toml, then restart the nodes one by one"),
+    (
+        &["dir", "dbfilename", "append", "auto-aof-", "aof-"],
+        "[cluster] journal and `jumpgate backup` put the data on disks",
+    ),
+    (
+        &["min-replicas-", "min-slaves-"],
+        "every write is on all copies in sync; [cluster] min_copies is their least number",
+    ),
+    (
+        &["masterauth", "masteruser", "replica", "slave", "repl-"],
+        "nodes replicate by themselves; `jumpgate import --follow` follows a Redis",
+    ),
+];
 
 /// Sizes that no setting changes. Libraries read them to size their collections.
 const FIXED: [(&str, i64); 14] = [
@@ -78,11 +114,16 @@ impl Value {
     fn is_written(&self, text: &str) -> bool {
         match self {
             Self::Text(own) => own.eq_ignore_ascii_case(text),
-            Self::Bytes(bytes) => UNITS
-                .iter()
-                .any(|(unit, size)| bytes % size == 0 && format!("{}{unit}", bytes / size).eq_ignore_ascii_case(text)),
+            Self::Bytes(bytes) => bytes_in(text) == Some(*bytes),
         }
     }
+}
+
+/// The size that `text` is, as Redis writes it.
+fn bytes_in(text: &str) -> Option<u64> {
+    let (digits, unit) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len()));
+    let (_, size) = UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
+    digits.parse::<u64>().ok()?.checked_mul(*size)
 }
 
 /// `CONFIG` and its subcommands. `may_write` is whether the client may change any key.
@@ -132,6 +173,8 @@ async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<R
     let (settings, mut flags, mut numbers) = (settings(shared, executor), None, Vec::new());
     let mut save_points = None;
     let mut append_only = None;
+    let unchanged = MemoryOverride { database: executor.space.database(), ..MemoryOverride::default() };
+    let mut memory = unchanged;
     for pair in pairs.chunks(2) {
         if pair[0].eq_ignore_ascii_case(EVENTS) {
             let invalid =
@@ -151,9 +194,16 @@ async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<R
             && is_admin(executor)
         {
             append_only = Some(Arc::clone(server).set_append_only(pair[1].eq_ignore_ascii_case("yes")));
+        } else if [MEMORY, POLICY].iter().any(|name| pair[0].eq_ignore_ascii_case(name))
+            && should_override(shared, executor, check_unchanged(shared, &settings, &pair[0], &pair[1]).is_ok())?
+        {
+            add_override(&mut memory, &pair[0], &pair[1])?;
         } else {
             check_unchanged(shared, &settings, &pair[0], &pair[1])?;
         }
+    }
+    if memory != unchanged {
+        override_on_all_nodes(shared, memory).await?;
     }
     if let Some((server, text)) = save_points {
         server.set_save_points(text).map_err(|why| Failure::generic(format!("CONFIG SET failed: 'save': {why}")))?;
@@ -172,6 +222,45 @@ async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<R
     }
     numbers.into_iter().for_each(|(setting, value)| executor.slow_log().set(setting, value));
     Ok(Reply::OK)
+}
+
+/// Whether all nodes get a value of `maxmemory` or its policy. One that this node has already changes nothing, so an automatic
+/// limit stays automatic. But an admin may repeat an earlier change, for a node that has restarted since.
+fn should_override(shared: &Shared, executor: &Executor, is_unchanged: bool) -> Result<bool, Failure> {
+    match &shared.process.steering {
+        Some(steering) if is_admin(executor) => Ok(!is_unchanged || !steering.report().overridden.is_empty()),
+        Some(_) if !is_unchanged => {
+            Err(Failure::new(ErrorCode::NoPerm, format!("'{MEMORY}' and '{POLICY}' need a token with the role admin")))
+        }
+        _ => Ok(false),
+    }
+}
+
+fn add_override(memory: &mut MemoryOverride, name: &str, text: &str) -> Result<(), Failure> {
+    let invalid = |name, allowed| Failure::generic(format!("CONFIG SET failed: '{name}' takes {allowed}"));
+    if name.eq_ignore_ascii_case(MEMORY) {
+        memory.memory_bytes = Some(bytes_in(text).ok_or_else(|| invalid(MEMORY, "a size such as 512mb"))?);
+    } else {
+        let policy = EvictionPolicy::of_redis(text);
+        memory.policy = Some(policy.ok_or_else(|| invalid(POLICY, "noeviction, allkeys-lru or volatile-lru"))?);
+    }
+    Ok(())
+}
+
+/// Gives `memory` to every running node, because each of them may become the primary.
+async fn override_on_all_nodes(shared: &Shared, memory: MemoryOverride) -> Result<(), Failure> {
+    if shared.core.level() < Level::SIXTH {
+        return Err(needs_upgrade("CONFIG SET maxmemory works"));
+    }
+    let nodes = shared.ask_for_settings(NodeQuestion::Override(memory), CHANGES_WITHIN).await.nodes;
+    let Some((node, why)) = nodes.iter().find_map(|node| Some((&node.node, node.failure.as_ref()?))) else {
+        return Ok(());
+    };
+    Err(Failure::generic(if nodes.iter().any(|node| node.failure.is_none() && !node.is_down) {
+        format!("CONFIG SET has reached only some nodes, so send it again. {node}: {why}")
+    } else {
+        format!("CONFIG SET failed: {why}")
+    }))
 }
 
 /// The number in `text`, if the client may give it to `setting`.
@@ -197,19 +286,40 @@ fn check_unchanged(shared: &Shared, settings: &[Setting], name: &str, text: &str
     let Some(Setting { name, value, source }) = settings.iter().find(|known| known.name.eq_ignore_ascii_case(name))
     else {
         let name: String = name.chars().filter(|it| !it.is_control()).take(NAME_CHARACTERS_MAX).collect();
-        return Err(Failure::generic(format!(
-            "Unknown option for CONFIG SET - '{name}': jumpgate has no such setting"
-        )));
+        let remedy = step_instead(shared, &name).unwrap_or("jumpgate has no such setting");
+        return Err(Failure::generic(format!("Unknown option for CONFIG SET - '{name}': {remedy}")));
     };
     if value.is_written(text) {
         return Ok(());
     }
     let remedy = match source {
         _ if shared.process.redis_server.is_some() => "it can't change while the server runs".to_owned(),
-        Some(source) => format!("change {source} in cluster.toml"),
+        Some(source) if RELOADED.iter().any(|start| source.starts_with(start)) => {
+            format!("change {source} {THEN_RELOAD}")
+        }
+        Some(source) => format!("change {source} {THEN_RESTART}"),
+        None if *name == "save" => "[cluster] journal and `jumpgate backup` put the data on disks".to_owned(),
         None => "no setting changes that".to_owned(),
     };
     Err(Failure::generic(format!("CONFIG SET failed: '{name}' is '{}'; {remedy}", value.text())))
+}
+
+/// The step that has the effect of Redis' setting `name`.
+fn step_instead(shared: &Shared, name: &str) -> Option<&'static str> {
+    let name = name.to_ascii_lowercase();
+    let (_, step) = STEPS_INSTEAD.iter().find(|(starts, _)| starts.iter().any(|start| name.starts_with(start)))?;
+    Some(if shared.process.redis_server.is_some() {
+        "change it in redis.conf or the options, then restart"
+    } else {
+        step
+    })
+}
+
+/// The key space whose memory the client is told: its own, or else the first one that its token reaches. Libraries send
+/// `INFO` before `SELECT`.
+pub(super) fn described_space(executor: &Executor) -> KeySpace {
+    let mut spaces = std::iter::once(executor.space).chain(Database::all().map(KeySpace::Database));
+    spaces.find(|space| executor.reach.has(*space)).unwrap_or(KeySpace::Main)
 }
 
 /// The settings that libraries and tools read.
@@ -225,7 +335,9 @@ fn settings(shared: &Shared, executor: &Executor) -> Vec<Setting> {
             (Database::COUNT, Some(false), source, "[limits] when_full and evict_in_databases")
         }
     };
-    let own = options.databases.of(executor.space);
+    let live = shared.settings.get();
+    let space = described_space(executor);
+    let own = live.databases.of(space);
     let is_append_only = match &shared.process.redis_server {
         Some(server) => server.save_status().is_append_only,
         None => !shared.core.journal().nodes.is_empty(),
@@ -238,12 +350,12 @@ fn settings(shared: &Shared, executor: &Executor) -> Vec<Setting> {
         text("latency-monitor-threshold", &0, None),
         text("maxclients", &crate::shared::connection::connections_max(shared), Some("[limits] connections")),
         match own.memory_bytes {
-            Some(limit) => bytes("maxmemory", limit, "[database.N] memory"),
-            None => bytes("maxmemory", shared.core.usage().memory_limit_bytes, "[limits] memory"),
+            Some(limit) => bytes(MEMORY, limit, "[database.N] memory"),
+            None => bytes(MEMORY, shared.core.usage().memory_limit_bytes, "[limits] memory"),
         },
         text(
-            "maxmemory-policy",
-            &eviction_policy(options, executor.space),
+            POLICY,
+            &eviction_policy(&live, space),
             Some(if own.when_full.is_some() { "[database.N] when_full" } else { policy_source }),
         ),
         text(EVENTS, &executor.hub().flags(), None),
@@ -267,8 +379,8 @@ fn settings(shared: &Shared, executor: &Executor) -> Vec<Setting> {
 }
 
 /// Redis' name for what happens to the keys of `space` when memory runs short.
-pub(super) fn eviction_policy(options: &GatewayOptions, space: KeySpace) -> &'static str {
-    match options.databases.evictable(space, options.when_full, options.evict_in_databases) {
+pub(super) fn eviction_policy(settings: &Settings, space: KeySpace) -> &'static str {
+    match settings.evictable(space) {
         None => "noeviction",
         Some(EvictInDatabases::Expiring) => "volatile-lru",
         Some(EvictInDatabases::All) => "allkeys-lru",

@@ -8,13 +8,14 @@ use std::time::Duration;
 use jumpgate_commands::command::DataCommand;
 use jumpgate_requests::lane::{Lane, Numbering, OpenRuns};
 use jumpgate_types::api::{Database, Error, Idempotency, KeySpace};
-use jumpgate_types::base::{self, PartitionId, Rng};
+use jumpgate_types::base::{self, Blob, PartitionId, Rng};
 use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol};
 use tokio::time::Instant;
 
 use super::blocking::BlockedClients;
 use super::cluster::{self, Redirects};
 use super::command_charge::CommandCharge;
+use super::counter_samples::CounterSamples;
 use super::cursors::Cursors;
 use super::functions::{KnownLibraries, Libraries};
 use super::gateway_execution::IdempotencyKeys;
@@ -30,7 +31,7 @@ use crate::pool::Pool;
 use crate::redis::inspection::{ClientList, Monitors, SlowLog};
 use crate::redis::pubsub::Hub;
 use crate::redis::{Port, Role};
-use crate::service::Core;
+use crate::service::{BoxFuture, Core};
 use crate::shared::alarm::Alarm;
 use crate::shared::client_report::{ClientGroup, RedisClients, SlowCommand};
 use crate::shared::{Arrival, Shared};
@@ -42,6 +43,7 @@ pub(crate) struct ServerState {
     pub(super) scripts: Scripts,
     pub(super) libraries: KnownLibraries,
     pub(super) statistics: Statistics,
+    pub(super) samples: CounterSamples,
     redirects: Redirects,
     pub(super) idempotency_keys: IdempotencyKeys,
     pub(super) runs: SharedRuns,
@@ -72,6 +74,7 @@ impl ServerState {
             scripts: Scripts::default(),
             libraries: KnownLibraries::default(),
             statistics: Statistics::default(),
+            samples: CounterSamples::default(),
             redirects: Redirects::default(),
             idempotency_keys: IdempotencyKeys::new(rand::random()),
             runs: SharedRuns(Mutex::new(OpenRuns::new(rand::random()))),
@@ -90,6 +93,11 @@ impl ServerState {
         }
     }
 
+    /// Notes the counters for the rates of `INFO`, if that is due.
+    pub(crate) fn sample_counters(&self, shared: &Shared) {
+        self.samples.add_if_due(shared);
+    }
+
     pub(super) fn uptime(&self) -> Duration {
         self.begun.elapsed()
     }
@@ -106,6 +114,10 @@ impl RedisClients for ServerState {
 
     fn count_at(&self, port: u16) -> u64 {
         self.clients.count_at(port)
+    }
+
+    fn busiest_keys(&self, space: KeySpace, time: Duration) -> BoxFuture<'_, Option<Vec<(Blob, u64)>>> {
+        Box::pin(self.monitors.count_keys(space, time))
     }
 }
 

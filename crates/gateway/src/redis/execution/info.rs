@@ -7,12 +7,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use jumpgate_commands::connection::{REDIS_VERSION, has_section};
 use jumpgate_commands::double;
 use jumpgate_commands::level::needs_upgrade;
-use jumpgate_types::api::{CensusScope, ClusterStatus, KeyCounts, KeySpace, Role};
+use jumpgate_types::api::{CensusScope, ClusterStatus, Database, KeyCounts, KeySpace, Role};
 use jumpgate_types::base::Level;
-use jumpgate_types::redis::{Failure, Reply};
+use jumpgate_types::redis::{Failure, Reply, TopicKind};
 use tokio::time::timeout;
 
-use super::config::{eviction_policy, listening_port};
+use super::config::{described_space, eviction_policy, listening_port};
 use super::executor::Executor;
 use super::listing::estimated_keys;
 use super::persistence;
@@ -21,6 +21,9 @@ use crate::redis::{self, Port, own_slots};
 use crate::shared::{STATUS_TIMEOUT, Shared};
 use crate::telemetry::process;
 use crate::telemetry::redis::CommandCounts;
+
+/// An empty Redis counts about this much, so that its fragmentation stays a small number.
+const COUNTED_BYTES_MIN: u64 = 1 << 20;
 
 /// The text of the sections that a client has asked for.
 struct Info<'a> {
@@ -68,10 +71,20 @@ fn replication(info: &mut Info<'_>, shared: &Shared, executor: &Executor, status
     info.add("master_host", host);
     info.add("master_port", port);
     info.add("master_link_status", if is_known { "up" } else { "down" });
+    info.add(
+        "master_last_io_seconds_ago",
+        master_heard_s(shared, status).filter(|_| is_known).map_or(-1, u64::cast_signed),
+    );
     info.add("master_sync_in_progress", 0);
     info.add("slave_repl_offset", 0);
     info.add("slave_read_only", 1);
     info.add("connected_slaves", 0);
+}
+
+/// The seconds since this node has heard the primary of database 0, which Sentinels name as the master.
+fn master_heard_s(shared: &Shared, status: &ClusterStatus) -> Option<u64> {
+    let master = status.nodes.get(shared.core.database_nodes(Database::default()).primary?.index())?;
+    if master.name == status.node { Some(0) } else { master.last_heard_ms.map(|ms| ms / 1000) }
 }
 
 /// The given sections of `INFO`, or the default ones.
@@ -95,14 +108,18 @@ pub(super) async fn answer(shared: &Shared, executor: &mut Executor, sections: &
         info.add("total_blocking_keys_on_nokey", keys_of_groups);
     }
     if info.begin("Memory") {
-        memory(&mut info, shared, executor.space).await;
+        memory(&mut info, shared, described_space(executor)).await;
     }
     if info.begin("Persistence") {
         info.add("loading", u8::from(has_hash_slots.is_none() || shared.process.is_loading()));
         persistence::fields(shared, &status.node).iter().for_each(|(name, value)| info.add(name, value));
+        if shared.process.redis_server.is_none() {
+            info.add("rdb_changes_since_last_save", executor.server.samples.unsaved_changes(shared));
+        }
     }
     if info.begin("Stats") {
         counts.stats.iter().for_each(|(name, count)| info.add(name, count));
+        present_stats(&mut info, shared, executor);
     }
     if info.begin("Replication") {
         replication(&mut info, shared, executor, &status);
@@ -152,10 +169,23 @@ fn server(info: &mut Info, shared: &Shared, executor: &Executor, status: &Cluste
     info.add("uptime_in_days", uptime_s / 86_400);
 }
 
+/// The fields of the section `Stats` that are no counters.
+fn present_stats(info: &mut Info<'_>, shared: &Shared, executor: &Executor) {
+    let [commands, input_bytes, output_bytes] = executor.server.samples.rates(shared);
+    info.add("instantaneous_ops_per_sec", commands.round());
+    info.add("instantaneous_input_kbps", format_args!("{:.2}", input_bytes / 1024.0));
+    info.add("instantaneous_output_kbps", format_args!("{:.2}", output_bytes / 1024.0));
+    info.add("pubsub_channels", executor.hub().topic_count(TopicKind::Channel));
+    info.add("pubsub_patterns", executor.hub().topic_count(TopicKind::Pattern));
+    info.add("tracking_total_keys", executor.hub().tracked_keys());
+}
+
 /// A database with a limit of its own stands for the whole server, because clients compare `used_memory` with `maxmemory`.
 async fn memory(info: &mut Info<'_>, shared: &Shared, space: KeySpace) {
+    let settings = shared.settings.get();
     let mut usage = shared.core.usage();
-    if let Some((database, limit)) = space.database().zip(shared.options.databases.of(space).memory_bytes) {
+    let counted_bytes = (usage.memory_bytes + shared.pool.used_bytes() as u64).max(COUNTED_BYTES_MIN);
+    if let Some((database, limit)) = space.database().zip(settings.databases.of(space).memory_bytes) {
         let all = shared.census(CensusScope::DatabasesAtAnyCopy).await.unwrap_or_default().databases;
         usage.memory_bytes = all.iter().find(|it| it.db == database.number()).map_or(0, |it| it.bytes);
         (usage.memory_limit_bytes, usage.memory_peak_bytes) =
@@ -164,12 +194,17 @@ async fn memory(info: &mut Info<'_>, shared: &Shared, space: KeySpace) {
     info.add_bytes("used_memory", usage.memory_bytes);
     if let Some(bytes) = process::resident_memory_bytes() {
         info.add_bytes("used_memory_rss", bytes);
+        info.add("mem_fragmentation_ratio", format_args!("{:.2}", bytes as f64 / counted_bytes as f64));
+        info.add("mem_fragmentation_bytes", bytes.cast_signed() - counted_bytes.cast_signed());
+    }
+    if let Some(bytes) = process::system_memory_bytes() {
+        info.add_bytes("total_system_memory", bytes);
     }
     info.add_bytes("used_memory_peak", usage.memory_peak_bytes);
     info.add("used_memory_peak_perc", format_args!("{:.2}%", percent(usage.memory_bytes, usage.memory_peak_bytes)));
     info.add("used_memory_dataset", usage.memory_bytes);
     info.add_bytes("maxmemory", usage.memory_limit_bytes);
-    info.add("maxmemory_policy", eviction_policy(&shared.options, space));
+    info.add("maxmemory_policy", eviction_policy(&settings, space));
 }
 
 /// `MEMORY STATS`. The keys are those of `INFO`.

@@ -24,6 +24,7 @@
 //! | `persistence` | the commands about the data on disk |
 //! | `info`, `config`, `describe` | `INFO`, `CONFIG` and `COMMAND` |
 //! | `statistics` | the counters of `INFO`, since `CONFIG RESETSTAT` |
+//! | `counter_samples` | the recent past of counters, for the rates of `INFO` |
 //! | `cluster` | the map of hash slots for clients of Redis Cluster, and redirections |
 //! | `command_charge` | the memory of the values and answers that commands build |
 //! | `unread_replies` | the memory of replies that the client hasn't read yet |
@@ -35,6 +36,7 @@ mod blocking;
 mod cluster;
 mod command_charge;
 mod config;
+mod counter_samples;
 mod cursors;
 mod describe;
 mod dispatch;

@@ -36,14 +36,20 @@ impl Statistics {
     }
 }
 
+/// The commands that this node has answered since its start.
+pub(super) fn commands_processed(shared: &Shared) -> u64 {
+    let traffic = &shared.options.traffic;
+    let answered = |route| traffic.latencies(route, false).count() + traffic.latencies(route, true).count();
+    answered(Route::Redis) + answered(Route::RedisOther)
+}
+
 impl Counts {
     fn since_start(shared: &Shared) -> Self {
         let (traffic, usage) = (&shared.options.traffic, shared.core.usage());
         let (lookups, errors) = (traffic.redis.lookups(), traffic.redis.errors());
-        let answered = |route| traffic.latencies(route, false).count() + traffic.latencies(route, true).count();
         let stats = vec![
             ("total_connections_received", traffic.connections_accepted.value()),
-            ("total_commands_processed", answered(Route::Redis) + answered(Route::RedisOther)),
+            ("total_commands_processed", commands_processed(shared)),
             ("total_net_input_bytes", traffic.redis.bytes()[0]),
             ("total_net_output_bytes", traffic.redis.bytes()[1]),
             ("rejected_connections", traffic.connections_refused.value()),

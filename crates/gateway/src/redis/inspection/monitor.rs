@@ -1,26 +1,30 @@
-//! `MONITOR`: a line for each command that a client of this node sends.
+//! Shows each command that a client of this node sends: as a line of `MONITOR`, and to the counts of the busiest keys.
 //!
-//! Without a monitor, a command costs one read of a flag. No client waits for a monitor: one that lags too far is disconnected.
+//! Without either, a command costs one read of a flag. No client waits for a monitor: one that lags too far is disconnected.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Duration;
 
 use jumpgate_commands::args::Args;
 use jumpgate_commands::flags::CommandFlags;
 use jumpgate_commands::table::Spec;
-use jumpgate_types::base::shrink_if_sparse;
+use jumpgate_types::api::KeySpace;
+use jumpgate_types::base::{Blob, shrink_if_sparse};
 use jumpgate_types::redis::Failure;
 
 use super::client_list::Listed;
 use super::excerpt::excerpt;
+use super::key_counts::KeyCounts;
 use crate::pool::Pool;
 use crate::redis::backlog::{Backlog, Share};
 use crate::shared::clock::micros_now;
 
 /// Each one slows every command down.
 const MONITORS_MAX: usize = 16;
+const COUNTS_MAX: usize = 8;
 /// The most that may wait for a monitor, as for a subscriber. Monitors share their lines, so it is also the most for all.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 /// What a line takes beside its text: its allocation, and its place in each queue.
@@ -39,11 +43,18 @@ pub(crate) struct Line {
 /// The monitors of a node.
 #[derive(Default)]
 pub(crate) struct Monitors {
-    /// Whether `queues` has any.
+    /// Whether `watchers` has any.
     are_there: AtomicBool,
-    queues: Mutex<Vec<Queue>>,
+    watchers: Mutex<Watchers>,
     /// It begins with the first monitor.
     backlog: OnceLock<Arc<Backlog>>,
+}
+
+#[derive(Default)]
+struct Watchers {
+    queues: Vec<Queue>,
+    /// A count ends when its caller drops it.
+    counts: Vec<(KeySpace, Weak<Mutex<KeyCounts>>)>,
 }
 
 struct Queue {
@@ -62,7 +73,7 @@ impl Monitors {
     /// Makes `client` a monitor, unless there are too many.
     pub(crate) fn add(self: &Arc<Self>, client: &Arc<Listed>, pool: &Arc<Pool>) -> Result<Monitor, Failure> {
         self.backlog.get_or_init(|| Backlog::new(pool));
-        let mut queues = self.lock();
+        let queues = &mut self.lock().queues;
         if queues.len() == MONITORS_MAX {
             return Err(Failure::generic(format!("this node has {MONITORS_MAX} monitors already")));
         }
@@ -70,6 +81,27 @@ impl Monitors {
         self.are_there.store(true, Ordering::Release);
         client.description().is_monitor = true;
         Ok(Monitor { monitors: Arc::clone(self), client: Arc::clone(client) })
+    }
+
+    /// See [`RedisClients::busiest_keys`](crate::shared::client_report::RedisClients::busiest_keys).
+    pub(crate) async fn count_keys(&self, space: KeySpace, time: Duration) -> Option<Vec<(Blob, u64)>> {
+        let counts = self.add_count(space)?;
+        tokio::time::sleep(time).await;
+        Some(counts.lock().unwrap_or_else(PoisonError::into_inner).finish())
+    }
+
+    fn add_count(&self, space: KeySpace) -> Option<Arc<Mutex<KeyCounts>>> {
+        let mut watchers = self.lock();
+        self.forget_ended(&mut watchers);
+        let counts = (watchers.counts.len() < COUNTS_MAX).then(Arc::default)?;
+        watchers.counts.push((space, Arc::downgrade(&counts)));
+        self.are_there.store(true, Ordering::Release);
+        Some(counts)
+    }
+
+    fn forget_ended(&self, watchers: &mut Watchers) {
+        watchers.counts.retain(|(_, counts)| counts.strong_count() > 0);
+        self.are_there.store(!watchers.queues.is_empty() || !watchers.counts.is_empty(), Ordering::Release);
     }
 
     /// Shows a command that the client at `peer` has sent.
@@ -90,9 +122,19 @@ impl Monitors {
         if spec.has(CommandFlags::ADMIN.union(CommandFlags::SKIP_MONITOR)) {
             return;
         }
-        let Some(backlog) = self.backlog.get() else { return };
+        let mut watchers = self.lock();
+        self.forget_ended(&mut watchers);
+        let counting = watchers.counts.iter().filter(|(space, _)| *space == args.space);
+        for counts in counting.filter_map(|(_, counts)| counts.upgrade()) {
+            let mut counts = counts.lock().unwrap_or_else(PoisonError::into_inner);
+            let positions = spec.key_positions(args).into_iter().flatten();
+            positions.filter(|nth| *nth < args.count()).for_each(|nth| counts.add(args.get(nth)));
+        }
+        let Some(backlog) = self.backlog.get().filter(|_| !watchers.queues.is_empty()) else { return };
+        // Other threads needn't wait while the line is written.
+        drop(watchers);
         let text = line(micros_now(), args, peer);
-        let mut queues = self.lock();
+        let queues = &mut self.lock().queues;
         // All queues end with the same lines, so only the longest one holds memory of its own.
         while backlog.is_too_large()
             && let Some(longest) =
@@ -113,15 +155,15 @@ impl Monitors {
         });
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Queue>> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Watchers> {
+        self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Monitor {
     /// Takes the next line. If there is none, the client is woken for the next.
     pub(crate) fn take(&self) -> Option<Arc<Line>> {
-        let mut queues = self.monitors.lock();
+        let queues = &mut self.monitors.lock().queues;
         let queue = queues.iter_mut().find(|queue| queue.client.number == self.client.number)?;
         let line = queue.lines.pop_front()?;
         queue.bytes -= line.text.len() + LINE_BYTES;
@@ -132,9 +174,9 @@ impl Monitor {
 
 impl Drop for Monitor {
     fn drop(&mut self) {
-        let mut queues = self.monitors.lock();
-        queues.retain(|queue| queue.client.number != self.client.number);
-        self.monitors.are_there.store(!queues.is_empty(), Ordering::Release);
+        let mut watchers = self.monitors.lock();
+        watchers.queues.retain(|queue| queue.client.number != self.client.number);
+        self.monitors.forget_ended(&mut watchers);
         self.client.description().is_monitor = false;
     }
 }
@@ -161,7 +203,6 @@ fn line(unix_micros: u64, args: Args<'_>, peer: &SocketAddr) -> Box<[u8]> {
 
 #[cfg(test)]
 mod tests {
-    use jumpgate_types::api::KeySpace;
     use jumpgate_types::redis::Words;
 
     use super::*;

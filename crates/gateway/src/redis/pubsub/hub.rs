@@ -128,6 +128,16 @@ impl Hub {
         state.tell(&*shared.core, Vec::new());
     }
 
+    /// The number of channels or patterns with a subscriber at this node.
+    pub(crate) fn topic_count(&self, kind: TopicKind) -> usize {
+        self.lock().topics[kind].len()
+    }
+
+    /// The number of different keys that this node's clients track.
+    pub(crate) fn tracked_keys(&self) -> usize {
+        self.trackers.key_count()
+    }
+
     /// The number of clients that track keys.
     pub(crate) fn tracking_clients(&self) -> usize {
         self.lock().tracking

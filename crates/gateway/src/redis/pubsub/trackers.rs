@@ -161,8 +161,10 @@ impl Trackers {
         let is_flush = event.key.whole_database().is_some();
         let port = if event.key.space() == KeySpace::Main && !is_flush { Port::Cluster } else { Port::Standalone };
         let is_concerned = |entry: &Entry| entry.port == port && entry.after < number;
-        if is_flush {
-            return entries.values().filter(|it| is_concerned(it)).for_each(|entry| entry.invalidate(None));
+        if let Some(database) = event.key.whole_database() {
+            let may_have_read = |entry: &&Entry| entry.grant.reach().has(KeySpace::Database(database));
+            let told = entries.values().filter(|entry| is_concerned(entry)).filter(may_have_read);
+            return told.for_each(|entry| entry.invalidate(None));
         }
         let (hash, mut name) = (self.hash(&event.key), None);
         for client in table.concerned(hash, event.key.name()) {
@@ -185,6 +187,10 @@ impl Trackers {
             entry.owner.kill();
             entry.target.kill();
         }
+    }
+
+    pub(super) fn key_count(&self) -> usize {
+        lock(&self.state).table.key_count()
     }
 
     fn hash(&self, key: &Key) -> u64 {

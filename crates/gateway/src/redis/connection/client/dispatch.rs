@@ -22,7 +22,7 @@ impl Client {
     fn sync_session(&mut self) {
         (self.executor.access, self.executor.protocol) = (self.session.access(), self.session.protocol);
         (self.executor.reach, self.executor.space) = (self.session.reach(), self.session.space);
-        self.executor.patience.begin(self.session.patience(&self.shared.options.redis_patience));
+        self.executor.patience.begin(self.session.patience(&self.shared.settings));
     }
 
     /// Executes a group and writes its answers as they become ready. The group is empty then. Returns how long that took,

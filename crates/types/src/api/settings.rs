@@ -1,0 +1,96 @@
+//! Settings that change while a node runs: by a reload of cluster.toml, or by an admin's `CONFIG SET`.
+
+use std::fmt;
+
+use bincode::{Decode, Encode};
+use serde::{Deserialize, Serialize};
+
+use super::Database;
+
+/// The answer of `/v1/cluster/settings` and `/v1/admin/reload`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ClusterSettings {
+    /// All configured nodes, in the order of cluster.toml.
+    pub nodes: Vec<NodeSettings>,
+}
+
+/// How one node's settings in force differ from its file, as the node has last read it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct NodeSettings {
+    /// The node's name.
+    pub node: String,
+    /// Whether the node is down. It wasn't asked, and reads its file when it starts.
+    pub is_down: bool,
+    /// Why the node changed nothing, or why its answer is missing.
+    pub failure: Option<String>,
+    /// What this request has changed.
+    pub taken: Vec<SettingChange>,
+    /// What the file changes only with a restart.
+    pub needs_restart: Vec<SettingChange>,
+    /// What `CONFIG SET` has changed: `from` is the file's value.
+    pub overridden: Vec<SettingChange>,
+    /// Limits that don't fit, and changes of the file that a variable overrides.
+    pub warnings: Vec<String>,
+}
+
+/// Two values of one setting, as TOML. A setting that isn't set has none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]
+#[serde(default)]
+pub struct SettingChange {
+    /// The table and the key, such as `[limits] memory`.
+    pub setting: String,
+    /// The earlier value.
+    pub from: Option<String>,
+    /// The later value.
+    pub to: Option<String>,
+}
+
+impl fmt::Display for SettingChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let setting = &self.setting;
+        match (&self.from, &self.to) {
+            (Some(from), Some(to)) => write!(f, "{setting} = {to} (instead of {from})"),
+            (None, Some(to)) => write!(f, "{setting} = {to}"),
+            (Some(from), None) => write!(f, "no {setting} (instead of {from})"),
+            (None, None) => write!(f, "the changes of {setting}"),
+        }
+    }
+}
+
+/// What one `CONFIG SET` changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct MemoryOverride {
+    /// The client's database; `None` at the cluster port. If the file gives it a limit, only that database changes.
+    pub database: Option<Database>,
+    /// `maxmemory`; 0 removes the limit.
+    pub memory_bytes: Option<u64>,
+    /// `maxmemory-policy`
+    pub policy: Option<EvictionPolicy>,
+}
+
+/// The keys that `maxmemory-policy` allows to evict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum EvictionPolicy {
+    /// `noeviction`
+    NoKeys,
+    /// `volatile-lru`
+    ExpiringKeys,
+    /// `allkeys-lru`
+    AllKeys,
+}
+
+impl EvictionPolicy {
+    /// The policy with this name in Redis. Every order of eviction stands for the least recently used keys.
+    #[must_use]
+    pub fn of_redis(name: &str) -> Option<Self> {
+        let name = name.to_ascii_lowercase();
+        match name.split_once('-') {
+            Some(("allkeys", "lru" | "lfu" | "lrm" | "random" | "ttl")) => Some(Self::AllKeys),
+            Some(("volatile", "lru" | "lfu" | "lrm" | "random" | "ttl")) => Some(Self::ExpiringKeys),
+            _ => (name == "noeviction").then_some(Self::NoKeys),
+        }
+    }
+}
