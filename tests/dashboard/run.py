@@ -16,7 +16,8 @@ Five nodes run under light load. A headless Chromium opens the page of one of th
     search    patterns find their keys, also a few among many; a search can be stopped and goes on
     json      values and members are shown indented with their own numbers and order; an edit changes nothing else
     waiting   workers and subscribers of all nodes are counted, also in a database without keys
-    queues    the longest lists, sorted sets and streams of all databases are shown
+    queues    the longest lists, sorted sets and streams of all databases are shown, without RQ's records, and with their trend
+    usage     the largest keys, the prefixes and the busiest keys are measured; a primary shows the requests that it is forwarded
     narrow    on a phone, neither the page nor the table of databases scrolls sideways
     gossip    a follower that was last heard of through others is healthy, unlike a silent leader
     leader    the leader is killed: the page names the new one
@@ -51,6 +52,7 @@ sys.path.append(str(Path(__file__).resolve().parents[1] / "redis_clients"))
 import chromium  # noqa: E402
 import servers  # noqa: E402
 from chromium import Browser, Failure  # noqa: E402
+from resp import Connection  # noqa: E402
 
 NODES = 5
 # The number of each node, by the name that the page shows.
@@ -472,9 +474,40 @@ def waiting(browser, cluster, home):
 
 def queues(browser, cluster, home):
     commands = [("RPUSH", "<b>mail", *map(str, range(1500))), ("ZADD", "later", *map(str, range(600))), ("SADD", "tags", *map(str, range(2000)))]
-    with cluster.redis(home, 1, *commands):
-        rows = "<b>mail|1 sessions|list|1,500\nlater|1 sessions|sorted set|300\n"
+    with cluster.redis(home, 1, *commands, ("ZADD", "rq:finished:default", *map(str, range(4000)))):
+        rows = "<b>mail|1 sessions|list|1,500|steady\nlater|1 sessions|sorted set|300|steady\n"
         browser.until("the longest come first", f"{table('queues')}.startsWith({json.dumps(rows)})")
+    with cluster.redis(home, 1, ("RPUSH", "<b>mail", *map(str, range(500))), ("ZPOPMIN", "later", "100")):
+        trends = r"/^<b>mail.*2,000.grows [\d.]+.s\nlater.*200.drains [\d.]+.s/"
+        browser.until("one grows, and one drains", f"{trends}.test({table('queues')})")
+
+
+def usage(browser, cluster):
+    primary = json.loads(cluster.ask("n1", "GET", "/v1/db/11/locate/any")[1])["primary"]
+    other = next(name for name in NUMBERS if name != primary)
+    client, ended = Connection(cluster.standalone_port(NUMBERS[other])), threading.Event()
+    client.ask("SELECT", 11)
+    client.pipeline([("SET", f"<i>page:{nth}", "p" * 100) for nth in range(4500)] + [("RPUSH", "mail", *["m" * 1000] * 200)])
+
+    def count_visits():
+        while not ended.wait(0.1):
+            client.pipeline([("INCR", "visits")] * 100)
+
+    visitor = threading.Thread(target=count_visits)
+    visitor.start()
+    try:
+        browser.until("the database is offered", "[...$('usage-space').options].some((one) => one.value === '/v1/db/11')")
+        browser.run("$('usage-space').value = '/v1/db/11'; $('usage-space').dispatchEvent(new Event('change'))")
+        browser.click("usage-measure")
+        browser.until("the busiest key is named", f"{table('usage-busiest')}.startsWith('visits|')")
+        check(browser.run(table("usage-largest")).startswith("mail|list of 200|"), "the list is the largest key")
+        check(browser.run(table("usage-prefixes")).startswith("<i>page:*|4,500|"), "the prefix has the keys of all steps")
+        browser.until("the primary shows the work", f"Number(rows.get('{primary}').cells.rate.textContent.replace(',', '')) > 300")
+    finally:
+        ended.set()
+        visitor.join()
+    client.ask("FLUSHDB")
+    client.close()
 
 
 def narrow(browser):
@@ -611,7 +644,8 @@ def main():
             ("hostile", lambda: hostile(browser, cluster, home)), ("database", lambda: database(browser, cluster, home)),
             ("members", lambda: members(browser, cluster, home)), ("search", lambda: search(browser, cluster, home)),
             ("json", lambda: formatted(browser, cluster, home)), ("waiting", lambda: waiting(browser, cluster, home)),
-            ("queues", lambda: queues(browser, cluster, home)), ("narrow", lambda: narrow(browser)), ("gossip", lambda: gossip(browser)),
+            ("queues", lambda: queues(browser, cluster, home)), ("usage", lambda: usage(browser, cluster)),
+            ("narrow", lambda: narrow(browser)), ("gossip", lambda: gossip(browser)),
         ]
         for name, step in steps:
             step()

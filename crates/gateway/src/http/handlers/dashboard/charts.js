@@ -7,7 +7,7 @@ const SAMPLES_SHOWN_MIN = 30; // a chart shows at least a minute
 
 const load = {
   last: new Map(), // by node: the time and the counters of the last answer
-  now: new Map(), // by node: { reads, writes, p90, p99 } of the last interval
+  now: new Map(), // by node: { reads, writes, forwarded, p90, p99 } of the last interval
   samples: [], // of all nodes
   unread: [], // nodes that didn't answer
   redisClients: [], // the entries of all nodes that did
@@ -30,7 +30,7 @@ const onLoad = []; // functions that are called for each sample
 async function trafficOf(node) {
   const told = await askNode(node, '/v1/cluster', !isTunnelled());
   const itself = told?.nodes.find((other) => other.name === told.node && other.name === node.name);
-  return itself ? { ...itself, redisClients: told.redis_clients } : null;
+  return itself ? { ...itself, redisClients: told.redis_clients, forwarded: told.forwarded_requests ?? 0 } : null;
 }
 
 function addSample(status, found) {
@@ -44,7 +44,7 @@ function addSample(status, found) {
     const traffic = found[slot]?.traffic;
     if (!traffic) return load.last.delete(node.name);
     const before = load.last.get(node.name);
-    load.last.set(node.name, { at, traffic, incarnation: found[slot].incarnation });
+    load.last.set(node.name, { at, traffic, forwarded: found[slot].forwarded, incarnation: found[slot].incarnation });
     // A new process counts from 0.
     if (!before || before.incarnation !== found[slot].incarnation) return;
     const seconds = (at - before.at) / 1000;
@@ -57,7 +57,7 @@ function addSample(status, found) {
     all.writes = plus(all.writes, writes);
     const both = plus(reads, writes);
     load.now.set(node.name, {
-      reads: sample.reads[slot], writes: sample.writes[slot],
+      reads: sample.reads[slot], writes: sample.writes[slot], forwarded: (found[slot].forwarded - before.forwarded) / seconds,
       p90: quantile(all.bounds, both, 0.9), p99: quantile(all.bounds, both, 0.99),
     });
   });

@@ -42,6 +42,7 @@ const SCRIPT: &str = concat!(
     include_str!("members.js"),
     include_str!("databases.js"),
     include_str!("queues.js"),
+    include_str!("usage.js"),
     include_str!("clients.js"),
     include_str!("start.js"),
 );

@@ -61,7 +61,8 @@ function fillRow(row, node, slot, status) {
   say(cells.keys, isDead(node) ? '–' : short(node.keys));
   fillMemory(row, node);
   const now = load.now.get(node.name);
-  say(cells.rate, now ? short(now.reads + now.writes) : '–');
+  say(cells.rate, now ? short(now.reads + now.writes + now.forwarded) : '–');
+  cells.rate.title = now ? `${short(now.reads + now.writes)} of its own clients, ${short(now.forwarded)} from other nodes` : '';
   say(cells.slow, now?.p99 ? `${micros(now.p90)}, ${micros(now.p99)}` : '–');
   say(cells.trip, isMe || isDead(node) ? '–' : micros(node.round_trip_us));
   say(cells.heard, isMe ? 'itself' : node.last_heard_ms == null ? 'never' : age(node.last_heard_ms));

@@ -1,15 +1,32 @@
-// The longest lists, sorted sets and streams of all databases.
+// The longest lists, sorted sets and streams of all databases, and whether they grow.
 
 const QUEUES_MS = 3000;
 const QUEUES_SHOWN = 10;
 const QUEUE_TYPES = { list: 'list', zset: 'sorted set', stream: 'stream' };
+const TREND_MS = 15000; // a trend compares with the oldest length of this time
+
+let queueLengths = new Map(); // by database and key: the recent lengths with their times, the oldest first
 
 async function pollQueues() {
   if (!document.hidden && cluster.status?.level >= LEVEL_OF_DATABASES) {
     const answer = await ask('/v1/cluster/queues').catch(() => null);
-    const queues = answer?.status === 200 ? json(answer).queues.slice(0, QUEUES_SHOWN) : [];
+    const queues = answer?.status === 200 ? json(answer).queues : [];
+    const at = performance.now();
+    const idOf = ({ db, key }) => `${db} ${key}`;
+    const recent = (queue) => (queueLengths.get(idOf(queue)) ?? []).filter((known) => at - known.at <= TREND_MS);
+    queueLengths = new Map(queues.map((queue) => [idOf(queue), [...recent(queue), { at, length: queue.length }]]));
     $('queues-panel').hidden = queues.length === 0;
-    showRows($('queues'), queues.map(({ db, key, type, length }) => [shownName(key), titleOf(db), QUEUE_TYPES[type] ?? '–', count(length)]));
+    showRows($('queues'), queues.slice(0, QUEUES_SHOWN).map((queue) => [
+      shownName(queue.key), titleOf(queue.db), QUEUE_TYPES[queue.type] ?? '–', count(queue.length), trendOf(queueLengths.get(idOf(queue))),
+    ]));
   }
   setTimeout(pollQueues, cluster.status ? QUEUES_MS : POLL_HASTY_MS);
+}
+
+function trendOf(lengths) {
+  if (lengths.length < 2) return '–';
+  const [first, last] = [lengths[0], lengths.at(-1)];
+  const perSecond = ((last.length - first.length) * 1000) / (last.at - first.at);
+  if (perSecond === 0) return 'steady';
+  return `${perSecond > 0 ? 'grows' : 'drains'} ${short(Math.abs(perSecond))}/s`;
 }

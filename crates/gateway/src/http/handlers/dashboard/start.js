@@ -9,6 +9,7 @@ startFeed();
 startKeys();
 startMembers();
 startDatabases();
+startUsage();
 pollQueues();
 pollClients();
 $('banner-stay').addEventListener('click', () => { cluster.stays = true; showBanner(); });
