@@ -103,6 +103,8 @@ all_on+=',podSecurityContext.fsGroup=7,securityContext.runAsUser=7,extraEnv[0].n
 all_on+=',extraVolumes[0].name=own,extraVolumes[0].emptyDir.medium=Memory,extraVolumeMounts[0].name=own,extraVolumeMounts[0].mountPath=/own'
 has_no_fixed_user() { chart --api-versions security.openshift.io/v1 --set backup.enabled=true >"$work/rendered.yaml" && ! grep 65532 "$work/rendered.yaml"; }
 has_no_fixed_limit() { chart --set memory=6Gi >"$work/rendered.yaml" && ! grep LIMITS_MEMORY "$work/rendered.yaml"; }
+pods_with() { chart --show-only templates/nodes.yaml --set "$1"; }
+keeps_pods() { diff <(pods_with "$1,nodes=3") <(pods_with "$1,settings.$2"); }
 # kubernetes-validate doesn't know the kinds of the Prometheus Operator.
 operator=metrics.podMonitor=true,metrics.alerts=true
 if command -v helm >/dev/null; then
@@ -115,6 +117,10 @@ if command -v helm >/dev/null; then
     good "the chart gives 0.5.0 40 % of a large container" renders "$fixed_limit" image=jumpgate:0.5.0,memory=8Gi
     good "resources override the chart's memory" renders "$fixed_limit" image=jumpgate:0.5.0,resources.limits.memory=8Gi
     good "the chart lets this release size itself" has_no_fixed_limit
+    good "the chart keeps its pods for another limit" keeps_pods image=jumpgate JUMPGATE_DATABASE_0_MEMORY=1GiB
+    good "the chart writes that limit into the file" renders '[database.0]' settings.JUMPGATE_DATABASE_0_MEMORY=1GiB
+    refuses "to keep its pods for other threads" keeps_pods image=jumpgate JUMPGATE_LIMITS_THREADS=2
+    refuses "to keep pods of 0.5.0 for another limit" keeps_pods image=jumpgate:0.5.0 JUMPGATE_DATABASE_0_MEMORY=1GiB
     good "a low limit lowers the request for processor time" renders '"requests":{"cpu":"100m"' resources.limits.cpu=100m
     good "a high limit leaves that request" renders '"requests":{"cpu":"250m"' resources.limits.cpu=2
     good "the chart leaves the user to OpenShift" has_no_fixed_user

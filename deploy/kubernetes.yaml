@@ -179,7 +179,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: jumpgate}
       annotations:
-        # Nodes read cluster.toml only when they start.
+        # Of the part of cluster.toml that needs a restart. Nodes watch the file for the rest.
         checksum/configuration: "eb0393ece85e3790"
     spec:
       automountServiceAccountToken: false
@@ -213,6 +213,7 @@ spec:
             - name: JUMPGATE_NODE
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            - {name: JUMPGATE_CLUSTER_WATCH_CONFIG, value: "on"}
             - {name: JUMPGATE_REDIS_CLUSTER, value: "6379"}
             - {name: JUMPGATE_REDIS_SENTINEL, value: "26379"}
             - {name: JUMPGATE_REDIS_STANDALONE, value: "6380"}

@@ -18,6 +18,7 @@ cpu: 250m
 resources: {}
 
 # Variables of the nodes (docs/reference/configuration.md), such as JUMPGATE_LIMITS_WHEN_FULL: evict
+# Those that a running node can take, such as the limits, go into its file, and change without new pods.
 settings: {}
 # Further names by which HTTP clients reach the nodes, such as that of an ingress.
 hosts: []

@@ -1,20 +1,45 @@
-{{/* cluster.toml. It has only what every release knows: they refuse unknown settings, but only warn of unknown variables. */}}
-{{- define "jumpgate.configuration" -}}
-[cluster]
-name = "store"
+{{/* Whether the image's tag names a release before 0.6.0. */}}
+{{- define "jumpgate.isEarlier" -}}
+{{ ternary "yes" "" (regexMatch ":v?0\\.[1-5]([.@-]|$)" .Values.image) }}
+{{- end }}
 
+{{/* Matches the variables of the settings that a running node takes from its file. Its groups are the table and the key. */}}
+{{- define "jumpgate.reloaded" -}}
+^JUMPGATE_(?:(LIMITS)_(MEMORY|WHEN_FULL|EVICT_IN_DATABASES|CONNECTIONS)|(REDIS)_((?:TOKEN_)?PATIENCE)|(CLUSTER)_(LOG_LEVEL)|(DATABASE_(?:[0-9]|1[0-5]))_(NAME|MEMORY|WHEN_FULL|QUEUES))$
+{{- end }}
+
+{{/* cluster.toml, for a list of the chart and some `settings`. Of these it has the reloaded ones. Otherwise it has only what
+every release knows: they refuse unknown settings, but only warn of unknown variables. */}}
+{{- define "jumpgate.configuration" -}}
+{{- $root := first . }}
+{{- $pattern := include "jumpgate.reloaded" $root }}
+{{- $tables := dict "cluster" (dict "name" "store") }}
+{{- range $name, $value := last . }}
+{{- if and (regexMatch $pattern $name) (not (include "jumpgate.isEarlier" $root)) (ne (toString $value) "") }}
+{{- $table := regexReplaceAll $pattern $name "${1}${3}${5}${7}" | lower | replace "_" "." }}
+{{- $key := regexReplaceAll $pattern $name "${2}${4}${6}${8}" | lower }}
+{{- $_ := set $tables $table (set (get $tables $table | default dict) $key (ternary $value (int64 $value) (kindIs "string" $value))) }}
+{{- end }}
+{{- end }}
+{{- range $table, $settings := $tables -}}
+[{{ $table }}]
+{{- range $key, $value := $settings }}
+{{ $key }} = {{ toString $value | toJson }}
+{{- end }}
+
+{{ end -}}
 [gateway]
 hosts = [
-{{- range include "jumpgate.hosts" . | splitList " " }}
+{{- range include "jumpgate.hosts" $root | splitList " " }}
     {{ quote . }},
 {{- end }}
 ]
 
 [security]
 secret_file = "/run/jumpgate/secret"
-{{- range until (int .Values.nodes) }}
-{{- $id := print $.Release.Name "-" . }}
-{{- $host := print $id "." (include "jumpgate.nodes" $) }}
+{{- range until (int $root.Values.nodes) }}
+{{- $id := print $root.Release.Name "-" . }}
+{{- $host := print $id "." (include "jumpgate.nodes" $root) }}
 
 [[node]]
 id = "{{ $id }}"
@@ -35,7 +60,8 @@ bind_gateway = "[::]:7501"
 {{- $memory := include "jumpgate.memory" . }}
 {{- $mebibytes := mul (regexFind "[0-9]+" $memory) (ternary 1024 1 (hasSuffix "Gi" $memory)) }}
 {{- /* Before 0.6.0, a node may have only 2 GiB by itself. This is "40%", which the first releases can't read. */}}
-{{- if and (gt $mebibytes 5200) (regexMatch ":v?0\\.[1-5]([.@-]|$)" .Values.image) }}
+{{- $isEarlier := include "jumpgate.isEarlier" . }}
+{{- if and (gt $mebibytes 5200) $isEarlier }}
 {{- $_ := set $all "JUMPGATE_LIMITS_MEMORY" (print (div (mul (sub $mebibytes 48) 40) 100) "MiB") }}
 {{- end }}
 {{- if .Values.journal.enabled }}
@@ -52,8 +78,13 @@ bind_gateway = "[::]:7501"
 {{- $_ := set $all "JUMPGATE_CACERT" "/run/tls/ca.crt" }}
 {{- $_ := set $all "JUMPGATE_URL" (print "https://$(JUMPGATE_NODE)." (include "jumpgate.nodes" .) ":7501") }}
 {{- end }}
+{{- if not $isEarlier }}
+{{- $_ := set $all "JUMPGATE_CLUSTER_WATCH_CONFIG" "on" }}
+{{- end }}
 {{- range $name, $value := .Values.settings }}
+{{- if or $isEarlier (not (regexMatch (include "jumpgate.reloaded" $) $name)) }}
 {{- $_ := set $all $name (ternary $value (int64 $value) (kindIs "string" $value)) }}
+{{- end }}
 {{- end -}}
 - name: JUMPGATE_NODE
   valueFrom:

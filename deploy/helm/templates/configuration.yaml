@@ -5,4 +5,4 @@ metadata:
   labels: {{ include "jumpgate.labels" . }}
 data:
   cluster.toml: |
-    {{- include "jumpgate.configuration" . | nindent 4 }}
+    {{- include "jumpgate.configuration" (list . .Values.settings) | nindent 4 }}

@@ -22,8 +22,8 @@ spec:
     metadata:
       labels: {{ include "jumpgate.podLabels" (list . $name) }}
       annotations:
-        # Nodes read cluster.toml only when they start.
-        checksum/configuration: {{ include "jumpgate.configuration" . | sha256sum | trunc 16 | quote }}
+        # Of the part of cluster.toml that needs a restart. Nodes watch the file for the rest.
+        checksum/configuration: {{ include "jumpgate.configuration" (list . dict) | sha256sum | trunc 16 | quote }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
