@@ -59,6 +59,9 @@ fi
 start pipelines.py
 start held_jobs.py
 start neighbours.py
+start steering.py
+start looking.py
+start applications/incident.py
 start lagging_subscriber.py
 start round_trip.py --keys 2000
 start backups.py

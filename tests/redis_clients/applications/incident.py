@@ -1,0 +1,65 @@
+"""Celery's queue fills while its workers are stopped, and an operator mends that without a restart: incident.py JUMPGATE
+
+The operator finds the cause with `status` and `top` alone, and raises the limit. No acknowledged job may be missing.
+"""
+
+import json
+import pathlib
+import re
+import sys
+
+import programs
+
+sys.path.append(str(programs.FOLDER.parent))
+from checks import check, until  # noqa: E402
+from steered import Steered, fill, has, steered  # noqa: E402
+
+JOBS = 3000
+
+
+def jobs_in(file: pathlib.Path) -> set[str]:
+    return set(re.findall(r"(?m)^(\S+) .*\n", file.read_text())) if file.exists() else set()
+
+
+def find_cause(cluster: Steered) -> tuple[int, str]:
+    """The full database, and the key that fills it."""
+    status = json.loads(cluster.run("status", "--json").stdout)
+    limits = {table["db"]: table["limit_bytes"] for table in status["database_settings"] if not table["evicts"]}
+    (full,) = [found["db"] for found in status["databases"] if found["bytes"] > 0.99 * limits.get(found["db"], 1 << 60)]
+    report = json.loads(cluster.run("top", "--db", full, "--json").stdout)
+    largest = report["largest"][0]
+    check("whether one key has most of the memory", largest["bytes"] > 0.9 * report["bytes"], True)
+    check("the busiest key", report["busiest"]["keys"][0]["key"], largest["key"])
+    print(f"database {full} is full: the {largest['type']} {largest['key']} has {largest['length']} members")
+    return full, largest["key"]
+
+
+def main(cluster: Steered) -> None:
+    processes = [node.pid for node in cluster.nodes.values()]
+    # The cache is the largest database, and isn't the cause.
+    fill(cluster.connect(1, 2), range(6000))
+    store = f"redis://:{cluster.tokens['writer']}@127.0.0.1:{cluster.standalone_port(2)}/0"
+    producer = programs.start("Celery", store, cluster.work, "enqueue", str(JOBS), "1")
+    try:
+        until("a refusal", lambda: "memory limit" in programs.log_of("Celery", cluster.work, "enqueue").read_text())
+        database, key = find_cause(cluster)
+        check("the cause", (database, key), (0, "celery"))
+        check("the answer", cluster.connect(3, database).ask("CONFIG", "SET", "maxmemory", "16mb").value, b"OK")
+        check("the producer's exit code", producer.wait(120), 0)
+    finally:
+        programs.kill(producer)
+    has("the status", cluster.run("status").stdout, "CONFIG SET has it run with [database.0] memory")
+    cluster.edit('memory = "2MiB"', 'memory = "16MiB"')
+    check("whether the file and the nodes still differ", "CONFIG SET" in cluster.run("reload").stdout, False)
+    acknowledged, worker = jobs_in(cluster.work / "celery.acknowledged"), programs.Worker("Celery", store, cluster.work)
+    try:
+        until("the end of all jobs", lambda: acknowledged <= jobs_in(cluster.work / "celery.done"))
+    finally:
+        worker.end()
+    check("the running nodes", [node.pid for node in cluster.nodes.values() if node.poll() is None], processes)
+    print(f"all {len(acknowledged)} acknowledged jobs are done, and no node has restarted")
+
+
+if __name__ == "__main__":
+    with steered() as nodes:
+        main(nodes)
