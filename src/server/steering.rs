@@ -72,16 +72,20 @@ impl NodeSteering {
 
     /// Plans the memory again whenever the limit of the process changes.
     pub(super) async fn follow_process_limit(self: Arc<Self>) {
+        // One failed read of the cgroup's files would look like a container without a limit.
+        let mut twice = Debounce::new();
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
-            let steering = Arc::clone(&self);
-            blocking(move || steering.take_process_limit(MemoryLimit::find())).await;
+            if let Some(limit) = twice.confirm(blocking(MemoryLimit::find).await).flatten() {
+                let steering = Arc::clone(&self);
+                blocking(move || steering.take_process_limit(limit)).await;
+            }
         }
     }
 
-    fn take_process_limit(&self, limit: Option<MemoryLimit>) {
+    fn take_process_limit(&self, limit: MemoryLimit) {
         let mut state = lock(&self.state);
-        if let Some(memory) = limit.and_then(|limit| state.memory.resized(&state.running, limit)) {
+        if let Some(memory) = state.memory.resized(&state.running, limit) {
             let running = state.running.clone();
             self.apply(&mut state, running, memory);
         }

@@ -12,8 +12,8 @@ import threading
 import time
 
 from checks import check, until
-from servers import RealServer
 from resp import Connection
+from servers import RealServer
 from steered import Steered, fill, has, info, steered
 
 
@@ -47,8 +47,16 @@ def info_has_what_boards_draw(cluster: Steered) -> None:
     subscriber.ask("PSUBSCRIBE", "n*")
     cache.pipeline([("HELLO", 3), ("CLIENT", "TRACKING", "ON"), ("MGET", "a", "b"), ("GET", "a")])
     found = info(client)
-    check("the counts", [found[name] for name in ("pubsub_channels", "pubsub_patterns", "tracking_total_keys")], ["1", "1", "2"])
-    check("whether it has the others", float(found["mem_fragmentation_ratio"]) > 1 and int(found["total_system_memory"]) > 0, True)
+    check(
+        "the counts",
+        [found[name] for name in ("pubsub_channels", "pubsub_patterns", "tracking_total_keys")],
+        ["1", "1", "2"],
+    )
+    check(
+        "whether it has the others",
+        float(found["mem_fragmentation_ratio"]) > 1 and int(found["total_system_memory"]) > 0,
+        True,
+    )
     begun, commands = time.monotonic(), 0
     while time.monotonic() - begun < 2:
         commands += len(client.pipeline([("PING",)] * 10))
@@ -73,12 +81,20 @@ def commands_say_where_the_keys_are(cluster: Steered) -> None:
         check(f"the result of {words}", (done.returncode, done.stdout), (code, ""))
         has(f"the hint of {words}", done.stderr, "in database 1", "add --db 1")
     check("a hint for a key that is nowhere", "database" in cluster.run("get", "greet").stderr, False)
-    check("a hint beyond the token's reach", "database 3" in cluster.run("get", "secret", "--db", 1, token="one").stderr, False)
+    check(
+        "a hint beyond the token's reach",
+        "database 3" in cluster.run("get", "secret", "--db", 1, token="one").stderr,
+        False,
+    )
     command = cluster.command_line("watch", "--token", cluster.tokens["admin"])
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as watch:
         stop = threading.Timer(20, watch.terminate)
         stop.start()
-        has("the hint of watch", next((line for line in watch.stderr if "--db" in line), ""), "database 1 and database 3")
+        has(
+            "the hint of watch",
+            next((line for line in watch.stderr if "--db" in line), ""),
+            "database 1 and database 3",
+        )
         stop.cancel()
         watch.terminate()
 
@@ -91,8 +107,12 @@ def a_token_exports_its_own_database_as_rdb(cluster: Steered) -> None:
     own, numbers = cluster.connect(1, 1), range(2500)
     cluster.connect(1, 3).ask("SET", "secret", "hello")
     own.pipeline([("SET", "text", "hello", "EX", 1000), ("RPUSH", "list", *numbers), ("HSET", "hash", *numbers)])
-    own.pipeline([("ZADD", "scores", *numbers), ("SADD", "set", "a"), *[("XADD", "stream", "*", "n", n) for n in numbers]])
-    own.pipeline([("XGROUP", "CREATE", "stream", "group", 0), ("XREADGROUP", "GROUP", "group", "me", "STREAMS", "stream", ">")])
+    own.pipeline(
+        [("ZADD", "scores", *numbers), ("SADD", "set", "a"), *[("XADD", "stream", "*", "n", n) for n in numbers]]
+    )
+    own.pipeline(
+        [("XGROUP", "CREATE", "stream", "group", 0), ("XREADGROUP", "GROUP", "group", "me", "STREAMS", "stream", ">")]
+    )
     done = cluster.run("export", "--db", 1, "--format", "rdb", "--output", cluster.work / "dump.rdb", token="one")
     check(f"the exit code after {done.stderr}", done.returncode, 0)
     real = RealServer(str(cluster.work))
@@ -101,7 +121,11 @@ def a_token_exports_its_own_database_as_rdb(cluster: Steered) -> None:
         until("the load", lambda: not loaded.ask("DBSIZE").error)
         check("the keys of database 3", loaded.pipeline([("SELECT", 3), ("DBSIZE",), ("SELECT", 1)])[1].value, b"0")
         reads = [("DBSIZE",), ("GET", "text"), ("LRANGE", "list", 0, -1), ("HLEN", "hash"), ("SMEMBERS", "set")]
-        reads += [("ZRANGE", "scores", 0, -1, "WITHSCORES"), ("XRANGE", "stream", "-", "+"), ("XPENDING", "stream", "group")]
+        reads += [
+            ("ZRANGE", "scores", 0, -1, "WITHSCORES"),
+            ("XRANGE", "stream", "-", "+"),
+            ("XPENDING", "stream", "group"),
+        ]
         check("the keys", loaded.pipeline(reads), own.pipeline(reads))
         check("whether the expiry is kept", 900 < int(loaded.ask("TTL", "text").value) <= 1000, True)
     finally:

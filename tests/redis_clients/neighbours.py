@@ -117,7 +117,9 @@ def the_example_of_the_manual_fits() -> None:
         # A database without a limit of its own reports the node's.
         limit = cluster.connect(SESSIONS).ask("CONFIG", "GET", "maxmemory").value[1].value
         check("the node's limit in MiB", int(limit) // MIB, 634)
-        check("what `check` finds", "FIT" in cluster.run("check", "--config", str(cluster.work / "cluster.toml")), False)
+        check(
+            "what `check` finds", "FIT" in cluster.run("check", "--config", str(cluster.work / "cluster.toml")), False
+        )
 
 
 def limits_that_do_not_fit_are_named() -> None:

@@ -50,7 +50,9 @@ class Steered(Cluster):
 
     def run(self, *arguments: object, token: str = "admin") -> subprocess.CompletedProcess[str]:
         environment = {**os.environ, "JUMPGATE_TOKEN": self.tokens[token]}
-        return subprocess.run(self.command_line(*arguments), env=environment, capture_output=True, text=True)
+        return subprocess.run(
+            self.command_line(*arguments), env=environment, check=False, capture_output=True, text=True
+        )
 
     def setting(self, name: str, database: int) -> list[str]:
         """What `CONFIG GET` answers at each node."""

@@ -61,8 +61,8 @@ def a_lower_limit_deletes_nothing_that_may_not_be_evicted() -> None:
         check("the keys", sessions.ask("DBSIZE").value, b"20000")
         cluster.edit('memory = "8MiB"', 'memory = "8MiB"\nwhen_full = "evict"\nevict_in_databases = "all"')
         cluster.run("reload")
-        check("the refusals of a cache", fill(sessions, range(20_000, 30_000)), 0)
-        until("its shrinking", lambda: int(sessions.ask("DBSIZE").value) < 9000)
+        check("the refusals of a cache", fill(sessions, range(20_000, 40_000)), 0)
+        check("whether it has shrunk to its limit", 5000 < int(sessions.ask("DBSIZE").value) < 9000, True)
 
 
 def a_signal_changes_one_node() -> None:
@@ -79,7 +79,7 @@ def a_signal_changes_one_node() -> None:
         cluster.edit("connections = 3", "connections = 10")
         check("the exit code", cluster.run("reload").returncode, 0)
         check("the new limit", cluster.setting("maxclients", 0), ["10"] * 3)
-        cluster.connect(1, 0).socket.sendall(b"*x\r\n")
+        Connection(cluster.http_port(1)).socket.sendall(b"no request\r\n\r\n")
         until("a line of the level debug", lambda: " DEBUG " in cluster.log(1))
 
 
@@ -107,7 +107,11 @@ def patience_changes_for_open_connections() -> None:
 def config_set_reaches_all_nodes_and_lasts_until_the_file_changes_it() -> None:
     with steered(has_faults=True) as cluster:
         admin = cluster.connect(2, 0)
-        has("a writer's refusal", cluster.connect(1, 0, "writer").ask("CONFIG", "SET", "maxmemory", "9mb").error, "NOPERM")
+        has(
+            "a writer's refusal",
+            cluster.connect(1, 0, "writer").ask("CONFIG", "SET", "maxmemory", "9mb").error,
+            "NOPERM",
+        )
         check("the answer", admin.ask("CONFIG", "SET", "maxmemory", "8mb").value, b"OK")
         difference = 'CONFIG SET has it run with [database.0] memory = "8MiB" (instead of "2MiB")'
         has("the status", cluster.run("status").stdout, *(f"n{node}: {difference}" for node in NODES))

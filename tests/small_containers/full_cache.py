@@ -1,4 +1,5 @@
-"""Fills a cache whose limit lies beyond its container of 256 MiB: as `redis-server`, and as three nodes. It has to evict.
+"""A cache whose limit lies beyond its container of 256 MiB has to evict: as `redis-server`, and as three nodes.
+Then the containers grow, and a limit without a setting has to follow.
 
 python3 tests/small_containers/full_cache.py JUMPGATE
 
@@ -14,7 +15,7 @@ sys.dont_write_bytecode = True
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "redis_clients"))
 
 from cgroups import Group, NoCgroups, limited_groups  # noqa: E402
-from checks import check  # noqa: E402
+from checks import check, until  # noqa: E402
 from containers import Containers  # noqa: E402
 from resp import Connection  # noqa: E402
 from servers import RealServer  # noqa: E402
@@ -52,6 +53,20 @@ class Cache(Containers):
         return super().settings() + '\n[database.0]\nwhen_full = "evict"\n'
 
 
+def follow_resizing(program: str, work: str, groups: dict[int, Group]) -> None:
+    """An automatic limit is 65 % of the container without the program's 48 MiB, also after that has grown."""
+    cluster = Containers(program, pathlib.Path(work, "resized"), groups, LIMIT, None)
+    try:
+        for group in groups.values():
+            group.forbid_swap("memory.memsw.limit_in_bytes", 2 * LIMIT)
+            group.limit(2 * LIMIT)
+        connection, expected = Connection(cluster.standalone_port(1)), (2 * LIMIT - (48 << 20)) * 65 // 100
+        until("a higher limit", lambda: int(connection.ask("CONFIG", "GET", "maxmemory").value[1].value) == expected)
+        print("the limit follows a resized container", flush=True)
+    finally:
+        cluster.stop()
+
+
 def fill_cluster(program: str, work: str, groups: dict[int, Group]) -> None:
     cluster = Cache(program, pathlib.Path(work, "nodes"), groups, LIMIT, "200MiB")
     try:
@@ -66,6 +81,7 @@ def main() -> None:
         with tempfile.TemporaryDirectory() as work, limited_groups([1, 2, 3], LIMIT) as groups:
             fill_redis_server(sys.argv[1], work, groups[1])
             fill_cluster(sys.argv[1], work, groups)
+            follow_resizing(sys.argv[1], work, groups)
     except NoCgroups as error:
         print(error, file=sys.stderr)
         sys.exit(3)

@@ -1,4 +1,4 @@
-"""Celery's queue fills while its workers are stopped, and an operator mends that without a restart: incident.py JUMPGATE
+"""Celery's queue fills, and an operator mends that without a restart: incident.py JUMPGATE
 
 The operator finds the cause with `status` and `top` alone, and raises the limit. No acknowledged job may be missing.
 """
@@ -11,8 +11,8 @@ import sys
 import programs
 
 sys.path.append(str(programs.FOLDER.parent))
-from checks import check, until  # noqa: E402
-from steered import Steered, fill, has, steered  # noqa: E402
+from checks import check, until
+from steered import Steered, fill, has, steered
 
 JOBS = 3000
 

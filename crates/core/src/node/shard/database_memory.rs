@@ -215,13 +215,19 @@ impl ShardCore {
                 true => self.shrink(now, index, database, target, STEPS_AT_ONCE_MAX, None),
                 false => Progress::Exhausted,
             };
-            let due_at = match progress {
-                Progress::Paid | Progress::Exhausted => {
-                    self.waiting.retry_all();
-                    continue;
+            if matches!(progress, Progress::Paid | Progress::Exhausted) {
+                self.waiting.retry_all();
+            }
+            let (target, due_at) = match (progress, self.limited(KeySpace::Database(database))) {
+                (Progress::Unfinished, _) => (target, now),
+                (Progress::Waiting, _) => (target, now + SWEEP_EVERY),
+                // Until the last eviction is committed, the earlier ones count twice. So the size is checked again then.
+                (Progress::Paid, Some((_, limit)))
+                    if self.database_evictions.freeing_bytes(database, &self.replicas[index]) > 0 =>
+                {
+                    (limit, now + SWEEP_EVERY)
                 }
-                Progress::Unfinished => now,
-                Progress::Waiting => now + SWEEP_EVERY,
+                (Progress::Paid | Progress::Exhausted, _) => continue,
             };
             self.database_evictions.targets.insert(database, (index, target));
             self.database_evictions.due_at = self.database_evictions.due_at.min(due_at);
