@@ -183,7 +183,7 @@ fn each_mistake_has_its_message() {
         ("cluster = 1", "1: [cluster]: has to be a table"),
         (
             "[cluster]\nreplica = 2",
-            "2: [cluster] replica: there is no such setting; did you mean replicas? allowed are name, replicas, min_copies, partitions, keep, journal, restart_quorum, accept_loss_up_to, trust_folders, sync_interval, replace_after, demote_after",
+            "2: [cluster] replica: there is no such setting; did you mean replicas? allowed are name, replicas, min_copies, partitions, keep, journal, restart_quorum, accept_loss_up_to, trust_folders, sync_interval, replace_after, demote_after, log_level, watch_config",
         ),
         (
             "[cluster]\nname = ''",

@@ -181,7 +181,8 @@ fn a_limit_below_the_data_deletes_only_what_its_rule_evicts() {
     assert!(is_error(&set(&mut world, QUEUE, "more", 1000)));
     world.change_memory_settings(|settings| settings.memory_bytes_max = LIMIT / 4);
     world.run(Duration::from_secs(1));
-    assert!(is_error(&set(&mut world, SESSIONS, "more", 1000)));
+    // The cache makes room for as long as it has keys.
+    assert!((0..30).any(|nth| is_error(&set(&mut world, SESSIONS, nth, 1000))));
     assert_eq!(ask(&mut world, QUEUE, "DBSIZE"), Reply::number(60));
     world.change_memory_settings(|settings| settings.memory_bytes_max = 10 * LIMIT);
     set_limit(&mut world, QUEUE, LIMIT, WhenFull::Refuse);
