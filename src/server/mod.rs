@@ -267,6 +267,7 @@ impl Server {
         }
         tasks.spawn(Arc::clone(&engine).drive_shards(0..options.shards, shutdown.clone()));
         tasks.spawn(Arc::clone(&engine).drive_progress(shutdown.clone()));
+        tasks.spawn(shutdown.clone().run_until_cancelled_owned(Arc::clone(&engine).drive_missed_changes()));
         let sink = Arc::new(Sink { engine: Arc::clone(&engine) });
         watch_files(config, streams, &inbox.0, &counters, &guard, &shutdown, &tasks);
         plane.start_listener(sockets.stream, sink);

@@ -49,7 +49,7 @@ fn reload_lines(settings: &NodeSettings) -> Vec<String> {
     let node = printable(&settings.node);
     let mut lines = match &settings.failure {
         Some(why) => return vec![format!("{node}: FAILED: {}", printable(why))],
-        None if settings.is_down => vec![format!("{node}: is down, and reads its file when it starts")],
+        None if settings.is_down => vec![format!("{node}: is down, and reads its file when it starts or returns")],
         None if settings.taken.is_empty() => vec![format!("{node}: nothing has changed")],
         None => lines_of(settings, "now runs with", &settings.taken).collect(),
     };
@@ -60,7 +60,7 @@ fn reload_lines(settings: &NodeSettings) -> Vec<String> {
 /// How a node's settings differ from its file, and its warnings.
 pub(super) fn difference_lines(settings: &NodeSettings) -> Vec<String> {
     let warning = |text: &String| format!("WARNING: {}: {}", printable(&settings.node), printable(text));
-    lines_of(settings, "CONFIG SET has it run with", &settings.overridden)
+    lines_of(settings, "until it restarts, CONFIG SET has it run with", &settings.overridden)
         .chain(lines_of(settings, "needs a restart for", &settings.needs_restart))
         .chain(settings.warnings.iter().map(warning))
         .collect()

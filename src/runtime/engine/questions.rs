@@ -1,5 +1,9 @@
 //! Carries a gateway's [`NodeQuestion`] to the gateways of all nodes, and their answers back.
+//!
+//! A node that is paused or cut off returns with its earlier settings, and may become a primary again. So the asking node keeps
+//! each change that such a process has missed, and repeats it once that process is up.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -11,10 +15,16 @@ use jumpgate_types::api::{NodeAnswer, NodeQuestion, Unanswered};
 use jumpgate_types::base::{Level, NodeId, Slot};
 use rustc_hash::FxHashMap;
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{sleep, timeout};
 
 use super::Engine;
+
+/// How often a node with missed changes is looked for. It needs longer than this to get its partitions back.
+const MISSED_LOOK_EVERY: Duration = Duration::from_millis(20);
+const MISSED_ANSWERED_WITHIN: Duration = Duration::from_secs(1);
+/// The most changes that are kept for one process. Older ones are dropped.
+const MISSED_MAX: usize = 256;
 
 /// The node that was asked, and the caller that waits for it, by the number of the question.
 type Awaited = FxHashMap<u64, (NodeId, oneshot::Sender<NodeAnswer>)>;
@@ -26,6 +36,9 @@ pub(super) struct Questions {
     answerer: OnceLock<(Answerer, Handle)>,
     awaited: Mutex<Awaited>,
     last_id: AtomicU64,
+    /// The changes that each process hasn't confirmed, the oldest first. No queue is empty.
+    missed: Mutex<BTreeMap<NodeId, VecDeque<NodeQuestion>>>,
+    has_missed: Notify,
 }
 
 impl Questions {
@@ -43,6 +56,20 @@ impl Questions {
         self.awaited.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn missed(&self) -> MutexGuard<'_, BTreeMap<NodeId, VecDeque<NodeQuestion>>> {
+        self.missed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn add_missed(&self, node: NodeId, change: NodeQuestion) {
+        let mut missed = self.missed();
+        let changes = missed.entry(node).or_default();
+        if changes.len() == MISSED_MAX {
+            changes.pop_front();
+        }
+        changes.push_back(change);
+        self.has_missed.notify_one();
+    }
+
     /// Notes a question for `node`. Returns its number, and where its answer arrives.
     fn open(&self, node: NodeId) -> (u64, oneshot::Receiver<NodeAnswer>) {
         let (caller, answer) = oneshot::channel();
@@ -57,11 +84,56 @@ impl Questions {
 impl Engine {
     /// See [`jumpgate_gateway::service::Core::ask_nodes`].
     pub(super) async fn ask_all(&self, question: NodeQuestion, wait: Duration) -> NodeAnswers {
+        let is_change = matches!(question, NodeQuestion::Reload | NodeQuestion::Override(_));
         let ask = async |(slot, name): (u8, &String)| {
-            let answer = timeout(wait, self.ask(Slot(slot), question)).await;
-            (name.clone(), answer.unwrap_or(Err(Unanswered::Silent)))
+            let slot = Slot(slot);
+            let other = self.view.load().registered(slot).filter(|_| is_change && slot != self.options.me.slot);
+            // A change must not overtake those that the node has missed.
+            let is_behind = || other.is_some_and(|node| self.questions.missed().contains_key(&node));
+            let asking = async {
+                while is_behind() && self.view.load().up.contains(slot) {
+                    sleep(MISSED_LOOK_EVERY).await;
+                }
+                self.ask(slot, question).await
+            };
+            let answer = timeout(wait, asking).await.unwrap_or(Err(Unanswered::Silent));
+            if let (Some(node), Err(Unanswered::Down | Unanswered::Silent)) = (other, &answer) {
+                self.questions.add_missed(node, question);
+            }
+            (name.clone(), answer)
         };
         join_all((0..).zip(&self.options.names).map(ask)).await
+    }
+
+    /// Repeats the changes that other processes have missed, until they confirm them or are replaced. It never ends.
+    pub(crate) async fn drive_missed_changes(self: Arc<Self>) {
+        loop {
+            let oldest: Vec<(NodeId, NodeQuestion)> = {
+                let view = self.view.load();
+                let mut missed = self.questions.missed();
+                missed.retain(|node, _| view.registered(node.slot) == Some(*node) && view.level >= Level::SIXTH);
+                missed.iter().filter_map(|(node, changes)| Some((*node, *changes.front()?))).collect()
+            };
+            if oldest.is_empty() {
+                self.questions.has_missed.notified().await;
+            } else if !join_all(oldest.into_iter().map(|(node, change)| self.repeat(node, change)))
+                .await
+                .contains(&true)
+            {
+                sleep(MISSED_LOOK_EVERY).await;
+            }
+        }
+    }
+
+    /// Sends the oldest missed `change` to `node`. Returns whether that has confirmed it.
+    async fn repeat(&self, node: NodeId, change: NodeQuestion) -> bool {
+        let is_confirmed = matches!(timeout(MISSED_ANSWERED_WITHIN, self.ask(node.slot, change)).await, Ok(Ok(_)));
+        let mut missed = self.questions.missed();
+        if is_confirmed && let Some(changes) = missed.get_mut(&node) {
+            changes.pop_front();
+            missed.retain(|_, changes| !changes.is_empty());
+        }
+        is_confirmed
     }
 
     async fn ask(&self, slot: Slot, question: NodeQuestion) -> Result<NodeAnswer, Unanswered> {

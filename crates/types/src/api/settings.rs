@@ -22,7 +22,7 @@ pub struct ClusterSettings {
 pub struct NodeSettings {
     /// The node's name.
     pub node: String,
-    /// Whether the node is down. It wasn't asked, and reads its file when it starts.
+    /// Whether the node is down. If the same process returns, it gets the change then.
     pub is_down: bool,
     /// Why the node changed nothing, or why its answer is missing.
     pub failure: Option<String>,
