@@ -405,6 +405,17 @@ fn a_cache_that_meets_its_container_first_evicts_and_stays_within_it() {
     assert!(world.resident_percent(N2) >= 65 && !world.is_broken(), "{} %", world.resident_percent(N2));
 }
 
+#[test]
+fn a_cache_shrinks_to_a_lowered_limit_without_a_write() {
+    let mut world = formed(WorldOptions { evicts: true, memory_bytes: Some(10 << 20), ..WorldOptions::default() });
+    (0..900).for_each(|nth| assert!(is_done(&mut world, put(nth, 1000))));
+    let limit = held(&world, N1) / 3;
+    world.change_memory_settings(|settings| settings.memory_bytes_max = limit);
+    world.run(Duration::from_secs(2));
+    let percent = held(&world, N1) * 100 / limit;
+    assert!((70..=130).contains(&percent) && !world.is_broken(), "{percent} %");
+}
+
 /// The share of its data, in percent, that a cache keeps while it is written and something else fills its processes.
 fn kept_under_lasting_strain() -> u64 {
     let mut world = formed(WorldOptions { evicts: true, memory_bytes: Some(10 << 20), ..WorldOptions::default() });

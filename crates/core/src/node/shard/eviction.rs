@@ -185,6 +185,12 @@ impl Evictor {
         self.balance -= price;
     }
 
+    /// Replaces the balance by a debt of `bytes`, which is paid without waiting for a write.
+    pub(super) const fn owe(&mut self, now: Instant, bytes: u64) {
+        self.balance = -(bytes as i64);
+        self.due_at = now;
+    }
+
     const fn credit(&mut self, evicted_bytes: u64) {
         self.balance += evicted_bytes as i64;
     }

@@ -1,7 +1,7 @@
 //! Admits writes by the memory limit. A full node refuses them, or evicts the least recently used values.
 //!
 //! While any node with a copy is short of memory, a write has a price: about twice the bytes that it adds are evicted.
-//! So the data shrinks while clients write, and only then. A write waits for its evictions only if it doesn't fit
+//! So the data shrinks while clients write, or when an operator lowers the limit. A write waits for its evictions only if it doesn't fit
 //! without them.
 //!
 //! The shard keeps a balance: evictions add to it, writes take from it. `eviction` finds the shard that evicts, and
@@ -134,6 +134,17 @@ impl ShardCore {
 
     const fn node_bytes(&self) -> u64 {
         self.memory_bytes() + self.context.other_shards_bytes
+    }
+
+    /// What this shard has to evict if its node is beyond its limit. The primaries of all nodes take the same share of what they
+    /// lead, because each eviction frees every copy.
+    pub(super) fn excess_bytes(&self) -> u64 {
+        let Memory { node_bytes, bytes_max, .. } = self.memory();
+        if !self.context.evicts_any || node_bytes <= bytes_max {
+            return 0;
+        }
+        let led_bytes: usize = self.replicas.led().iter().map(|index| self.replicas[*index].table().bytes()).sum();
+        (led_bytes as u128 * u128::from(node_bytes - bytes_max) / u128::from(node_bytes)) as u64
     }
 
     /// Whether `work`, a write to the partition at `index`, may begin. Evicts values for it if that is configured.

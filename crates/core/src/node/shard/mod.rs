@@ -514,6 +514,7 @@ impl ShardCore {
             self.replicas.iter_mut().for_each(|replica| replica.set_options(&options));
         }
         self.evictor.forget();
+        self.evictor.owe(now, self.excess_bytes());
         self.shrink_databases_to_limits(now);
         self.waiting.retry_all();
         self.maybe_retry(now);
