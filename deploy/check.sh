@@ -197,7 +197,7 @@ fi
 # Some of what it finds it only says, so that it must say nothing. The program needn't be installed here.
 unit() {
     local name=${1##*/}
-    sed 's|^ExecStart=/usr/local/bin/jumpgate|ExecStart=/bin/true|' "$1" >"$work/$name"
+    sed 's|=/usr/local/bin/jumpgate|=/bin/true|' "$1" >"$work/$name"
     systemd-analyze verify --man=no "$work/$name" >"$work/said" 2>&1 || { cat "$work/said"; return 1; }
     grep -F "$name" "$work/said" && return 1
     return 0

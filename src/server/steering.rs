@@ -9,6 +9,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use indicatif::BinaryBytes;
 use jumpgate_gateway::{GatewayOptions, LiveSettings, Steering};
 use jumpgate_types::api::{MemoryOverride, NodeSettings};
 use jumpgate_types::base::Slot;
@@ -138,7 +139,7 @@ impl NodeSteering {
         state.running = running;
         state.memory = memory;
         self.live.replace(&state.gateway_options(self.slot));
-        let mut report = state.report();
+        let mut report = state.report(self.engine.load().memory_bytes);
         report.taken = taken;
         report
     }
@@ -156,7 +157,8 @@ impl Steering for NodeSteering {
     }
 
     fn report(&self) -> NodeSettings {
-        lock(&self.state).report()
+        let data_bytes = self.engine.load().memory_bytes;
+        lock(&self.state).report(data_bytes)
     }
 
     fn reload(&self) -> NodeSettings {
@@ -210,12 +212,22 @@ impl State {
         GatewayOptions { memory, ..gateway_options(&self.running, slot) }
     }
 
-    fn report(&self) -> NodeSettings {
+    /// For a node that holds `data_bytes`.
+    fn report(&self, data_bytes: u64) -> NodeSettings {
         let as_configured = self.running.with_live_settings_of(&self.configured);
         let mut report = NodeSettings::default();
         report.needs_restart = as_configured.changes_to(&self.configured);
         report.overridden = as_configured.changes_to(&self.running);
         report.warnings = self.file_warnings.iter().cloned().chain(self.memory.warning()).collect();
+        let after_restart = self.memory.replanned(&as_configured).most_data_bytes();
+        if after_restart < self.memory.most_data_bytes().min(data_bytes) {
+            report.warnings.push(format!(
+                "it holds {}, and after a restart it would have room for only {}. Write [limits] memory into cluster.toml before \
+                 any node restarts",
+                BinaryBytes(data_bytes),
+                BinaryBytes(after_restart)
+            ));
+        }
         report
     }
 }

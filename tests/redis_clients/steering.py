@@ -61,8 +61,12 @@ def a_lower_limit_deletes_nothing_that_may_not_be_evicted() -> None:
         check("the keys", sessions.ask("DBSIZE").value, b"20000")
         cluster.edit('memory = "8MiB"', 'memory = "8MiB"\nwhen_full = "evict"\nevict_in_databases = "all"')
         cluster.run("reload")
-        check("the refusals of a cache", fill(sessions, range(20_000, 40_000)), 0)
-        check("whether it has shrunk to its limit", 5000 < int(sessions.ask("DBSIZE").value) < 9000, True)
+        until("its shrinking without a write", lambda: int(sessions.ask("DBSIZE").value) < 9000)
+        check("the refusals of a cache", fill(sessions, range(20_000, 21_000)), 0)
+        check("whether it is still nearly full", int(sessions.ask("DBSIZE").value) > 6000, True)
+        sessions.ask("CONFIG", "SET", "maxmemory", "50mb")
+        fill(sessions, range(10_000))
+        has("the status", cluster.run("status").stdout, "after a restart it would have room for only 8.00 MiB")
 
 
 def a_signal_changes_one_node() -> None:
@@ -113,7 +117,7 @@ def config_set_reaches_all_nodes_and_lasts_until_the_file_changes_it() -> None:
             "NOPERM",
         )
         check("the answer", admin.ask("CONFIG", "SET", "maxmemory", "8mb").value, b"OK")
-        difference = 'CONFIG SET has it run with [database.0] memory = "8MiB" (instead of "2MiB")'
+        difference = 'until it restarts, CONFIG SET has it run with [database.0] memory = "8MiB" (instead of "2MiB")'
         has("the status", cluster.run("status").stdout, *(f"n{node}: {difference}" for node in NODES))
         cluster.edit('memory = "100MiB"', 'memory = "90MiB"')
         cluster.run("reload")
@@ -136,6 +140,20 @@ def config_set_reaches_all_nodes_and_lasts_until_the_file_changes_it() -> None:
         check("a neighbour's policy", cluster.setting("maxmemory-policy", 1), ["noeviction"] * 3)
 
 
+def a_paused_node_gets_the_changes_that_it_has_missed() -> None:
+    with steered(has_faults=True) as cluster:
+        admin = cluster.connect(1, 2)
+        cluster.nodes[2].send_signal(signal.SIGSTOP)
+        until("its being down", lambda: "n2: is down" in cluster.run("reload").stdout)
+        cluster.edit('memory = "2MiB"', 'memory = "3MiB"')
+        cluster.run("reload")
+        for size in ("20mb", "50mb"):
+            until("an answer", lambda size=size: admin.ask("CONFIG", "SET", "maxmemory", size).value == b"OK")
+        cluster.nodes[2].send_signal(signal.SIGCONT)
+        until("its catching up", lambda: cluster.setting("maxmemory", 2) == [str(50 * MIB)] * 3)
+        check("the limits from the file", cluster.setting("maxmemory", 0), [str(3 * MIB)] * 3)
+
+
 if __name__ == "__main__":
     for test in (
         a_reload_takes_limits_and_names_what_needs_a_restart,
@@ -145,6 +163,7 @@ if __name__ == "__main__":
         a_watched_file_needs_no_order,
         patience_changes_for_open_connections,
         config_set_reaches_all_nodes_and_lasts_until_the_file_changes_it,
+        a_paused_node_gets_the_changes_that_it_has_missed,
     ):
         if os.environ.get("ONLY", "") in test.__name__:
             test()

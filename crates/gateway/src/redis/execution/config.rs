@@ -45,6 +45,8 @@ const POLICY: &str = "maxmemory-policy";
 /// The ends of the steps that change a setting of cluster.toml.
 const THEN_RELOAD: &str = "in cluster.toml, then run `jumpgate reload`";
 const THEN_RESTART: &str = "in cluster.toml, then restart the nodes one by one";
+/// The step for the program under the name `redis-server`.
+const IN_REDIS_CONF: &str = "change it in redis.conf or the options, then restart";
 /// The settings of cluster.toml that [`Setting::source`] names, and that change without a restart.
 const RELOADED: [&str; 4] = ["[limits] connections", "[limits] memory", "[limits] when_full", "[database.N]"];
 
@@ -151,6 +153,9 @@ pub(super) async fn answer(
         "resetstat" => {
             executor.server.statistics.reset(shared);
             Ok(Reply::status("OK"))
+        }
+        _ if shared.process.redis_server.is_some() => {
+            Err(Failure::generic("settings are in redis.conf or the options; there are CONFIG GET, SET and RESETSTAT"))
         }
         _ => Err(Failure::generic("settings are in cluster.toml; there are CONFIG GET, SET and RESETSTAT")),
     }
@@ -293,7 +298,10 @@ fn check_unchanged(shared: &Shared, settings: &[Setting], name: &str, text: &str
         return Ok(());
     }
     let remedy = match source {
-        _ if shared.process.redis_server.is_some() => "it can't change while the server runs".to_owned(),
+        Some(_) if shared.process.redis_server.is_some() => {
+            format!("it can't change while the server runs: {IN_REDIS_CONF}")
+        }
+        None if shared.process.redis_server.is_some() => "it can't change while the server runs".to_owned(),
         Some(source) if RELOADED.iter().any(|start| source.starts_with(start)) => {
             format!("change {source} {THEN_RELOAD}")
         }
@@ -308,11 +316,7 @@ fn check_unchanged(shared: &Shared, settings: &[Setting], name: &str, text: &str
 fn step_instead(shared: &Shared, name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase();
     let (_, step) = STEPS_INSTEAD.iter().find(|(starts, _)| starts.iter().any(|start| name.starts_with(start)))?;
-    Some(if shared.process.redis_server.is_some() {
-        "change it in redis.conf or the options, then restart"
-    } else {
-        step
-    })
+    Some(if shared.process.redis_server.is_some() { IN_REDIS_CONF } else { step })
 }
 
 /// The key space whose memory the client is told: its own, or else the first one that its token reaches. Libraries send
