@@ -37,7 +37,8 @@ impl Config {
         changed
     }
 
-    /// This configuration after a `CONFIG SET`. A database for which `file` has a limit or a rule stands for the whole server.
+    /// This configuration after a `CONFIG SET`. A database for which `file` has a limit or a rule stands for the whole
+    /// server.
     pub(crate) fn with_override(&self, file: &Self, values: MemoryOverride) -> Result<Self, String> {
         let mut changed = self.clone();
         let number = values.database.map(|database| usize::from(database.number()));

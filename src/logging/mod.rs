@@ -90,8 +90,8 @@ pub fn start_logging(format: LogFormat, level: Level) -> Option<Flush> {
     started.then_some(flush)
 }
 
-/// Logs everything of at least `level` from now on, or with `None` what [`start_logging`] was told. `RUST_LOG` still counts
-/// more.
+/// Logs everything of at least `level` from now on, or with `None` what [`start_logging`] was told. `RUST_LOG` still
+/// counts more.
 pub(crate) fn set_level(level: Option<Level>) {
     SET_LEVEL.get().inspect(|set_level| set_level(level));
 }

@@ -1,7 +1,7 @@
 //! SIGHUP, which would kill a node and all that it holds in memory. Log rotation sends it, and so does a closed terminal.
 //!
-//! A node with a file reads that again, and any other logs the signal and goes on. A thread of its own waits for it, because
-//! the first worker is busy while a node loads its data.
+//! A node with a file reads that again, and any other logs the signal and goes on. A thread of its own waits for it,
+//! because the first worker is busy while a node loads its data.
 
 use std::io::{self, IsTerminal as _};
 use std::sync::Arc;

@@ -394,8 +394,8 @@ impl Acceptor {
         }
     }
 
-    /// Closes connections if the node needs the memory that they have borrowed. HTTP and Redis clients each keep half of
-    /// the limit, so that neither pays for the other's connections, or for subscriptions.
+    /// Closes connections if the node needs the memory that they have borrowed. HTTP and Redis clients each keep half
+    /// of the limit, so that neither pays for the other's connections, or for subscriptions.
     fn give_back_memory(&self) {
         let count = self.shared.pool.recalled_bytes().checked_div(connection_bytes(&self.shared.options));
         let Some(count @ 1..) = count else { return };

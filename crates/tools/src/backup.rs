@@ -203,7 +203,8 @@ impl Backup {
         }
     }
 
-    /// Hands over those `earlier` backups for which the command has failed, the newest first, until the next backup is `due`.
+    /// Hands over those `earlier` backups for which the command has failed, the newest first, until the next backup is
+    /// `due`.
     async fn hand_over_unsent(&self, earlier: &[Listed], due: Instant) {
         let Ok(Some(command)) = HandOver::parse(self.then.as_deref()) else { return };
         for Listed { path, .. } in earlier.iter().rev().filter(|backup| unsent_mark(&backup.path).exists()) {

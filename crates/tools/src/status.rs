@@ -147,7 +147,8 @@ impl Status {
     }
 }
 
-/// How the nodes' settings differ from their files, and which limits don't fit. `None` if the cluster can't tell, or won't.
+/// How the nodes' settings differ from their files, and which limits don't fit. `None` if the cluster can't tell, or
+/// won't.
 async fn settings_lines(client: &Client, status: &ClusterStatus) -> Option<Vec<String>> {
     if Level(status.level) < Level::SIXTH {
         return None;

@@ -17,7 +17,8 @@ use super::{Failure, KeyOptions, Target};
 /// flooded.
 const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 
-/// If the main key space has no change for this long, the user may be watching the wrong keys. Further looks become rarer.
+/// If the main key space has no change for this long, the user may be watching the wrong keys. Further looks become
+/// rarer.
 const QUIET_FOR: Duration = Duration::from_secs(1);
 const LOOKS_APART_MAX: Duration = Duration::from_secs(60);
 

@@ -1,7 +1,7 @@
 //! Carries a gateway's [`NodeQuestion`] to the gateways of all nodes, and their answers back.
 //!
-//! A node that is paused or cut off returns with its earlier settings, and may become a primary again. So the asking node keeps
-//! each change that such a process has missed, and repeats it once that process is up.
+//! A node that is paused or cut off returns with its earlier settings, and may become a primary again. So the asking
+//! node keeps each change that such a process has missed, and repeats it once that process is up.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -49,8 +49,8 @@ pub(crate) fn route_of(path: &str) -> &str {
     Scope::split(path).map_or("", |(_, route)| route)
 }
 
-/// Whether a path is that of [`LIST`], [`MEMBERS`], [`SEARCH`], [`USAGE`], [`READ_STRING`] or a backup. These routes need
-/// only the role `read`, although their method is POST.
+/// Whether a path is that of [`LIST`], [`MEMBERS`], [`SEARCH`], [`USAGE`], [`READ_STRING`] or a backup. These routes
+/// need only the role `read`, although their method is POST.
 pub(crate) fn is_posted_listing(path: &str) -> bool {
     matches!(
         Scope::split(path),

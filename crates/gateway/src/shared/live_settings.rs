@@ -26,7 +26,8 @@ pub trait Steering: Send + Sync {
     fn set(&self, values: MemoryOverride) -> NodeSettings;
 }
 
-/// The settings in force. They replace the fields of [`GatewayOptions`] with the same names, which are those of the start.
+/// The settings in force. They replace the fields of [`GatewayOptions`] with the same names, which are those of the
+/// start.
 #[derive(Debug)]
 pub struct LiveSettings {
     current: ArcSwap<Settings>,

@@ -1,4 +1,5 @@
-//! What the process around a gateway does for it: it makes RDB files, changes settings, and may stand in the place of `redis-server`.
+//! What the process around a gateway does for it: it makes RDB files, changes settings, and may stand in the place of
+//! `redis-server`.
 
 use std::sync::Arc;
 

@@ -237,7 +237,8 @@ fn fill_queue(world: &mut World, bytes: usize) -> Reply {
     ask(world, QUEUE, "LLEN jobs")
 }
 
-/// Runs a worker's script, which stores more than it pops, until the queue is empty or the script is refused. Returns how many.
+/// Runs a worker's script, which stores more than it pops, until the queue is empty or the script is refused. Returns
+/// how many.
 fn finish_jobs(world: &mut World) -> usize {
     let result = "r".repeat(1500);
     let finishes = |nth: &usize| {

@@ -49,8 +49,8 @@ impl<'a> Folder<'a> {
         Ok(finished.map(|(began_at, path, _)| Listed { totals: totals(&path), path, began_at }).collect())
     }
 
-    /// Deletes the unfinished files of backups that were killed, and the marks of backups that are gone. A running backup has
-    /// locked its file.
+    /// Deletes the unfinished files of backups that were killed, and the marks of backups that are gone. A running
+    /// backup has locked its file.
     pub(super) fn delete_abandoned(&self) -> io::Result<()> {
         let files = self.files()?;
         for (_, mark, _) in files.iter().filter(|(_, mark, rest)| rest == UNSENT && !mark.with_extension("").exists()) {

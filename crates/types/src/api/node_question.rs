@@ -1,6 +1,7 @@
 //! What one node's gateway asks of all nodes' gateways, for an operator. Since level 6.
 //!
-//! The questions travel over the stream plane, which is authenticated. The asking gateway has checked the operator's token.
+//! The questions travel over the stream plane, which is authenticated. The asking gateway has checked the operator's
+//! token.
 
 use bincode::{Decode, Encode};
 

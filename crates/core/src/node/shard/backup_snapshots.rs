@@ -12,8 +12,8 @@ use jumpgate_types::redis::{Reply, RunReplies};
 use super::ShardCore;
 use super::in_flight::Work;
 
-/// How long the rings keep effects for a reader that has stopped asking. The effects count in the resident size, so in a
-/// small container they take memory from clients.
+/// How long the rings keep effects for a reader that has stopped asking. The effects count in the resident size, so in
+/// a small container they take memory from clients.
 const AWAITED_FOR: Duration = Duration::from_secs(5);
 /// With more readers than this, the reader that has been silent for longest may have to begin again.
 const READERS_MAX: usize = 16;

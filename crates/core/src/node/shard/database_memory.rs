@@ -221,7 +221,7 @@ impl ShardCore {
             let (target, due_at) = match (progress, self.limited(KeySpace::Database(database))) {
                 (Progress::Unfinished, _) => (target, now),
                 (Progress::Waiting, _) => (target, now + SWEEP_EVERY),
-                // Until the last eviction is committed, the earlier ones count twice. So the size is checked again then.
+                // Until the last eviction is committed, the earlier ones count twice. So the size is checked then.
                 (Progress::Paid, Some((_, limit)))
                     if self.database_evictions.freeing_bytes(database, &self.replicas[index]) > 0 =>
                 {

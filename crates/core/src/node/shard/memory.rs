@@ -1,8 +1,8 @@
 //! Admits writes by the memory limit. A full node refuses them, or evicts the least recently used values.
 //!
 //! While any node with a copy is short of memory, a write has a price: about twice the bytes that it adds are evicted.
-//! So the data shrinks while clients write, or when an operator lowers the limit. A write waits for its evictions only if it doesn't fit
-//! without them.
+//! So the data shrinks while clients write, or when an operator lowers the limit. A write waits for its evictions only
+//! if it doesn't fit without them.
 //!
 //! The shard keeps a balance: evictions add to it, writes take from it. `eviction` finds the shard that evicts, and
 //! `candidates` the value. All shards of a node share its memory, because one key or tag may have most of the data.
@@ -136,8 +136,8 @@ impl ShardCore {
         self.memory_bytes() + self.context.other_shards_bytes
     }
 
-    /// What this shard has to evict if its node is beyond its limit. The primaries of all nodes take the same share of what they
-    /// lead, because each eviction frees every copy.
+    /// What this shard has to evict if its node is beyond its limit. The primaries of all nodes take the same share of
+    /// what they lead, because each eviction frees every copy.
     pub(super) fn excess_bytes(&self) -> u64 {
         let Memory { node_bytes, bytes_max, .. } = self.memory();
         if !self.context.evicts_any || node_bytes <= bytes_max {

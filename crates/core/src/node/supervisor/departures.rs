@@ -105,8 +105,8 @@ impl Supervisor {
         }
     }
 
-    /// Ends the drain of a running node if deaths have left fewer than `min_copies` nodes for data. Otherwise no write could
-    /// commit, and a new primary couldn't even answer reads, although the cluster has a quorum.
+    /// Ends the drain of a running node if deaths have left fewer than `min_copies` nodes for data. Otherwise no write
+    /// could commit, and a new primary couldn't even answer reads, although the cluster has a quorum.
     pub(super) fn end_needed_drain(&mut self, now: Instant, raft: &mut Raft, state: &ControlState) {
         let (Some(leadership), Some(settings)) = (&mut self.leadership, state.settings()) else { return };
         let roster = state.roster();

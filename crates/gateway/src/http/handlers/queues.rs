@@ -138,7 +138,8 @@ async fn list(
     if page.degraded { Err(no_quorum()) } else { Ok(page) }
 }
 
-/// Whether a library of jobs keeps results or past jobs under `name`. No worker waits for those, and they outnumber the queues.
+/// Whether a library of jobs keeps results or past jobs under `name`. No worker waits for those, and they outnumber the
+/// queues.
 fn is_bookkeeping(name: &str) -> bool {
     let is_of_rq = name.starts_with("rq:") && !name.starts_with("rq:queue:") && !name.starts_with("rq:scheduled:");
     let is_of_bullmq = name.starts_with("bull:") && BULLMQ_RECORDS.iter().any(|end| name.ends_with(end));

@@ -1,5 +1,5 @@
-//! `/v1/cluster/settings` and `/v1/admin/reload`: how all nodes' settings differ from their files, and the order to read
-//! those again. Any node asks all others, so neither needs a leader.
+//! `/v1/cluster/settings` and `/v1/admin/reload`: how all nodes' settings differ from their files, and the order to
+//! read those again. Any node asks all others, so neither needs a leader.
 
 use std::time::Duration;
 

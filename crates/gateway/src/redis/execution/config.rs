@@ -1,6 +1,6 @@
-//! `CONFIG`: the node's settings under Redis' names. `CONFIG SET` changes `maxmemory` and `maxmemory-policy` on all nodes.
-//! It changes `notify-keyspace-events`, those of `SLOWLOG`, and `save` and `appendonly` of `redis-server`, too. For
-//! every other setting it names the step that works.
+//! `CONFIG`: the node's settings under Redis' names. `CONFIG SET` changes `maxmemory` and `maxmemory-policy` on all
+//! nodes. It changes `notify-keyspace-events`, those of `SLOWLOG`, and `save` and `appendonly` of `redis-server`, too.
+//! For every other setting it names the step that works.
 
 use std::sync::Arc;
 
@@ -50,7 +50,8 @@ const IN_REDIS_CONF: &str = "change it in redis.conf or the options, then restar
 /// The settings of cluster.toml that [`Setting::source`] names, and that change without a restart.
 const RELOADED: [&str; 4] = ["[limits] connections", "[limits] memory", "[limits] when_full", "[database.N]"];
 
-/// Settings of Redis that `CONFIG GET` doesn't have, by the beginnings of their names, and the step that has their effect.
+/// Settings of Redis that `CONFIG GET` doesn't have, by the beginnings of their names, and the step that has their
+/// effect.
 const STEPS_INSTEAD: [(&[&str], &str); 7] = [
     (
         &["requirepass", "aclfile", "protected-mode"],
@@ -229,8 +230,8 @@ async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<R
     Ok(Reply::OK)
 }
 
-/// Whether all nodes get a value of `maxmemory` or its policy. One that this node has already changes nothing, so an automatic
-/// limit stays automatic. But an admin may repeat an earlier change, for a node that has restarted since.
+/// Whether all nodes get a value of `maxmemory` or its policy. One that this node has already changes nothing, so an
+/// automatic limit stays automatic. But an admin may repeat an earlier change, for a node that has restarted since.
 fn should_override(shared: &Shared, executor: &Executor, is_unchanged: bool) -> Result<bool, Failure> {
     match &shared.process.steering {
         Some(steering) if is_admin(executor) => Ok(!is_unchanged || !steering.report().overridden.is_empty()),

@@ -1,6 +1,7 @@
 //! Shows each command that a client of this node sends: as a line of `MONITOR`, and to the counts of the busiest keys.
 //!
-//! Without either, a command costs one read of a flag. No client waits for a monitor: one that lags too far is disconnected.
+//! Without either, a command costs one read of a flag. No client waits for a monitor: one that lags too far is
+//! disconnected.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
