@@ -49,6 +49,7 @@ mod write;
 
 use std::path::PathBuf;
 
+pub(crate) use changes::OverrideOrder;
 pub use error::{ConfigError, Place, Warning};
 use jumpgate_types::base::{Slot, limits};
 pub use tables::cluster::{ClusterConfig, Replicas};

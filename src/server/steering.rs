@@ -9,9 +9,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use indicatif::BinaryBytes;
 use jumpgate_gateway::{GatewayOptions, LiveSettings, Steering};
-use jumpgate_types::api::{MemoryOverride, NodeSettings};
+use jumpgate_types::api::{MemoryOverride, NodeSettings, OverrideStamp};
 use jumpgate_types::base::Slot;
 use tokio::sync::Notify;
 use tracing::{info, warn};
@@ -23,9 +22,9 @@ use super::host::blocking;
 use super::machine_memory::MemoryLimit;
 use super::memory_plan::MemoryPlan;
 use super::open_files;
-use crate::config::Config;
+use crate::config::{Config, OverrideOrder};
 use crate::logging;
-use crate::runtime::Engine;
+use crate::runtime::{Engine, unix_ms};
 
 /// How often the limit of the process is read, and a watched file.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -46,6 +45,7 @@ struct State {
     configured: Config,
     running: Config,
     memory: MemoryPlan,
+    order: OverrideOrder,
     /// Why the last reload changed nothing, or what the environment kept it from changing.
     file_warnings: Vec<String>,
 }
@@ -60,6 +60,7 @@ impl NodeSteering {
             configured: config.clone(),
             running: config.clone(),
             memory: memory.clone(),
+            order: OverrideOrder::default(),
             file_warnings: Vec::new(),
         };
         let live = Arc::new(LiveSettings::new(&state.gateway_options(slot)));
@@ -139,7 +140,7 @@ impl NodeSteering {
         state.running = running;
         state.memory = memory;
         self.live.replace(&state.gateway_options(self.slot));
-        let mut report = state.report(self.engine.load().memory_bytes);
+        let mut report = state.report();
         report.taken = taken;
         report
     }
@@ -157,8 +158,7 @@ impl Steering for NodeSteering {
     }
 
     fn report(&self) -> NodeSettings {
-        let data_bytes = self.engine.load().memory_bytes;
-        lock(&self.state).report(data_bytes)
+        lock(&self.state).report()
     }
 
     fn reload(&self) -> NodeSettings {
@@ -191,9 +191,13 @@ impl Steering for NodeSteering {
         report
     }
 
+    fn next_stamp(&self) -> OverrideStamp {
+        lock(&self.state).order.next_stamp(unix_ms(), self.slot)
+    }
+
     fn set(&self, values: MemoryOverride) -> NodeSettings {
         let mut state = lock(&self.state);
-        match state.running.with_override(&state.configured, values) {
+        match state.overridden_by(values) {
             Ok(running) => {
                 let memory = state.memory.replanned(&running);
                 self.apply(&mut state, running, memory)
@@ -212,22 +216,19 @@ impl State {
         GatewayOptions { memory, ..gateway_options(&self.running, slot) }
     }
 
-    /// For a node that holds `data_bytes`.
-    fn report(&self, data_bytes: u64) -> NodeSettings {
+    /// The running configuration after `values`.
+    fn overridden_by(&mut self, values: MemoryOverride) -> Result<Config, String> {
+        // Values that are refused must not count as the latest.
+        self.running.with_override(&self.configured, values)?;
+        self.running.with_override(&self.configured, self.order.admit(&self.configured, values))
+    }
+
+    fn report(&self) -> NodeSettings {
         let as_configured = self.running.with_live_settings_of(&self.configured);
         let mut report = NodeSettings::default();
         report.needs_restart = as_configured.changes_to(&self.configured);
         report.overridden = as_configured.changes_to(&self.running);
         report.warnings = self.file_warnings.iter().cloned().chain(self.memory.warning()).collect();
-        let after_restart = self.memory.replanned(&as_configured).most_data_bytes();
-        if after_restart < self.memory.most_data_bytes().min(data_bytes) {
-            report.warnings.push(format!(
-                "it holds {}, and after a restart it would have room for only {}. Write [limits] memory into cluster.toml before \
-                 any node restarts",
-                BinaryBytes(data_bytes),
-                BinaryBytes(after_restart)
-            ));
-        }
         report
     }
 }

@@ -6,7 +6,7 @@ import re
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from resp import Connection
 from servers import Cluster
@@ -45,13 +45,15 @@ class Steered(Cluster):
             connection.ask("SELECT", database)
         return connection
 
-    def command_line(self, *arguments: object) -> list[str]:
-        return [self.program, *map(str, arguments), "--url", ",".join(map(self.url, NODES))]
+    def command_line(self, *arguments: object, nodes: Iterable[int] = NODES) -> list[str]:
+        return [self.program, *map(str, arguments), "--url", ",".join(map(self.url, nodes))]
 
-    def run(self, *arguments: object, token: str = "admin") -> subprocess.CompletedProcess[str]:
+    def run(
+        self, *arguments: object, token: str = "admin", nodes: Iterable[int] = NODES
+    ) -> subprocess.CompletedProcess[str]:
         environment = {**os.environ, "JUMPGATE_TOKEN": self.tokens[token]}
         return subprocess.run(
-            self.command_line(*arguments), env=environment, check=False, capture_output=True, text=True
+            self.command_line(*arguments, nodes=nodes), env=environment, check=False, capture_output=True, text=True
         )
 
     def setting(self, name: str, database: int) -> list[str]:

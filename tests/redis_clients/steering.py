@@ -65,8 +65,7 @@ def a_lower_limit_deletes_nothing_that_may_not_be_evicted() -> None:
         check("the refusals of a cache", fill(sessions, range(20_000, 21_000)), 0)
         check("whether it is still nearly full", int(sessions.ask("DBSIZE").value) > 6000, True)
         sessions.ask("CONFIG", "SET", "maxmemory", "50mb")
-        fill(sessions, range(10_000))
-        has("the status", cluster.run("status").stdout, "after a restart it would have room for only 8.00 MiB")
+        has("the status", cluster.run("status").stdout, "WARNING: a node that restarts returns to its file's values")
 
 
 def a_signal_changes_one_node() -> None:
@@ -154,6 +153,22 @@ def a_paused_node_gets_the_changes_that_it_has_missed() -> None:
         check("the limits from the file", cluster.setting("maxmemory", 0), [str(3 * MIB)] * 3)
 
 
+def the_last_change_stays_whichever_node_repeats_an_earlier_one() -> None:
+    with steered(has_faults=True) as cluster:
+        first, second = cluster.connect(3, 2), cluster.connect(1, 2)
+        cluster.nodes[2].send_signal(signal.SIGSTOP)
+        until("its being down", lambda: "n2: is down" in cluster.run("reload").stdout)
+        # Each node repeats its changes one by one, so the longer queue of the earlier ones ends last.
+        for size in range(5, 35):
+            until("an answer", lambda size=size: first.ask("CONFIG", "SET", "maxmemory", f"{size}mb").value == b"OK")
+        until("an answer", lambda: second.ask("CONFIG", "SET", "maxmemory", "50mb").value == b"OK")
+        cluster.nodes[2].send_signal(signal.SIGCONT)
+        # A reload waits for the changes that its node still has to repeat.
+        for node in (1, 3):
+            until("its catching up", lambda node=node: "n2: nothing" in cluster.run("reload", nodes=[node]).stdout)
+        check("the limits", cluster.setting("maxmemory", 2), [str(50 * MIB)] * 3)
+
+
 if __name__ == "__main__":
     for test in (
         a_reload_takes_limits_and_names_what_needs_a_restart,
@@ -164,6 +179,7 @@ if __name__ == "__main__":
         patience_changes_for_open_connections,
         config_set_reaches_all_nodes_and_lasts_until_the_file_changes_it,
         a_paused_node_gets_the_changes_that_it_has_missed,
+        the_last_change_stays_whichever_node_repeats_an_earlier_one,
     ):
         if os.environ.get("ONLY", "") in test.__name__:
             test()

@@ -24,6 +24,9 @@ use super::signals::Signals;
 use super::watch::may_pass;
 use super::{Failure, Target};
 
+const OVERRIDES_END: &str = "WARNING: a node that restarts returns to its file's values, and may then evict keys or lack \
+    room for its copies. Write the new values into cluster.toml and run `jumpgate reload`; with redis-server, write them \
+    into redis.conf";
 /// How often `--watch` updates.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -154,7 +157,9 @@ async fn settings_lines(client: &Client, status: &ClusterStatus) -> Option<Vec<S
         return None;
     }
     let settings = client.of_last().with_timeout(SETTINGS_WITHIN).settings().await.ok()?;
-    Some(settings.nodes.iter().flat_map(difference_lines).collect())
+    let is_overridden = settings.nodes.iter().any(|node| !node.overridden.is_empty());
+    let warning = is_overridden.then(|| OVERRIDES_END.to_owned());
+    Some(settings.nodes.iter().flat_map(difference_lines).chain(warning).collect())
 }
 
 fn last_backup(LastBackup { began_at_ms, age_ms, keys, bytes, .. }: LastBackup) -> String {

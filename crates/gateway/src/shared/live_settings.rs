@@ -5,13 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use jumpgate_types::api::{Database, KeySpace, MemoryLimits, MemoryOverride, NodeSettings};
+use jumpgate_types::api::{Database, KeySpace, MemoryLimits, MemoryOverride, NodeSettings, OverrideStamp};
 use jumpgate_types::base::{DatabaseLimits, EvictInDatabases, WhenFull};
 
 use super::options::{GatewayOptions, RedisPatience};
 use crate::access::Grant;
 
-/// Changes a node's settings. Each method returns how they differ from the node's file afterwards, and may block.
+/// Changes a node's settings. Each change returns how they differ from the node's file afterwards, and may block.
 pub trait Steering: Send + Sync {
     /// The gateway's settings, which this keeps up to date.
     fn live_settings(&self) -> Arc<LiveSettings>;
@@ -22,7 +22,10 @@ pub trait Steering: Send + Sync {
     /// Reads the file again.
     fn reload(&self) -> NodeSettings;
 
-    /// Takes the values of a `CONFIG SET`.
+    /// The stamp for a `CONFIG SET` that this node has just received.
+    fn next_stamp(&self) -> OverrideStamp;
+
+    /// Takes the values of a `CONFIG SET`, except those that a later one has replaced.
     fn set(&self, values: MemoryOverride) -> NodeSettings;
 }
 

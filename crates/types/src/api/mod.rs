@@ -95,7 +95,7 @@ pub use node_question::{NodeAnswer, NodeQuestion, Unanswered};
 pub use request::{BatchPart, Change, Consistency, Match, Operation, Precondition, PutMode, Request, Returns};
 pub use response::{Item, Page, Response, Value};
 pub use scope::Scope;
-pub use settings::{ClusterSettings, EvictionPolicy, MemoryOverride, NodeSettings, SettingChange};
+pub use settings::{ClusterSettings, EvictionPolicy, MemoryOverride, NodeSettings, OverrideStamp, SettingChange};
 pub use status::{
     ClusterStatus, DatabaseSettings, FullStatus, HealingStatus, HeldBackStatus, Location, NodeStatus, PartitionCounts,
     PartitionMap, PartitionState, PeerStatus, RedisPorts, Role, TimingStatus, TrafficStatus, UpgradeStatus,

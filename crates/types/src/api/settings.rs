@@ -69,6 +69,17 @@ pub struct MemoryOverride {
     pub memory_bytes: Option<u64>,
     /// `maxmemory-policy`
     pub policy: Option<EvictionPolicy>,
+    /// Of two overrides of one setting, the one with the later stamp stays, whichever arrives last.
+    pub stamp: OverrideStamp,
+}
+
+/// When an operator sent a `CONFIG SET`, and through which node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct OverrideStamp {
+    /// The time of day, or just after the latest stamp that the node knows if its clock is behind that.
+    pub unix_ms: u64,
+    /// The node's slot, which decides between equal times.
+    pub slot: u8,
 }
 
 /// The keys that `maxmemory-policy` allows to evict.

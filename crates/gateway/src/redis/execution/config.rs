@@ -208,8 +208,8 @@ async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<R
             check_unchanged(shared, &settings, &pair[0], &pair[1])?;
         }
     }
-    if memory != unchanged {
-        override_on_all_nodes(shared, memory).await?;
+    if let Some(steering) = shared.process.steering.as_ref().filter(|_| memory != unchanged) {
+        override_on_all_nodes(shared, MemoryOverride { stamp: steering.next_stamp(), ..memory }).await?;
     }
     if let Some((server, text)) = save_points {
         server.set_save_points(text).map_err(|why| Failure::generic(format!("CONFIG SET failed: 'save': {why}")))?;
