@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import re
+import urllib.parse
 
 from resp import Connection
 from servers import Cluster
@@ -59,6 +60,15 @@ class Containers(Cluster):
         """Every write that is older than so many seconds is on a disk."""
         texts = (self.wait(node, "/metrics") for node in self.nodes)
         return max(float(re.search(rb"(?m)^jumpgate_journal_behind_seconds (\S+)", text)[1]) for text in texts)
+
+    def holds_jobs(self):
+        """Whether a popped job isn't confirmed yet."""
+        query = {"limit": 1}
+        while True:
+            page = json.loads(self.wait(self.present()[0], f"/v1/held?{urllib.parse.urlencode(query)}"))
+            if page["items"] or not page["cursor"]:
+                return bool(page["items"])
+            query["cursor"] = page["cursor"]
 
     def deaths(self):
         """A sentence for each node that has ended without the drill's doing."""

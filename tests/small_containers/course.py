@@ -128,8 +128,8 @@ class Course:
 
     def restart(self):
         """Kills all nodes once their journals have everything."""
-        # The last popped job is confirmed a moment after its worker has it. Without that it would return after the flush.
-        self.trial.hold(1)
+        # A worker's last job is confirmed some seconds after its pop. Until then a restart puts it back, also into a flushed node.
+        self.trial.wait_until(lambda: not self.cluster.holds_jobs(), "the last jobs to be confirmed")
         cluster, idle_since = self.cluster, time.monotonic()
         self.trial.wait_until(lambda: cluster.journals_behind() < time.monotonic() - idle_since, "the journals' syncs")
         for caller in [*self.gauge.askers, *self.application.workers]:
