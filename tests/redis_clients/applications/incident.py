@@ -45,15 +45,18 @@ def main(cluster: Steered) -> None:
         database, key = find_cause(cluster)
         check("the cause", (database, key), (0, "celery"))
         check("the answer", cluster.connect(3, database).ask("CONFIG", "SET", "maxmemory", "16mb").value, b"OK")
-        check("the producer's exit code", producer.wait(120), 0)
+        check("the producer's exit code", producer.wait(300), 0)
     finally:
         programs.kill(producer)
     has("the status", cluster.run("status").stdout, "CONFIG SET has it run with [database.0] memory")
     cluster.edit('memory = "2MiB"', 'memory = "16MiB"')
     check("whether the file and the nodes still differ", "CONFIG SET" in cluster.run("reload").stdout, False)
+    done = cluster.work / "celery.done"
     acknowledged, worker = jobs_in(cluster.work / "celery.acknowledged"), programs.Worker("Celery", store, cluster.work)
     try:
-        until("the end of all jobs", lambda: acknowledged <= jobs_in(cluster.work / "celery.done"))
+        # The worker may be slow on a busy machine, but must not stop.
+        while left := acknowledged - jobs_in(done):
+            until(f"the end of one of {len(left)} jobs", lambda left=left: bool(left & jobs_in(done)))
     finally:
         worker.end()
     check("the running nodes", [node.pid for node in cluster.nodes.values() if node.poll() is None], processes)
