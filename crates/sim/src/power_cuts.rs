@@ -130,7 +130,7 @@ impl<'a> Operator<'a> {
         if self.world.is_broken() {
             return;
         }
-        if !self.work_until(ANSWERS_WITHIN, is_on_all_disks) && !self.world.is_broken() {
+        if !self.await_disks() && !self.world.is_broken() {
             return self.world.complain("journal: the disks are healthy, and don't catch up".to_owned());
         }
         let is_gentle = self.rng.below(2) == 0;
@@ -170,6 +170,23 @@ impl<'a> Operator<'a> {
         if self.world.histories.is_gentle && !may_set_aside && self.set_aside() > set_aside && !self.world.is_broken() {
             self.world.complain("journal: files are set aside, although they have no lost write".to_owned());
         }
+    }
+
+    /// Writes until all disks have caught up, and each has a single file. Returns whether that has happened.
+    fn await_disks(&mut self) -> bool {
+        let oldest_files = |world: &World| -> Vec<Option<u64>> {
+            world.nodes.iter().map(|it| it.journal.disk.list().ok()?.numbers.into_iter().min()).collect()
+        };
+        let before = oldest_files(self.world);
+        if self.work_until(ANSWERS_WITHIN, is_on_all_disks) {
+            return true;
+        }
+        // With slow scans one rewrite may follow the other while clients write, so the nodes never have single files at
+        // the same instant. The journals must then keep up, finish their rewrites, and come to rest with the clients.
+        self.world.nodes.iter().all(|it| it.journal.scans_slowly)
+            && journals_keep_up(self.world)
+            && oldest_files(self.world).into_iter().zip(before).all(|(now, before)| now > before)
+            && self.world.run_until(ANSWERS_WITHIN, is_on_all_disks)
     }
 
     /// The last entry that each node has applied.
@@ -508,9 +525,6 @@ fn has_lost(world: &World) -> bool {
 
 /// Whether the cluster serves, each copy is on its disk, and no node has files from before its start.
 pub(super) fn is_on_all_disks(world: &World) -> bool {
-    let Some((leader, node)) = world.leader().and_then(|slot| Some((slot, world.node(slot)?))) else { return false };
-    let behind_ms = node.control().journal_status(world.clock(leader)).behind_ms;
-    let replicas = node.view().settings.map_or(1, |settings| usize::from(settings.replicas));
     let is_tidy = |process: &super::process::Process| {
         process.host.files().all(|(name, _)| name.is_aside())
             && process.journal.disk.list().is_ok_and(|listing| listing.numbers.len() == 1)
@@ -520,9 +534,15 @@ pub(super) fn is_on_all_disks(world: &World) -> bool {
                 .as_ref()
                 .is_some_and(|it| it.report().has_replaced_inherited && it.report().trouble.is_none())
     };
-    serves(world)
-        && behind_ms.get(replicas - 1).is_some_and(|behind_ms| *behind_ms < 1500)
-        && world.nodes.iter().all(is_tidy)
+    journals_keep_up(world) && world.nodes.iter().all(is_tidy)
+}
+
+/// Whether the cluster serves, and all but the last moment's writes are on the disks of all their copies.
+fn journals_keep_up(world: &World) -> bool {
+    let Some((leader, node)) = world.leader().and_then(|slot| Some((slot, world.node(slot)?))) else { return false };
+    let behind_ms = node.control().journal_status(world.clock(leader)).behind_ms;
+    let replicas = node.view().settings.map_or(1, |settings| usize::from(settings.replicas));
+    serves(world) && behind_ms.get(replicas - 1).is_some_and(|behind_ms| *behind_ms < 1500)
 }
 
 /// The rules whose situations chance rarely finds.
