@@ -364,29 +364,32 @@ impl Numbers {
             Family::gauge("jumpgate_keys", "Keys that this node holds, copies included.").of(Some(load.keys)),
             Family::gauge(
                 "jumpgate_memory_bytes",
-                "Bytes that this node holds: keys, values and overhead, copies included; idempotency keys; the feed's last changes.",
+                "Bytes that this node holds: keys, values and overhead, copies included; idempotency keys.",
             )
             .of(Some(load.memory_bytes)),
             Family::gauge("jumpgate_memory_limit_bytes", "The limit in force for jumpgate_memory_bytes.")
                 .of(Some(self.engine.memory_bytes_max())),
-            Family::gauge("jumpgate_process_memory_limit_bytes", "The lowest memory limit of the machine and the cgroups.")
-                .of(self.steering.process_bytes_max()),
+            Family::gauge(
+                "jumpgate_process_memory_limit_bytes",
+                "The lowest memory limit of the machine and the cgroups.",
+            )
+            .of(self.steering.process_bytes_max()),
             Family::gauge("jumpgate_pool_bytes", "Memory that clients' requests, replies and connections take now.")
                 .of(Some(self.engine.pool().used_bytes() as u64)),
             Family::gauge("jumpgate_pool_limit_bytes", "The limit for jumpgate_pool_bytes.")
                 .of(Some(self.engine.pool().size() as u64)),
-            Family::counter("jumpgate_pool_refusals_total", "Times that the pool had no room. Many then wait and ask again.")
-                .of(Some(self.engine.pool().refusals() as u64)),
+            Family::counter(
+                "jumpgate_pool_refusals_total",
+                "Times that the pool had no room. Many then wait and ask again.",
+            )
+            .of(Some(self.engine.pool().refusals() as u64)),
             Family::counter(
                 "jumpgate_in_sync_changes_total",
                 "Changes of in-sync sets that this node's primaries asked for.",
             )
             .of(Some(self.engine.in_sync_changes())),
-            Family::gauge(
-                "jumpgate_filling_learners",
-                "Copies that this node is making on other nodes.",
-            )
-            .of(Some(u64::from(load.filling.learners))),
+            Family::gauge("jumpgate_filling_learners", "Copies that this node is making on other nodes.")
+                .of(Some(u64::from(load.filling.learners))),
             Family::gauge("jumpgate_filling_left_bytes", "Bytes that these copies still lack.")
                 .of(Some(load.filling.left_bytes)),
             Family::gauge(

@@ -173,13 +173,14 @@ impl DryRun {
             output.line(format!(
                 "a node needs up to {shown_needed} for them, holds {shown_held}, and may hold {shown_limit}"
             ))?;
-            // The last changes count, too, and a large collection for a moment more than once.
             let evicts = status.is_some_and(|status| status.nodes.iter().any(|node| node.evicted_keys.is_some()));
             if may_overdraw && !evicts {
-                // What a flushed node still holds are its last changes.
-                let is_short = needed + held.max(limit / 8) > limit + limit / OVERDRAFT_PART;
+                // Releases before 0.6.0 count their last changes as data, also after a flush.
+                let held = if self.rules.level < Level::SIXTH { held.max(limit / 8) } else { held };
+                let is_short = needed + held > limit + limit / OVERDRAFT_PART;
                 objections.extend(is_short.then(|| "it may not fit into [limits] memory".to_owned()));
             } else if needed + held > limit - limit / 8 {
+                // Writes under way count, too, and a large collection for a moment more than once.
                 objections.push("it may not fit into [limits] memory, of which an eighth should stay free".to_owned());
             }
         }
