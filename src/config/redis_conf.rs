@@ -8,6 +8,7 @@ mod tls;
 
 use std::path::{Path, PathBuf};
 
+use jumpgate_commands::number::size_in_bytes;
 use jumpgate_commands::renames::Renames;
 use jumpgate_commands::table;
 use jumpgate_types::api::EvictionPolicy;
@@ -304,7 +305,7 @@ impl RedisConf {
             "appendfilename" => self.aof_name = filled()?,
             "appendonly" => self.is_append_only = is_yes()?,
             "appendfsync" => self.syncs_always = choice(&["always", "everysec", "no"], "write everysec or no")? == 0,
-            "maxmemory" => self.memory_bytes = bytes_in(one()?).ok_or("write a size such as 512mb")?,
+            "maxmemory" => self.memory_bytes = size_in_bytes(one()?).ok_or("write a size such as 512mb")?,
             "maxmemory-policy" => {
                 let policy = EvictionPolicy::of_redis(one()?).ok_or("write noeviction, allkeys-lru or volatile-lru")?;
                 self.evicts_all = (policy != EvictionPolicy::NoKeys).then_some(policy == EvictionPolicy::AllKeys);
@@ -349,22 +350,6 @@ fn trimmed(line: &[u8]) -> &[u8] {
 fn words_in(line: &[u8]) -> Result<Vec<String>, &'static str> {
     let words = unquoted_words(line).ok_or("a quote isn't closed, or something follows it directly")?;
     words.into_iter().map(|word| String::from_utf8(word).map_err(|_| "a word is not UTF-8")).collect()
-}
-
-/// A size in Redis' units: `1k` is 1000, and `1kb` 1024.
-fn bytes_in(size: &str) -> Option<u64> {
-    let (digits, unit) = size.split_at(size.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(size.len()));
-    let units = [
-        ("", 1),
-        ("b", 1),
-        ("k", 1000),
-        ("kb", 1 << 10),
-        ("m", 1_000_000),
-        ("mb", 1 << 20),
-        ("g", 1_000_000_000),
-        ("gb", 1 << 30),
-    ];
-    digits.parse::<u64>().ok()?.checked_mul(units.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?.1)
 }
 
 #[cfg(test)]

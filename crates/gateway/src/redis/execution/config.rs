@@ -23,17 +23,6 @@ use crate::shared::Shared;
 use crate::shared::live_settings::Settings;
 use crate::shared::node_questions::CHANGES_WITHIN;
 
-/// The units in which Redis takes sizes.
-const UNITS: [(&str, u64); 8] = [
-    ("", 1),
-    ("b", 1),
-    ("k", 1000),
-    ("kb", 1 << 10),
-    ("m", 1_000_000),
-    ("mb", 1 << 20),
-    ("g", 1_000_000_000),
-    ("gb", 1 << 30),
-];
 /// How much of an unknown name an error repeats.
 const NAME_CHARACTERS_MAX: usize = 64;
 /// The setting of keyspace notifications.
@@ -117,16 +106,9 @@ impl Value {
     fn is_written(&self, text: &str) -> bool {
         match self {
             Self::Text(own) => own.eq_ignore_ascii_case(text),
-            Self::Bytes(bytes) => bytes_in(text) == Some(*bytes),
+            Self::Bytes(bytes) => number::size_in_bytes(text) == Some(*bytes),
         }
     }
-}
-
-/// The size that `text` is, as Redis writes it.
-fn bytes_in(text: &str) -> Option<u64> {
-    let (digits, unit) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len()));
-    let (_, size) = UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
-    digits.parse::<u64>().ok()?.checked_mul(*size)
 }
 
 /// `CONFIG` and its subcommands. `may_write` is whether the client may change any key.
@@ -245,7 +227,7 @@ fn should_override(shared: &Shared, executor: &Executor, is_unchanged: bool) -> 
 fn add_override(memory: &mut MemoryOverride, name: &str, text: &str) -> Result<(), Failure> {
     let invalid = |name, allowed| Failure::generic(format!("CONFIG SET failed: '{name}' takes {allowed}"));
     if name.eq_ignore_ascii_case(MEMORY) {
-        memory.memory_bytes = Some(bytes_in(text).ok_or_else(|| invalid(MEMORY, "a size such as 512mb"))?);
+        memory.memory_bytes = Some(number::size_in_bytes(text).ok_or_else(|| invalid(MEMORY, "a size such as 512mb"))?);
     } else {
         let policy = EvictionPolicy::of_redis(text);
         memory.policy = Some(policy.ok_or_else(|| invalid(POLICY, "noeviction, allkeys-lru or volatile-lru"))?);
