@@ -68,7 +68,7 @@ use lines::{InputFile, Line, Outlet, Reading};
 use memory::LedgerBudget;
 use outcome::{Cause, NotStored, Stored};
 use record::{Record, Written};
-use redis_keys::{Choice, space_name};
+use redis_keys::Choice;
 pub(super) use redis_server::PASSWORD;
 use redis_server::{Server, TlsOptions};
 use report::Report;
@@ -84,6 +84,7 @@ use super::failure::is_unknown_scope;
 use super::key_options::database;
 use super::output::{Output, note, one_line};
 use super::{Failure, MergeUpload, NewFileBackup, Target};
+use crate::key_options::space_name;
 
 /// The size of a batch in JSON: what every gateway accepts, minus the frame around the records.
 const BATCH_BYTES_MAX: usize = limits::BATCH_BYTES_MIN - 1024;

@@ -119,6 +119,16 @@ pub(super) fn check_escapes(bytes: &[u8]) {
     assert!(unescape(bytes).is_none_or(|name| name.len() <= bytes.len()));
 }
 
+/// A key space's name in messages.
+pub(crate) fn space_name(space: KeySpace) -> String {
+    space.database().map_or_else(|| "the main key space".to_owned(), |database| format!("database {database}"))
+}
+
+/// Whether a token reaches `space`, if it is limited to these `databases` or to none.
+pub(crate) fn is_reached(databases: Option<&[u8]>, space: KeySpace) -> bool {
+    databases.is_none_or(|numbers| space.database().is_some_and(|database| numbers.contains(&database.number())))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

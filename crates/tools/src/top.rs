@@ -11,6 +11,7 @@ use jumpgate_types::api::key_usage::{BusiestKeys, KeyUsage};
 use jumpgate_types::api::{Database, FullStatus, Scope};
 use serde::Serialize;
 
+use super::key_options::space_name;
 use super::members::summary;
 use super::output::{Output, note, one_line, printable};
 use super::target::duration;
@@ -85,7 +86,7 @@ impl Top {
         output.line(if self.json {
             serde_json::to_string(&report).expect("a report has a JSON form")
         } else {
-            report.for_people()
+            report.for_people(scope)
         })?;
         output.flush()
     }
@@ -113,8 +114,8 @@ async fn measure(client: &Client, scope: Scope, prefix: &[u8]) -> Result<KeyUsag
 }
 
 impl Report {
-    fn for_people(&self) -> String {
-        let Self { db, usage, busiest } = self;
+    fn for_people(&self, scope: Scope) -> String {
+        let Self { usage, busiest, .. } = self;
         let size = |bytes: u64| BinaryBytes(bytes).to_string();
         let share = |bytes: u64| format!("{} %", bytes * 100 / usage.bytes.max(1));
         let largest = usage.largest.iter().map(|key| {
@@ -126,7 +127,7 @@ impl Report {
         });
         let rate = |commands: u64| format!("{:.1}", commands as f64 / busiest.seconds.max(0.001));
         let busy = busiest.keys.iter().map(|key| vec![rate(key.commands), key.key.clone()]);
-        let space = db.map_or_else(|| "the main key space".to_owned(), |db| format!("database {db}"));
+        let space = space_name(scope.space());
         let mut parts = vec![format!("{space}: {} keys, {}", usage.keys, size(usage.bytes))];
         parts.extend(table(&["SIZE", "SHARE", "TYPE", "LARGEST KEYS"], largest));
         parts.extend(table(&["SIZE", "SHARE", "KEYS", "PREFIXES"], prefixes));

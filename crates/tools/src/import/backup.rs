@@ -19,13 +19,14 @@ use jumpgate_types::base::limits;
 use super::collections::Chunk;
 use super::lines::{Content, Line, Outlet};
 use super::record::{Record, Written};
-use super::redis_keys::{Choice, space_name};
+use super::redis_keys::Choice;
 use super::strings;
 use crate::atomic_file::unnamed_file;
 use crate::backup::file::{self, BackupFile, Flaw, SnapshotOffset};
 use crate::backup::folder::{age_text, time_text};
 use crate::backup::survey::{self, Files, Selection, Survey};
 use crate::clock::unix_ms;
+use crate::key_options::space_name;
 use crate::members::PAGE_MEMBERS;
 use crate::{Failure, NewFileBackup};
 

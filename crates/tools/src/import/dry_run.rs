@@ -18,11 +18,12 @@ use super::collections::part;
 use super::memory::{LEDGER_ENTRY_BYTES, OVERDRAFT_PART};
 use super::outcome::NotStored;
 use super::record::Record;
-use super::redis_keys::{check_member, size_as_value, space_name, too_large};
+use super::redis_keys::{check_member, size_as_value, too_large};
 use super::report::Report;
 use super::strings;
 use crate::Failure;
 use crate::failure::explain;
+use crate::key_options::{self, space_name};
 use crate::memory_estimate::{of_record, of_row};
 use crate::output::{Output, note, one_line};
 use crate::values::milliseconds;
@@ -229,12 +230,6 @@ impl DryRun {
 }
 
 impl Rules {
-    fn reaches(&self, space: KeySpace) -> bool {
-        let has_space =
-            |numbers: &Vec<u8>| space.database().is_some_and(|database| numbers.contains(&database.number()));
-        self.databases.as_ref().is_none_or(has_space)
-    }
-
     /// Refuses a write to `key` that needs this `level`, and whose value or largest member has so many `bytes`.
     fn check(&self, key: &Key, level: Level, ttl_ms: Option<u64>, bytes: usize) -> Result<(), String> {
         let default = if self.level >= Level::FOURTH { limits::STRING_BYTES_MAX } else { limits::VALUE_BYTES_DEFAULT };
@@ -245,7 +240,7 @@ impl Rules {
                  then run `jumpgate upgrade --finish`",
                 self.level
             )
-        } else if !self.reaches(key.space()) {
+        } else if !key_options::is_reached(self.databases.as_deref(), key.space()) {
             format!("this token doesn't reach {}", space_name(key.space()))
         } else if key.space() == KeySpace::Main && name.len() > self.key_bytes {
             KeyError::TooLong { bytes: name.len(), bytes_max: self.key_bytes }.to_string()

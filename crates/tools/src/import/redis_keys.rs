@@ -19,6 +19,7 @@ use super::lines::{Content, Outlet};
 use super::record::{Record, Written};
 use crate::Failure;
 use crate::clock::unix_ms;
+use crate::key_options::space_name;
 use crate::members::PAGE_MEMBERS;
 
 /// Of a key that is too long, a message shows so many bytes.
@@ -57,10 +58,6 @@ impl Choice {
 }
 
 /// The name of a key space in messages.
-pub(super) fn space_name(space: KeySpace) -> String {
-    space.database().map_or_else(|| "the main key space".to_owned(), |database| format!("database {database}"))
-}
-
 /// The keys of one source, on their way to the import.
 pub(super) struct RedisKeys<'a> {
     outlet: &'a mut Outlet,

@@ -7,8 +7,8 @@ use jumpgate_types::api::Key;
 
 use super::lines::{Content, Line};
 use super::record::Record;
-use super::redis_keys::space_name;
 use crate::Failure;
+use crate::key_options::space_name;
 use crate::output::{note, one_line};
 
 /// How often the progress bar is updated.

@@ -15,7 +15,6 @@ use tokio::sync::mpsc;
 
 use super::lines::Line;
 use super::record::Record;
-use super::redis_keys::space_name;
 use super::report::Report;
 use super::strings;
 use crate::Failure;
@@ -24,6 +23,7 @@ use crate::backup::fetch::{Fetcher, unreadable};
 use crate::backup::file::{BackupFile, Head};
 use crate::backup::survey::Selection;
 use crate::clock::unix_ms;
+use crate::key_options::space_name;
 use crate::members::PAGE_MEMBERS;
 use crate::output::{Output, one_line};
 use crate::sink::cannot_write;
