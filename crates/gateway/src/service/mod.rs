@@ -159,7 +159,8 @@ pub trait Core: Send + Sync + 'static {
         Box::pin(async { Vec::new() })
     }
 
-    /// Sets who answers [`Core::ask_nodes`] for this node. Call it inside a runtime. Only the first call counts.
+    /// Gives this node the function with which its gateway answers when any node calls [`Core::ask_nodes`]. The
+    /// gateway must call this inside a Tokio runtime, where the answers then run. The node keeps the first function.
     fn set_answerer(&self, _answerer: Answerer) {}
 
     /// The copies of each partition, as this node knows them.

@@ -211,7 +211,8 @@ fn a_database_evicts_only_while_its_rule_says_so() {
 
 const NODE_BYTES: u64 = 1_000_000;
 
-/// A queue, sessions and a cache with these limits, on nodes with a viewer, for whom they keep their latest writes.
+/// A cluster whose queue, sessions and cache have these limits. A client watches the feed at each node, so each node
+/// also keeps its latest writes in memory.
 fn neighbours(queue_bytes: u64, sessions_bytes: u64, cache_bytes: u64) -> World {
     let mut databases = DatabaseLimits::NONE;
     databases.0[usize::from(QUEUE)].memory_bytes = Some(queue_bytes);
