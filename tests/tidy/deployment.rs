@@ -28,15 +28,25 @@ fn nodes_of_the_compose_file_keep_their_data_when_all_are_recreated() {
     assert!(nodes.clone().count() == 5 && nodes.into_iter().all(|line| line.contains("<<: [*kept,")), "{text}");
 }
 
+/// The first `docker compose up` in the document `name`, with the lines around it.
+fn beside_compose_up(name: &str) -> String {
+    let text = document(name);
+    let lines: Vec<&str> = text.lines().collect();
+    let at = lines.iter().position(|line| line.contains("docker compose up")).expect("how a cluster is started");
+    lines[at.saturating_sub(1)..lines.len().min(at + BESIDE)].join(" ")
+}
+
 #[test]
 fn the_command_that_empties_a_cluster_of_the_first_release_says_so() {
-    for name in ["README.md", "docker-compose.yml"] {
-        let text = document(name);
-        let lines: Vec<&str> = text.lines().collect();
-        let at = lines.iter().position(|line| line.contains("docker compose up")).expect("how a cluster is started");
-        let beside = lines[at..lines.len().min(at + BESIDE)].join(" ");
+    for name in ["docs/reference/earlier-releases.md", "docker-compose.yml"] {
+        let beside = beside_compose_up(name);
         assert!(beside.contains("empty") && beside.contains("deploy/rolling-restart.sh"), "{name}: {beside}");
     }
+    // Links lead from README's command to that warning.
+    let beside = beside_compose_up("README.md");
+    assert!(beside.contains("deploy/rolling-restart.sh") && beside.contains("docs/operating/upgrades.md"), "{beside}");
+    let steps = document("docs/operating/upgrades.md");
+    assert!(steps.contains("deploy/rolling-restart.sh") && steps.contains("earlier-releases.md"), "{steps}");
 }
 
 #[test]
