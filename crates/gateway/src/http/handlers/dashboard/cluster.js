@@ -130,6 +130,15 @@ function roleOf(node, status) {
   return isSilent(node, status) ? 'silent' : 'follower';
 }
 
+function zonesOf(status) {
+  return status.layout?.zones ?? [];
+}
+
+// Whether the cluster goes on with all its data if all nodes of the zone fail now.
+function canBeLost(zone) {
+  return zone.sole_copies === 0 && zone.leaves_majority;
+}
+
 // Reports changes since the last state.
 function compare(before, now) {
   if (!before) {
@@ -218,6 +227,9 @@ function verdict() {
   if (dead.length > 0) return ['warn', `${list(dead)} down, no copy missing`];
   const behind = status.journal?.nodes.filter((journal) => journal.trouble).map((journal) => journal.node) ?? [];
   if (behind.length > 0) return ['warn', `The journal of ${list(behind)} falls behind`];
+  if (status.layout?.refusals?.length > 0) return ['warn', 'The layout is refused'];
+  const needed = zonesOf(status).filter((zone) => !canBeLost(zone)).map((zone) => shownName(zone.name));
+  if (needed.length > 0) return ['warn', `${needed.length === 1 ? `Zone ${needed[0]}` : `${needed.length} zones`} can't be lost`];
   const aside = status.kept?.set_aside.map((files) => files.node) ?? [];
   if (aside.length > 0) return ['warn', `Kept files are set aside on ${list(aside)}`];
   const isReady = status.upgrade && status.upgrade.behind.length === 0;

@@ -26,7 +26,9 @@ function usedSpaces(status) {
   for (const db of spaces.keys()) countedDatabases.add(db);
   // A database is missing from the status if it is empty, but also if none of its copies answers.
   const isOutage = !status.quorum || status.partitions.unavailable + status.partitions.lost > 0;
-  const missing = [...(status.database_settings ?? []).map(({ db }) => db), ...(isOutage ? countedDatabases : [])];
+  // One primary for all databases is no sign that all are used.
+  const chosen = status.layout?.primaries?.length < DATABASES ? status.layout.primaries : [];
+  const missing = [...[...(status.database_settings ?? []), ...chosen].map(({ db }) => db), ...(isOutage ? countedDatabases : [])];
   const counts = isOutage ? { isUnknown: true } : { keys: 0, expiring: 0, bytes: 0 };
   for (const db of missing.filter((one) => !spaces.has(one))) spaces.set(db, { ...counts, blocked: 0, subscribers: 0 });
   const addMain = () => spaces.set(MAIN, { ...mainKeys, blocked: 0, subscribers: 0 });
@@ -81,7 +83,8 @@ function showDatabases() {
     const nodes = db === MAIN ? ['many', `${cluster.status.replicas} of each key`] : ofDatabase;
     const texts = [count(space.keys), count(space.expiring), bytes(space.bytes), clients(space.blocked), clients(space.subscribers), ...nodes];
     const { cells } = databaseRows.get(db);
-    texts.forEach((words, column) => say(cells[column + 1], words));
+    texts.forEach((words, column) => say(cells[column + 1].firstChild, words));
+    markChosen(cells[6].lastChild, db, space.in_sync ? nodes[0] : null);
     const { name, limit_bytes: limit } = settingsOf(db) ?? {};
     say(cells[0].lastChild, name ? ` ${name}` : '');
     cells[3].dataset.limit = limit ? ` of ${bytes(limit)}` : '';
@@ -91,6 +94,13 @@ function showDatabases() {
   });
   say($('databases-note'), load.unread.length > 0 ? `without the clients of ${list(load.unread)}` : '');
   showKeyCount();
+}
+
+// Says whether a database's primary is the chosen one. `primary` is null if the status has none, as for an empty database.
+function markChosen(mark, db, primary) {
+  const chosen = cluster.status.layout?.primaries?.find((one) => one.db === db)?.node;
+  say(mark, !chosen ? '' : chosen === primary ? ' chosen' : ` ${chosen} is chosen`);
+  mark.className = chosen && primary && chosen !== primary ? 'chosen warn' : 'chosen';
 }
 
 // Binary keys aren't counted apart from the others of the main key space.
@@ -111,7 +121,8 @@ function makeDatabaseRow(db) {
     firstPage();
     $('keys-space').focus();
   });
-  const cells = ['number', 'number wide', 'number', 'number', 'number', '', 'wide'].map((classes) => el('td', { class: classes }));
+  const cells = ['number', 'number wide', 'number', 'number', 'number', '', 'wide'].map((classes) => el('td', { class: classes }, ''));
+  cells[5].append(el('span', { class: 'chosen', title: 'The setting "primary" chooses it. After a failover the database returns there.' }));
   const state = el('td', {}, el('span', { class: 'dot' }), el('span', { class: 'wide' }));
   return el('tr', {}, el('td', {}, button, el('span', { class: 'wide' })), ...cells, state);
 }

@@ -1,4 +1,4 @@
-// The table of nodes. Rows are updated in place, to keep the focus and the scroll position.
+// The tables of nodes and of zones. The rows of nodes are updated in place, to keep the focus and the scroll position.
 
 const rows = new Map(); // by name: the row and its cells
 
@@ -26,13 +26,14 @@ function makeRow(node) {
     return cells[name];
   };
   const row = { cells, swatch: el('i', { class: 'swatch' }), link: el('a', {}, node.name), me: el('span', { class: 'me' }) };
+  row.zone = el('span', { class: 'zone' });
   row.dot = el('span', { class: 'dot' });
   row.role = el('span', {});
   row.fill = el('i', {});
   row.bar = el('span', { class: 'bar', 'aria-hidden': 'true' }, row.fill);
   row.memory = el('span', {});
   row.line = el('tr', {},
-    cell('name', '', row.swatch, row.link, row.me), cell('role', '', el('span', { class: 'role' }, row.dot, row.role)),
+    cell('name', '', row.swatch, row.link, row.me, row.zone), cell('role', '', el('span', { class: 'role' }, row.dot, row.role)),
     cell('leads', 'number'), cell('sync', 'number wide'), cell('filling', 'number wide'), cell('keys', 'number wide'),
     cell('memory', '', row.bar, row.memory), cell('rate', 'number'), cell('slow', 'number wide'), cell('trip', 'number wide'),
     cell('heard', 'number'));
@@ -48,6 +49,9 @@ function fillRow(row, node, slot, status) {
   else row.link.href = node.url;
   row.link.title = `The dashboard of ${node.name} at ${node.url}`;
   say(row.me, node.name === cluster.own ? 'here' : '');
+  const zone = zonesOf(status).find(({ nodes }) => nodes.includes(node.name));
+  say(row.zone, zone ? shownName(zone.name) : '');
+  row.zone.title = zone ? `In zone ${row.zone.textContent}` : '';
   row.line.className = isDead(node) ? 'dead' : '';
   cells.role.firstChild.className = `role ${roleOf(node, status)}`;
   const [health, words] = healthOf(node, status);
@@ -95,8 +99,28 @@ function healthOf(node, status) {
   return ['good', 'It is healthy'];
 }
 
+// An unchanged table keeps what the user has selected in it.
+function showZones(status) {
+  const zones = zonesOf(status);
+  $('zones-panel').hidden = zones.length === 0;
+  say($('zones-note'), status.layout?.is_changing ? 'the layout is changing' : '');
+  if ($('zones').dataset.shown === JSON.stringify(zones)) return;
+  $('zones').dataset.shown = JSON.stringify(zones);
+  $('zones').replaceChildren(...zones.map(makeZoneRow));
+}
+
+function makeZoneRow(zone) {
+  const answer = (isSafe, why) => el('td', { class: isSafe ? '' : 'warn' }, isSafe ? 'yes' : `no: ${why}`);
+  const partitions = zone.sole_copies === 1 ? '1 partition is' : `${count(zone.sole_copies)} partitions are`;
+  const [kind, word] = canBeLost(zone) ? ['good', 'yes'] : ['warn', 'no'];
+  return el('tr', {},
+    el('td', {}, shownName(zone.name)), el('td', {}, list(zone.nodes)),
+    el('td', { class: `state ${kind}` }, el('span', { class: 'dot' }), word),
+    answer(zone.sole_copies === 0, `${partitions} only here`), answer(zone.leaves_majority, 'the others are no majority'));
+}
+
 function startNodes() {
-  onStatus.push(showNodes);
+  onStatus.push(showNodes, showZones);
   onLoad.push(() => {
     // Each node reports only its own limit.
     if (cluster.status) showNodes(cluster.status);
