@@ -255,3 +255,55 @@ tests:
           - exp_labels: {severity: warning, job: jumpgate, instance: n1, setting: security.tls_cert}
             exp_annotations:
               summary: "the certificate in security.tls_cert of n1 expires within a week, or has expired"
+  - name: zone a has sole copies for five minutes, b for long as one node sees it, and c has too many votes
+    interval: 1m
+    input_series:
+      - series: jumpgate_zone_can_be_lost{job="jumpgate", instance="n1", zone="a", by="copies"}
+        values: 1 0x5 1x20
+      - series: jumpgate_zone_can_be_lost{job="jumpgate", instance="n1", zone="b", by="copies"}
+        values: 1x26
+      - series: jumpgate_zone_can_be_lost{job="jumpgate", instance="n2", zone="b", by="copies"}
+        values: 1 0x15 1x10
+      - series: jumpgate_zone_can_be_lost{job="jumpgate", instance="n1", zone="b", by="votes"}
+        values: 1x26
+      - series: jumpgate_zone_can_be_lost{job="jumpgate", instance="n1", zone="c", by="votes"}
+        values: 1 0x15 1x10
+      - series: jumpgate_zone_can_be_lost{job="jumpgate", instance="n2", zone="c", by="votes"}
+        values: 1 0x15 1x10
+    alert_rule_test:
+      - {alertname: JumpgateZoneCannotBeLost, eval_time: 6m, exp_alerts: []}
+      - alertname: JumpgateZoneCannotBeLost
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: jumpgate, zone: b, by: copies}
+            exp_annotations:
+              summary: "zone b can't be lost: it has the only copies of some partitions"
+          - exp_labels: {severity: warning, job: jumpgate, zone: c, by: votes}
+            exp_annotations:
+              summary: "zone c can't be lost: the other zones have no majority"
+      - {alertname: JumpgateZoneCannotBeLost, eval_time: 18m, exp_alerts: []}
+  - name: files disagree for five minutes, and later one node reports a refusal for long
+    interval: 1m
+    input_series:
+      - series: jumpgate_layout_refusals{job="jumpgate", instance="n1"}
+        values: 1x5 0x30
+      - series: jumpgate_layout_refusals{job="jumpgate", instance="n2"}
+        values: 1x5 0x3 2x15 0x10
+    alert_rule_test:
+      - {alertname: JumpgateLayoutRefused, eval_time: 5m, exp_alerts: []}
+      - {alertname: JumpgateLayoutRefused, eval_time: 15m, exp_alerts: []}
+      - alertname: JumpgateLayoutRefused
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: jumpgate}
+            exp_annotations:
+              summary: "the zones or primaries in the nodes' files are not in force: jumpgate status says why"
+      - {alertname: JumpgateLayoutRefused, eval_time: 27m, exp_alerts: []}
+  - name: a cluster without zones and chosen primaries
+    interval: 1m
+    input_series:
+      - series: up{job="jumpgate", instance="n1"}
+        values: 1x20
+    alert_rule_test:
+      - {alertname: JumpgateZoneCannotBeLost, eval_time: 15m, exp_alerts: []}
+      - {alertname: JumpgateLayoutRefused, eval_time: 15m, exp_alerts: []}

@@ -73,6 +73,22 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} partitions have had fewer copies than they should for ten minutes"
+      - alert: JumpgateZoneCannotBeLost
+        # It is silent without zones. The time lets a node restart, and get its copies and its vote back.
+        expr: min by (job, zone, by) (jumpgate_zone_can_be_lost) == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: >-
+            zone {{ $labels.zone }} can't be lost:
+            {{ if eq $labels.by "votes" }}the other zones have no majority{{ else }}it has the only copies of some partitions{{ end }}
+      - alert: JumpgateLayoutRefused
+        # The files disagree for a while if they are edited node by node.
+        expr: max by (job) (jumpgate_layout_refusals) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "the zones or primaries in the nodes' files are not in force: jumpgate status says why"
       - alert: JumpgateLeaderChangesOften
         # Each restart may explain one.
         expr: |
