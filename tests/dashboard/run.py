@@ -20,6 +20,7 @@ Five nodes run under light load. A headless Chromium opens the page of one of th
     usage     the largest keys, the prefixes and the busiest keys are measured; a primary shows the requests that it is forwarded
     narrow    on a phone, neither the page nor the table of databases scrolls sideways
     gossip    a follower that was last heard of through others is healthy, unlike a silent leader
+    zones     zones and a chosen primary are refused, come into force and go again; each zone says whether it can be lost
     leader    the leader is killed: the page names the new one
     moved     the page's own node is killed: the page moves to another node and keeps its list of events
     advice    three of five nodes restart: the page says what `jumpgate status` says, and no partition counts as whole
@@ -38,6 +39,7 @@ import os
 import random
 import select
 import shutil
+import signal
 import socket
 import socketserver
 import subprocess
@@ -527,6 +529,62 @@ def gossip(browser):
     check(browser.run(health.format("true")) == "warn", "a silent leader is not")
 
 
+def shown_with(browser: Browser, layout: dict, expression: str) -> object:
+    """The value of an expression while the page shows a layout that no healthy cluster has."""
+    return browser.run(f"""(() => {{ const real = cluster.status;
+        const show = (status) => {{ cluster.status = status; showNodes(status); showZones(status); showDatabases(); showVerdict(); }};
+        show({{ ...real, layout: {json.dumps(layout)} }});
+        try {{ return {expression}; }} finally {{ show(real); }} }})()""")
+
+
+def zones(browser: Browser, cluster: Cluster, home: str) -> None:
+    def reload(text: str) -> None:
+        file.write_text(text)
+        command = [cluster.program, "reload", "--url", cluster.url(NUMBERS[home])]
+        ended = subprocess.run(command, capture_output=True, text=True, check=False)
+        check(ended.returncode == 0, f"the reload failed: {ended.stdout}{ended.stderr}")
+
+    def says(verdict: str) -> None:
+        browser.until(verdict, f"$('verdict-text').textContent === {json.dumps(verdict)}")
+
+    of_nodes = "[...document.querySelectorAll('#nodes .zone')].map((one) => one.innerText).join()"
+    primary = "databaseRows.get(1).cells[6].textContent"
+    is_plain = f"$('zones-panel').hidden && {of_nodes} === ',,,,' && /^n\\d$/.test({primary})"
+    check(browser.run(is_plain), "without the settings, the page has no zone and no choice")
+    file = cluster.work / "cluster.toml"
+    plain = file.read_text()
+    chosen = next(name for name in NUMBERS if name != browser.run(primary))
+    zoned = plain.replace(DATABASE, f'{DATABASE}primary = "{chosen}"\n')
+    names = ["north", "north", "north", "south", "coast"]
+    for node, zone in zip(NUMBERS, names):
+        zoned = zoned.replace(f'id = "{node}"\n', f'id = "{node}"\nzone = "{zone}"\n')
+
+    file.write_text(zoned)
+    cluster.nodes[NUMBERS[home]].send_signal(signal.SIGHUP)
+    says("The layout is refused")
+    browser.until("the page says why", f"$('advice').innerText.includes('{home} has a zone and')")
+
+    reload(zoned)
+    rows = "coast|n5|yes|yes|yes\nnorth|n1, n2, n3|no|yes|no: the others are no majority\nsouth|n4|yes|yes|yes"
+    browser.until("each zone has its answers", f"!$('zones-panel').hidden && {table('zones')} === {json.dumps(rows)}")
+    check(browser.run(of_nodes) == ",".join(names), "each node has its zone")
+    browser.until("the chosen primary is marked", f"{primary} === '{chosen} chosen'")
+    says("Zone north can't be lost")
+    check(browser.nameless() == [], "every control has a name")
+    narrow(browser)
+
+    markup = "<img src=x>"
+    odd = {"zones": [{"name": markup, "nodes": ["n1", markup], "sole_copies": 21, "leaves_majority": True}], "primaries": [{"db": 1, "node": markup}]}
+    texts = shown_with(browser, odd, f"[{table('zones')}, {of_nodes}, {primary}, $('verdict-text').textContent, document.images.length]")
+    wanted = [f"{markup}|n1, {markup}|no|no: 21 partitions are only here|yes", f"{markup},,,,", f"{chosen} {markup} is chosen", f"Zone {markup} can't be lost", 0]
+    check(texts == wanted, f"sole copies, a choice that doesn't lead, and names with markup are shown as {texts}")
+
+    reload(plain)
+    browser.until("the zones and the choice are gone", is_plain)
+    browser.until("all is back in its place", "cluster.status.partitions.misplaced === 0 && !cluster.status.healing")
+    says("Healthy")
+
+
 def leader_dies(browser, cluster):
     before = leader(browser)
     cluster.kill(NUMBERS[before])
@@ -645,7 +703,7 @@ def main():
             ("members", lambda: members(browser, cluster, home)), ("search", lambda: search(browser, cluster, home)),
             ("json", lambda: formatted(browser, cluster, home)), ("waiting", lambda: waiting(browser, cluster, home)),
             ("queues", lambda: queues(browser, cluster, home)), ("usage", lambda: usage(browser, cluster)),
-            ("narrow", lambda: narrow(browser)), ("gossip", lambda: gossip(browser)),
+            ("narrow", lambda: narrow(browser)), ("gossip", lambda: gossip(browser)), ("zones", lambda: zones(browser, cluster, home)),
         ]
         for name, step in steps:
             step()
