@@ -13,11 +13,17 @@
 //! | `trust` | which certificates of the API server are accepted |
 //! | `steps` | decides the next step from the state of the pods |
 //! | `secrets` | a third job, which stores the chart's Secrets for Argo CD |
+//! | `zone` | runs before a node, and writes down the zone of its machine |
+//! | `label` | runs beside a node, and keeps the labels by which a Service leads to a primary |
+//! | `following` | what the jobs that look again and again have in common |
 
 mod api;
+mod following;
+mod label;
 mod secrets;
 mod steps;
 mod trust;
+mod zone;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -28,12 +34,12 @@ use jumpgate_client::client::Client;
 use jumpgate_types::api::{AdminAction, AdminRequest};
 
 use self::api::Api;
+use self::following::{LOOK_EVERY, Teller, client_of};
+use self::label::Label;
 use self::steps::{Pod, Step};
-use super::output::{note, one_line};
+use super::output::note;
 use super::{Failure, Target};
 
-/// The pause between two looks.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// A pod that doesn't answer within this time is asked again at the next look.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 /// The leader answers within this time, whether or not it has decided.
@@ -76,6 +82,26 @@ Examples:
         /// The Secrets that the chart proposes
         file: PathBuf,
     },
+    /// Before a node starts: write the zone of its machine into the file for the setting `zone_file`
+    #[command(after_help = "\
+The zone is the machine's label topology.kubernetes.io/zone; without it the file is empty. While Kubernetes doesn't answer, an
+existing file stays, and otherwise the command waits.
+
+Examples:
+  jumpgate kubernetes zone worker-1 /run/zone/zone")]
+    Zone {
+        /// The machine, as `kubectl get nodes` names it
+        machine: String,
+        /// The file to write
+        file: PathBuf,
+    },
+    /// Beside a node: keep its pod out of the primary's Service while another pod is a working primary
+    #[command(after_help = "\
+It runs until it is stopped, and changes only the labels of its own pod.
+
+Examples:
+  jumpgate kubernetes label jumpgate-0 --db 0 --url http://jumpgate-nodes:7501")]
+    Label(Label),
 }
 
 #[derive(Debug, Args)]
@@ -99,6 +125,8 @@ impl Kubernetes {
             Job::Shrink(wanted) => wanted.shrink(&api).await,
             Job::Grow(wanted) => wanted.follow(&api, steps::grow, Duration::MAX).await,
             Job::Secrets { file } => secrets::store(&api, &file).await,
+            Job::Zone { machine, file } => zone::write(&api, &machine, &file).await,
+            Job::Label(label) => label.keep(&api).await,
         }
     }
 }
@@ -129,7 +157,7 @@ impl Wanted {
     /// Takes the steps that `next` names. Fails once none could be taken for `patience`.
     async fn follow(&self, api: &Api, next: fn(usize, &[Pod]) -> Step, patience: Duration) -> Result<(), Failure> {
         let client = self.target.client()?;
-        let (mut told, mut stepped_at) = (String::new(), Instant::now());
+        let (mut teller, mut stepped_at) = (Teller::default(), Instant::now());
         loop {
             let text = match self.take_step(api, &client, next).await {
                 Ok(Step::Done) => break,
@@ -143,10 +171,7 @@ impl Wanted {
                 Err(Failure::Failed(why)) => format!("waiting: {why}"),
                 Err(failure) => return Err(failure),
             };
-            if text != told {
-                note(&one_line(&text));
-                told = text;
-            }
+            teller.tell(text);
             tokio::time::sleep(LOOK_EVERY).await;
         }
         note(&Step::Done.to_string());
@@ -177,10 +202,4 @@ impl Wanted {
             .map_err(|error| Failure::Failed(error.to_string()))?;
         Ok(step)
     }
-}
-
-/// A client of one pod behind the headless service of `client`.
-fn client_of(client: &Client, pod: &str) -> Result<Client, Failure> {
-    let url = client.last_url().replacen("://", &format!("://{pod}."), 1);
-    client.of_gateway(&url).ok_or_else(|| Failure::Usage(format!("{url} is no URL; --url names the headless service")))
 }

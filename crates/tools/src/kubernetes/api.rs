@@ -66,6 +66,22 @@ impl Api {
         Ok(StatefulSet::read(name, &set.unwrap_or_default(), &pods.unwrap_or_default()))
     }
 
+    /// The machine with this name, which Kubernetes calls a node.
+    pub(super) async fn machine(&self, name: &str) -> Result<Value, Failure> {
+        let found = self.ask_at(Method::GET, &format!("/api/v1/nodes/{name}"), None).await?;
+        found.ok_or_else(|| Failure::Failed(format!("Kubernetes knows no machine {name}")))
+    }
+
+    pub(super) async fn pod(&self, name: &str) -> Result<Option<Value>, Failure> {
+        self.ask(Method::GET, "api/v1", &format!("pods/{name}"), None).await
+    }
+
+    /// Sets these labels of the pod, and leaves its others.
+    pub(super) async fn label_pod(&self, name: &str, labels: Value) -> Result<(), Failure> {
+        let patch = json!({"metadata": {"labels": labels}});
+        self.ask(Method::PATCH, "api/v1", &format!("pods/{name}"), Some(patch)).await.map(drop)
+    }
+
     /// Deletes the pod, unless another one has its name by now.
     pub(super) async fn delete_pod(&self, name: &str, uid: &str) -> Result<(), Failure> {
         let options = json!({"preconditions": {"uid": uid}});
@@ -105,8 +121,11 @@ impl Api {
         resource: &str,
         body: Option<Value>,
     ) -> Result<Option<Value>, Failure> {
-        let path = format!("/{group}/namespaces/{}/{resource}", self.namespace);
-        let why = match tokio::time::timeout(ANSWERS_WITHIN, self.exchange(&method, &path, body)).await {
+        self.ask_at(method, &format!("/{group}/namespaces/{}/{resource}", self.namespace), body).await
+    }
+
+    async fn ask_at(&self, method: Method, path: &str, body: Option<Value>) -> Result<Option<Value>, Failure> {
+        let why = match tokio::time::timeout(ANSWERS_WITHIN, self.exchange(&method, path, body)).await {
             Ok(Ok((status, answer))) if status.is_success() => return Ok(Some(answer)),
             Ok(Ok((StatusCode::NOT_FOUND, _))) => return Ok(None),
             Ok(Ok((status, answer))) => format!("{status}: {}", answer["message"].as_str().unwrap_or_default()),
@@ -152,14 +171,12 @@ impl StatefulSet {
             let own_name = metadata["name"].as_str()?;
             let has_volume =
                 |claim: &Value| items(&pod["spec"]["volumes"]).any(|it| it["name"] == claim["metadata"]["name"]);
-            let is_running = status["phase"] == "Running" && metadata["deletionTimestamp"].is_null();
             Some(Pod {
                 ordinal: own_name.strip_prefix(name)?.strip_prefix('-')?.parse().ok()?,
                 name: own_name.to_owned(),
                 uid: metadata["uid"].as_str()?.to_owned(),
-                is_running,
-                is_ready: is_running
-                    && items(&status["conditions"]).any(|it| it["type"] == "Ready" && it["status"] == "True"),
+                is_running: is_running(pod),
+                is_ready: is_ready(pod),
                 is_stuck: status["phase"] == "Pending"
                     && metadata["deletionTimestamp"].is_null()
                     && newest.is_some_and(|newest| metadata["labels"]["controller-revision-hash"] != newest),
@@ -172,6 +189,16 @@ impl StatefulSet {
         let has_claims = set.get("spec").map(|spec| items(&spec["volumeClaimTemplates"]).next().is_some());
         Self { replicas: set["spec"]["replicas"].as_u64().unwrap_or_default() as usize, has_claims, pods }
     }
+}
+
+/// Whether the pod has started, and isn't being deleted.
+fn is_running(pod: &Value) -> bool {
+    pod["status"]["phase"] == "Running" && pod["metadata"]["deletionTimestamp"].is_null()
+}
+
+/// Whether the pod runs, and Services that select it lead to it.
+pub(super) fn is_ready(pod: &Value) -> bool {
+    is_running(pod) && items(&pod["status"]["conditions"]).any(|it| it["type"] == "Ready" && it["status"] == "True")
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
