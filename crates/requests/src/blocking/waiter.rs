@@ -91,6 +91,8 @@ pub struct Waiter {
     may_wait_first: bool,
     /// Whether the command is known to have begun with a quorum.
     is_admitted: bool,
+    /// Whether the node has said that it has no quorum.
+    has_missed_quorum: bool,
     deadline: Instant,
     state: State,
     /// A lane that is done, for the next try.
@@ -130,6 +132,7 @@ impl Waiter {
             may_wait_first: matches!(wants.demand, Demand::Members(_))
                 && (!has_limit || wants.timeout >= WAITS_FIRST_FROM),
             is_admitted: false,
+            has_missed_quorum: false,
             deadline: if has_limit { now + wants.timeout } else { Instant::FAR },
             state: State::Due,
             spare: None,
@@ -222,7 +225,7 @@ impl Waiter {
                     let patience = gateway.client.patience.filter(|_| !(self.holds && self.is_in_doubt));
                     match lane.poll_request(now, Client { patience, ..gateway.client }, numbering) {
                         Some(request) => return Action::Try(request),
-                        None => _ = self.take_reply(true),
+                        None => _ = self.take_reply(!self.is_refused()),
                     }
                 }
                 State::Waiting => return Action::Wait(self.wait(now, gateway)),
@@ -241,12 +244,12 @@ impl Waiter {
         let State::Trying(lane) = &mut self.state else { return self.on_wait_answered(now, answer) };
         let error = answer.as_ref().err();
         self.is_in_doubt |= !self.is_read && error.is_some_and(|error| error.outcome() == Outcome::Unknown);
-        let is_first = self.tries == 1 && !self.is_admitted;
-        let is_refused = matches!(error, Some(Error::NoQuorum(_))) && is_first && !self.is_in_doubt;
-        let may_pass = error.is_some_and(retry::is_transient) && !is_refused;
+        self.has_missed_quorum |= matches!(error, Some(Error::NoQuorum(_)));
+        let is_transient = error.is_some_and(retry::is_transient);
         // An earlier try of the same ticket may still make a hold.
         self.is_in_doubt &= answer.is_err() || self.holds;
         let pause = lane.on_answer(now, answer, numbering);
+        let may_pass = is_transient && !self.is_refused();
         if self.take_reply(may_pass) { pause } else { pause.max(PAUSE) }
     }
 
@@ -264,6 +267,11 @@ impl Waiter {
             settlement: may_hold.then(|| Settlement { hold: Key::of_hold(&self.route, self.ticket.id), delivered }),
             lane: self.spare,
         }
+    }
+
+    /// Whether a try that fails now ends the command, because the command has begun without a quorum.
+    const fn is_refused(&self) -> bool {
+        self.has_missed_quorum && self.tries == 1 && !self.is_admitted && !self.is_in_doubt
     }
 
     fn client(&self, node: NodeId) -> BlockedClient {
@@ -358,6 +366,7 @@ mod tests {
     use jumpgate_types::redis::Words;
 
     use super::*;
+    use crate::lane::OpenRuns;
 
     #[test]
     fn waits_that_begin_within_one_tick_are_renewed_together() {
@@ -373,6 +382,23 @@ mod tests {
             ms + request.timeout_ms - TRAVEL.as_millis() as u32
         };
         assert_eq!([200, 237, 299, 300].map(renewed_at), [1200, 1200, 1200, 1300]);
+    }
+
+    #[test]
+    fn a_first_try_without_a_quorum_is_refused_also_if_its_time_ends_during_a_pause() {
+        let call = Call::from(["brpop", "jobs", "0"].into_iter().collect::<Words>());
+        let command = DataCommand::of_call(&call, KeySpace::Main).expect("a command");
+        let (wants, id) = (command.wants().expect("it blocks"), TicketId { gateway: 1, number: 1 });
+        let mut waiter = Waiter::new(Instant::ZERO, &command, &wants, id, true).expect("it has a key");
+        let client = Client { access: &Access::ALL, protocol: Protocol::default(), patience: None, is_there: true };
+        let (gateway, mut runs) = (Gateway { client, node: NodeId::default(), waiters: 1 }, OpenRuns::new(1));
+        assert!(matches!(waiter.poll(Instant::ZERO, gateway, &mut runs), Action::Try(_)));
+        waiter.on_answer(Instant::ZERO, Err(Error::NoQuorum(String::new())), &mut runs);
+        let action = waiter.poll(Instant::ZERO + 2 * TIMEOUT, gateway, &mut runs);
+        assert!(
+            matches!(action, Action::Reply(Reply::Error(Failure { code: ErrorCode::Unavailable, .. }))),
+            "{action:?}"
+        );
     }
 
     #[test]
