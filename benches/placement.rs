@@ -3,10 +3,11 @@
 //! `cargo bench --bench placement`
 
 use std::hint::black_box;
+use std::sync::Arc;
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use jumpgate_core::placement::{KeyPlaces, PlacementMap, Plan, jump, owners};
-use jumpgate_types::base::{KeyHash, Options, PartitionId, SlotSet};
+use jumpgate_core::placement::{KeyPlaces, Layout, PlacementMap, Plan, jump, owners};
+use jumpgate_types::base::{KeyHash, Options, PartitionId, Slot, SlotSet};
 
 const PARTITIONS: u16 = 4096;
 const NODES: [usize; 3] = [3, 5, 16];
@@ -66,6 +67,24 @@ fn map_of_all_partitions(criterion: &mut Criterion) {
     }
 }
 
+/// Two copies, without a layout and with three zones and a chosen primary for all databases.
+fn map_with_zones(criterion: &mut Criterion) {
+    let mut group = criterion.benchmark_group("map of 4096 partitions with two copies");
+    group.throughput(Throughput::Elements(u64::from(PARTITIONS)));
+    for nodes in [6, 9, 30] {
+        let members = SlotSet::first(nodes);
+        let zones = members.iter().map(|slot| (slot, format!("zone-{}", slot.0 % 3))).collect();
+        for (name, layout) in
+            [("no zones", Layout::default()), ("3 zones", Layout { zones, primaries: [Some(Slot(1)); _] })]
+        {
+            let layout = Arc::new(layout);
+            group.bench_function(BenchmarkId::new(name, format!("{nodes} nodes")), |bencher| {
+                bencher.iter(|| PlacementMap::with_layout(PARTITIONS, black_box(members), 2, &layout));
+            });
+        }
+    }
+}
+
 fn plan_for_one_node_more(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("plan for one node more");
     for nodes in NODES {
@@ -84,6 +103,7 @@ criterion_group!(
     jump_hash,
     owners_of_a_partition,
     map_of_all_partitions,
+    map_with_zones,
     plan_for_one_node_more
 );
 criterion_main!(benches);

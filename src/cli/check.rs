@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use jumpgate_tools::{Output, note, one_line};
+use jumpgate_types::api::ZoneStatus;
 use jumpgate_types::base::Slot;
 use tracing::Level;
 
@@ -95,6 +96,8 @@ impl Check {
         match problems.0.len() {
             0 => {
                 let mut output = Output::new();
+                let mut zones = examined.rest.iter().flat_map(Config::zones).filter(ZoneStatus::can_be_lost);
+                zones.try_for_each(|zone| output.line(zone.to_string()))?;
                 output.line(one_line(&format!("{name} and its files are fine for {}", checked.join(", "))))?;
                 output.flush()
             }

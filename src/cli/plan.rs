@@ -1,34 +1,47 @@
-//! `jumpgate plan`: computes what a change of nodes would move, from one node's status. It changes nothing.
+//! `jumpgate plan`: computes what a change of nodes, zones or primaries would move, from one node's status. It changes nothing.
 
-use clap::Args;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::{ArgGroup, Args};
 use indicatif::BinaryBytes;
-use jumpgate_core::placement::{self, PlacementMap};
+use jumpgate_core::placement::{self, KeyPlaces, Layout, PlacementMap, Zones};
 use jumpgate_tools::{Output, printable};
-use jumpgate_types::api::{ClusterStatus, NodeStatus, Role};
+use jumpgate_types::api::{ClusterStatus, Database, DatabaseStatus, FullStatus, NodeStatus, Role};
 use jumpgate_types::base::{Options, Slot, SlotSet, limits};
 use serde::Serialize;
 
-use super::{Failure, Target};
+use super::{Failure, Target, serve};
+use crate::config::Config;
 
 /// The arguments of `plan`.
 #[derive(Debug, Args)]
-#[command(after_help = "\
-The nodes and the number of copies alone decide where a value belongs. So the result of a change can be computed before it
-is made. Sizes are estimated from the memory that the nodes' tables take. A name that isn't in cluster.toml counts as a new
+#[command(group = ArgGroup::new("change").required(true).args(["add", "remove", "config"]), after_help = "\
+The nodes, their zones, the chosen primaries and the number of copies alone decide where a value belongs. So the result of a
+change can be computed before it is made. Sizes are estimated from the memory that the nodes' tables take.
+A name that isn't in cluster.toml counts as a new
 node at its end. A node without a vote and without copies doesn't count as a member.
 
 Examples:
   jumpgate plan --add n4
   jumpgate plan --remove n2
   jumpgate plan --add n6 --replicas 4       with another number of copies afterwards
+  jumpgate plan --add n7 --zone b
+  jumpgate plan --config new.toml           with the zones and primaries of that file
   jumpgate plan --remove n2 --json | jq .bytes")]
 pub struct Plan {
     /// Add this node
-    #[arg(long, value_name = "NODE", required_unless_present = "remove", conflicts_with = "remove")]
+    #[arg(long, value_name = "NODE")]
     pub add: Option<String>,
     /// Remove this node
     #[arg(long, value_name = "NODE")]
     pub remove: Option<String>,
+    /// Take the zones and chosen primaries of this cluster.toml
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// The zone of the added node, if the nodes' files don't have it yet
+    #[arg(long, value_name = "ZONE", requires = "add", conflicts_with_all = ["remove", "config"])]
+    pub zone: Option<String>,
     /// Number of copies of each value afterwards; by default as the cluster would choose it
     #[arg(long, value_name = "R", value_parser = clap::value_parser!(u8).range(1..=limits::NODES_MAX as i64))]
     pub replicas: Option<u8>,
@@ -42,8 +55,8 @@ pub struct Plan {
 
 impl Plan {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let status = self.target.client()?.status().await?;
-        let planned = self.planned(&status)?;
+        let file = self.config.as_deref().map(serve::read).transpose()?;
+        let planned = self.planned(&self.target.client()?.full_status().await?, file.as_ref())?;
         let mut output = Output::new();
         if self.json {
             output.line(serde_json::to_string_pretty(&planned).expect("a plan has a JSON form"))?;
@@ -53,7 +66,8 @@ impl Plan {
         output.flush()
     }
 
-    fn planned(&self, status: &ClusterStatus) -> Result<Planned, Failure> {
+    fn planned(&self, answer: &FullStatus, file: Option<&Config>) -> Result<Planned, Failure> {
+        let status = &answer.status;
         let partitions = u16::try_from(status.partitions.total).unwrap_or(u16::MAX);
         if partitions == 0 {
             return Err(Failure::Failed("there is no cluster yet, so there is nothing to move".to_owned()));
@@ -64,6 +78,14 @@ impl Plan {
         let mut names: Vec<String> = status.nodes.iter().map(|node| node.name.clone()).collect();
         let slots = (0_u8..).map(Slot).zip(&status.nodes);
         let before: SlotSet = slots.filter(|(_, node)| is_member(node)).map(|(slot, _)| slot).collect();
+        let (replicas, layout) = (status.replicas.max(1), Arc::new(layout_in_force(answer, &names)));
+        let old = PlacementMap::with_layout(partitions, before, replicas, &layout);
+        if let Some(file) = file {
+            let (replicas_after, layout) = (self.replicas.unwrap_or(replicas), layout_of_file(file, &names, &layout)?);
+            let new = PlacementMap::with_layout(partitions, before, replicas_after, &Arc::new(layout));
+            let change = Change { old, new, before, after: before, replicas, replicas_after };
+            return Ok(change.planned(answer, &names, "layout", ""));
+        }
         let (name, is_added) = match (&self.add, &self.remove) {
             (Some(name), _) => (name, true),
             (None, Some(name)) => (name, false),
@@ -95,11 +117,50 @@ impl Plan {
         if after.is_empty() {
             return Err(Failure::Usage(format!("{name} is the only node that holds copies")));
         }
-        let replicas = status.replicas.max(1);
         let replicas_after = self.replicas.unwrap_or_else(|| replicas_after(status, slot, is_added));
-        let change = Change { partitions, before, after, replicas, replicas_after };
-        Ok(change.planned(status, &names, name, is_added))
+        let layout = if is_added { Arc::new(self.with_added(&layout, slot, name)?) } else { layout };
+        let new = PlacementMap::with_layout(partitions, after, replicas_after, &layout);
+        let change = Change { old, new, before, after, replicas, replicas_after };
+        Ok(change.planned(answer, &names, if is_added { "add" } else { "remove" }, name))
     }
+
+    /// `layout` with the zone of the added node `name`.
+    fn with_added(&self, layout: &Layout, slot: Slot, name: &str) -> Result<Layout, Failure> {
+        let zones = &layout.zones;
+        let zone = match self.zone.as_deref().or(zones.of(slot)) {
+            None if zones.is_empty() => return Ok(layout.clone()),
+            Some(_) if zones.is_empty() => return Err(Failure::Usage("the cluster has no zones".to_owned())),
+            None => return Err(Failure::Usage(format!("the cluster has zones: name that of {name} with --zone"))),
+            Some(zone) => zone,
+        };
+        let others = zones.slots().without(slot).iter().filter_map(|other| Some((other, zones.of(other)?)));
+        Ok(Layout { zones: others.chain([(slot, zone)]).collect(), ..layout.clone() })
+    }
+}
+
+/// The layout in `answer`. `names` are the nodes' names by slot.
+fn layout_in_force(answer: &FullStatus, names: &[String]) -> Layout {
+    let Some(status) = &answer.layout else { return Layout::default() };
+    let zone_of =
+        |name: &String| status.zones.iter().find(|zone| zone.nodes.contains(name)).map(|zone| zone.name.as_str());
+    let zones: Zones = (0..).map(Slot).zip(names).filter_map(|(slot, name)| Some((slot, zone_of(name)?))).collect();
+    let primaries = std::array::from_fn(|db| {
+        let chosen = status.primaries.iter().find(|chosen| usize::from(chosen.db) == db)?;
+        names.iter().position(|name| *name == chosen.node).map(|slot| Slot(slot as u8))
+    });
+    Layout { zones, primaries }
+}
+
+/// The layout that `file` would put in force. With `zone_file`, only the nodes know their zones, which then stay.
+fn layout_of_file(file: &Config, names: &[String], in_force: &Layout) -> Result<Layout, Failure> {
+    if !file.nodes.iter().map(|node| &node.id).take(names.len()).eq(names) {
+        return Err(Failure::Usage(format!(
+            "the file must begin with the cluster's nodes, in their order: {}",
+            names.join(", ")
+        )));
+    }
+    let layout = file.layout();
+    Ok(if file.cluster.zone_file.is_some() { Layout { zones: in_force.zones.clone(), ..layout } } else { layout })
 }
 
 /// The number of copies after the change, if `--replicas` isn't given. With `replicas = "auto"` it follows the number
@@ -123,9 +184,10 @@ fn is_member(node: &NodeStatus) -> bool {
     !node.draining && (node.voter || node.in_sync > 0 || node.learning > 0)
 }
 
-/// A change of nodes.
+/// A change of nodes or of the layout.
 struct Change {
-    partitions: u16,
+    old: PlacementMap,
+    new: PlacementMap,
     before: SlotSet,
     after: SlotSet,
     replicas: u8,
@@ -133,12 +195,24 @@ struct Change {
 }
 
 impl Change {
-    fn planned(&self, status: &ClusterStatus, names: &[String], name: &str, is_added: bool) -> Planned {
-        let old = PlacementMap::derive(self.partitions, self.before, self.replicas);
-        let new = PlacementMap::derive(self.partitions, self.after, self.replicas_after);
-        let plan = placement::Plan::between(&old, &new);
-        let copy_bytes = estimated_copy_bytes(status);
-        let sizes = copy_bytes.map(|bytes| vec![bytes; usize::from(self.partitions)]);
+    fn planned(&self, answer: &FullStatus, names: &[String], action: &'static str, name: &str) -> Planned {
+        let (plan, partitions) = (placement::Plan::between(&self.old, &self.new), self.old.partitions());
+        let copy_bytes = estimated_copy_bytes(answer);
+        let sizes = copy_bytes.map(|bytes| {
+            let mut sizes = vec![bytes; usize::from(partitions)];
+            for (database, DatabaseStatus { bytes, .. }) in databases(answer) {
+                let size = &mut sizes[KeyPlaces::of_database(database, partitions).index()];
+                *size = size.saturating_add(*bytes);
+            }
+            sizes
+        });
+        let moved_database = |(database, status): (Database, &DatabaseStatus)| {
+            let [before, after] = [&self.old, &self.new].map(|map| {
+                let owners = map.owners(KeyPlaces::of_database(database, partitions));
+                Vec::from_iter(owners.iter().filter_map(|slot| names.get(slot.index()).cloned()))
+            });
+            (before != after).then_some(MovedDatabase { db: status.db, bytes: status.bytes, before, after })
+        };
         let named = |set: SlotSet| set.iter().filter_map(|slot| names.get(slot.index()).cloned()).collect();
         let to = self.after.iter().filter_map(|slot| {
             let copies = plan.moves.iter().filter(|a_move| a_move.to == slot).count();
@@ -149,13 +223,13 @@ impl Change {
         let mut moved: Vec<u16> = plan.moves.iter().map(|a_move| a_move.partition.0).collect();
         moved.dedup();
         Planned {
-            action: if is_added { "add" } else { "remove" },
+            action,
             node: name.to_owned(),
             nodes_before: named(self.before),
             nodes_after: named(self.after),
             replicas_before: self.replicas,
             replicas_after: self.replicas_after,
-            partitions: self.partitions,
+            partitions,
             partitions_moved: moved.len(),
             copies_moved: plan.moves.len(),
             copies_dropped: plan.drops.len(),
@@ -163,20 +237,28 @@ impl Change {
             bytes: sizes.as_ref().map(|sizes| plan.bytes(sizes)),
             bytes_per_copy_estimated: copy_bytes,
             to: to.collect(),
+            databases: databases(answer).filter_map(moved_database).collect(),
         }
     }
 }
 
-/// The average size of one copy of a partition: the memory of the living nodes' tables, divided by their copies. None
-/// if no node reports it.
-fn estimated_copy_bytes(status: &ClusterStatus) -> Option<u64> {
-    let living = status.nodes.iter().filter(|node| node.role != Role::Dead && !node.outside);
+/// The databases that have keys.
+fn databases(answer: &FullStatus) -> impl Iterator<Item = (Database, &DatabaseStatus)> {
+    answer.databases.iter().filter_map(|status| Some((Database::new(status.db)?, status)))
+}
+
+/// The average size of one copy of a partition: the memory of the living nodes' tables without the databases, divided by
+/// their copies. None if no node reports it.
+fn estimated_copy_bytes(answer: &FullStatus) -> Option<u64> {
+    let living = answer.status.nodes.iter().filter(|node| node.role != Role::Dead && !node.outside);
     let telling =
         living.filter_map(|node| Some((node.memory_bytes?, u64::from(node.in_sync) + u64::from(node.learning))));
     let (bytes, copies) = telling.fold((0_u64, 0_u64), |(bytes, copies), (its_bytes, its_copies)| {
         (bytes.saturating_add(its_bytes), copies + its_copies)
     });
-    bytes.checked_div(copies)
+    let in_databases =
+        answer.databases.iter().map(|database| database.bytes.saturating_mul(database.in_sync.len() as u64));
+    in_databases.fold(bytes, u64::saturating_sub).checked_div(copies)
 }
 
 /// The result of a change. Its JSON form is the output of `--json`.
@@ -201,6 +283,17 @@ struct Planned {
     bytes_per_copy_estimated: Option<u64>,
     /// The nodes that get copies, and how many.
     to: Vec<Receiver>,
+    /// The databases with keys that get other owners.
+    databases: Vec<MovedDatabase>,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize)]
+struct MovedDatabase {
+    db: u8,
+    bytes: u64,
+    /// Its owners, the primary first.
+    before: Vec<String>,
+    after: Vec<String>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -218,10 +311,13 @@ impl Planned {
         };
         let share = |part: usize| 100.0 * part as f64 / f64::from(self.partitions);
         let listed = |names: &[String]| printable(&names.join(", ")).into_owned();
-        let verb = if self.action == "add" { "adding" } else { "removing" };
+        let change = match self.action {
+            "add" => format!("adding {}", printable(&self.node)),
+            "remove" => format!("removing {}", printable(&self.node)),
+            _ => "taking the file's zones and primaries".to_owned(),
+        };
         let mut text = format!(
-            "{verb} {}: {} copies on {}, then {} copies on {}\n",
-            printable(&self.node),
+            "{change}: {} copies on {}, then {} copies on {}\n",
             self.replicas_before,
             listed(&self.nodes_before),
             self.replicas_after,
@@ -244,9 +340,13 @@ impl Planned {
             text += &format!("  {} copies are dropped\n", self.copies_dropped);
         }
         text += &format!("  {} primaries move ({:.1} %)\n", self.primaries_moved, share(self.primaries_moved));
+        for MovedDatabase { db, bytes, before, after } in &self.databases {
+            let (bytes, before, after) = (BinaryBytes(*bytes), listed(before), listed(after));
+            text += &format!("  database {db} ({bytes}) moves from {before} to {after}; the first is its primary\n");
+        }
         text += &match self.bytes_per_copy_estimated {
             Some(bytes) => format!(
-                "sizes are estimated: the nodes' tables take {} a copy of a partition on average",
+                "sizes are estimated: the nodes' tables take {} a copy of a partition on average, beside the databases",
                 BinaryBytes(bytes)
             ),
             None => "sizes are unknown: no node says how much memory its tables take".to_owned(),
@@ -256,123 +356,4 @@ impl Planned {
 }
 
 #[cfg(test)]
-mod tests {
-    use jumpgate_types::api::PartitionCounts;
-
-    use super::*;
-
-    /// Three nodes with two copies of 4096 partitions of 1 KiB each, and a fourth that is only configured.
-    fn status() -> ClusterStatus {
-        let node = |name: &str, holds: u32| NodeStatus {
-            name: name.to_owned(),
-            role: Role::Follower,
-            voter: holds > 0,
-            in_sync: holds,
-            memory_bytes: Some(u64::from(holds) << 10),
-            ..NodeStatus::default()
-        };
-        ClusterStatus {
-            replicas: 2,
-            partitions: PartitionCounts { total: 4096, full: 4096, ..PartitionCounts::default() },
-            nodes: vec![node("n1", 2731), node("n2", 2731), node("n3", 2730), node("n4", 0)],
-            ..ClusterStatus::default()
-        }
-    }
-
-    fn plan(add: Option<&str>, remove: Option<&str>, replicas: Option<u8>) -> Plan {
-        let target = Target {
-            urls: Vec::new(),
-            cacert: None,
-            token: None,
-            token_file: None,
-            timeout: std::time::Duration::from_secs(1),
-        };
-        Plan { add: add.map(str::to_owned), remove: remove.map(str::to_owned), replicas, json: false, target }
-    }
-
-    fn planned(add: Option<&str>, remove: Option<&str>, replicas: Option<u8>) -> Planned {
-        plan(add, remove, replicas).planned(&status()).expect("it can be planned")
-    }
-
-    #[test]
-    fn a_new_node_gets_its_share_and_little_else_moves() {
-        for (name, nodes_after) in [("n4", ["n1", "n2", "n3", "n4"]), ("n5", ["n1", "n2", "n3", "n5"])] {
-            let planned = planned(Some(name), None, None);
-            assert_eq!(planned.nodes_before, ["n1", "n2", "n3"]);
-            assert_eq!(planned.nodes_after, nodes_after);
-            let newcomer = planned.to.iter().find(|receiver| receiver.node == name).expect("it gets something");
-            assert!((1900..2200).contains(&newcomer.copies), "{newcomer:?}");
-            assert_eq!(newcomer.bytes, Some(newcomer.copies as u64 * 1024));
-            assert_eq!(planned.bytes, Some(planned.copies_moved as u64 * 1024));
-            assert!(planned.partitions_moved <= planned.copies_moved && planned.copies_dropped == 0);
-            let text = planned.for_people();
-            assert!(text.contains("2 copies on n1, n2, n3, then") && text.contains("sizes are estimated"), "{text}");
-        }
-    }
-
-    #[test]
-    fn copies_of_a_removed_node_go_to_the_nodes_that_stay() {
-        let planned = planned(None, Some("n3"), None);
-        let receivers: Vec<&str> = planned.to.iter().map(|receiver| &*receiver.node).collect();
-        assert_eq!((receivers, planned.copies_dropped), (vec!["n1", "n2"], 0));
-        assert_eq!(planned.copies_moved, planned.to.iter().map(|receiver| receiver.copies).sum::<usize>());
-        let fewer = super::tests::planned(None, Some("n3"), Some(1));
-        assert!(fewer.copies_dropped > 4000 && fewer.copies_moved < planned.copies_moved, "{fewer:?}");
-        let capped = super::tests::planned(None, Some("n3"), Some(3));
-        assert!(capped.for_people().contains("only 2 nodes are left"), "{}", capped.for_people());
-    }
-
-    #[test]
-    fn the_number_of_copies_follows_the_nodes_where_the_cluster_says_so() {
-        let mut status = ClusterStatus { replicas_auto: true, ..status() };
-        let after = |add, remove, status: &ClusterStatus| {
-            let planned = plan(add, remove, None).planned(status).expect("it can be planned");
-            (planned.replicas_before, planned.replicas_after)
-        };
-        assert_eq!(after(Some("n4"), None, &status), (2, 3));
-        assert_eq!(after(None, Some("n3"), &status), (2, 2));
-        // A drained node counts, because it may come back at any time.
-        status.nodes[2] = NodeStatus { draining: true, in_sync: 0, ..status.nodes[2].clone() };
-        assert_eq!(after(Some("n3"), None, &status), (2, 2));
-        // So does one that was dead for long.
-        status.nodes[2] = NodeStatus { draining: false, voter: false, role: Role::Dead, ..status.nodes[2].clone() };
-        assert_eq!(after(Some("n4"), None, &status), (2, 3));
-        assert_eq!(after(None, Some("n3"), &status), (2, 2));
-    }
-
-    #[test]
-    fn a_drained_node_is_no_member_and_a_dead_one_is() {
-        let mut status = status();
-        status.nodes[0].role = Role::Dead;
-        status.nodes[1].draining = true;
-        let planned = plan(Some("n2"), None, None).planned(&status).expect("it can be planned");
-        assert_eq!(planned.nodes_before, ["n1", "n3"]);
-        assert_eq!(planned.bytes_per_copy_estimated, Some(1024), "the dead node's memory says nothing");
-        status.nodes.iter_mut().for_each(|node| node.memory_bytes = None);
-        let planned = plan(Some("n2"), None, None).planned(&status).expect("it can be planned");
-        assert_eq!(planned.bytes, None);
-        assert!(planned.for_people().contains("sizes are unknown"), "{}", planned.for_people());
-    }
-
-    #[test]
-    fn impossible_plans_are_refused() {
-        let refusal = |plan: Plan, status: &ClusterStatus| plan.planned(status).expect_err("it makes no sense");
-        let status = status();
-        for (add, remove, says) in [
-            (Some("n2"), None, "n2 holds its share of the copies already"),
-            (None, Some("n4"), "n4 holds no copies"),
-            (None, Some("n9"), "configured are n1, n2, n3, n4"),
-        ] {
-            let Failure::Usage(message) = refusal(plan(add, remove, None), &status) else { panic!("{says}") };
-            assert!(message.contains(says), "{message}");
-        }
-        let mut lone = status.clone();
-        lone.nodes.truncate(1);
-        assert!(matches!(refusal(plan(None, Some("n1"), None), &lone), Failure::Usage(_)));
-        let unfounded = ClusterStatus { nodes: status.nodes.clone(), ..ClusterStatus::default() };
-        assert!(matches!(refusal(plan(Some("n4"), None, None), &unfounded), Failure::Failed(_)));
-        let mut huge = status;
-        huge.partitions.total = u32::MAX;
-        assert!(matches!(refusal(plan(Some("n4"), None, None), &huge), Failure::Failed(_)));
-    }
-}
+mod tests;

@@ -8,7 +8,7 @@ use jumpgate_types::base::{DatabaseLimit, EvictInDatabases, Slot, WhenFull};
 use super::setting::Row;
 use super::tables::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN};
 use super::tables::{SECTIONS, database};
-use super::{Config, Memory};
+use super::{Config, Memory, NodeConfig, show};
 
 /// Its values are in no message, because someone may have written a token instead of its name.
 const UNSHOWN: &str = "token_patience";
@@ -62,10 +62,16 @@ impl Config {
             )+};
         }
         follow!(self.limits, before.limits, after.limits; memory_bytes, when_full, evict_in_databases, connections);
-        follow!(self, before, after; gateway.patience, cluster.log_level, cluster.watches_config);
+        follow!(self, before, after; gateway.patience, gateway.primary, cluster.log_level, cluster.watches_config);
         let files = before.cluster.databases.iter().zip(&after.cluster.databases);
         for (own, (before, after)) in self.cluster.databases.iter_mut().zip(files) {
-            follow!(own, before, after; name, limit.memory_bytes, limit.when_full, queues);
+            follow!(own, before, after; name, limit.memory_bytes, limit.when_full, queues, primary);
+        }
+        for own in &mut self.nodes {
+            let [before, after] = [before, after].map(|file| file.nodes.iter().find(|node| node.id == own.id));
+            if let Some((before, after)) = before.zip(after) {
+                follow!(own, before, after; zone);
+            }
         }
     }
 
@@ -130,8 +136,15 @@ impl Config {
         let sections = SECTIONS.iter().flat_map(|section| changes(section.name, section.settings, self, after));
         let tables = database::TABLES.iter().zip(self.cluster.databases.iter().zip(&after.cluster.databases));
         let databases = tables.flat_map(|(table, (before, after))| changes(table, database::SETTINGS, before, after));
+        let zones = self.nodes.iter().filter_map(|node| {
+            let later = after.nodes.iter().find(|later| later.id == node.id && later.zone != node.zone)?;
+            let [from, to] = [node, later].map(|node| node.zone.as_ref().and_then(show::text));
+            Some(SettingChange { setting: format!("[[node]] {} zone", node.id), from, to })
+        });
+        let without_zone = |node: &NodeConfig| NodeConfig { zone: None, ..node.clone() };
+        let has_other_nodes = self.nodes.iter().map(without_zone).ne(after.nodes.iter().map(without_zone));
         let nodes = SettingChange { setting: "[[node]] or its ports".to_owned(), from: None, to: None };
-        sections.chain(databases).chain((self.nodes != after.nodes).then_some(nodes)).collect()
+        sections.chain(databases).chain(zones).chain(has_other_nodes.then_some(nodes)).collect()
     }
 }
 

@@ -6,7 +6,7 @@ use toml::de::DeTable;
 use super::read::{ConfigText, Settings, is_ours};
 use super::setting::Section;
 use super::tables::{self, SECTIONS, node, security, stream};
-use super::{Address, ClusterConfig, Config, ConfigError, NodeConfig, Transport, Warning, redis_ports};
+use super::{Address, ClusterConfig, Config, ConfigError, NodeConfig, Transport, Warning, layout, redis_ports};
 
 /// The tables on which the nodes depend. The others are read after the nodes, and may depend on both.
 const BEFORE_NODES: [&Section; 2] = [&stream::SECTION, &security::SECTION];
@@ -45,6 +45,7 @@ pub(super) fn config_of(
     let mut others = SECTIONS.iter().filter(|section| BEFORE_NODES.iter().all(|before| before.name != section.name));
     others.try_for_each(|section| apply(section, &settings, &mut config))?;
     tables::database::apply(&settings, &mut config)?;
+    layout::check_zones(&settings, &config)?;
     warnings.extend(doubts(&config));
     Ok((config, warnings))
 }
@@ -101,6 +102,7 @@ fn doubts(config: &Config) -> Vec<Warning> {
         warnings.push("[gateway] ftp_passive_ports changes nothing without ftp");
     }
     let mut warnings: Vec<Warning> = warnings.into_iter().map(|text| Warning(text.to_owned())).collect();
+    warnings.extend(config.zones().iter().filter(|zone| !zone.can_be_lost()).map(|zone| Warning(zone.to_string())));
     let unspoken = |node: &&NodeConfig| match node.advertise.split_once("://") {
         Some(("http", _)) => !config.speaks_http(),
         // A proxy in front of the gateways may add TLS.

@@ -10,6 +10,7 @@
 //! - A TLS certificate has its key. Gateways speak HTTP, HTTPS or both. Streams over QUIC have certificate, key and
 //!   authority.
 //! - The ports of a node's planes don't collide, as far as the file shows.
+//! - All nodes have a zone, or none.
 //!
 //! `JUMPGATE_<TABLE>_<KEY>` in the environment overrides the file, and the file overrides the default. Nothing here
 //! opens a file or reads the process's environment: both are arguments.
@@ -22,6 +23,7 @@
 //! | `check` | from raw values to a [`Config`] and its warnings |
 //! | `all_errors` | repeats the checks after each error, so that `jumpgate check` reports all errors |
 //! | `redis_ports` | `[redis]`: the ports of all nodes for Redis clients |
+//! | `layout` | zones and chosen primaries |
 //! | `redis_conf` | Redis' settings, for the program under the name `redis-server` |
 //! | `certificates` | names and files of nodes' certificates |
 //! | `values`, `show` | durations, sizes and addresses as people write them: read, and printed |
@@ -37,6 +39,7 @@ mod certificates;
 mod changes;
 mod check;
 mod error;
+mod layout;
 mod read;
 #[doc(hidden)]
 pub mod redis_conf;

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use jumpgate_core::journal::Files;
 use jumpgate_core::keep::{Folder, Offer};
 use jumpgate_core::node::message::{ControlMessage, SetAside};
-use jumpgate_types::api::{AdminReport, AdminRequest, ClusterStatus, Error};
+use jumpgate_core::placement::Layout;
+use jumpgate_types::api::{AdminReport, AdminRequest, ClusterStatus, Error, LayoutStatus};
 use jumpgate_types::base::InSyncChange;
 use jumpgate_types::codec::{Envelope, Keyring};
 use tokio::sync::oneshot;
@@ -41,6 +42,10 @@ pub enum ControlInput {
     SetAside(SetAside),
     /// Like [`Self::Folder`], from a process with a journal.
     Files(Box<Files>),
+    /// The layout in this node's file.
+    Layout(Layout),
+    /// A request for the layout in force.
+    LayoutStatus(oneshot::Sender<Option<LayoutStatus>>),
 }
 
 /// The control core's counters.

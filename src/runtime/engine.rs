@@ -36,6 +36,7 @@ use arc_swap::ArcSwap;
 use jumpgate_commands::renames::Renames;
 use jumpgate_core::node::message::PeerMessage;
 use jumpgate_core::node::{ControlEvent, HostAction, Load, Resident, View};
+use jumpgate_core::placement::Layout;
 use jumpgate_gateway::pool::Pool;
 use jumpgate_gateway::service::{Deliveries, FeedSender};
 use jumpgate_gateway::telemetry::metrics::Rejections;
@@ -195,6 +196,11 @@ impl Engine {
     #[must_use]
     pub fn now(&self) -> Instant {
         self.clock.now()
+    }
+
+    /// Tells the control core the layout in this node's file. It may block, so no task may call it.
+    pub(crate) fn set_layout(&self, layout: Layout) {
+        let _ = self.control.blocking_send(ControlInput::Layout(layout));
     }
 
     /// The cores' counters: rejections of both planes by reason, and elections.

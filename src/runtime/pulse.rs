@@ -219,6 +219,14 @@ impl<L: PulseTransport> Pulse<L> {
             ControlInput::Folder(folder) => self.core.handle_folder(now, *folder),
             ControlInput::Files(files) => self.core.handle_files(now, *files),
             ControlInput::SetAside(set_aside) => self.core.handle_set_aside(set_aside),
+            ControlInput::Layout(layout) => {
+                self.core.handle_layout(layout);
+                // The next status must already judge by this layout.
+                self.core.handle_timeout(now);
+            }
+            ControlInput::LayoutStatus(reply) => {
+                let _ = reply.send(self.core.layout_status(now));
+            }
             ControlInput::Stop => {}
         }
     }

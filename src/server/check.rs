@@ -5,7 +5,9 @@ use jumpgate_types::base::Slot;
 
 use super::keep::Keeper;
 use super::memory_plan::MemoryPlan;
-use super::{ServerError, access_notice, certificates, ftp, gateway_tls, refuse_open_network, secrets, tokens};
+use super::{
+    ServerError, access_notice, certificates, ftp, gateway_tls, refuse_open_network, secrets, tokens, zone_file,
+};
 use crate::config::{Address, Config, Transport};
 
 /// All reasons why the node in `slot` couldn't start. Logs the warnings of a start, and changes no file.
@@ -18,6 +20,7 @@ pub(crate) fn obstacles(config: &Config, slot: Slot, insecure: bool) -> Vec<Serv
         certificates::check(config, slot),
         Keeper::check(config, slot),
         ftp::check(config),
+        zone_file::layout(config, slot).map(drop).map_err(ServerError::Refused),
         refuse_shared_ports(config, slot),
     ];
     access_notice::log_access(config, slot);

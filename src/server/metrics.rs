@@ -4,6 +4,7 @@
 //! time, the others are shown without them, because metrics matter most while something hangs.
 
 mod journal;
+mod layout;
 mod reasons;
 
 use std::collections::BTreeMap;
@@ -86,8 +87,9 @@ impl Numbers {
     }
 
     async fn families(&self) -> Vec<Family> {
-        let asked = async { (self.engine.counts().await, self.engine.status().await) };
-        let (counts, status) = tokio::time::timeout(CONTROL_TIMEOUT, asked).await.ok().unzip();
+        let asked = async { (self.engine.counts().await, (self.engine.status().await, self.engine.layout().await)) };
+        let (counts, statuses) = tokio::time::timeout(CONTROL_TIMEOUT, asked).await.ok().unzip();
+        let (status, zones) = statuses.unzip();
         let mut families = self.about(status.as_ref());
         families.extend(self.gateway());
         families.extend(self.redis());
@@ -98,6 +100,7 @@ impl Numbers {
         families.extend(self.data(status.as_ref()));
         families.extend(self.dropped_keys(status.as_ref()));
         families.extend(self.copies());
+        families.extend(zones.flatten().iter().flat_map(layout::families));
         families.extend(journal::families(&self.engine.journal(), &self.names[self.engine.node().slot.index()]));
         // Omitted if the core didn't answer: zeros would look like a restart.
         families.extend(counts.map(|counts| self.refusals(counts)));

@@ -26,6 +26,7 @@
 //! | `gateway_options` | the gateway's options, from the configuration |
 //! | `steering`, `config_file`, `hangup` | settings that change while the node runs; their file; SIGHUP |
 //! | `metrics` | `/metrics` |
+//! | `zone_file` | the file with the node's own zone |
 //! | `stdout`, `access_notice`, `startup_warnings` | what a starting node prints and logs |
 //! | `dev`, `check` | `jumpgate dev` and `single`; `jumpgate check` |
 //! | `redis_server` | the program under the name `redis-server` |
@@ -69,6 +70,7 @@ mod streams;
 mod subcommand;
 mod tokens;
 mod workers;
+mod zone_file;
 
 use std::io;
 use std::sync::Arc;
@@ -246,6 +248,7 @@ impl Server {
         let pool = Pool::new(memory.pool_bytes as usize);
         let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
 
+        let layout = zone_file::layout(config, slot).map_err(ServerError::Refused)?;
         let secret_file = config.security.secret_file.as_deref();
         let keyring = Arc::new(secrets::load(secret_file)?);
         let (streams, secrets) = watch::channel(Arc::clone(&keyring));
@@ -279,6 +282,7 @@ impl Server {
         let names = options.names.clone();
         let mut core = ControlCore::new(options, engine.now());
         core.handle_keyring(keyring);
+        core.handle_layout(layout);
         host::load_at_start(keeper.as_deref(), &engine, &mut core)?;
         let ending = host::start(config.nodes[slot.index()].id.clone(), keeper.clone(), &engine, &shutdown, &tasks);
         let link = move || Ok(UdpLink { socket: PulseSocket::new(socket, pulse_counters)?, addresses });

@@ -21,7 +21,7 @@ use super::gateway_options::gateway_options;
 use super::host::blocking;
 use super::machine_memory::MemoryLimit;
 use super::memory_plan::MemoryPlan;
-use super::open_files;
+use super::{open_files, zone_file};
 use crate::config::{Config, OverrideOrder};
 use crate::logging;
 use crate::runtime::{Engine, unix_ms};
@@ -165,7 +165,12 @@ impl Steering for NodeSteering {
         let file = lock(&self.file);
         let Some(file) = file.as_ref() else { return self.refusal(NO_FILE.to_owned()) };
         let node = &self.engine.options().names[self.slot.index()];
-        let (configured, warnings) = match file.read_again(node) {
+        let read = file.read_again(node).and_then(|(configured, warnings)| {
+            // Slots and the place of the zone's file stay those of the start.
+            let live = lock(&self.state).running.with_live_settings_of(&configured);
+            Ok((zone_file::layout(&live, self.slot)?, configured, warnings))
+        });
+        let (layout, configured, warnings) = match read {
             Ok(read) => read,
             Err(why) => {
                 warn!("{node} keeps its settings, because its file can't be used: {why}");
@@ -175,6 +180,7 @@ impl Steering for NodeSteering {
             }
         };
         warnings.iter().for_each(|warning| warn!("{warning}"));
+        self.engine.set_layout(layout);
         let mut state = lock(&self.state);
         let mut running = state.running.clone();
         running.follow(&state.configured, &configured);

@@ -1,19 +1,27 @@
 //! `jumpgate reload`, and what `status` says about settings that differ from a node's file.
 
-use clap::Args;
-use jumpgate_types::api::{NodeSettings, SettingChange};
+use std::time::{Duration, Instant};
 
-use super::output::{Output, printable};
+use clap::Args;
+use jumpgate_client::client::Client;
+use jumpgate_types::api::{LayoutStatus, NodeSettings, SettingChange};
+
+use super::output::{Output, note, printable};
 use super::{Failure, Target};
+
+/// How long the nodes may take to agree on zones and primaries. Until all have told each other, they seem to disagree.
+const AGREE_WITHIN: Duration = Duration::from_secs(3);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// The arguments of `reload`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Edit cluster.toml on every server first: each node reads its own. SIGHUP and `systemctl reload jumpgate` do the same for one node.
 
-These settings change at once: [limits] memory, when_full, evict_in_databases and connections; all of [database.N]; [redis] patience
-and token_patience; [cluster] log_level and watch_config. The report names the others, which need a restart. A node whose file
-has an error changes nothing, and the exit code is 1. A value from CONFIG SET stays until the file changes that setting.
+These settings change at once: [limits] memory, when_full, evict_in_databases and connections; all of [database.N]; [redis] primary,
+patience and token_patience; [cluster] log_level and watch_config; [[node]] zone. The report names the others, which need a restart.
+A node whose file has an error changes nothing. Zones and primaries change only if all running nodes agree on them. In both cases
+the exit code is 1. A value from CONFIG SET stays until the file changes that setting.
 
 Examples:
   jumpgate reload
@@ -28,7 +36,8 @@ pub struct Reload {
 
 impl Reload {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let settings = self.target.client()?.reload().await?;
+        let client = self.target.client()?;
+        let settings = client.reload().await?;
         let mut output = Output::new();
         if self.json {
             output.line(serde_json::to_string_pretty(&settings).expect("settings have a JSON form"))?;
@@ -38,8 +47,25 @@ impl Reload {
         output.flush()?;
         let failed = settings.nodes.iter().filter(|node| node.failure.is_some());
         match failed.map(|node| node.node.as_str()).collect::<Vec<_>>().join(", ") {
-            names if names.is_empty() => Ok(()),
+            names if names.is_empty() => await_layout(&client).await,
             names => Err(Failure::Failed(format!("not reloaded: {names}"))),
+        }
+    }
+}
+
+/// Waits until the zones and primaries in the files are in force, or fails with the reason why they aren't.
+async fn await_layout(client: &Client) -> Result<(), Failure> {
+    let until = Instant::now() + AGREE_WITHIN;
+    loop {
+        let LayoutStatus { refusals, is_changing, .. } = client.full_status().await?.layout.unwrap_or_default();
+        match (refusals.is_empty(), Instant::now() >= until) {
+            (true, _) if !is_changing => return Ok(()),
+            (true, true) => {
+                note("the zones and primaries aren't decided yet: see `jumpgate status`");
+                return Ok(());
+            }
+            (false, true) => return Err(Failure::Failed(printable(&refusals.join(". And ")).into_owned())),
+            (_, false) => tokio::time::sleep(LOOK_EVERY).await,
         }
     }
 }

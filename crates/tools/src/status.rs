@@ -2,6 +2,7 @@
 
 mod databases;
 mod journals;
+mod layout;
 
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -61,7 +62,7 @@ In the second table each row shows how one node hears the others: round trip, sh
 last one.
 
 The third table has the databases with keys. SIZE is the memory of one copy, and COPIES are the nodes that are in sync. The
-last lines name settings that differ from a node's file.
+last lines say whether each zone can be lost, and name settings that differ from a node's file.
 
 Examples:
   jumpgate status
@@ -124,6 +125,7 @@ impl Status {
                     output.line(format!("\n{databases}"))?;
                 }
                 [
+                    layout::lines(&answer),
                     databases::port_lines(&answer, client.last_url().starts_with("https:")),
                     journals::lines(&answer),
                     Vec::from_iter(answer.backup.map(last_backup)),

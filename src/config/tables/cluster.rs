@@ -34,6 +34,8 @@ pub struct ClusterConfig {
     pub accept_loss_up_to: Option<Duration>,
     /// Whether files in the folders of `keep` and `journal` are read whatever their owner and mode.
     pub trust_folders: bool,
+    /// The file with a node's own zone, instead of `[[node]] zone`.
+    pub zone_file: Option<PathBuf>,
     /// How often copies are compared.
     pub sync_interval: Duration,
     /// After this time a silent node's copies are made on other nodes.
@@ -94,6 +96,7 @@ impl Default for ClusterConfig {
             restarts_need_all: false,
             accept_loss_up_to: None,
             trust_folders: false,
+            zone_file: None,
             sync_interval: Duration::from_secs(10),
             replace_after: Duration::from_secs(10),
             demote_after: Duration::from_secs(30),
@@ -182,6 +185,12 @@ const SETTINGS: &[Setting] = &[
         "on: for a share that gives all files a fixed owner or mode",
         |config, raw| set(&mut config.cluster.trust_folders, values::choice(raw, &SWITCH)),
         |config| show::choice(config.cluster.trust_folders, &SWITCH),
+    ),
+    Setting::new(
+        "zone_file",
+        "a node reads its own zone here; {node} stands for its id",
+        |config, raw| set(&mut config.cluster.zone_file, values::path(raw)),
+        |config| show::path(config.cluster.zone_file.as_ref()?),
     ),
     Setting::new(
         "sync_interval",

@@ -1,4 +1,4 @@
-//! The tables `[database.0]` to `[database.15]`: a database's name, memory, rule for eviction, and queues.
+//! The tables `[database.0]` to `[database.15]`: a database's name, memory, rule for eviction, queues and primary.
 
 use jumpgate_gateway::{QUEUE_NAME_BYTES_MAX, access};
 use jumpgate_types::api::Database;
@@ -7,7 +7,7 @@ use jumpgate_types::base::{DatabaseLimit, DatabaseLimits};
 use super::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, WHEN_FULL};
 use crate::config::read::{Raw, Settings};
 use crate::config::setting::{Row, set};
-use crate::config::{Config, ConfigError, show, values};
+use crate::config::{Config, ConfigError, layout, show, values};
 
 /// The names of the tables, by the database's number.
 #[rustfmt::skip]
@@ -28,6 +28,8 @@ pub struct DatabaseConfig {
     pub limit: DatabaseLimit,
     /// Patterns of the keys whose lengths are metrics.
     pub queues: Vec<String>,
+    /// The node that should lead it.
+    pub primary: Option<String>,
 }
 
 impl Config {
@@ -62,6 +64,12 @@ pub(in crate::config) const SETTINGS: &[Row<DatabaseConfig>] = &[
         |database, raw| set(&mut database.queues, queues(raw)),
         |database| show::list(&database.queues).filter(|_| !database.queues.is_empty()),
     ),
+    Row::new(
+        "primary",
+        "the node that leads it",
+        |database, raw| set(&mut database.primary, values::name(raw)),
+        |database| show::text(database.primary.as_ref()?),
+    ),
 ];
 
 /// Checks and stores the settings of all databases.
@@ -70,6 +78,7 @@ pub(in crate::config) fn apply(settings: &Settings<'_>, config: &mut Config) -> 
         let (earlier, rest) = config.cluster.databases.split_at_mut(number);
         let database = &mut rest[0];
         SETTINGS.iter().try_for_each(|setting| setting.apply(database, table))?;
+        table.optional("primary", |raw| layout::node_id(raw, &config.nodes))?;
         if let Some(other) = earlier.iter().position(|other| other.name.is_some() && other.name == database.name) {
             return Err(table.error("name", format!("database {other} has that name, too")));
         }

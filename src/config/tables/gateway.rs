@@ -9,7 +9,7 @@ use jumpgate_types::base::FollowerMode;
 
 use crate::config::read::Raw;
 use crate::config::setting::{DefaultSection, Section, Setting, set};
-use crate::config::{Address, Config, show, values};
+use crate::config::{Address, Config, layout, show, values};
 
 /// `[gateway]`: settings for clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +37,8 @@ pub struct GatewayConfig {
     pub direct_neighbours: bool,
     /// `[redis] patience` and `token_patience`: how long commands wait for the cluster.
     pub patience: RedisPatience,
+    /// `[redis] primary`: the node that should lead each database that names no other.
+    pub primary: Option<String>,
     /// `[redis] reads_without_quorum`: whether a node without a quorum answers reads at the cluster port.
     pub reads_without_quorum: bool,
     /// `[redis] standalone_reads_without_quorum`: the same for the standalone port, the replica port and the Unix socket.
@@ -67,6 +69,7 @@ impl Default for GatewayConfig {
             sentinel_names: vec!["mymaster".to_owned()],
             direct_neighbours: false,
             patience: RedisPatience::default(),
+            primary: None,
             reads_without_quorum: true,
             standalone_reads_without_quorum: false,
             own_slots_only: false,
@@ -194,6 +197,12 @@ const REDIS_SETTINGS: &[Setting] = &[
         |config| show::list(&config.gateway.sentinel_names),
     )
     .always_printed(),
+    Setting::new(
+        "primary",
+        "the node that leads all databases",
+        |config, raw| set(&mut config.gateway.primary, layout::node_id(raw, &config.nodes)),
+        |config| show::text(config.gateway.primary.as_ref()?),
+    ),
     Setting::new(
         "patience",
         "how long commands wait for the cluster",

@@ -1,4 +1,4 @@
-//! The tables `[[node]]`: each node's name and addresses.
+//! The tables `[[node]]`: each node's name, zone and addresses.
 
 use std::collections::BTreeMap;
 
@@ -41,6 +41,8 @@ pub struct NodeConfig {
     pub redis_replica: Option<Address>,
     /// The address that clients are given for that port; by default see [`NodeConfig::redis_replica_address`].
     pub advertise_redis_replica: Option<Address>,
+    /// The rack or zone that the node fails with.
+    pub zone: Option<String>,
 }
 
 impl NodeConfig {
@@ -60,6 +62,7 @@ impl NodeConfig {
             advertise_redis_sentinel: None,
             redis_replica: None,
             advertise_redis_replica: None,
+            zone: None,
             pulse,
             stream,
             gateway,
@@ -153,6 +156,12 @@ pub(in crate::config) const SETTINGS: &[NodeSetting] = &[
         |node| show::text(&node.gateway),
     )
     .always_printed(),
+    NodeSetting::new(
+        "zone",
+        "nodes of one zone may fail together",
+        |node, raw| set(&mut node.zone, values::name(raw)),
+        |node| show::text(node.zone.as_ref()?),
+    ),
     NodeSetting::new(
         "advertise",
         "the URL that clients are given",

@@ -12,8 +12,8 @@ use jumpgate_gateway::service::{
 };
 use jumpgate_types::api::{
     AdminAction, AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Database, Error, FeedCursor,
-    FeedPart, HashSlotMap, JournalStatus, KeptStatus, Key, KeySpace, LastCopies, Location, NodeQuestion, PartitionMap,
-    Request, Value,
+    FeedPart, HashSlotMap, JournalStatus, KeptStatus, Key, KeySpace, LastCopies, LayoutStatus, Location, NodeQuestion,
+    PartitionMap, Request, Value,
 };
 use jumpgate_types::base::Blob;
 use jumpgate_types::base::{
@@ -140,6 +140,14 @@ impl Core for Engine {
                 return ClusterStatus::default();
             }
             receiver.await.unwrap_or_default()
+        })
+    }
+
+    fn layout(&self) -> BoxFuture<'_, Option<LayoutStatus>> {
+        Box::pin(async move {
+            let (sender, receiver) = oneshot::channel();
+            self.control.send(ControlInput::LayoutStatus(sender)).await.ok()?;
+            receiver.await.ok()?
         })
     }
 

@@ -8,6 +8,7 @@ use jumpgate_types::base::{
 
 use super::Promise;
 use super::last_sets::{JournalProgress, LastSets, TakenCopy};
+use crate::placement::Layout;
 
 /// One decision. Nodes judge a command when they *apply* it, not when it is appended: the state may have changed in
 /// between.
@@ -110,6 +111,8 @@ pub enum Command {
     },
     /// Lets partitions without a primary continue.
     Revive(Vec<Revival>),
+    /// Replaces the zones and the chosen primaries. It may come before the founding.
+    SetLayout(Layout),
 }
 
 /// The decision with what a partition without a primary continues.
@@ -281,7 +284,9 @@ impl Command {
             Self::RaiseLevel { .. } | Self::Resume { .. } => Level::SECOND,
             Self::Restore(_) => Level::FOURTH,
             Self::Promise(_) => Level::FIFTH,
-            Self::RestoreWithLastSets(..) | Self::NoteJournals { .. } | Self::Revive(_) => Level::SIXTH,
+            Self::RestoreWithLastSets(..) | Self::NoteJournals { .. } | Self::Revive(_) | Self::SetLayout(_) => {
+                Level::SIXTH
+            }
         }
     }
 
@@ -312,6 +317,7 @@ impl Command {
             }
             Self::NoteJournals { journals, .. } => journals.iter().all(|(node, _)| is_sound(node)),
             Self::Revive(revivals) => revivals.iter().all(Revival::is_sound),
+            Self::SetLayout(layout) => layout.is_sound(),
             // Any set of slots is valid.
             Self::SetRoster { .. } | Self::AcceptLoss | Self::Promise(_) => true,
             // Each change is checked when it is applied.

@@ -13,7 +13,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use bincode::de::{BorrowDecode, BorrowDecoder, Decoder};
 use bincode::enc::Encoder;
@@ -27,7 +27,7 @@ use jumpgate_types::base::{
 
 pub use self::revival::Revived;
 use super::{Command, Electorate, LastSets, Origin, Promise, Recovery, Roster, Settings};
-use crate::placement::PlacementMap;
+use crate::placement::{Layout, PlacementMap};
 
 /// No real cluster reaches such epochs, change numbers or indices. Counting on from this limit can't overflow.
 const NUMBER_MAX: u64 = 1 << 61;
@@ -54,6 +54,7 @@ pub struct ControlState {
     promise: Promise,
     last_sets: LastSets,
     revived: Revived,
+    layout: Arc<Layout>,
 }
 
 /// The node registered in one slot.
@@ -93,6 +94,12 @@ impl ControlState {
     #[must_use]
     pub const fn roster(&self) -> Roster {
         self.roster
+    }
+
+    /// The zones and the chosen primaries.
+    #[must_use]
+    pub const fn layout(&self) -> &Arc<Layout> {
+        &self.layout
     }
 
     /// How much was left of the partitions at the last forced recovery or founding from files, if there was one.
@@ -158,6 +165,7 @@ impl ControlState {
             }
             Command::NoteJournals { clock_ms, journals } => self.on_journals(*clock_ms, journals),
             Command::Revive(revivals) => self.on_revive(epoch, revivals),
+            Command::SetLayout(layout) => self.on_set_layout(epoch, layout),
             Command::ChangeInSync(changes) => {
                 changes.iter().filter(|change| self.on_change_in_sync(epoch, change)).count() > 0
             }
@@ -284,6 +292,16 @@ impl ControlState {
             }
         }
         self.for_each_record(epoch, ended, |_, _| {});
+        true
+    }
+
+    fn on_set_layout(&mut self, epoch: Epoch, layout: &Layout) -> bool {
+        // Snapshots of lower levels can't store a layout.
+        if self.level < Level::SIXTH || *self.layout == *layout {
+            return false;
+        }
+        self.layout = Arc::new(layout.clone());
+        self.for_each_record(epoch, SlotSet::EMPTY, |_, _| {});
         true
     }
 
@@ -508,20 +526,32 @@ impl ControlState {
     }
 
     /// The stand-ins that a partition with the copies `members` needs to reach `min_copies`: the next slots in its
-    /// ranking that are up.
+    /// ranking that are up, with one of another zone if the copies would otherwise share theirs.
     fn stand_ins(&self, partition: PartitionId, members: SlotSet, up: SlotSet) -> SlotSet {
         let missing = self.min_copies().saturating_sub(members.len());
         if missing == 0 {
             return SlotSet::EMPTY;
         }
         let ranking = self.targets().ranking(partition).iter().copied();
-        ranking.filter(|slot| up.contains(*slot) && !members.contains(*slot)).take(missing).collect()
+        let candidates = ranking.filter(|slot| up.contains(*slot) && !members.contains(*slot));
+        self.first_across_zones(candidates, missing, members)
+    }
+
+    /// The first `count` of `candidates`. If they and the copies in `held` would share a zone, the last one gives way to a
+    /// candidate of another zone.
+    fn first_across_zones(&self, candidates: impl Iterator<Item = Slot>, count: usize, held: SlotSet) -> SlotSet {
+        if self.layout.zones.is_empty() || !is_enforced(Rule::StandInsSpanZones) {
+            return candidates.take(count).collect();
+        }
+        let mut ranking: Vec<Slot> = candidates.collect();
+        self.layout.zones.spread(&mut ranking, count, held);
+        ranking.into_iter().take(count).collect()
     }
 
     /// Chooses the *counting* learners, whose acks new writes need while fewer than `min_copies` copies are in sync. It
-    /// takes as few as possible: first those that count already, then by the partition's ranking. The learners in
-    /// `late` were just expelled for not answering, and are left out, because writes would wait for them. Only a
-    /// partition with a reserve takes them as a last resort, because it can't be served without enough copies.
+    /// takes as few as possible: first those that count already, then by the partition's ranking and zones. The
+    /// learners in `late` were just expelled for not answering, and are left out, because writes would wait for them.
+    /// Only a partition with a reserve takes them as a last resort, because it can't be served without enough copies.
     ///
     /// Without a primary the choice stays as it is, because the learners that counted have the newest writes.
     fn count_learners(&self, partition: PartitionId, record: &mut PartitionRecord, late: SlotSet) {
@@ -536,10 +566,12 @@ impl ControlState {
         }
         let candidates = record.learners.difference(late);
         let ranking = self.targets().ranking(partition).iter().copied();
-        let ranked = ranking.chain(candidates.iter()).filter(|slot| candidates.contains(*slot));
+        let ranked = ranking.filter(|slot| candidates.difference(record.counting).contains(*slot));
+        let lacking = missing.saturating_sub(record.counting.len());
+        let best = self.first_across_zones(ranked, lacking, record.in_sync.union(record.counting));
         let last = if record.reserve.slots().is_empty() { SlotSet::EMPTY } else { record.learners.intersection(late) };
         let mut chosen = SlotSet::EMPTY;
-        for slot in record.counting.iter().chain(ranked).chain(last.iter()) {
+        for slot in record.counting.iter().chain(best.iter()).chain(candidates.iter()).chain(last.iter()) {
             if chosen.len() < missing {
                 chosen.insert(slot);
             }
@@ -578,6 +610,7 @@ impl ControlState {
             && self.origin.as_ref().is_none_or(|origin| origin.is_sound())
             && self.table.len() == partitions
             && self.are_last_sets_sound()
+            && self.layout.is_sound()
             && self.table.iter().all(is_counted)
             && self.contradiction().is_none()
     }
@@ -652,8 +685,8 @@ fn dismiss_stand_ins(record: &mut PartitionRecord, owners: SlotSet, min_copies: 
 }
 
 // ---- targets --------------------------------------------------------------------------------------------------------
-// The owners of all partitions follow from the roster. They are cached, because one log entry may need those of
-// thousands of partitions.
+// The owners of all partitions follow from the roster and the layout. They are cached, because one log entry may need
+// those of thousands of partitions.
 
 /// The cached placement. It isn't part of the agreed state, so it is neither sent nor compared.
 #[derive(Clone, Debug, Default)]
@@ -695,7 +728,7 @@ impl ControlState {
         targets
     }
 
-    /// Drops the cached targets if the roster has changed. Call it before any placement.
+    /// Drops the cached targets if the roster or the layout has changed. Call it before any placement.
     fn place(&mut self) {
         if self.targets.0.get().is_some_and(|targets| !self.is_placed_by(targets)) {
             self.targets = Targets::default();
@@ -703,11 +736,12 @@ impl ControlState {
     }
 
     fn derive_targets(&self) -> PlacementMap {
-        PlacementMap::derive(self.partitions(), self.roster.staying(), self.roster.replicas)
+        PlacementMap::with_layout(self.partitions(), self.roster.staying(), self.roster.replicas, &self.layout)
     }
 
     fn is_placed_by(&self, targets: &PlacementMap) -> bool {
         targets.is_of(self.partitions(), self.roster.staying(), self.roster.replicas)
+            && *targets.layout() == self.layout
     }
 
     fn partitions(&self) -> u16 {

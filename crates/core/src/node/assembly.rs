@@ -26,6 +26,7 @@ use super::{
 };
 use crate::journal::{Copies, Disk, Files, Journal, Shards, Survivor};
 use crate::keep::{Folder, KeptData, KeptError, Offer, Reader, Writer};
+use crate::placement::Layout;
 use crate::replica::KeptCopy;
 #[cfg(any(test, feature = "sim"))]
 use crate::replica::Replica;
@@ -227,6 +228,11 @@ impl Node {
     /// Sets the valid secrets.
     pub fn handle_keyring(&mut self, keyring: Arc<Keyring>) {
         self.control.handle_keyring(keyring);
+    }
+
+    /// Takes the layout in this node's file.
+    pub fn handle_layout(&mut self, layout: Layout) {
+        self.control.handle_layout(layout);
     }
 
     /// Handles a datagram from the socket.

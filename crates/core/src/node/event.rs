@@ -1,6 +1,7 @@
 //! The events that a node reports to operators, and their texts for the log.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_types::api::Key;
@@ -12,6 +13,7 @@ use super::Cause;
 use crate::control::Fullness;
 use crate::founding::KeptEvent;
 use crate::journal::JournalEvent;
+use crate::placement::Layout;
 use crate::replica::{Damage, Fault};
 
 /// An event for operators. Adapters log it, and no decision depends on it.
@@ -121,6 +123,16 @@ pub enum ControlEvent {
     DrainEnded {
         /// Its slot.
         slot: Slot,
+    },
+    /// Other zones or chosen primaries have come into force.
+    LayoutChanged {
+        /// The new layout.
+        layout: Arc<Layout>,
+    },
+    /// The leader doesn't put the layout in the nodes' files in force.
+    LayoutRefused {
+        /// The reason, for operators.
+        why: String,
     },
     /// The leader finds that a node confirms no log entries over its connection, although it answers heartbeats.
     StreamStalls {
@@ -258,6 +270,7 @@ impl ControlEvent {
                     | Self::Demoted { .. }
                     | Self::Replaced { .. }
                     | Self::DrainEnded { .. }
+                    | Self::LayoutRefused { .. }
                     | Self::Removed
                     | Self::TooOld { .. }
                     | Self::OutOfDate { .. }
@@ -311,6 +324,8 @@ impl ControlEvent {
             Self::DrainEnded { slot } => {
                 format!("the drain of {} ends, because too few other nodes are up for min_copies", options.name(*slot))
             }
+            Self::LayoutChanged { layout } => describe_layout(layout, options),
+            Self::LayoutRefused { why } => why.clone(),
             Self::StreamStalls { node } => {
                 format!(
                     "{} confirms nothing on the stream plane, though its pulse is good; proposing that it is down",
@@ -506,4 +521,14 @@ fn why(options: &Options, node: NodeId, cause: Cause) -> String {
             format!("{percent} % of the heartbeats and acks between {node} and {} get lost: ", options.name(peer))
         }
     }
+}
+
+fn describe_layout(layout: &Layout, options: &Options) -> String {
+    let names = |slots: SlotSet| Vec::from_iter(slots.iter().map(|slot| options.name(slot))).join(", ");
+    let zones = layout.zones.iter().map(|(name, slots)| format!("{name} ({})", names(slots)));
+    let primaries =
+        layout.chosen().map(|(database, slot)| format!("{} for database {}", options.name(slot), database.number()));
+    let [zones, primaries] = [Vec::from_iter(zones), Vec::from_iter(primaries)]
+        .map(|all| if all.is_empty() { "none".to_owned() } else { all.join(", ") });
+    format!("a new layout is in force, and copies move to fit it; zones: {zones}; chosen primaries: {primaries}")
 }

@@ -42,6 +42,8 @@ pub struct Load {
     pub memory_bytes: u64,
     /// The size of the cluster's data that only other nodes hold. It is zero on a node without a budget.
     pub elsewhere_bytes: u64,
+    /// The size of its copy of each database, by number.
+    pub database_bytes: [u64; Database::COUNT as usize],
     /// The progress of its learners.
     pub filling: FillingLoad,
     /// All records were hashed, and all backups compared with their primaries, at this time or later; `None` if that
@@ -107,6 +109,7 @@ impl Load {
             keys: self.keys + other.keys,
             memory_bytes: self.memory_bytes + other.memory_bytes,
             elsewhere_bytes: self.elsewhere_bytes.saturating_add(other.elsewhere_bytes),
+            database_bytes: std::array::from_fn(|db| self.database_bytes[db] + other.database_bytes[db]),
             filling: FillingLoad {
                 learners: self.filling.learners + other.filling.learners,
                 done_bytes: self.filling.done_bytes + other.filling.done_bytes,

@@ -10,9 +10,8 @@ use jumpgate_types::base::{
     SupportedLevels, Version,
 };
 
-use super::Report;
-use super::RoomReport;
 use super::feed::{FeedBody, FeedMessage, Interest, Since, SincePart, TopicReport};
+use super::{LayoutReport, Report, RoomReport};
 use crate::control::{GossipEntry, JournalProgress, LeaseGrant, LeaseRequest};
 use crate::founding::{Announcement, Hearing, Standing};
 use crate::journal::{Evidence, Finding, Holdings, JournalReport};
@@ -152,7 +151,8 @@ impl ControlMessage {
             | Self::Spares(_)
             | Self::Readable(_)
             | Self::Question { .. }
-            | Self::Answer { .. } => Level::SIXTH,
+            | Self::Answer { .. }
+            | Self::Layout(_) => Level::SIXTH,
         }
     }
 }
@@ -272,6 +272,8 @@ pub enum ControlMessage {
         /// The answer.
         answer: NodeAnswer,
     },
+    /// The layout in the sender's file.
+    Layout(Box<LayoutReport>),
 }
 
 /// What each node of a cluster with journals tells all others about its files.

@@ -24,6 +24,7 @@
 //! | `control_output` | [`ControlOutput`]: what the control core asks its runtime to send, show or answer |
 //! | `datagrams` | the numbering of sent datagrams, and the refusal of replayed ones |
 //! | `releases` | which release each node runs |
+//! | `layout_reports` | which zones and chosen primaries the nodes' files agree on |
 //! | `memory_limit` | how much data a node may hold |
 //! | `room` | how much memory the process of each node has left below the limit of its container or machine |
 //!
@@ -38,6 +39,7 @@ mod event;
 mod faults;
 mod feed;
 mod health;
+mod layout_reports;
 mod load;
 mod long_messages;
 mod member;
@@ -56,6 +58,7 @@ pub use control_output::ControlOutput;
 pub use event::ControlEvent;
 pub use health::adaptive_timeouts::{Cause, Need};
 pub use health::measurements::Report;
+pub use layout_reports::LayoutReport;
 pub use load::{FillingLoad, Load, Shortage};
 pub use long_messages::LongMessage;
 #[cfg(any(test, feature = "sim"))]

@@ -79,9 +79,19 @@ impl KeyPlaces {
             Some(Database::HOLDS) => {
                 Key::route_of_hold(key).map_or(PartitionId(0), |route| self.partition_of(route.as_bytes()))
             }
-            Some(database) => PartitionId(OF_DATABASES[usize::from(database.number())] % self.partitions()),
+            Some(database) => Self::of_database(database, self.partitions()),
             None => self.partition_of_name(Key::name_of(key)),
         }
+    }
+
+    /// The partition of `database` among so many `partitions`, however keys are hashed.
+    ///
+    /// # Panics
+    /// If there are no partitions, or for [`Database::HOLDS`], whose keys lie with their jobs.
+    #[must_use]
+    #[inline]
+    pub fn of_database(database: Database, partitions: u16) -> PartitionId {
+        PartitionId(OF_DATABASES[usize::from(database.number())] % partitions)
     }
 
     /// The partition of the main key space's key with this name.

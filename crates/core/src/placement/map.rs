@@ -3,9 +3,11 @@
 use std::fmt;
 use std::sync::Arc;
 
+use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{PartitionId, Slot, SlotSet, limits};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::Layout;
 use super::jump::jumps;
 
 /// The seed of partition hashes; salts are added to it. It must never change, because another seed would move
@@ -147,21 +149,55 @@ pub struct PlacementMap {
     /// The number of members. Counting them takes longer than finding an owner.
     width: usize,
     replicas: u8,
+    layout: Arc<Layout>,
 }
 
 impl PlacementMap {
     /// The owners of partitions 0 to `partitions` among `members`, `replicas` each.
     #[must_use]
     pub fn derive(partitions: u16, members: SlotSet, replicas: u8) -> Self {
-        let width = members.len();
-        let mut rankings = Vec::with_capacity(usize::from(partitions) * width);
-        for number in 0..partitions {
-            rankings.extend_from_slice(owners(PartitionId(number), members, u8::MAX).as_slice());
-        }
-        Self { rankings: rankings.into(), partitions, members, width, replicas }
+        Self::with_layout(partitions, members, replicas, &Arc::default())
     }
 
-    /// Whether this map was derived from these arguments.
+    /// Like [`Self::derive`], with two changes to each ranking:
+    ///
+    /// 1. A chosen primary goes first.
+    /// 2. If all owners then share a zone, the first member of another zone becomes the last owner.
+    ///
+    /// A change of members still moves no more than it must.
+    #[must_use]
+    pub fn with_layout(partitions: u16, members: SlotSet, replicas: u8, layout: &Arc<Layout>) -> Self {
+        let (width, chosen) = (members.len(), layout.chosen_by_partition(partitions));
+        let mut rankings = Vec::with_capacity(usize::from(partitions) * width);
+        for partition in (0..partitions).map(PartitionId) {
+            rankings.extend_from_slice(owners(partition, members, u8::MAX).as_slice());
+            let ranking = &mut rankings[partition.index() * width..];
+            if let Some(place) =
+                chosen.get(&partition).and_then(|chosen| ranking.iter().position(|slot| slot == chosen))
+            {
+                ranking[..=place].rotate_right(1);
+            }
+            if is_enforced(Rule::OwnersSpanZones) {
+                layout.zones.spread(ranking, usize::from(replicas), SlotSet::EMPTY);
+            }
+        }
+        Self { rankings: rankings.into(), partitions, members, width, replicas, layout: Arc::clone(layout) }
+    }
+
+    /// The layout that this map follows.
+    #[must_use]
+    pub const fn layout(&self) -> &Arc<Layout> {
+        &self.layout
+    }
+
+    /// Whether `copies` of `partition` lie in two zones, or its owners don't either.
+    #[must_use]
+    pub fn is_spread(&self, partition: PartitionId, copies: SlotSet) -> bool {
+        let zones = &self.layout.zones;
+        zones.is_empty() || zones.are_spanned_by(copies) || !zones.are_spanned_by(self.owners(partition).set())
+    }
+
+    /// Whether this map was derived from these arguments, with whatever layout.
     #[must_use]
     pub fn is_of(&self, partitions: u16, members: SlotSet, replicas: u8) -> bool {
         (self.partitions, self.members, self.replicas) == (partitions, members, replicas)

@@ -16,6 +16,7 @@
 //! | `keys` | [`KeyPlaces`]: the partition of each key, by the kind of cluster |
 //! | `jump` | [`jump()`], jump consistent hash |
 //! | `map` | [`owners`] of one partition, [`PlacementMap`] of all |
+//! | `layout` | [`Layout`]: the [`Zones`] and chosen primaries that adjust the rankings |
 //! | `plan` | [`Plan`]: what a change of members moves |
 //! | `set` | [`PartitionSet`] |
 //!
@@ -23,11 +24,12 @@
 //! partitions. Backups serve these partitions until a new process in the slot has been filled. Only adding, draining or
 //! removing a node changes the members.
 //!
-//! Left out: racks and weights. All members count the same.
+//! Left out: weights. All members count the same.
 
 mod hash;
 mod jump;
 mod keys;
+mod layout;
 mod map;
 mod plan;
 mod set;
@@ -35,6 +37,7 @@ mod set;
 pub use hash::{hash_key, partition_of};
 pub use jump::jump;
 pub use keys::KeyPlaces;
+pub use layout::{Layout, Zones};
 pub use map::{Owners, PlacementMap, owners};
 pub use plan::{Move, Plan};
 pub use set::PartitionSet;

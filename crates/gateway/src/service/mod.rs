@@ -25,8 +25,8 @@ pub use jumpgate_requests::blocking::Faults;
 pub use jumpgate_requests::lane::Place;
 use jumpgate_types::api::{
     AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Database, Error, FeedCursor, FeedPart,
-    HashSlotMap, JournalStatus, KeptStatus, Key, LastCopies, Location, NodeAnswer, NodeQuestion, PartitionMap, Request,
-    Unanswered, Value,
+    HashSlotMap, JournalStatus, KeptStatus, Key, LastCopies, LayoutStatus, Location, NodeAnswer, NodeQuestion,
+    PartitionMap, Request, Unanswered, Value,
 };
 use jumpgate_types::base::{Blob, FollowerMode, KeyHash, Level, NodeId, PartitionId, Seq, Slot, SlotSet, StringSink};
 use jumpgate_types::redis::{TopicCount, TopicKind};
@@ -108,6 +108,11 @@ pub trait Core: Send + Sync + 'static {
 
     /// The cluster as this node sees it.
     fn status(&self) -> BoxFuture<'_, ClusterStatus>;
+
+    /// The zones and the chosen primaries; `None` if there are none.
+    fn layout(&self) -> BoxFuture<'_, Option<LayoutStatus>> {
+        Box::pin(async { None })
+    }
 
     /// What a founding waits for, and the kept files that are set aside. Cheap.
     fn kept(&self) -> KeptStatus {

@@ -78,6 +78,7 @@ pub fn lines(answer: &FullStatus) -> Vec<String> {
         lines.push(format!("waiting: {}", recovery::silent_holders(status)));
     }
     lines.extend(short_copies::explain(status));
+    lines.extend(answer.layout.iter().flat_map(|layout| &layout.refusals).map(|why| format!("warning: {why}")));
     lines
 }
 

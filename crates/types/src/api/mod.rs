@@ -26,6 +26,7 @@
 //! | `feed`, `cursor` | [`FeedEvent`], [`FeedCursor`] |
 //! | `status` | [`ClusterStatus`]: `/v1/cluster` and `jumpgate status` |
 //! | `advice` | what is wrong with a cluster, and the command that mends it |
+//! | `layout` | [`LayoutStatus`]: the zones and chosen primaries in force |
 //! | `journal` | [`JournalStatus`]: how far the disks are behind |
 //! | `kept` | [`KeptStatus`]: the files that nodes write when all of them stop |
 //! | `backup` | [`LastBackup`]: when the last backup was taken |
@@ -62,6 +63,7 @@ mod kept;
 mod key;
 mod key_space;
 pub mod key_usage;
+mod layout;
 pub mod members;
 mod memory_limits;
 mod node_question;
@@ -90,6 +92,7 @@ pub use journal::{JournalStatus, LossAtStart, NodeJournal, WaitingPartitions};
 pub use kept::{KeptStatus, SetAsideStatus};
 pub use key::{ContentType, FILES, Key, KeyError, RESERVED, UPLOADS};
 pub use key_space::{Database, KeySpace};
+pub use layout::{ChosenPrimary, LayoutStatus, ZoneStatus};
 pub use memory_limits::{MemoryLimits, MemoryUse};
 pub use node_question::{NodeAnswer, NodeQuestion, Unanswered};
 pub use request::{BatchPart, Change, Consistency, Match, Operation, Precondition, PutMode, Request, Returns};

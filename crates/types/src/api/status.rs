@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::advice::Damage;
-use super::{DatabaseStatus, JournalStatus, KeptStatus, LastBackup};
+use super::{DatabaseStatus, JournalStatus, KeptStatus, LastBackup, LayoutStatus};
 
 /// The answer of `/v1/cluster`.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -33,6 +33,9 @@ pub struct FullStatus {
     /// Where Redis clients reach the answering node. Left out if it has no port for them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redis_ports: Option<RedisPorts>,
+    /// The zones and the chosen primaries. Left out if there are none, also in the nodes' files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub layout: Option<LayoutStatus>,
 }
 
 /// The table `[database.N]` of one database.
@@ -78,6 +81,7 @@ impl FullStatus {
             damage: None,
             database_settings: Vec::new(),
             redis_ports: None,
+            layout: None,
         }
     }
 

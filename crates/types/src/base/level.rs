@@ -66,6 +66,7 @@ impl Level {
                 "with journals, a partition without a current copy waits alone, and returns by itself with a node that has one",
                 "DIGEST, INCREX, and the options that Redis 8 has added to SET, BITOP, XADD, XTRIM and ZUNION",
                 "CONFIG SET of maxmemory, and `jumpgate reload` for all nodes",
+                "zones, and chosen primaries for databases",
             ],
             _ => &[],
         }

@@ -538,6 +538,16 @@ rules! {
     ReplicasTakeNewRules,
     /// A drained node gets no data, even if deaths have left too few other nodes for `min_copies`.
     NeededNodesStopDraining,
+    /// All owners of a partition may lie in one zone.
+    OwnersSpanZones,
+    /// A stand-in is taken from the zone of the remaining copy, although another zone has a node.
+    StandInsSpanZones,
+    /// The status says `all full` while the copies of a partition still share a zone.
+    FullCopiesSpanZones,
+    /// Zones change although the file of a running node has others.
+    FilesAgreeOnLayout,
+    /// A node is chosen as the primary of databases that it has no room for.
+    ChosenPrimariesFit,
     /// A cache below its own limit loses keys to a neighbour, although the limits of both fit into the node.
     FittingLimitsKeepTheirKeys,
     /// The workers of a queue take the memory that another database's limit claims.

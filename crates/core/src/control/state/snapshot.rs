@@ -3,7 +3,7 @@
 //! | first byte | format |
 //! |---|---|
 //! | 0, 1 | that of release 0.1.0, which begins with the tag of `settings`; the level is 1 |
-//! | 2 | the level, then the fields of release 0.1.0, the partitions' reserves and the hash of keys; from level 4 on also the origin, from level 5 on the promise, and from level 6 on the last sets and revivals |
+//! | 2 | the level, then the fields of release 0.1.0, the partitions' reserves and the hash of keys; from level 4 on also the origin, from level 5 on the promise, and from level 6 on the last sets, revivals and layout |
 //!
 //! A state is written in the oldest format that can hold it. So during an upgrade, nodes of the earlier release can
 //! still join.
@@ -34,6 +34,7 @@ impl Encode for ControlState {
             promise,
             last_sets,
             revived,
+            layout,
         } = self;
         if *level > Level::FIRST {
             (WITH_LEVEL, level).encode(encoder)?;
@@ -52,7 +53,7 @@ impl Encode for ControlState {
             promise.encode(encoder)?;
         }
         if *level >= Level::SIXTH {
-            (last_sets, revived).encode(encoder)?;
+            (last_sets, revived, layout).encode(encoder)?;
         }
         Ok(())
     }
@@ -104,7 +105,7 @@ impl Decode<()> for ControlState {
             state.promise = Decode::decode(decoder)?;
         }
         if level >= Level::SIXTH {
-            (state.last_sets, state.revived) = Decode::decode(decoder)?;
+            (state.last_sets, state.revived, state.layout) = Decode::decode(decoder)?;
         }
         Ok(state)
     }

@@ -29,6 +29,7 @@ mod durability;
 mod host;
 mod journal;
 mod keeper;
+mod layout;
 mod majority;
 mod readers;
 mod releases;
@@ -50,6 +51,7 @@ use jumpgate_types::base::{
 use jumpgate_types::codec::datagram::{self, Datagram};
 use jumpgate_types::codec::{CodecError, Envelope, Keyring, NameHash};
 use keeper::Keeper;
+use layout::LayoutWatch;
 use majority::MajorityWatch;
 use readers::ReaderWatch;
 use revival::Revivals;
@@ -85,6 +87,7 @@ pub struct ControlCore {
     majority: MajorityWatch,
     revivals: Revivals,
     readers: ReaderWatch,
+    layouts: LayoutWatch,
     /// The last instant at which acknowledged writes may have been cut off from their cluster before they were on its disks.
     in_doubt_at: Option<Instant>,
     /// The stop that a signal has begun.
@@ -146,6 +149,7 @@ impl ControlCore {
             majority: MajorityWatch::new(now),
             revivals: Revivals::default(),
             readers: ReaderWatch::default(),
+            layouts: LayoutWatch::default(),
             in_doubt_at: None,
             departure: None,
             actions: VecDeque::new(),
@@ -221,6 +225,9 @@ impl ControlCore {
         }
         let taken = self.check_envelope(now, envelope).and_then(|()| {
             self.member().filter(|member| member.cluster() == envelope.cluster).ok_or("outside")?;
+            if let ControlMessage::Layout(report) = message {
+                return self.on_layout_report(envelope.from, *report);
+            }
             let message = self.on_journal_message(now, envelope.from, message);
             let (Some(message), Phase::Member(member)) = (message, &mut self.phase) else { return Ok(()) };
             let mut out = Vec::new();
@@ -601,7 +608,7 @@ impl ControlCore {
         self.outputs.extend(self.founding.expire(now));
         if let Phase::Member(member) = &mut self.phase {
             let mut out = Vec::new();
-            let peers = (&self.releases, &self.majority.standings);
+            let peers = (&self.releases, &self.majority.standings, &self.layouts.reports);
             let starts_anew = member.advance(now, &self.options, peers, &self.load, &mut self.pulses, &mut out);
             // Publish the view before any message. A leader answers reads by its view, so its own shards must know a
             // decision before any other node does.
@@ -619,6 +626,7 @@ impl ControlCore {
         self.pulses.flush(self.me, generation, |to, bytes| outputs.push_back(ControlOutput::Datagram { to, bytes }));
         self.tell_view(now);
         self.advance_journals(now);
+        self.advance_layout(now);
         let until = self.member().map_or(Instant::ZERO, Member::lease_until);
         if std::mem::replace(&mut self.lease_told, until) != until {
             if let Some(member) = self.member() {

@@ -6,6 +6,7 @@ use jumpgate_types::api::{
     ClusterStatus, HealingStatus, HeldBackStatus, NodeStatus, PartitionCounts, PeerStatus, Role, TimingStatus,
     UpgradeStatus, VerificationStatus,
 };
+use jumpgate_types::base::rule::{Rule, requires};
 use jumpgate_types::base::{ClusterId, Instant, NodeId, PartitionId, Slot, Term, WhenFull};
 
 use super::Phase;
@@ -91,7 +92,9 @@ impl ControlCore {
                 counts.lost += 1;
             } else if record.primary.is_none() {
                 counts.unavailable += 1;
-            } else if record.in_sync.len() >= replicas {
+            } else if record.in_sync.len() >= replicas
+                && requires(Rule::FullCopiesSpanZones, view.targets.is_spread(partition, record.in_sync))
+            {
                 counts.full += 1;
             } else {
                 counts.reduced += 1;

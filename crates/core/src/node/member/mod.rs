@@ -40,6 +40,7 @@ use validation::validate;
 use super::datagrams::PulseOutbox;
 use super::health::adaptive_timeouts::Cause;
 use super::health::measurements::Measurements;
+use super::layout_reports::LayoutReports;
 use super::load::{LoadWatch, kib};
 use super::message::{ControlMessage, PulseMessage};
 use super::releases::Releases;
@@ -366,7 +367,8 @@ impl Member {
             ControlMessage::AskJournal { .. }
             | ControlMessage::JournalNote(_)
             | ControlMessage::Spares(_)
-            | ControlMessage::Readable(_) => {}
+            | ControlMessage::Readable(_)
+            | ControlMessage::Layout(_) => {}
             // The runtime passes these to the gateway.
             ControlMessage::Question { .. } | ControlMessage::Answer { .. } => {}
             ControlMessage::FoundingWaits { slots, why } => self.handle_founding_waits(from, slots, why),
@@ -419,13 +421,14 @@ impl Member {
         &mut self,
         now: Instant,
         options: &Options,
-        (releases, standings): (&Arc<Releases>, &Arc<Standings>),
+        (releases, standings, layouts): (&Arc<Releases>, &Arc<Standings>, &Arc<LayoutReports>),
         load: &LoadWatch,
         pulses: &mut PulseOutbox,
         out: &mut Vec<ControlOutput>,
     ) -> bool {
         self.supervisor.releases.clone_from(releases);
         self.supervisor.standings.clone_from(standings);
+        self.supervisor.layouts.clone_from(layouts);
         self.adapt_timeouts(now, options, out);
         self.note_contact(now);
         self.maybe_recover(now, options, out);
@@ -522,7 +525,7 @@ impl Member {
         };
         let command: Command = codec::decode(bytes).expect("a log entry was validated or proposed here");
         let was_up = self.state.up();
-        self.state.apply(entry.index, &command);
+        let has_effect = self.state.apply(entry.index, &command);
         if was_up.contains(self.me.slot) != self.state.up().contains(self.me.slot) {
             self.measurements.clocks().faults.note_declaration();
         }
@@ -557,6 +560,10 @@ impl Member {
             }
             // If writes may be missing, the control core reports the founding, together with the age of the data.
             Command::Restore(_) | Command::RestoreWithLastSets(..) => {}
+            Command::SetLayout(_) => {
+                let layout = Arc::clone(self.state.layout());
+                out.extend(has_effect.then_some(ControlOutput::Event(ControlEvent::LayoutChanged { layout })));
+            }
             Command::RaiseLevel { to } => out.push(ControlOutput::Event(ControlEvent::LevelRaised { to })),
         }
     }

@@ -285,9 +285,8 @@ impl Member {
     /// The numbers of the databases whose partitions are `concerned`, as text; `None` if there are none. Reports name
     /// them, because a database lies in a single partition but may be most of the data.
     pub(super) fn databases_in(&self, concerned: impl Fn(PartitionId) -> bool) -> Option<String> {
-        // A database's partition doesn't depend on how keys are hashed, so any hash will do here.
-        let places = KeyPlaces::Xxh3(self.state.table().len() as u16);
-        let found = Database::all().filter(|database| concerned(places.partition_of(&database.prefix())));
+        let partitions = self.state.table().len() as u16;
+        let found = Database::all().filter(|database| concerned(KeyPlaces::of_database(*database, partitions)));
         let found: Vec<String> = found.map(|database| database.number().to_string()).collect();
         (self.state.level() >= Level::THIRD && !found.is_empty()).then(|| found.join(", "))
     }

@@ -90,6 +90,16 @@ impl ShardCore {
         bytes.saturating_sub(self.database_evictions.freeing_bytes(database, replica))
     }
 
+    /// The size of this shard's copy of each database, by number.
+    pub(super) fn bytes_by_database(&self) -> [u64; Database::COUNT as usize] {
+        let bytes = |database: Database| {
+            let partition = self.context.view.partition_of(&database.prefix()).filter(|_| !self.replicas.is_empty())?;
+            let replica = self.replica(partition)?;
+            Some(replica.table().census(KeySpace::Database(database)).bytes)
+        };
+        std::array::from_fn(|number| Database::new(number).and_then(bytes).unwrap_or(0))
+    }
+
     /// The size up to which workers may fill the database `space`, which has a limit.
     fn unclaimed_bytes(&self, space: KeySpace) -> u64 {
         let databases = &self.context.options.databases;

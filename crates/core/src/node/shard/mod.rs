@@ -656,6 +656,7 @@ impl ShardCore {
             keys: self.replicas.table_keys(),
             memory_bytes: self.memory_bytes(),
             elsewhere_bytes: self.sizes.elsewhere_bytes(&self.context, &self.replicas),
+            database_bytes: self.bytes_by_database(),
             filling,
             evicted_keys: self.evictor.evicted_keys(),
             evicted_bytes: self.evictor.evicted_bytes(),

@@ -2,7 +2,7 @@
 //!
 //! | it sees | it proposes |
 //! |---|---|
-//! | a cluster that isn't founded yet | `RaiseLevel` and the first command, as [`crate::founding`] decides |
+//! | a cluster that isn't founded yet | `RaiseLevel`, `SetLayout` if the founders have one, and the first command, as [`crate::founding`] decides |
 //! | a node silent for `down`, or with workers that hung for three times as long; its lease has ended | `NodeDown`: one entry, however many partitions it led |
 //! | a node that answers heartbeats but confirms no log entries | `NodeDown` |
 //! | a node that gets little CPU time while most get enough | `NodeDown`, if other nodes have all its data |
@@ -48,11 +48,13 @@ use super::ControlEvent;
 use super::health::measurements::Measurements;
 use super::health::streams::Streams;
 use super::health::{Evidence, Tolerated, acked_lately};
+use super::layout_reports::LayoutReports;
 use super::releases::Releases;
 use crate::control::{Command, ControlState, LeaseGranter};
 use crate::founding::{Decision, FirstLeader, Founder, Founders, Standings, is_placeholder};
 use crate::journal::JournalReport;
 use crate::keep::Report;
+use crate::placement::Layout;
 use crate::raft::Raft;
 
 /// The most changes of in-sync sets in one entry. A returning node causes a change for most partitions.
@@ -95,6 +97,8 @@ pub(super) struct Supervisor {
     pub(super) releases: Arc<Releases>,
     /// The promise of each node.
     pub(super) standings: Arc<Standings>,
+    /// The layout in each node's file.
+    pub(super) layouts: Arc<LayoutReports>,
     leadership: Option<Leadership>,
     events: Vec<ControlEvent>,
 }
@@ -410,8 +414,18 @@ impl Supervisor {
                 return;
             }
         };
+        let has_layouts = [level, raised_to, Some(state.level())].into_iter().max() >= Some(Some(Level::SIXTH));
+        let layout = match has_layouts {
+            true => self.layouts.for_founding(founders.voters.iter().map(|founder| founder.node), raft.term()),
+            false => Some(Layout::default()),
+        };
+        let Some(layout) = layout else { return };
         // Raise the level first. If this leader dies between the two entries, the next leader founds at the same level.
         if level.is_some_and(|level| level > state.level() && self.raise_level(now, raft, level).is_none()) {
+            return;
+        }
+        // The layout comes before the founding, too, so that no copy is placed without it.
+        if layout != **state.layout() && propose(now, raft, &Command::SetLayout(layout)).is_none() {
             return;
         }
         let founding = propose(now, raft, &command);

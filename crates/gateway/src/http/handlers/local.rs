@@ -1,6 +1,7 @@
 //! The routes that every node answers itself, leader or not: the dashboard, the cluster's state, metrics, health
 //! checks, and 404 for unknown paths.
 
+use futures_util::future::join;
 use jumpgate_types::api::advice::{self, Damage};
 use jumpgate_types::api::json::{Keyed, to_base64};
 use jumpgate_types::api::{CensusScope, ClusterStatus, Database, FullStatus, Key, KeySpace, Location, TrafficStatus};
@@ -136,8 +137,8 @@ async fn cluster(shared: &Shared, grant: &Grant) -> HandlerResult {
     let (census, backup) = tokio::join!(shared.census(CensusScope::DatabasesAtAnyCopy), shared.last_backup());
     let mut census = census.unwrap_or_default();
     census.databases.retain(|counted| grant.reach().has_database(counted.db));
-    let status = tokio::time::timeout(STATUS_TIMEOUT, shared.core.status()).await;
-    let status = status.map_err(|_| Problem::not_ready("this node's state was not available in time"))?;
+    let status = tokio::time::timeout(STATUS_TIMEOUT, join(shared.core.status(), shared.core.layout())).await;
+    let (status, layout) = status.map_err(|_| Problem::not_ready("this node's state was not available in time"))?;
     let mut status = FullStatus::new(with_traffic(shared, status), shared.core.kept(), census.databases)
         .with_journal(shared.core.journal())
         .with_backup(backup);
@@ -147,6 +148,7 @@ async fn cluster(shared: &Shared, grant: &Grant) -> HandlerResult {
     });
     status.database_settings = configured.map(|database| database_metrics::settings_of(shared, database)).collect();
     status.redis_ports = clients::ports(shared);
+    status.layout = layout;
     json(&ClusterJson {
         advice: advice::lines(&status),
         status,

@@ -1,0 +1,189 @@
+//! Decides the cluster's [`Layout`] from what the nodes' files say.
+//!
+//! Each node reports the layout in its own file. The zones change only when all nodes that are up agree on them, and so
+//! do the chosen primaries. So a file that is edited on one server after the other moves nothing until the last one.
+//!
+//! A founding has no layout that could stay, and must not wait for an operator. It takes what most founders report.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use bincode::{Decode, Encode};
+use jumpgate_types::api::Database;
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
+use jumpgate_types::base::{NodeId, Options, Slot, SlotSet, Term};
+
+use crate::control::ControlState;
+use crate::placement::{KeyPlaces, Layout, Zones};
+
+/// What a node tells all others about the layout. Since level 6.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct LayoutReport {
+    /// The sender's term. A new leader that was cut off must not act on reports from before.
+    pub(super) term: Term,
+    /// The layout in its file. It may have only the sender's own zone.
+    pub(super) layout: Layout,
+    /// The size of its copy of each database.
+    pub(super) database_bytes: [u64; Database::COUNT as usize],
+    /// How much more data it can hold before it is short of memory.
+    pub(super) free_bytes: u64,
+}
+
+/// The last report of each slot, this node's own included.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LayoutReports {
+    heard: BTreeMap<Slot, (NodeId, LayoutReport)>,
+    /// Whether this process has seen a layout that isn't empty. Until then it reports nothing, and awaits no report.
+    pub(super) are_needed: bool,
+}
+
+/// Some nodes' reports of one term.
+type Reports<'a> = [(Slot, &'a LayoutReport)];
+
+impl LayoutReports {
+    pub(super) fn note(&mut self, from: NodeId, report: LayoutReport) {
+        self.are_needed |= !report.layout.is_empty();
+        self.heard.insert(from.slot, (from, report));
+    }
+
+    /// The reports of `nodes` in `term`; `None` while one is missing.
+    fn of(&self, nodes: impl Iterator<Item = NodeId>, term: Term) -> Option<Vec<(Slot, &LayoutReport)>> {
+        let report_of = |node: NodeId| {
+            let (from, report) = self.heard.get(&node.slot)?;
+            (*from == node && report.term == term).then_some((node.slot, report))
+        };
+        nodes.map(report_of).collect()
+    }
+
+    /// The layout with which `founders` begin; `None` while a report is missing.
+    pub(super) fn for_founding(&self, founders: impl Iterator<Item = NodeId>, term: Term) -> Option<Layout> {
+        if !self.are_needed {
+            return Some(Layout::default());
+        }
+        let reports = self.of(founders, term)?;
+        let zoned = reports.iter().filter(|(_, report)| !report.layout.zones.is_empty()).count();
+        let zones =
+            if zoned * 2 >= reports.len() { commonest_zones(&reports, &Zones::default()) } else { Zones::default() };
+        Some(Layout { zones, primaries: commonest_primaries(&reports) })
+    }
+
+    /// The layout that should follow the one in `state`, and why the rest of what the files say isn't taken. `None` while
+    /// the report of a node that is up is missing.
+    pub(super) fn next(&self, state: &ControlState, term: Term, options: &Options) -> Option<(Layout, Vec<String>)> {
+        let reports = self.of(state.up().iter().filter_map(|slot| state.node(slot).node), term)?;
+        let (mut layout, mut refusals) = (Layout::clone(state.layout()), Vec::new());
+        let zones = commonest_zones(&reports, &layout.zones);
+        match zones_in_dispute(&reports, &zones, options).filter(|_| is_enforced(Rule::FilesAgreeOnLayout)) {
+            Some(why) => refusals.push(format!("the zones stay as they are, because {why}")),
+            None => layout.zones = zones,
+        }
+        let wanted = Layout { primaries: commonest_primaries(&reports), ..Layout::default() };
+        let obstacle = primaries_in_dispute(&reports, &wanted, options)
+            .or_else(|| shared_partition(state, &wanted))
+            .or_else(|| lack_of_room(&reports, state, &wanted, options));
+        match obstacle {
+            Some(why) => refusals.push(format!("the chosen primaries stay as they are, because {why}")),
+            None => layout.primaries = wanted.primaries,
+        }
+        (!reports.is_empty()).then_some((layout, refusals))
+    }
+}
+
+/// The most frequent of `values`; of equally frequent ones the first.
+fn commonest<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
+    let mut counts = BTreeMap::new();
+    for (nth, value) in values.enumerate() {
+        counts.entry(value).or_insert((0_usize, Reverse(nth))).0 += 1;
+    }
+    counts.into_iter().max_by_key(|(_, rank)| *rank).map(|(value, _)| value)
+}
+
+/// Each slot's zone by most reports. A node that alone knows its zone keeps the one `in_force` while it is down.
+fn commonest_zones(reports: &Reports<'_>, in_force: &Zones) -> Zones {
+    let all = || reports.iter().map(|(_, report)| &report.layout.zones);
+    let named = all().fold(SlotSet::EMPTY, |named, zones| named.union(zones.slots()));
+    let slots = if named.is_empty() { named } else { named.union(in_force.slots()) };
+    let zone_of = |slot| commonest(all().filter_map(|zones| zones.of(slot))).or_else(|| in_force.of(slot));
+    slots.iter().filter_map(|slot| Some((slot, zone_of(slot)?))).collect()
+}
+
+fn commonest_primaries(reports: &Reports<'_>) -> [Option<Slot>; Database::COUNT as usize] {
+    std::array::from_fn(|db| commonest(reports.iter().map(|(_, report)| report.layout.primaries[db])).flatten())
+}
+
+const SAME_FILE: &str = "Give all nodes the same file, and run `jumpgate reload`";
+
+/// Why not all nodes agree to the `common` zones.
+fn zones_in_dispute(reports: &Reports<'_>, common: &Zones, options: &Options) -> Option<String> {
+    let has_zone = |(slot, report): &&(Slot, &LayoutReport)| report.layout.zones.of(*slot).is_some();
+    let (with, without) = (reports.iter().find(has_zone), reports.iter().find(|it| !has_zone(it)));
+    if let (Some((with, _)), Some((without, _))) = (with, without) {
+        let (with, without) = (options.name(*with), options.name(*without));
+        return Some(format!(
+            "{with} has a zone and {without} has none. Give each node one, and run `jumpgate reload`"
+        ));
+    }
+    reports.iter().find_map(|(teller, report)| {
+        let zones = &report.layout.zones;
+        let slot = zones.slots().iter().find(|slot| zones.of(*slot) != common.of(*slot))?;
+        let (other, _) = reports.iter().find(|(_, report)| report.layout.zones.of(slot) == common.of(slot))?;
+        let ([teller, node, other], its, others) =
+            ([*teller, slot, *other].map(|slot| options.name(slot)), zones.of(slot)?, common.of(slot)?);
+        Some(format!(
+            "the files disagree: that of {teller} puts {node} into zone {its}, and that of {other} into zone {others}. {SAME_FILE}"
+        ))
+    })
+}
+
+/// Why not all nodes agree to the `common` primaries.
+fn primaries_in_dispute(reports: &Reports<'_>, common: &Layout, options: &Options) -> Option<String> {
+    reports.iter().find_map(|(teller, report)| {
+        let db = (0..common.primaries.len()).find(|db| report.layout.primaries[*db] != common.primaries[*db])?;
+        let (other, _) = reports.iter().find(|(_, report)| report.layout.primaries[db] == common.primaries[db])?;
+        let [its, others] = [&report.layout, common].map(|it| it.primaries[db].map_or("none", |slot| options.name(slot)));
+        let [teller, other] = [*teller, *other].map(|slot| options.name(slot));
+        Some(format!(
+            "the files disagree: for database {db}, that of {teller} chooses {its}, and that of {other} {others}. {SAME_FILE}"
+        ))
+    })
+}
+
+/// Names two databases with different primaries in one partition.
+fn shared_partition(state: &ControlState, wanted: &Layout) -> Option<String> {
+    let partition = |database| KeyPlaces::of_database(database, state.table().len() as u16);
+    wanted.chosen().find_map(|(one, its)| {
+        let (other, _) = wanted.chosen().find(|(other, slot)| partition(*other) == partition(one) && *slot != its)?;
+        Some(format!("the databases {} and {} share a partition, and need the same one", one.number(), other.number()))
+    })
+}
+
+/// Names a newly chosen node that has no room for the databases that it would get.
+fn lack_of_room(reports: &Reports<'_>, state: &ControlState, wanted: &Layout, options: &Options) -> Option<String> {
+    let index = |database: Database| usize::from(database.number());
+    let size = |database| reports.iter().map(|(_, report)| report.database_bytes[index(database)]).max().unwrap_or(0);
+    let is_new = |(database, slot): &(Database, Slot)| state.layout().primaries[index(*database)] != Some(*slot);
+    wanted.chosen().filter(is_new).find_map(|(_, slot)| {
+        let own = reports.iter().find(|(teller, _)| *teller == slot).map(|(_, report)| *report);
+        let lacking_bytes = |database| {
+            let record = &state.table()[KeyPlaces::of_database(database, state.table().len() as u16).index()];
+            let held = own.map_or(0, |own| own.database_bytes[index(database)]);
+            if record.in_sync.contains(slot) { 0 } else { size(database) - held }
+        };
+        let lacking = || wanted.chosen().filter(|it| it.1 == slot && lacking_bytes(it.0) > 0).map(|it| it.0);
+        let bytes = lacking().map(lacking_bytes).fold(0, u64::saturating_add);
+        forbids(Rule::ChosenPrimariesFit, bytes > own.map_or(0, |own| own.free_bytes)).then(|| {
+            let (name, mib) = (options.name(slot), |bytes: u64| bytes as f64 / f64::from(1 << 20));
+            let databases = Vec::from_iter(lacking().map(|database| database.number().to_string())).join(", ");
+            let room = own.map_or_else(
+                || "it isn't up, so its room is unknown".to_owned(),
+                |own| {
+                    format!(
+                        "it has room for {:.1} MiB. Choose another node, or give it more memory",
+                        mib(own.free_bytes)
+                    )
+                },
+            );
+            format!("database(s) {databases} would need {:.1} MiB on {name}, and {room}", mib(bytes))
+        })
+    })
+}
