@@ -17,6 +17,8 @@
 //! | `--power-cuts` | another scenario: nodes with journals lose their power at any instant, and their disks fail |
 //! | `--majorities` | another scenario: a majority with journals has to go on while the others are absent, and members change |
 //! | `--overlaps` | another scenario: nodes with journals crash, pause, lose disks and links independently, while copies are filled |
+//! | `--zones` | another scenario: zones and chosen primaries change amid power cuts, and whole zones are lost |
+//! | `--layouts` | zones and chosen primaries change between the faults |
 //! | `--backups` | a backup reads one partition after the other |
 //! | `--outages` | the network fails for 2 to 90 s, while Redis clients wait |
 //! | `--journals` | all nodes write journals, which are checked whenever one dies |
@@ -28,7 +30,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use jumpgate_sim::{Majorities, Outcome, Overlaps, PowerCuts, Restarts, Scenario, WorldOptions};
+use jumpgate_sim::{Layouts, Majorities, Outcome, Overlaps, PowerCuts, Restarts, Scenario, WorldOptions};
 use serde::{Deserialize, Serialize};
 
 /// As in the program itself. A seed allocates a lot, and this saves a twentieth of its time.
@@ -52,6 +54,8 @@ struct Arguments {
     power_cuts: bool,
     majorities: bool,
     overlaps: bool,
+    zones: bool,
+    layouts: bool,
     journals: bool,
     backups: bool,
     outages: bool,
@@ -72,6 +76,11 @@ impl Arguments {
             scenario.world.verbose = verbose;
             return scenario.run(seed);
         }
+        if self.zones {
+            let mut scenario = Layouts::of(nodes);
+            scenario.world.verbose = verbose;
+            return scenario.run(seed);
+        }
         if self.power_cuts {
             let mut scenario = PowerCuts::of(nodes);
             scenario.world.verbose = verbose;
@@ -82,6 +91,7 @@ impl Arguments {
         scenario.world.journals = self.journals;
         scenario.world.backups = self.backups;
         scenario.has_outage = self.outages;
+        scenario.changes_layout = self.layouts;
         if verbose { scenario.verbose().run(seed) } else { scenario.run(seed) }
     }
 
@@ -94,6 +104,8 @@ impl Arguments {
             (self.power_cuts, " --power-cuts"),
             (self.majorities, " --majorities"),
             (self.overlaps, " --overlaps"),
+            (self.zones, " --zones"),
+            (self.layouts, " --layouts"),
             (self.journals, " --journals"),
             (self.backups, " --backups"),
             (self.outages, " --outages"),
@@ -274,6 +286,8 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
         power_cuts: false,
         majorities: false,
         overlaps: false,
+        zones: false,
+        layouts: false,
         journals: false,
         backups: false,
         outages: false,
@@ -293,6 +307,8 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             "--power-cuts" => arguments.power_cuts = true,
             "--majorities" => arguments.majorities = true,
             "--overlaps" => arguments.overlaps = true,
+            "--zones" => arguments.zones = true,
+            "--layouts" => arguments.layouts = true,
             "--journals" => arguments.journals = true,
             "--backups" => arguments.backups = true,
             "--outages" => arguments.outages = true,

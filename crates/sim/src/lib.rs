@@ -24,6 +24,7 @@
 //! | `majorities` | [`Majorities`]: a majority with journals goes on while the other nodes are absent |
 //! | `recovery_checks`, `overlaps` | the promise of journals, write by write; [`Overlaps`]: independent faults during slow fills |
 //! | `recover` | what a majority with journals must serve, and an operator that runs `jumpgate recover` for the rest |
+//! | `layouts` | [`Layouts`]: zones and chosen primaries change amid power cuts, and zones are lost |
 //! | `backups` | a backup that reads snapshots while faults happen |
 //! | `evictions` | values that full nodes evict |
 //! | `bit_rot`, `loss` | damaged copies; partitions that lose their last copy |
@@ -56,6 +57,7 @@ mod jobs;
 mod journal_checks;
 mod journals;
 mod kept_checks;
+mod layouts;
 mod linear;
 mod loss;
 mod majorities;
@@ -83,6 +85,7 @@ mod world;
 pub use bit_rot::Corruption;
 pub use clients::Clients;
 pub use firewall::{Chain, FirewallRule, Passage, Plane, PortMatch};
+pub use layouts::Layouts;
 pub use majorities::Majorities;
 pub use network::{Cut, Network};
 pub use overlaps::Overlaps;

@@ -12,13 +12,14 @@ use jumpgate_types::api::{
     AdminAction, AdminRequest, Consistency, Key, KeySpace, Operation, Precondition, PutMode, Request, Response,
 };
 use jumpgate_types::base::{
-    Blob, DatabaseLimit, DatabaseLimits, EvictInDatabases, Instant, Level, PartitionId, Rng, Slot, WhenFull,
+    Blob, DatabaseLimit, DatabaseLimits, EvictInDatabases, Instant, Level, PartitionId, Rng, Slot, SlotSet, WhenFull,
 };
 
 use super::bandwidth::Weight;
 use super::checks::replica;
 use super::counters::{self, COUNTERS};
 use super::faults::Nemesis;
+use super::layouts::draw_layout;
 use super::redis::RedisClients;
 use super::releases::Upgrades;
 use super::requests::node_name;
@@ -43,6 +44,8 @@ pub struct Scenario {
     pub has_job_queue: bool,
     /// Whether the network fails for 2 to 90 s before the other faults.
     pub has_outage: bool,
+    /// Whether an operator changes the zones and chosen primaries between the faults.
+    pub changes_layout: bool,
 }
 
 impl Default for Scenario {
@@ -56,6 +59,7 @@ impl Default for Scenario {
             has_redis_clients: true,
             has_job_queue: false,
             has_outage: false,
+            changes_layout: false,
         }
     }
 }
@@ -63,6 +67,8 @@ impl Default for Scenario {
 /// One of this many seeds has a secret, so that datagrams are signed and repeated ones refused.
 const SEEDS_FOR_A_SECRET: u64 = 4;
 const SECRET: &str = "correct horse battery staple";
+/// The number of layouts in a scenario that changes them.
+const LAYOUTS: u32 = 3;
 
 /// The result of a run.
 #[derive(Clone, Debug, Default)]
@@ -166,7 +172,11 @@ impl Scenario {
             nemesis
                 .outage(world, Duration::from_secs(2) + rng.duration(Duration::from_secs([8, 88][seed as usize % 2])));
         }
-        nemesis.harm(world, self.faults_for);
+        if self.changes_layout {
+            self.harm_amid_layouts(world, &mut nemesis, Rng::new(seed ^ 0x1a_7007));
+        } else {
+            nemesis.harm(world, self.faults_for);
+        }
         if !world.is_broken() {
             nemesis.relent(world);
         }
@@ -202,6 +212,16 @@ impl Scenario {
             check_at_rest(world, &weight);
         }
         if world.is_broken() { 0 } else { check_linearizability(world) }
+    }
+
+    /// The faults, in parts. Before each part all files get another layout.
+    fn harm_amid_layouts(&self, world: &mut World, nemesis: &mut Nemesis, mut rng: Rng) {
+        for _ in 0..LAYOUTS {
+            let layout = draw_layout(&mut rng, world.options.nodes);
+            world.count("layout changed");
+            SlotSet::first(world.options.nodes).iter().for_each(|slot| world.edit_layout(slot, &layout));
+            nemesis.harm(world, self.faults_for / LAYOUTS);
+        }
     }
 
     /// Some nodes never start, and an operator tells the others to found the cluster without them. If they start later,

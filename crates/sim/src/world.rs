@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_core::node::{ControlEvent, KeptEvent, Node, NodeOutput};
+use jumpgate_core::placement::Layout;
 use jumpgate_core::replica::Fault;
 use jumpgate_types::api::{AdminAction, AdminReport, Error, FeedEvent, Request, Response};
 use jumpgate_types::base::rule::{Rule, is_enforced};
@@ -61,6 +62,8 @@ pub struct WorldOptions {
     pub backups: bool,
     /// What [`World::replicas`] begins with.
     pub replicas: Option<u8>,
+    /// The zones and chosen primaries in all nodes' files at first.
+    pub layout: Layout,
     /// How often copies are hashed again and compared.
     pub sync_interval: Duration,
     /// The longest pause of a client between two operations.
@@ -111,6 +114,7 @@ impl Default for WorldOptions {
             accepted_loss_max: None,
             backups: false,
             replicas: None,
+            layout: Layout::default(),
             sync_interval: Duration::from_millis(800),
             think: Duration::from_millis(10),
             script_time: Duration::from_millis(200),
@@ -187,6 +191,8 @@ pub struct World {
     pub(super) releases: Vec<Level>,
     /// The copies of each value by the configuration of the next processes; `None` for "auto".
     pub replicas: Option<u8>,
+    /// The layout in each slot's file.
+    pub(super) layouts: Vec<Layout>,
     pub(super) trace: Trace,
 }
 
@@ -290,6 +296,7 @@ impl World {
             late_requests: BTreeMap::new(),
             releases: options.releases.clone(),
             replicas: options.replicas,
+            layouts: vec![options.layout.clone(); options.nodes],
             decayed: BTreeSet::new(),
             counts: BTreeMap::new(),
             trace: Trace::new(options.verbose),
@@ -332,6 +339,7 @@ impl World {
             node.shrink_steps();
         }
         self.nodes[slot.index()].node = Some(node);
+        self.load_layout(slot);
         self.load_folder(slot);
         let secrets = self.options.secrets.clone();
         self.set_secrets(slot, &secrets);
