@@ -35,7 +35,7 @@ fill() {
     "$program" completions bash >"$1/share/bash-completion/completions/jumpgate"
     "$program" completions fish >"$1/share/fish/vendor_completions.d/jumpgate.fish"
     "$program" completions zsh >"$1/share/zsh/$3/_jumpgate"
-    cp -r README.md CHANGELOG.md cluster.toml docs "$docs"
+    cp -r README.md CHANGELOG.md SECURITY.md cluster.toml docs "$docs"
     cp LICENSE "$docs/copyright"
     bash deploy/licences.sh "$docs/licenses"
 }
