@@ -101,14 +101,23 @@ all_on+=',imagePullSecrets={registry},nodeSelector.disk=fast,tolerations[0].oper
 all_on+=,podLabels.team=shop,priorityClassName=high,resources.limits.cpu=2,service.type=NodePort,service.annotations.team=shop
 all_on+=',podSecurityContext.fsGroup=7,securityContext.runAsUser=7,extraEnv[0].name=TZ,extraEnv[0].value=UTC,backup.then=rclone'
 all_on+=',extraVolumes[0].name=own,extraVolumes[0].emptyDir.medium=Memory,extraVolumeMounts[0].name=own,extraVolumeMounts[0].mountPath=/own'
+helpers=zones.enabled=true,primaryService.enabled=true
+all_on+=,$helpers,primaryService.database=2
 has_no_fixed_user() { chart --api-versions security.openshift.io/v1 --set backup.enabled=true >"$work/rendered.yaml" && ! grep 65532 "$work/rendered.yaml"; }
 has_no_fixed_limit() { chart --set memory=6Gi >"$work/rendered.yaml" && ! grep LIMITS_MEMORY "$work/rendered.yaml"; }
 pods_with() { chart --show-only templates/nodes.yaml --set "$1"; }
 keeps_pods() { diff <(pods_with "$1,nodes=3") <(pods_with "$1,settings.$2"); }
+asks_for_nothing_new() { chart >"$work/rendered.yaml" && ! grep -E 'ClusterRole|initContainers|store-primary|name: store-nodes, namespace' "$work/rendered.yaml"; }
+# The node's container is the last one, and the volumes follow it.
+keeps_token_from_node() {
+    pods_with "$helpers" >"$work/rendered.yaml" && grep -F 'automountServiceAccountToken: false' "$work/rendered.yaml" &&
+        ! sed -n '/^      containers:/,/^      volumes:/p' "$work/rendered.yaml" | grep -F 'name: account'
+}
 # kubernetes-validate doesn't know the kinds of the Prometheus Operator.
 operator=metrics.podMonitor=true,metrics.alerts=true
 if command -v helm >/dev/null; then
-    for wrong in nodes=2 node=5 memory=1GB journal.enable=true spread.machines=always; do
+    for wrong in nodes=2 node=5 memory=1GB journal.enable=true spread.machines=always primaryService.database=16 \
+        settings.JUMPGATE_REDIS_PRIMARY=store-3 settings.JUMPGATE_DATABASE_1_PRIMARY=n1 zones.enabled=true,image=jumpgate:0.5.0; do
         refuses "values of the chart ($wrong)" chart --set "$wrong"
     done
     good "the chart, by helm lint" helm lint --strict deploy/helm --kube-version 1.34.0
@@ -121,6 +130,11 @@ if command -v helm >/dev/null; then
     good "the chart writes that limit into the file" renders '[database.0]' settings.JUMPGATE_DATABASE_0_MEMORY=1GiB
     refuses "to keep its pods for other threads" keeps_pods image=jumpgate JUMPGATE_LIMITS_THREADS=2
     refuses "to keep pods of 0.5.0 for another limit" keeps_pods image=jumpgate:0.5.0 JUMPGATE_DATABASE_0_MEMORY=1GiB
+    good "the chart keeps its pods for another primary" keeps_pods "$helpers" JUMPGATE_REDIS_PRIMARY=store-2
+    good "the chart keeps its pods for a database's primary" keeps_pods "$helpers" JUMPGATE_DATABASE_15_PRIMARY=store-0
+    good "the chart writes that primary into the file" renders 'primary = "store-2"' settings.JUMPGATE_REDIS_PRIMARY=store-2
+    good "zones and the primary's service are off by default" asks_for_nothing_new
+    good "the node's container gets no token of Kubernetes" keeps_token_from_node
     good "a low limit lowers the request for processor time" renders '"requests":{"cpu":"100m"' resources.limits.cpu=100m
     good "a high limit leaves that request" renders '"requests":{"cpu":"250m"' resources.limits.cpu=2
     good "the chart leaves the user to OpenShift" has_no_fixed_user

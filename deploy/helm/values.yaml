@@ -5,7 +5,8 @@ nodes: 3
 
 # Your registry's name of the image, with its tag.
 image: jumpgate
-# The image of the jobs and of backups, if `image` is a release before 0.4.0, or under Argo CD one before 0.5.0.
+# The image of the jobs and of backups, if `image` is a release before 0.4.0, or under Argo CD one before 0.5.0. With `zones` or
+# `primaryService`, if it is one before 0.6.0.
 toolsImage: ""
 imagePullPolicy: IfNotPresent
 imagePullSecrets: [] # names
@@ -67,6 +68,10 @@ backup:
 spread:
   machines: preferred
   zones: preferred
+# Tells each node the label topology.kubernetes.io/zone of its machine, so that a partition's copies lie in two zones. It needs a
+# ClusterRole that reads machines.
+zones:
+  enabled: false
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
@@ -85,6 +90,12 @@ extraVolumeMounts: []
 service:
   type: ClusterIP
   annotations: {}
+
+# A second service, NAME-primary, which leads to the primary of one database. Each pod gets a small container that may change
+# the nodes' pods, for their labels.
+primaryService:
+  enabled: false
+  database: 0
 
 # Only nodes reach each other's planes. It needs a network plugin with policies.
 networkPolicy: true

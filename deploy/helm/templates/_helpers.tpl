@@ -8,12 +8,19 @@
 {{ .Release.Name }}-nodes{{ if or .Values.tls.enabled (not .Values.plainManifest) }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}{{ end }}
 {{- end }}
 
+{{/* The names of one service, with spaces between them. Takes the root, and what follows the release's name. */}}
+{{- define "jumpgate.serviceNames" -}}
+{{- $root := first . }}
+{{- $service := print $root.Release.Name (last .) }}
+{{- $inside := print $service "." $root.Release.Namespace }}
+{{- list $service $inside (print $inside ".svc") (print $inside ".svc." $root.Values.clusterDomain) | join " " }}
+{{- end }}
+
 {{/* The names by which clients reach the services, with spaces between them. */}}
 {{- define "jumpgate.hosts" -}}
 {{- $hosts := list }}
-{{- range $service := list .Release.Name (print .Release.Name "-reads") }}
-{{- $inside := print $service "." $.Release.Namespace }}
-{{- $hosts = concat $hosts (list $service $inside (print $inside ".svc") (print $inside ".svc." $.Values.clusterDomain)) }}
+{{- range concat (list "" "-reads") ((.Values.primaryService).enabled | default false | ternary (list "-primary") list) }}
+{{- $hosts = append $hosts (include "jumpgate.serviceNames" (list $ .)) }}
 {{- end }}
 {{- concat $hosts .Values.hosts | join " " }}
 {{- end }}
@@ -40,9 +47,14 @@
 {{ mulf (toString . | trimSuffix "m") (ternary 1 1000 (toString . | hasSuffix "m")) }}
 {{- end }}
 
-{{/* The labels of a pod. Takes the root and the name in its selector. */}}
+{{/* The labels of a pod. Takes the root and the name in its selector. A node's pod begins in the primary's service. */}}
 {{- define "jumpgate.podLabels" -}}
-{app.kubernetes.io/name: {{ last . }}{{ range $name, $value := omit ((first .).Values.podLabels | default dict) "app.kubernetes.io/name" }}, {{ quote $name }}: {{ quote $value }}{{ end }}}
+{{- $root := first . }}
+{{- $labels := omit ($root.Values.podLabels | default dict) "app.kubernetes.io/name" }}
+{{- if and ($root.Values.primaryService).enabled (eq (last .) $root.Release.Name) }}
+{{- $_ := set $labels "jumpgate/in-primary-service" "true" }}
+{{- end -}}
+{app.kubernetes.io/name: {{ last . }}{{ range $name, $value := $labels }}, {{ quote $name }}: {{ quote $value }}{{ end }}}
 {{- end }}
 
 {{/* What the specs of all pods have. `helm upgrade --reuse-values` lacks the defaults of newer values, so those stand here. */}}

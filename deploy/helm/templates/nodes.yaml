@@ -2,6 +2,15 @@
 {{- if not (regexMatch "^[a-z][a-z0-9-]{0,44}$" $name) }}
 {{- fail "the release's name is that of its services: begin it with a letter, and use at most 45 letters, digits and hyphens" }}
 {{- end }}
+{{- /* No pod could start again with such a file. */}}
+{{- range $setting, $node := .Values.settings }}
+{{- $ordinal := toString $node | trimPrefix (print $name "-") | atoi }}
+{{- $isNode := and (eq (toString $node) (print $name "-" $ordinal)) (ge $ordinal 0) (lt $ordinal (int $.Values.nodes)) }}
+{{- if and (regexMatch "^JUMPGATE_(REDIS|DATABASE_[0-9]+)_PRIMARY$" $setting) (toString $node) (not $isNode) }}
+{{- fail (printf "settings.%s is %v, but the nodes are %s-0 to %s-%d" $setting $node $name $name (sub $.Values.nodes 1)) }}
+{{- end }}
+{{- end }}
+{{- $hasHelpers := include "jumpgate.hasHelpers" . }}
 {{- $memory := include "jumpgate.memory" . }}
 {{- $scheme := ternary ", scheme: HTTPS" "" .Values.tls.enabled }}
 apiVersion: apps/v1
@@ -29,6 +38,9 @@ spec:
         {{- end }}
     spec:
       automountServiceAccountToken: false
+      {{- if $hasHelpers }}
+      serviceAccountName: {{ $name }}-nodes
+      {{- end }}
       # A stopping node ends within seconds, unless it has the last copy of some data. Then it waits until others have
       # copies: ten minutes suffice for 4 GiB at 100 Mbit/s.
       terminationGracePeriodSeconds: 600
@@ -57,6 +69,10 @@ spec:
           whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (eq .Values.spread.zones "required") }}
           labelSelector:
             matchLabels: {{ include "jumpgate.labels" . }}
+      {{- end }}
+      {{- if $hasHelpers }}
+      initContainers:
+        {{- include "jumpgate.helpers" . | trim | nindent 8 }}
       {{- end }}
       containers:
         - name: jumpgate
@@ -115,6 +131,9 @@ spec:
             {{- if .Values.journal.enabled }}
             - {name: journal, mountPath: /var/lib/jumpgate}
             {{- end }}
+            {{- if (.Values.zones).enabled }}
+            - {name: zone, mountPath: /run/zone, readOnly: true}
+            {{- end }}
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
@@ -135,6 +154,9 @@ spec:
         {{- if .Values.tls.enabled }}
         - name: tls
           secret: {secretName: {{ include "jumpgate.tlsSecret" . }}, defaultMode: 0440}
+        {{- end }}
+        {{- if $hasHelpers }}
+        {{- include "jumpgate.helperVolumes" . | nindent 8 }}
         {{- end }}
   {{- if .Values.journal.enabled }}
   volumeClaimTemplates:

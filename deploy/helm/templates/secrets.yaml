@@ -34,6 +34,8 @@ Each of $proposals has a Secret, and the keys in it whose values are random.
 {{- if not $data }}
 {{- $authority := genCA (print .Release.Name " authority") 3650 }}
 {{- $names := concat (include "jumpgate.hosts" . | splitList " ") (list (print "*." (include "jumpgate.nodes" .)) "localhost") }}
+{{- /* The certificate stays, and that service may be turned on later. */}}
+{{- $names = concat $names (include "jumpgate.serviceNames" (list . "-primary") | splitList " ") | uniq }}
 {{- $made := genSignedCert .Release.Name (list "127.0.0.1") $names 3650 $authority }}
 {{- $data = dict "tls.crt" (b64enc $made.Cert) "tls.key" (b64enc $made.Key) "ca.crt" (b64enc $authority.Cert) }}
 {{- end }}

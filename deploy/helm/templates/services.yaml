@@ -46,3 +46,17 @@ spec:
   selector: {{ include "jumpgate.labels" . }}
   ports:
     - {name: gateway, port: 7501, protocol: TCP}
+{{- if (.Values.primaryService).enabled }}
+---
+# For clients of one database: its primary, and every ready node while that is in doubt. Each pod's container `label` keeps the label.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-primary
+  labels: {{ include "jumpgate.labels" . }}
+spec:
+  selector: {app.kubernetes.io/name: {{ .Release.Name }}, jumpgate/in-primary-service: "true"}
+  ports:
+    - {name: gateway, port: 7501, protocol: TCP}
+    - {name: redis, port: 6380, protocol: TCP}
+{{- end }}
