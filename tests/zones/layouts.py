@@ -112,7 +112,7 @@ def choose_primaries(sites: Sites, writes: Writes) -> None:
         sites.edit(File(ZONE_OF))
         sites.reload()
         wait_until_led(sites, {})
-    expect(sites.places() == unchosen, "without the choices, the partitions aren't where they were")
+        eventually(lambda: expect(sites.places() == unchosen, "the partitions aren't back where they were"))
 
 
 def expect_refusal(sites: Sites, writes: Writes, reason: str) -> None:
@@ -171,11 +171,13 @@ def add_zones(sites: Sites, writes: Writes) -> None:
     expect_refusal(sites, writes, r"n[56]\b.* (no zone|none)")
     sites.edit(File({**ZONE_OF, 4: "eu-wset-1a"}))
     expect_refusal(sites, writes, "eu-wset-1a.*eu-west-1a|eu-west-1a.*eu-wset-1a")
+    # The leader has to log each new reason, also if its own file stays the same.
+    follower = 6 if sites.status(1)["leader"] == "n5" else 5
     sites.edit(File(ZONE_OF))
-    sites.edit(File(), 5)
-    expect_refusal(sites, writes, "has a zone and n5 has none")
-    sites.edit(File({**ZONE_OF, 4: "eu-west-1b"}), 5)
-    expect_refusal(sites, writes, "files disagree: that of n5 puts n4 into zone eu-west-1b")
+    sites.edit(File(), follower)
+    expect_refusal(sites, writes, f"has a zone and n{follower} has none")
+    sites.edit(File({**ZONE_OF, 4: "eu-west-1b"}), follower)
+    expect_refusal(sites, writes, f"files disagree: that of n{follower} puts n4 into zone eu-west-1b")
 
     sites.edit(File(ZONE_OF))
     plan = json.loads(sites.tool(1, "plan", "--config", str(sites.path(1)), "--json"))
