@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use jumpgate_core::node::Node;
 use jumpgate_core::placement::{KeyPlaces, Layout};
-use jumpgate_types::base::{Level, PartitionRecord, Rng, Slot, SlotSet};
+use jumpgate_types::base::{PartitionRecord, Rng, SlotSet};
 
 use super::power_cuts::{ANSWERS_WITHIN, Operator};
 use super::restarts::start_if_ended;
-use super::scenario::{Outcome, outcome_of};
+use super::scenario::{Outcome, draw_layout, outcome_of};
 use super::world::{World, WorldOptions};
 
 const ROUNDS: usize = 2;
@@ -67,39 +67,7 @@ impl Layouts {
     }
 }
 
-/// Two to five zones, mostly of one size, and chosen primaries for no, some or all databases.
-pub(super) fn draw_layout(rng: &mut Rng, nodes: usize) -> Layout {
-    let (count, is_even) = ([2, 3, 3, 3, 4, 5][rng.below(6) as usize], rng.below(4) > 0);
-    let mut slots: Vec<Slot> = SlotSet::first(nodes).iter().collect();
-    let mut place = |nth: u64| {
-        let slot = slots.swap_remove(rng.below(slots.len() as u64) as usize);
-        (slot, format!("zone-{}", if is_even { nth % count } else { rng.below(count) }))
-    };
-    let zones = (0..nodes as u64).map(&mut place).collect();
-    let (kind, common) = (rng.below(3), Slot(rng.below(nodes as u64) as u8));
-    let primaries = std::array::from_fn(|_| match kind {
-        0 => None,
-        1 => Some(common),
-        _ => (rng.below(3) == 0).then(|| Slot(rng.below(nodes as u64) as u8)),
-    });
-    Layout { zones, primaries }
-}
-
 impl World {
-    /// An operator writes `layout` into the file of `slot`, and the node reloads it if it runs.
-    pub fn edit_layout(&mut self, slot: Slot, layout: &Layout) {
-        self.note(|| format!("the file of {slot} has {layout:?}"));
-        self.layouts[slot.index()] = layout.clone();
-        self.load_layout(slot);
-    }
-
-    pub(super) fn load_layout(&mut self, slot: Slot) {
-        let node = self.nodes[slot.index()].node.as_mut();
-        if let Some(node) = node.filter(|node| node.control().options().speaks >= Level::SIXTH) {
-            node.handle_layout(self.layouts[slot.index()].clone());
-        }
-    }
-
     fn leading_node(&self) -> Option<&Node> {
         self.node(self.leader()?)
     }
@@ -218,17 +186,9 @@ impl Operator<'_> {
                 .world
                 .complain(format!("layout: the zone {lost:?} could be lost, and now {record:?} isn't served"));
         }
-        // Only a partition that was left with one copy gets a stand-in.
-        let needs_stand_ins = self.world.replicas == Some(2) && count_zones(layout, rest) >= 2;
-        let wrong = self.world.find_record(|record| {
-            let running = record.members().intersection(rest);
-            record.learners.len() == 1
-                && record.in_sync.len() == 1
-                && running.len() == 2
-                && count_zones(layout, running) < 2
-        });
-        if let Some(record) = wrong.filter(|_| needs_stand_ins) {
-            return self.world.complain(format!("layout: {record:?} has a stand-in in its own zone of {layout:?}"));
+        let wrong = self.world.find_record(|record| count_zones(layout, record.members()) < 2);
+        if let Some(record) = wrong.filter(|_| count_zones(layout, rest) >= 2) {
+            return self.world.complain(format!("layout: {record:?} has no stand-in in another zone of {layout:?}"));
         }
         self.work_for(2500);
         if self.world.counts.get("writes lost").copied() != losses {

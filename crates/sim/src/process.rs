@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_core::node::{Load, Node, Resident, View};
-use jumpgate_types::base::{Instant, MemorySettings, NodeId, Slot};
+use jumpgate_core::placement::Layout;
+use jumpgate_types::base::{Instant, Level, MemorySettings, NodeId, Slot};
 use jumpgate_types::codec::Keyring;
 
 use super::journals::JournalHost;
@@ -129,6 +130,20 @@ impl World {
                 node.handle_memory_settings(local, &settings);
             }
             self.settle(slot);
+        }
+    }
+
+    /// An operator writes `layout` into the file of `slot`, and the node reloads it if it runs.
+    pub fn edit_layout(&mut self, slot: Slot, layout: &Layout) {
+        self.note(|| format!("the file of {slot} has {layout:?}"));
+        self.layouts[slot.index()] = layout.clone();
+        self.load_layout(slot);
+    }
+
+    pub(super) fn load_layout(&mut self, slot: Slot) {
+        let node = self.nodes[slot.index()].node.as_mut();
+        if let Some(node) = node.filter(|node| node.control().options().speaks >= Level::SIXTH) {
+            node.handle_layout(self.layouts[slot.index()].clone());
         }
     }
 

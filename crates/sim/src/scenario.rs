@@ -7,6 +7,7 @@ use std::time::Duration;
 use jumpgate_collections::with_tiny_trees;
 use jumpgate_core::control::ControlState;
 use jumpgate_core::node::{Node, Shortage, Submitted};
+use jumpgate_core::placement::Layout;
 use jumpgate_core::replica::Replica;
 use jumpgate_types::api::{
     AdminAction, AdminRequest, Consistency, Key, KeySpace, Operation, Precondition, PutMode, Request, Response,
@@ -19,7 +20,6 @@ use super::bandwidth::Weight;
 use super::checks::replica;
 use super::counters::{self, COUNTERS};
 use super::faults::Nemesis;
-use super::layouts::draw_layout;
 use super::redis::RedisClients;
 use super::releases::Upgrades;
 use super::requests::node_name;
@@ -346,6 +346,24 @@ fn draw_database_limits(mut rng: Rng) -> DatabaseLimits {
     }
     limits.0[usize::from(jobs::DATABASE)].memory_bytes = (rng.below(2) == 0).then(|| 50_000 + rng.below(200_000));
     limits
+}
+
+/// Two to five zones, mostly of one size, and chosen primaries for no, some or all databases.
+pub(super) fn draw_layout(rng: &mut Rng, nodes: usize) -> Layout {
+    let (count, is_even) = ([2, 3, 3, 3, 4, 5][rng.below(6) as usize], rng.below(4) > 0);
+    let mut slots: Vec<Slot> = SlotSet::first(nodes).iter().collect();
+    let mut place = |nth: u64| {
+        let slot = slots.swap_remove(rng.below(slots.len() as u64) as usize);
+        (slot, format!("zone-{}", if is_even { nth % count } else { rng.below(count) }))
+    };
+    let zones = (0..nodes as u64).map(&mut place).collect();
+    let (kind, common) = (rng.below(3), Slot(rng.below(nodes as u64) as u8));
+    let primaries = std::array::from_fn(|_| match kind {
+        0 => None,
+        1 => Some(common),
+        _ => (rng.below(3) == 0).then(|| Slot(rng.below(nodes as u64) as u8)),
+    });
+    Layout { zones, primaries }
 }
 
 /// Whether nodes run short of memory. Drawn separately, so that other random choices of the seed stay the same.

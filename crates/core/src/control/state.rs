@@ -5,7 +5,7 @@
 //! promotes a new primary from the in-sync copies wherever one is needed.
 //!
 //! The *owners* of a partition are the nodes that should hold it. A *stand-in* is another node that gets a copy while
-//! owners are down, so that writes still reach `min_copies` nodes.
+//! owners are down, so that writes still reach `min_copies` nodes, and the copies still span two zones.
 
 mod founding;
 mod revival;
@@ -525,27 +525,30 @@ impl ControlState {
         }
     }
 
-    /// The stand-ins that a partition with the copies `members` needs to reach `min_copies`: the next slots in its
-    /// ranking that are up, with one of another zone if the copies would otherwise share theirs.
+    /// The stand-ins that a partition with the copies `members` needs to reach `min_copies`, and two zones: the next
+    /// slots in its ranking that are up.
     fn stand_ins(&self, partition: PartitionId, members: SlotSet, up: SlotSet) -> SlotSet {
         let missing = self.min_copies().saturating_sub(members.len());
-        if missing == 0 {
-            return SlotSet::EMPTY;
+        let ranking = || self.targets().ranking(partition).iter().copied();
+        let candidates = || ranking().filter(|slot| up.contains(*slot) && !members.contains(*slot));
+        if missing > 0 {
+            self.first_across_zones(candidates(), missing, members)
+        } else if forbids(Rule::StandInsSpanZones, !self.targets().is_spread(partition, members)) {
+            candidates().find(|slot| self.layout.zones.are_spanned_by(members.with(*slot))).into_iter().collect()
+        } else {
+            SlotSet::EMPTY
         }
-        let ranking = self.targets().ranking(partition).iter().copied();
-        let candidates = ranking.filter(|slot| up.contains(*slot) && !members.contains(*slot));
-        self.first_across_zones(candidates, missing, members)
     }
 
     /// The first `count` of `candidates`. If they and the copies in `held` would share a zone, the last one gives way to a
     /// candidate of another zone.
     fn first_across_zones(&self, candidates: impl Iterator<Item = Slot>, count: usize, held: SlotSet) -> SlotSet {
-        if self.layout.zones.is_empty() || !is_enforced(Rule::StandInsSpanZones) {
-            return candidates.take(count).collect();
+        if forbids(Rule::StandInsSpanZones, !self.layout.zones.is_empty()) {
+            let mut ranking: Vec<Slot> = candidates.collect();
+            self.layout.zones.spread(&mut ranking, count, held);
+            return ranking.into_iter().take(count).collect();
         }
-        let mut ranking: Vec<Slot> = candidates.collect();
-        self.layout.zones.spread(&mut ranking, count, held);
-        ranking.into_iter().take(count).collect()
+        candidates.take(count).collect()
     }
 
     /// Chooses the *counting* learners, whose acks new writes need while fewer than `min_copies` copies are in sync. It

@@ -2,6 +2,7 @@
 
 use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::rule::{Rule, with_broken};
+use jumpgate_types::base::{Level, MemorySettings, Slot};
 
 use super::*;
 use crate::scenario::{Scenario, is_whole};
@@ -42,7 +43,7 @@ fn each_broken_rule_is_noticed() {
     for (rule, words) in [
         (Rule::OwnersSpanZones, "lies in one zone"),
         (Rule::FullCopiesSpanZones, "lies in one zone"),
-        (Rule::StandInsSpanZones, "has a stand-in in its own zone"),
+        (Rule::StandInsSpanZones, "has no stand-in in another zone"),
         (Rule::FilesAgreeOnLayout, "the zones have changed"),
     ] {
         let is_noticed = |seed| Layouts::of(6).run(seed).complaints.concat().contains(words);
@@ -118,10 +119,7 @@ fn a_primary_without_room_for_its_database_is_refused() {
         let chosen = SlotSet::first(3).difference(holders).lowest().expect("there are two copies");
         let settings = world.node(chosen).expect("it runs").control().options().memory_settings();
         let (now, node) = (world.clock(chosen), world.nodes[chosen.index()].node.as_mut().expect("it runs"));
-        node.handle_memory_settings(
-            now,
-            &jumpgate_types::base::MemorySettings { memory_bytes_max: 200_000, ..settings },
-        );
+        node.handle_memory_settings(now, &MemorySettings { memory_bytes_max: 200_000, ..settings });
         world.run(SECOND);
         let layout = Layout { primaries: [Some(chosen); _], ..Layout::default() };
         world.running().into_iter().for_each(|slot| world.edit_layout(slot, &layout));

@@ -540,7 +540,7 @@ rules! {
     NeededNodesStopDraining,
     /// All owners of a partition may lie in one zone.
     OwnersSpanZones,
-    /// A stand-in is taken from the zone of the remaining copy, although another zone has a node.
+    /// After a death, the copies of a partition stay in one zone, although another zone has a node.
     StandInsSpanZones,
     /// The status says `all full` while the copies of a partition still share a zone.
     FullCopiesSpanZones,
