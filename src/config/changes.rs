@@ -8,7 +8,7 @@ use jumpgate_types::base::{DatabaseLimit, EvictInDatabases, Slot, WhenFull};
 use super::setting::Row;
 use super::tables::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN};
 use super::tables::{SECTIONS, database};
-use super::{Config, Memory, NodeConfig, show};
+use super::{Config, Memory, NodeConfig};
 
 /// Its values are in no message, because someone may have written a token instead of its name.
 const UNSHOWN: &str = "token_patience";
@@ -136,15 +136,22 @@ impl Config {
         let sections = SECTIONS.iter().flat_map(|section| changes(section.name, section.settings, self, after));
         let tables = database::TABLES.iter().zip(self.cluster.databases.iter().zip(&after.cluster.databases));
         let databases = tables.flat_map(|(table, (before, after))| changes(table, database::SETTINGS, before, after));
-        let zones = self.nodes.iter().filter_map(|node| {
-            let later = after.nodes.iter().find(|later| later.id == node.id && later.zone != node.zone)?;
-            let [from, to] = [node, later].map(|node| node.zone.as_ref().and_then(show::text));
-            Some(SettingChange { setting: format!("[[node]] {} zone", node.id), from, to })
-        });
         let without_zone = |node: &NodeConfig| NodeConfig { zone: None, ..node.clone() };
         let has_other_nodes = self.nodes.iter().map(without_zone).ne(after.nodes.iter().map(without_zone));
         let nodes = SettingChange { setting: "[[node]] or its ports".to_owned(), from: None, to: None };
-        sections.chain(databases).chain(zones).chain(has_other_nodes.then_some(nodes)).collect()
+        sections.chain(databases).chain(self.zone_changes_to(after)).chain(has_other_nodes.then_some(nodes)).collect()
+    }
+
+    /// One change for all nodes that have another zone in `after`.
+    fn zone_changes_to(&self, after: &Self) -> Option<SettingChange> {
+        let later = |node: &NodeConfig| after.nodes.iter().find(|later| later.id == node.id && later.zone != node.zone);
+        let (earlier, later): (Vec<_>, Vec<_>) =
+            self.nodes.iter().filter_map(|node| Some((node, later(node)?))).unzip();
+        let [from, to] = [earlier, later].map(|nodes| {
+            let zones = nodes.iter().filter_map(|node| Some(format!("{:?} for {}", node.zone.as_ref()?, node.id)));
+            Some(Vec::from_iter(zones).join(", ")).filter(|text| !text.is_empty())
+        });
+        (from != to).then(|| SettingChange { setting: "[[node]] zone".to_owned(), from, to })
     }
 }
 

@@ -66,10 +66,11 @@ pub(super) fn check_zones(settings: &Settings<'_>, config: &Config) -> Result<()
                 .error("zone", format!("is missing for {id}, and {other} has one; give every node a zone, or none")));
         };
         if let Some(meant) = meant_zone(zone, &zones) {
+            let others = config.nodes.iter().filter(|other| other.zone.as_deref() == Some(meant));
+            let (id, others) = (&node.id, Vec::from_iter(others.map(|other| other.id.as_str())).join(", "));
             let problem = format!(
-                "only {} is in {zone:?}, and other nodes are in {meant:?}; correct the name that is misspelt, or if these are two \
-                 zones, give them names that differ more",
-                node.id
+                "{zone:?} of {id} looks like {meant:?} of {others}; correct the name that is misspelt, or if these are two zones, give \
+                 them names that differ more"
             );
             return Err(table.error("zone", problem));
         }
@@ -129,7 +130,7 @@ mod tests {
     fn slips_in_a_zone_are_refused_and_numbered_zones_are_not() {
         for slip in ["eu-wset-1a", "eu-west1a", "eu-west-1aa", "EU-west-1a", "eu_west-1a", "eu-wast-1a", "eu-west-a1"] {
             let why = refusal("", &["eu-west-1a", "eu-west-1b", "eu-west-1b", slip]);
-            assert!(why.contains(slip) && why.contains("misspelt"), "{why}");
+            assert!(why.contains(&format!("{slip:?} of n4")) && why.contains("misspelt"), "{why}");
         }
         let numbered = [["a", "b", "c"], ["rack1", "rack10", "rack2"], ["r12", "r21", "r1"], ["a1", "b1", "c1"]];
         let named =
@@ -170,7 +171,6 @@ mod tests {
             .map(|(settings, zones)| parse(settings, &zones).expect("it is allowed").0);
         assert_eq!(before.with_live_settings_of(&after), after);
         let changes: Vec<String> = before.changes_to(&after).iter().map(ToString::to_string).collect();
-        assert_eq!(changes[..2], [r#"[redis] primary = "n2""#, r#"[[node]] n1 zone = "a""#]);
-        assert_eq!(changes.len(), 4, "{changes:?}");
+        assert_eq!(changes, [r#"[redis] primary = "n2""#, r#"[[node]] zone = "a" for n1, "b" for n2, "c" for n3"#]);
     }
 }

@@ -100,7 +100,7 @@ impl Numbers {
         families.extend(self.data(status.as_ref()));
         families.extend(self.dropped_keys(status.as_ref()));
         families.extend(self.copies());
-        families.extend(zones.flatten().iter().flat_map(layout::families));
+        families.extend(layout::families(zones.flatten().as_ref()));
         families.extend(journal::families(&self.engine.journal(), &self.names[self.engine.node().slot.index()]));
         // Omitted if the core didn't answer: zeros would look like a restart.
         families.extend(counts.map(|counts| self.refusals(counts)));

@@ -124,7 +124,7 @@ impl NodeSteering {
         if running.cluster.log_level != state.running.cluster.log_level {
             logging::set_level(running.cluster.log_level);
         }
-        taken.iter().for_each(|change| info!("{} now runs with {change}", node.id));
+        taken.iter().for_each(|change| info!("{} {} {change}", node.id, change.effect()));
         if running.limits.connections > state.running.limits.connections {
             open_files::warn_where_short(
                 open_files::raise(),

@@ -77,7 +77,7 @@ fn reload_lines(settings: &NodeSettings) -> Vec<String> {
         Some(why) => return vec![format!("{node}: FAILED: {}", printable(why))],
         None if settings.is_down => vec![format!("{node}: is down, and reads its file when it starts or returns")],
         None if settings.taken.is_empty() => vec![format!("{node}: nothing has changed")],
-        None => lines_of(settings, "now runs with", &settings.taken).collect(),
+        None => settings.taken.iter().map(|change| line_of(settings, change.effect(), change)).collect(),
     };
     lines.extend(difference_lines(settings));
     lines
@@ -93,5 +93,9 @@ pub(super) fn difference_lines(settings: &NodeSettings) -> Vec<String> {
 }
 
 fn lines_of(settings: &NodeSettings, verb: &str, changes: &[SettingChange]) -> impl Iterator<Item = String> {
-    changes.iter().map(move |change| printable(&format!("{}: {verb} {change}", settings.node)).into_owned())
+    changes.iter().map(move |change| line_of(settings, verb, change))
+}
+
+fn line_of(settings: &NodeSettings, verb: &str, change: &SettingChange) -> String {
+    printable(&format!("{}: {verb} {change}", settings.node)).into_owned()
 }

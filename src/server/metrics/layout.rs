@@ -3,12 +3,12 @@
 use jumpgate_gateway::telemetry::metrics::Family;
 use jumpgate_types::api::LayoutStatus;
 
-pub(super) fn families(layout: &LayoutStatus) -> [Family; 2] {
+pub(super) fn families(layout: Option<&LayoutStatus>) -> [Family; 2] {
     let mut zones = Family::gauge(
         "jumpgate_zone_can_be_lost",
         "Whether the other zones have copies of all partitions, and whether they have a majority of the votes.",
     );
-    for zone in &layout.zones {
+    for zone in layout.iter().flat_map(|layout| &layout.zones) {
         for (by, can) in [("copies", zone.sole_copies == 0), ("votes", zone.leaves_majority)] {
             zones = zones.with(vec![("zone", zone.name.clone().into()), ("by", by.into())], u64::from(can));
         }
@@ -17,5 +17,5 @@ pub(super) fn families(layout: &LayoutStatus) -> [Family; 2] {
         "jumpgate_layout_refusals",
         "The reasons why the zones or primaries in the nodes' files aren't in force.",
     );
-    [zones, refusals.of(Some(layout.refusals.len() as u64))]
+    [zones, refusals.of(layout.map(|layout| layout.refusals.len() as u64))]
 }

@@ -48,6 +48,15 @@ pub struct SettingChange {
     pub to: Option<String>,
 }
 
+impl SettingChange {
+    /// What a node does with this change once it has read it. Zones and primaries need the agreement of the others.
+    #[must_use]
+    pub fn effect(&self) -> &'static str {
+        let is_layout = self.setting.ends_with(" zone") || self.setting.ends_with(" primary");
+        if is_layout { "asks the cluster for" } else { "now runs with" }
+    }
+}
+
 impl fmt::Display for SettingChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let setting = &self.setting;
