@@ -41,9 +41,12 @@ pub(super) struct LayoutReports {
 type Reports<'a> = [(Slot, &'a LayoutReport)];
 
 impl LayoutReports {
-    pub(super) fn note(&mut self, from: NodeId, report: LayoutReport) {
+    /// Returns whether the slot had reported another layout before.
+    pub(super) fn note(&mut self, from: NodeId, report: LayoutReport) -> bool {
+        let has_changed = self.heard.get(&from.slot).is_some_and(|(_, known)| known.layout != report.layout);
         self.are_needed |= !report.layout.is_empty();
         self.heard.insert(from.slot, (from, report));
+        has_changed
     }
 
     /// The reports of `nodes` in `term`; `None` while one is missing.

@@ -33,7 +33,7 @@ pub(super) struct LayoutWatch {
     tells_at: Instant,
     told_in: Term,
     decides_at: Instant,
-    /// When the present refusals are logged; [`Instant::FAR`] once they are. `None` without any.
+    /// When the present refusals are logged; [`Instant::FAR`] once they are. `None` without any, and after a file has changed.
     logs_at: Option<Instant>,
 }
 
@@ -52,7 +52,9 @@ impl ControlCore {
         if !report.layout.is_sound() {
             return Err("malformed");
         }
-        Arc::make_mut(&mut self.layouts.reports).note(from, report);
+        if Arc::make_mut(&mut self.layouts.reports).note(from, report) {
+            self.layouts.logs_at = None;
+        }
         Ok(())
     }
 
