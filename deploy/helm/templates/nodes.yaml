@@ -40,6 +40,8 @@ spec:
       automountServiceAccountToken: false
       {{- if $hasHelpers }}
       serviceAccountName: {{ $name }}-nodes
+      # Kubernetes copies each of the two names to the other. Only if both are here does an upgrade remove them with the account.
+      serviceAccount: {{ $name }}-nodes
       {{- end }}
       # A stopping node ends within seconds, unless it has the last copy of some data. Then it waits until others have
       # copies: ten minutes suffice for 4 GiB at 100 Mbit/s.
