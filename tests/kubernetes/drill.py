@@ -8,6 +8,10 @@
     down       an upgrade that begins while one pod is down loses no job
     template   syncs as by Argo CD, with `helm template`, keep the generated secrets
     manifest   a cluster of the released deploy/kubernetes.yaml takes today's
+    zones      a cluster of RELEASED takes the zones of its machines; a pod that moves, a machine without a zone, and a Kubernetes
+               that doesn't answer
+    primary    new connections through the primary's service, while the primary is changed, deleted, killed and frozen, and while
+               labellers fail; a changed limit keeps the pods
 """
 
 import base64
@@ -23,12 +27,14 @@ import tempfile
 import time
 from pathlib import Path
 
+from connections import Connections
 from jobs import Client, Queue
 
 ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy/helm"
 NEW, RELEASED = "jumpgate-drill:new", "jumpgate-drill:released"
 PATIENCE_S = 600
+ZONE = "topology.kubernetes.io/zone"
 # What the journal may lose at the death of all nodes.
 JOURNAL_S = 2
 # As OpenShift gives them.
@@ -116,18 +122,44 @@ def step(name, queue=None):
     print(f"  ok: {name} ({time.monotonic() - began:.0f} s{figures})", flush=True)
 
 
-def signal_nodes(number, names=None):
-    """Signals the nodes' processes. This PID namespace has only those of the cluster."""
+def processes(start, variable=None, names=None):
+    """Those whose command line begins so, and whose variable is one of the names. This PID namespace has only those of the cluster."""
     assert b"cluster.sh\0control" in Path("/proc/1/cmdline").read_bytes(), "this isn't the cluster of cluster.sh"
     found = []
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
-            if (process / "cmdline").read_bytes().startswith(b"/usr/local/bin/jumpgate\0serve\0"):
-                name = re.search(rb"JUMPGATE_NODE=([^\0]+)", (process / "environ").read_bytes())[1].decode()
-                found += [int(process.name)] if names is None or name in names else []
+            if (process / "cmdline").read_bytes().startswith(start.replace(" ", "\0").encode()):
+                variables = (process / "environ").read_text().split("\0")
+                found += [int(process.name)] if names is None or any(f"{variable}={it}" in variables for it in names) else []
+    return found
+
+
+def nodes_processes(names=None):
+    return processes("/usr/local/bin/jumpgate serve ", "JUMPGATE_NODE", names)
+
+
+def labellers(names=None):
+    return processes("/usr/local/bin/jumpgate kubernetes label ", "POD", names)
+
+
+def signal_all(number, found):
     for process in found:
         os.kill(process, number)
     return len(found)
+
+
+def signal_nodes(number, names=None):
+    return signal_all(number, nodes_processes(names))
+
+
+@contextlib.contextmanager
+def frozen(found):
+    """The same processes must still be there at the end."""
+    assert signal_all(signal.SIGSTOP, found), "no such process"
+    try:
+        yield
+    finally:
+        signal_all(signal.SIGCONT, found)
 
 
 def make_volumes(count):
@@ -363,8 +395,220 @@ def manifest():
     queue.ended.set()
 
 
+def pod_ids():
+    """They change with a new pod, and with a new process of its node."""
+    return [(pod["metadata"]["uid"], pod["status"]["containerStatuses"][0]["containerID"]) for pod in pods()]
+
+
+def label_machines():
+    for machine in ("m1", "m2"):
+        run(f"kubectl label node {machine} {ZONE}=of-{machine} --overwrite")
+
+
+def await_zones():
+    """Waits until the zones in force are those of the pods' machines, and each partition has a copy in both."""
+
+    def is_in_force():
+        wanted, layout = {}, status().get("layout")
+        for pod in pods():
+            wanted.setdefault(f"of-{pod['spec'].get('nodeName')}", []).append(pod["metadata"]["name"])
+        assert layout and not layout["refusals"] and not layout["is_changing"], layout
+        assert {zone["name"]: zone["nodes"] for zone in layout["zones"]} == wanted, (layout, wanted)
+        return [zone["sole_copies"] for zone in layout["zones"]] == [0, 0]
+
+    until("the zones are those of the machines", is_in_force)
+
+
+def zones():
+    def log():
+        return run("kubectl logs jumpgate-1 -c zone")
+
+    label_machines()
+    helm(f"install jumpgate {CHART} --wait --set image={RELEASED},toolsImage={NEW},settings.JUMPGATE_CLUSTER_REPLICAS=2")
+    queue = Queue("jumpgate.zones", secret("password"))
+    with step("a new image, with zones and the primary's service", queue):
+        upgrade(f"image={NEW},zones.enabled=true,primaryService.enabled=true")
+        settle(3)
+        jumpgate("upgrade --finish --yes")
+        until("the service leads to the primary", lambda: endpoints() == [primary_of(0)])
+        await_zones()
+        said = jumpgate("status")
+        assert re.search(r"zone of-m. \(jumpgate-.\) can be lost", said), said
+        assert re.search(r"WARNING: zone of-m. \(jumpgate-., jumpgate-.\) can't be lost", said), said
+        for process in nodes_processes():
+            assert "serviceaccount" not in Path(f"/proc/{process}/mounts").read_text(), "a node has a token"
+    with step("a pod moves to the other zone", queue):
+        machines = [pod["spec"]["nodeName"] for pod in pods()]
+        machine = max(machines, key=machines.count)
+        run(f"kubectl cordon {machine}")
+        run(f"kubectl delete pod jumpgate-{machines.index(machine)}")
+        settle(3)
+        run(f"kubectl uncordon {machine}")
+        await_zones()
+    with step("a node is killed while the API server doesn't answer", queue):
+        client = Client(get("pod jumpgate-1")["status"]["podIP"], secret("password"))
+        with frozen(processes("kube-apiserver ")):
+            assert signal_nodes(signal.SIGKILL, ["jumpgate-1"]) == 1
+            until("it serves again", lambda: client.ask("LLEN", "jobs"))
+        settle(3)
+        await_zones()
+    with step("a pod that starts again keeps its zone if Kubernetes refuses", queue):
+        run("kubectl delete clusterrolebinding jumpgate-zones.zones.jumpgate")
+        # Kubernetes starts all containers again when the process that holds the pod's network dies.
+        network = os.readlink(f"/proc/{nodes_processes(['jumpgate-1'])[0]}/ns/net")
+        assert signal_all(signal.SIGKILL, [it for it in processes("/pause") if os.readlink(f"/proc/{it}/ns/net") == network]) == 1
+        until("it says so", lambda: "keeps the zone" in log())
+        settle(3)
+        await_zones()
+    with step("a new pod waits for its zone", queue):
+        run("kubectl delete pod jumpgate-1")
+        until("it says why", lambda: "waiting" in log() and "403" in log())
+        upgrade("nodes=3")
+        settle(3)
+        await_zones()
+    with step("a machine without a zone moves nothing, and the status says so", queue):
+        before = [(zone["name"], zone["nodes"]) for zone in status()["layout"]["zones"]]
+        run(f"kubectl label nodes --all {ZONE}-")
+        run("kubectl delete pod jumpgate-1")
+        settle(3)
+        assert "has no label" in log()
+        refusals = until("a refusal", lambda: status()["layout"]["refusals"])
+        assert "jumpgate-1" in refusals[0], refusals
+        assert [(zone["name"], zone["nodes"]) for zone in status()["layout"]["zones"]] == before
+        label_machines()
+        run("kubectl delete pod jumpgate-1")
+        settle(3)
+        await_zones()
+    with step("both are turned off", queue):
+        upgrade("zones.enabled=false,primaryService.enabled=false")
+        settle(3)
+        until("no zone is in force", lambda: "layout" not in status())
+    queue.ended.set()
+    run(f"kubectl label nodes --all {ZONE}-")
+
+
+def endpoints():
+    """The ready pods of the primary's service."""
+    slices = get("endpointslices -l kubernetes.io/service-name=jumpgate-primary")["items"]
+    return sorted(it["targetRef"]["name"] for part in slices for it in part["endpoints"] or [] if it["conditions"]["ready"])
+
+
+def primary_of(database):
+    return json.loads(jumpgate(f"locate any --db {database} --json"))["primary"]
+
+
+def memory_limits():
+    """A node tells only its own."""
+    said = [json.loads(run(f"kubectl exec jumpgate-{slot} -- jumpgate status --json")) for slot in range(3)]
+    return [own["nodes"][slot]["memory_limit_bytes"] for slot, own in enumerate(said)]
+
+
+def await_primary(name, database=0, nodes=3):
+    settle(nodes)
+    until(f"{name} is the primary", lambda: primary_of(database) == name)
+    until(f"the service leads only to {name}", lambda: endpoints() == [name])
+
+
+def primary():
+    label_machines()
+    values = "zones.enabled=true,primaryService.enabled=true,settings.JUMPGATE_REDIS_PRIMARY=jumpgate-1"
+    helm(f"install jumpgate {CHART} --wait --set image={NEW},{values}")
+    with step("the service leads to the chosen primary"):
+        await_primary("jumpgate-1")
+        await_zones()
+    password = secret("password")
+    queue = Queue("jumpgate-primary.primary", password)
+    direct, ordinary = (Connections(f"{name}.primary", password) for name in ("jumpgate-primary", "jumpgate"))
+
+    @contextlib.contextmanager
+    def connecting(name, may_fail=False):
+        began = time.monotonic()
+        with step(name, queue):
+            yield
+            ended = time.monotonic()
+            until("a new connection finds a node", lambda: direct.has_worked_since(ended))
+            print(f"    jumpgate-primary: {direct.describe(began)}\n    jumpgate: {ordinary.describe(began)}")
+            assert may_fail or not direct.failures(began), direct.failures(began)[:5]
+
+    for part in (planned_changes, dead_primaries, dead_labellers, new_pods):
+        part(connecting)
+    for loop in (queue, direct, ordinary):
+        loop.ended.set()
+    with step("TLS is turned on"), tempfile.NamedTemporaryFile() as authority:
+        upgrade("tls.enabled=true")
+        await_primary("jumpgate-0", database=1, nodes=4)
+        Path(authority.name).write_bytes(base64.b64decode(get("secret jumpgate-tls")["data"]["ca.crt"]))
+        ask = f"curl -fsS --cacert {authority.name} -H 'Authorization: Bearer {password}' https://jumpgate-primary.primary:7501/v1/cluster"
+        until("the primary answers by the service's name", lambda: json.loads(run(ask))["node"] == "jumpgate-0")
+    run(f"kubectl label nodes --all {ZONE}-")
+
+
+def planned_changes(connecting):
+    with connecting("another primary and another limit, without new pods"):
+        before = pod_ids()
+        assert 200 << 20 not in memory_limits()
+        upgrade("settings.JUMPGATE_REDIS_PRIMARY=jumpgate-2,settings.JUMPGATE_LIMITS_MEMORY=200MiB")
+        await_primary("jumpgate-2")
+        until("all nodes have the limit", lambda: memory_limits() == [200 << 20] * 3)
+        assert pod_ids() == before
+    with connecting("the primary's pod is deleted"):
+        run("kubectl delete pod jumpgate-2")
+        await_primary("jumpgate-2")
+
+
+def dead_primaries(connecting):
+    with connecting("the primary is killed", may_fail=True):
+        before = pod_ids()
+        assert signal_nodes(signal.SIGKILL, ["jumpgate-2"]) == 1
+        until("it starts again", lambda: pod_ids() != before)
+        await_primary("jumpgate-2")
+    # Unlike a killed process, it stays away.
+    with connecting("the primary is frozen", may_fail=True):
+        with frozen(nodes_processes(["jumpgate-2"])):
+            until("the service leads to the next primary", lambda: endpoints() in (["jumpgate-0"], ["jumpgate-1"]))
+        await_primary("jumpgate-2")
+
+
+def dead_labellers(connecting):
+    with connecting("all labellers are killed", may_fail=True):
+        before = labellers()
+        assert signal_all(signal.SIGKILL, before) == 3
+        until("they start again", lambda: len(set(labellers()) - set(before)) == 3)
+        time.sleep(5)  # They step in first.
+        await_primary("jumpgate-2")
+    # Kubernetes waits before a second restart.
+    with connecting("the primary's labeller stays dead", may_fail=True):
+        assert signal_all(signal.SIGKILL, labellers(["jumpgate-2"])) == 1
+        until("the others step in", lambda: endpoints() == ["jumpgate-0", "jumpgate-1"])
+        await_primary("jumpgate-2")
+    with connecting("the primary's pod is deleted while only one other labeller lives"), frozen(labellers(["jumpgate-0"])):
+        run("kubectl delete pod jumpgate-2")
+        await_primary("jumpgate-2")
+    with connecting("the primary changes while no label can"):
+        run("kubectl delete rolebinding jumpgate-nodes")
+        jumpgate("node drain jumpgate-2 --yes --wait")
+        assert primary_of(0) != "jumpgate-2" and endpoints() == ["jumpgate-2"]
+    with connecting("the service's only pod is deleted while no label can change", may_fail=True):
+        run("kubectl delete pod jumpgate-2")
+        until("the new pod is in the service", lambda: endpoints() == ["jumpgate-2"])
+    with connecting("labels can change again"):
+        upgrade("nodes=3")
+        await_primary("jumpgate-2")
+
+
+def new_pods(connecting):
+    # Meanwhile old and new labellers follow different primaries.
+    with connecting("a rolling restart, for another database"):
+        upgrade("primaryService.database=1,settings.JUMPGATE_DATABASE_1_PRIMARY=jumpgate-0")
+        await_primary("jumpgate-0", database=1)
+    with connecting("nodes=4"):
+        upgrade("nodes=4")
+        await_primary("jumpgate-0", database=1, nodes=4)
+        await_zones()
+
+
 def main():
-    parts = {part.__name__: part for part in (install, life, tls, outage, down, template, manifest)}
+    parts = {part.__name__: part for part in (install, life, tls, outage, down, template, manifest, zones, primary)}
     for name in sys.argv[1:] or parts:
         print(f"{name}:", flush=True)
         run(f"kubectl create namespace {name}")
