@@ -92,7 +92,7 @@ pub enum CommandLine {
     /// A command of the released enum, which gets no more variants.
     #[command(flatten)]
     Command(Command),
-    /// Add or remove the nodes of a StatefulSet, or store its Secrets; the jobs of the Helm chart run this
+    /// Scale a StatefulSet, store its Secrets, or follow its zones and primary; the Helm chart runs this
     Kubernetes(Kubernetes),
     /// Let all nodes read their cluster.toml again, without a restart
     Reload(Reload),

@@ -64,6 +64,15 @@ fn take_out(file: &mut DeTable<'_>, field: &str, unique: usize) {
         Some(DeValue::Array(nodes)) => &mut **nodes,
         _ => &mut [],
     };
+    // Zones go together, or the next error would be that one node has none.
+    if field.starts_with("[[node]]") && field.ends_with(" zone") {
+        for node in nodes {
+            if let DeValue::Table(node) = node.get_mut() {
+                node.remove("zone");
+            }
+        }
+        return;
+    }
     for (nth, node) in (1..).zip(nodes) {
         let (Some(key), DeValue::Table(node)) = (field.strip_prefix(&format!("[[node]] {nth} ")), node.get_mut())
         else {

@@ -62,7 +62,7 @@ impl Config {
             )+};
         }
         follow!(self.limits, before.limits, after.limits; memory_bytes, when_full, evict_in_databases, connections);
-        follow!(self, before, after; gateway.patience, gateway.primary, cluster.log_level, cluster.watches_config);
+        follow!(self, before, after; gateway.patience, gateway.primary, cluster.log_level, cluster.watches_config, cluster.zone_file);
         let files = before.cluster.databases.iter().zip(&after.cluster.databases);
         for (own, (before, after)) in self.cluster.databases.iter_mut().zip(files) {
             follow!(own, before, after; name, limit.memory_bytes, limit.when_full, queues, primary);

@@ -45,7 +45,7 @@ pub(super) fn config_of(
     let mut others = SECTIONS.iter().filter(|section| BEFORE_NODES.iter().all(|before| before.name != section.name));
     others.try_for_each(|section| apply(section, &settings, &mut config))?;
     tables::database::apply(&settings, &mut config)?;
-    layout::check_zones(&settings, &config)?;
+    layout::check(&settings, &config)?;
     warnings.extend(doubts(&config));
     Ok((config, warnings))
 }

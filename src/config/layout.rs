@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use jumpgate_core::placement::{Layout, PlacementMap, Zones};
+use jumpgate_core::placement::{Layout, PlacementMap};
 use jumpgate_types::api::ZoneStatus;
 use jumpgate_types::base::{Slot, SlotSet};
 
-use super::read::{Raw, Settings};
-use super::{Config, ConfigError, NodeConfig, certificates, values};
+use super::read::Settings;
+use super::tables::database;
+use super::{Config, ConfigError, certificates};
 
 impl Config {
     /// The layout as this configuration has it. A zone in `[cluster] zone_file` isn't part of it.
@@ -36,67 +37,37 @@ impl Config {
         let status = |(name, slots): (&str, SlotSet)| {
             let nodes = slots.iter().map(|slot| self.nodes[slot.index()].id.clone()).collect();
             let sole_copies = map.iter().filter(|(_, owners)| owners.set().is_subset(slots)).count() as u32;
-            ZoneStatus::new(name.to_owned(), nodes, sole_copies, slots.len() * 2 < all.len())
+            let mut status = ZoneStatus::new(name.to_owned(), nodes, sole_copies, slots.len() * 2 < all.len());
+            status.stops_writes = all.difference(slots).len() < usize::from(self.cluster.min_copies);
+            status
         };
         layout.zones.iter().map(status).collect()
     }
 }
 
-/// Reads the id of one of the `nodes`.
-pub(super) fn node_id(raw: &Raw<'_>, nodes: &[NodeConfig]) -> Result<String, String> {
-    values::name(raw).ok().filter(|name| nodes.iter().any(|node| node.id == *name)).ok_or_else(|| {
-        let known: Vec<&str> = nodes.iter().map(|node| node.id.as_str()).collect();
-        format!("{raw} is no node; the nodes are {}", known.join(", "))
-    })
-}
-
-/// Refuses zones on only some nodes, beside `zone_file`, or with a name that looks misspelt.
-pub(super) fn check_zones(settings: &Settings<'_>, config: &Config) -> Result<(), ConfigError> {
+/// Refuses zones on only some nodes, beside `zone_file`, or with a name that looks misspelt; and two primaries for one partition.
+pub(super) fn check(settings: &Settings<'_>, config: &Config) -> Result<(), ConfigError> {
+    let layout = config.layout();
+    if let Some(([one, other], why)) = layout.shared_partition(config.cluster.partitions) {
+        let has_own = config.cluster.databases[usize::from(other.number())].primary.is_some();
+        let table = database::TABLES[usize::from(if has_own { other } else { one }.number())];
+        return Err(settings.table(table).error("primary", why));
+    }
     let Some(zoned) = config.nodes.iter().find(|node| node.zone.is_some()) else { return Ok(()) };
     if config.cluster.zone_file.is_some() {
         return Err(settings
             .table("cluster")
             .error("zone_file", "can't be used beside [[node]] zone; remove one of them"));
     }
-    let zones = config.layout().zones;
-    for (node, table) in config.nodes.iter().zip(settings.nodes()) {
-        let Some(zone) = &node.zone else {
-            let (id, other) = (&node.id, &zoned.id);
-            return Err(table
-                .error("zone", format!("is missing for {id}, and {other} has one; give every node a zone, or none")));
-        };
-        if let Some(meant) = meant_zone(zone, &zones) {
-            let others = config.nodes.iter().filter(|other| other.zone.as_deref() == Some(meant));
-            let (id, others) = (&node.id, Vec::from_iter(others.map(|other| other.id.as_str())).join(", "));
-            let problem = format!(
-                "{zone:?} of {id} looks like {meant:?} of {others}; correct the name that is misspelt, or if these are two zones, give \
-                 them names that differ more"
-            );
-            return Err(table.error("zone", problem));
-        }
+    if let Some((node, table)) = config.nodes.iter().zip(settings.nodes()).find(|(node, _)| node.zone.is_none()) {
+        let (id, other) = (&node.id, &zoned.id);
+        return Err(
+            table.error("zone", format!("is missing for {id}, and {other} has one; give every node a zone, or none"))
+        );
     }
-    Ok(())
-}
-
-/// The zone that `name` is probably a slip for. A slip makes a zone of a single node, and the status would then count two
-/// copies in one real zone as safe.
-fn meant_zone<'a>(name: &str, zones: &'a Zones) -> Option<&'a str> {
-    zones.iter().find(|(own, slots)| *own == name && slots.len() == 1)?;
-    zones.iter().map(|(other, _)| other).find(|other| *other != name && is_slip(name, other))
-}
-
-/// Whether two names differ as by a slip of the finger, and not as zones are numbered: `1a` and `1b`, `rack1` and `rack10`.
-fn is_slip(one: &str, other: &str) -> bool {
-    let [one, other] = [one, other].map(|name| name.to_ascii_lowercase().replace(['.', '_'], "-").into_bytes());
-    let start = one.iter().zip(&other).take_while(|(a, b)| a == b).count();
-    let end = one[start..].iter().rev().zip(other[start..].iter().rev()).take_while(|(a, b)| a == b).count();
-    let is_letter = |at: Option<usize>| at.and_then(|at| one.get(at)).is_some_and(u8::is_ascii_alphabetic);
-    match (&one[start..one.len() - end], &other[start..other.len() - end]) {
-        ([], []) => true,
-        ([], [added]) | ([added], []) => !added.is_ascii_digit(),
-        ([_], [_]) => is_letter(start.checked_sub(1)) && is_letter(Some(start)) && is_letter(Some(start + 1)),
-        ([a, b], [c, d]) => (a, b) == (d, c) && !(a.is_ascii_digit() && b.is_ascii_digit()),
-        _ => false,
+    match layout.zones.slip(|slot| &config.nodes[slot.index()].id) {
+        Some((slot, why)) => Err(settings.nodes()[slot.index()].error("zone", why)),
+        None => Ok(()),
     }
 }
 
@@ -132,11 +103,18 @@ mod tests {
             let why = refusal("", &["eu-west-1a", "eu-west-1b", "eu-west-1b", slip]);
             assert!(why.contains(&format!("{slip:?} of n4")) && why.contains("misspelt"), "{why}");
         }
+        assert!(refusal("", &["a", "aa", "b", "b"]).contains("misspelt"));
         let numbered = [["a", "b", "c"], ["rack1", "rack10", "rack2"], ["r12", "r21", "r1"], ["a1", "b1", "c1"]];
-        let named =
-            [["eu-west-1a", "eu-west-1b", "eu-west-2a"], ["east", "west", "north"], ["dc-a-1", "dc-b-1", "zonea"]];
-        for zones in numbered.iter().chain(&named) {
-            assert_eq!(parse("", zones).map(|(_, warnings)| warnings), Ok(Vec::new()), "{zones:?}");
+        let named = [
+            ["eu-west-1a", "eu-west-1b", "eu-west-2a"],
+            ["east", "west", "north"],
+            ["dc-a-1", "dc-b-1", "zonea"],
+            ["sfo", "sao", "fra"],
+            ["lon", "lyon", "fra"],
+        ];
+        for [lone, second, third] in numbered.into_iter().chain(named) {
+            let zones = [lone, second, second, third, third];
+            assert_eq!(parse("", &zones).map(|(_, warnings)| warnings), Ok(Vec::new()), "{zones:?}");
         }
     }
 
@@ -147,6 +125,7 @@ mod tests {
         let votes = warnings("", &["a", "a", "b"]);
         assert!(votes.contains("zone a (n1, n2) can't be lost: the other zones have no majority"), "{votes}");
         assert!(!votes.contains("zone b"), "{votes}");
+        assert!(warnings("[cluster]\nreplicas = 3\nmin_copies = 3", &["a", "b", "c"]).contains("writes would stop"));
         assert!(
             warnings("[cluster]\nreplicas = 1", &["a", "b", "c"])
                 .contains("zone b (n2) can't be lost: it has the only")
@@ -163,6 +142,13 @@ mod tests {
             let why = refusal(&format!("[{table}]\nprimary = 'n4'"), &["", "", ""]);
             assert!(why.contains("is no node; the nodes are n1, n2, n3"), "{why}");
         }
+    }
+
+    #[test]
+    fn databases_in_one_partition_need_the_same_primary() {
+        let why =
+            refusal("[cluster]\npartitions = 4\n[redis]\nprimary = 'n2'\n[database.0]\nprimary = 'n1'", &["", "", ""]);
+        assert!(why.contains("[database.0] primary") && why.contains("0 and 4 share a partition"), "{why}");
     }
 
     #[test]

@@ -183,7 +183,7 @@ fn each_mistake_has_its_message() {
         ("cluster = 1", "1: [cluster]: has to be a table"),
         (
             "[cluster]\nreplica = 2",
-            "2: [cluster] replica: there is no such setting; did you mean replicas? allowed are name, replicas, min_copies, partitions, keep, journal, restart_quorum, accept_loss_up_to, trust_folders, sync_interval, replace_after, demote_after, log_level, watch_config",
+            "2: [cluster] replica: there is no such setting; did you mean replicas? allowed are name, replicas, min_copies, partitions, keep, journal, restart_quorum, accept_loss_up_to, trust_folders, zone_file, sync_interval, replace_after, demote_after, log_level, watch_config",
         ),
         (
             "[cluster]\nname = ''",
@@ -334,7 +334,7 @@ fn each_mistake_has_its_message() {
         ),
         (
             "[[node]]\nid = 'a'\nport = 1",
-            "3: [[node]] 1 port: there is no such setting; allowed are id, pulse, stream, gateway, advertise, bind_pulse, bind_stream, bind_gateway, redis, advertise_redis, redis_standalone, advertise_redis_standalone, redis_sentinel, advertise_redis_sentinel, redis_replica, advertise_redis_replica",
+            "3: [[node]] 1 port: there is no such setting; allowed are id, pulse, stream, gateway, zone, advertise, bind_pulse, bind_stream, bind_gateway, redis, advertise_redis, redis_standalone, advertise_redis_standalone, redis_sentinel, advertise_redis_sentinel, redis_replica, advertise_redis_replica",
         ),
         (
             "[[node]]\nid = 'a'\npulse = 'a:1'\nstream = 'a:2'\ngateway = 'a:2'",

@@ -135,6 +135,13 @@ pub(super) fn name(raw: &Raw<'_>) -> Result<String, String> {
         .ok_or_else(|| format!("{raw} is not a name; write 1 to 64 letters, digits, dots, hyphens or underscores"))
 }
 
+/// The id of one of the nodes, which have the `known` ids.
+pub(super) fn node_id<'a>(raw: &Raw<'_>, known: impl Iterator<Item = &'a String>) -> Result<String, String> {
+    let known: Vec<&str> = known.map(String::as_str).collect();
+    let id = raw.as_text().filter(|id| known.contains(id));
+    id.map(str::to_owned).ok_or_else(|| format!("{raw} is no node; the nodes are {}", known.join(", ")))
+}
+
 /// A URL without a slash at its end, because paths are appended to it.
 pub(super) fn base_url(raw: &Raw<'_>) -> Result<String, String> {
     let read = |text: &str| {

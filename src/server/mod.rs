@@ -282,6 +282,7 @@ impl Server {
         let names = options.names.clone();
         let mut core = ControlCore::new(options, engine.now());
         core.handle_keyring(keyring);
+        let zone = layout.zones.of(slot).map(str::to_owned);
         core.handle_layout(layout);
         host::load_at_start(keeper.as_deref(), &engine, &mut core)?;
         let ending = host::start(config.nodes[slot.index()].id.clone(), keeper.clone(), &engine, &shutdown, &tasks);
@@ -289,7 +290,7 @@ impl Server {
         let pulse = PulseThread::start(core, Arc::clone(&engine), inbox, link)
             .map_err(ServerError::system("starting the pulse thread"))?;
 
-        let steering = NodeSteering::new(config, slot, memory, Arc::clone(&engine));
+        let steering = NodeSteering::new(config, slot, memory, zone, Arc::clone(&engine));
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(Arc::clone(&steering).follow_process_limit()));
         let pool = Some(Arc::clone(engine.pool()));
         let mut options = GatewayOptions { guard, tls, pool, ..gateway_options(config, slot) };

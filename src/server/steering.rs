@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jumpgate_gateway::{GatewayOptions, LiveSettings, Steering};
-use jumpgate_types::api::{MemoryOverride, NodeSettings, OverrideStamp};
+use jumpgate_types::api::{MemoryOverride, NodeSettings, OverrideStamp, SettingChange};
 use jumpgate_types::base::Slot;
 use tokio::sync::Notify;
 use tracing::{info, warn};
@@ -46,13 +46,21 @@ struct State {
     running: Config,
     memory: MemoryPlan,
     order: OverrideOrder,
+    /// The zone that the node has last read for itself.
+    zone: Option<String>,
     /// Why the last reload changed nothing, or what the environment kept it from changing.
     file_warnings: Vec<String>,
 }
 
 impl NodeSteering {
-    /// For the node in `slot`, which has started with `config` and `memory`.
-    pub(super) fn new(config: &Config, slot: Slot, memory: &MemoryPlan, engine: Arc<Engine>) -> Arc<Self> {
+    /// For the node in `slot`, which has started with `config`, `memory` and `zone`.
+    pub(super) fn new(
+        config: &Config,
+        slot: Slot,
+        memory: &MemoryPlan,
+        zone: Option<String>,
+        engine: Arc<Engine>,
+    ) -> Arc<Self> {
         if config.cluster.log_level.is_some() {
             logging::set_level(config.cluster.log_level);
         }
@@ -61,6 +69,7 @@ impl NodeSteering {
             running: config.clone(),
             memory: memory.clone(),
             order: OverrideOrder::default(),
+            zone,
             file_warnings: Vec::new(),
         };
         let live = Arc::new(LiveSettings::new(&state.gateway_options(slot)));
@@ -166,7 +175,7 @@ impl Steering for NodeSteering {
         let Some(file) = file.as_ref() else { return self.refusal(NO_FILE.to_owned()) };
         let node = &self.engine.options().names[self.slot.index()];
         let read = file.read_again(node).and_then(|(configured, warnings)| {
-            // Slots and the place of the zone's file stay those of the start.
+            // The slots stay those of the start.
             let live = lock(&self.state).running.with_live_settings_of(&configured);
             Ok((zone_file::layout(&live, self.slot)?, configured, warnings))
         });
@@ -180,6 +189,7 @@ impl Steering for NodeSteering {
             }
         };
         warnings.iter().for_each(|warning| warn!("{warning}"));
+        let zone = layout.zones.of(self.slot).map(str::to_owned);
         self.engine.set_layout(layout);
         let mut state = lock(&self.state);
         let mut running = state.running.clone();
@@ -187,7 +197,12 @@ impl Steering for NodeSteering {
         state.configured = configured;
         state.file_warnings = warnings;
         let memory = state.memory.replanned(&running);
-        let report = self.apply(&mut state, running, memory);
+        let mut report = self.apply(&mut state, running, memory);
+        let earlier = std::mem::replace(&mut state.zone, zone.clone());
+        if state.running.cluster.zone_file.is_some() && earlier != zone {
+            let [from, to] = [earlier, zone].map(|zone| zone.map(|zone| format!("{zone:?}")));
+            report.taken.push(SettingChange { setting: "its own zone".to_owned(), from, to });
+        }
         report.needs_restart.iter().for_each(|change| warn!("{node} needs a restart for {change}"));
         info!(
             "{node} has read {} again, and has changed {} of its settings",

@@ -150,7 +150,7 @@ def refuse_primaries(sites: Sites, writes: Writes) -> None:
 
     sites.edit(File(ZONE_OF, primaries={JOBS: small}))
     sites.edit(File(ZONE_OF, primaries={JOBS: small}, memory="8MiB"), small)
-    expect_refusal(sites, writes, rf"{JOBS} would need 1\d\.\d MiB on n{small}, and it has room for \d\.\d MiB")
+    expect_refusal(sites, writes, rf"{JOBS}, n{small} would need 1\d\.\d MiB, and it has room for \d\.\d MiB")
     metrics = sites.request(1, "GET", "/metrics").body.decode().splitlines()
     expect("jumpgate_layout_refusals 1" in metrics, "the metrics don't count the refusal")
 

@@ -19,8 +19,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 Edit cluster.toml on every server first: each node reads its own. SIGHUP and `systemctl reload jumpgate` do the same for one node.
 
 These settings change at once: [limits] memory, when_full, evict_in_databases and connections; all of [database.N]; [redis] primary,
-patience and token_patience; [cluster] log_level and watch_config; [[node]] zone. The report names the others, which need a restart.
-A node whose file has an error changes nothing. Zones and primaries change only if all running nodes agree on them. In both cases
+patience and token_patience; [cluster] log_level, watch_config and zone_file; [[node]] zone. The report names the others, which need
+a restart. A node whose file has an error changes nothing. Zones and primaries change only if all running nodes agree on them. In both cases
 the exit code is 1. A value from CONFIG SET stays until the file changes that setting.
 
 Examples:

@@ -81,7 +81,7 @@ groups:
         annotations:
           summary: >-
             zone {{ $labels.zone }} can't be lost:
-            {{ if eq $labels.by "votes" }}the other zones have no majority{{ else }}it has the only copies of some partitions{{ end }}
+            {{ if eq $labels.by "votes" }}the other zones have no majority{{ else if eq $labels.by "room" }}the other zones have no room for its copies{{ else }}it has the only copies of some partitions{{ end }}
       - alert: JumpgateLayoutRefused
         # The files disagree for a while if they are edited node by node.
         expr: max by (job) (jumpgate_layout_refusals) > 0

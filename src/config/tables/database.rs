@@ -7,7 +7,7 @@ use jumpgate_types::base::{DatabaseLimit, DatabaseLimits};
 use super::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, WHEN_FULL};
 use crate::config::read::{Raw, Settings};
 use crate::config::setting::{Row, set};
-use crate::config::{Config, ConfigError, layout, show, values};
+use crate::config::{Config, ConfigError, show, values};
 
 /// The names of the tables, by the database's number.
 #[rustfmt::skip]
@@ -78,7 +78,7 @@ pub(in crate::config) fn apply(settings: &Settings<'_>, config: &mut Config) -> 
         let (earlier, rest) = config.cluster.databases.split_at_mut(number);
         let database = &mut rest[0];
         SETTINGS.iter().try_for_each(|setting| setting.apply(database, table))?;
-        table.optional("primary", |raw| layout::node_id(raw, &config.nodes))?;
+        table.optional("primary", |raw| values::node_id(raw, config.nodes.iter().map(|node| &node.id)))?;
         if let Some(other) = earlier.iter().position(|other| other.name.is_some() && other.name == database.name) {
             return Err(table.error("name", format!("database {other} has that name, too")));
         }

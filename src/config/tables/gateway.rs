@@ -9,7 +9,7 @@ use jumpgate_types::base::FollowerMode;
 
 use crate::config::read::Raw;
 use crate::config::setting::{DefaultSection, Section, Setting, set};
-use crate::config::{Address, Config, layout, show, values};
+use crate::config::{Address, Config, show, values};
 
 /// `[gateway]`: settings for clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -200,7 +200,7 @@ const REDIS_SETTINGS: &[Setting] = &[
     Setting::new(
         "primary",
         "the node that leads all databases",
-        |config, raw| set(&mut config.gateway.primary, layout::node_id(raw, &config.nodes)),
+        |config, raw| set(&mut config.gateway.primary, values::node_id(raw, config.nodes.iter().map(|node| &node.id))),
         |config| show::text(config.gateway.primary.as_ref()?),
     ),
     Setting::new(

@@ -3,7 +3,8 @@
 //! Each node reports the layout in its own file. The zones change only when all nodes that are up agree on them, and so
 //! do the chosen primaries. So a file that is edited on one server after the other moves nothing until the last one.
 //!
-//! A founding has no layout that could stay, and must not wait for an operator. It takes what most founders report.
+//! A founding has no layout that could stay, and must not wait for an operator. It takes the zones that most founders
+//! report. Only a founding without data takes their primaries, too, because no other knows yet what fits.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,7 +14,7 @@ use jumpgate_types::api::Database;
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{NodeId, Options, Slot, SlotSet, Term};
 
-use crate::control::ControlState;
+use crate::control::{ControlState, Settings};
 use crate::placement::{KeyPlaces, Layout, Zones};
 
 /// What a node tells all others about the layout. Since level 6.
@@ -23,10 +24,28 @@ pub struct LayoutReport {
     pub(super) term: Term,
     /// The layout in its file. It may have only the sender's own zone.
     pub(super) layout: Layout,
+    /// `None` until the sender has been up for long enough to know them.
+    pub(super) sizes: Option<Sizes>,
+}
+
+/// What a node holds, and what it could hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Sizes {
     /// The size of its copy of each database.
     pub(super) database_bytes: [u64; Database::COUNT as usize],
-    /// How much more data it can hold before it is short of memory.
-    pub(super) free_bytes: u64,
+    /// The size of all its data.
+    pub(super) data_bytes: u64,
+    /// The size at which it would be short of memory.
+    pub(super) data_bytes_max: u64,
+    /// Whether it evicts when it is full.
+    pub(super) evicts: bool,
+}
+
+impl Sizes {
+    /// The size of its data outside of the databases.
+    fn spread_bytes(&self) -> u64 {
+        self.database_bytes.into_iter().fold(self.data_bytes, u64::saturating_sub)
+    }
 }
 
 /// The last report of each slot, this node's own included.
@@ -59,7 +78,12 @@ impl LayoutReports {
     }
 
     /// The layout with which `founders` begin; `None` while a report is missing.
-    pub(super) fn for_founding(&self, founders: impl Iterator<Item = NodeId>, term: Term) -> Option<Layout> {
+    pub(super) fn for_founding(
+        &self,
+        founders: impl Iterator<Item = NodeId>,
+        term: Term,
+        has_data: bool,
+    ) -> Option<Layout> {
         if !self.are_needed {
             return Some(Layout::default());
         }
@@ -67,7 +91,23 @@ impl LayoutReports {
         let zoned = reports.iter().filter(|(_, report)| !report.layout.zones.is_empty()).count();
         let zones =
             if zoned * 2 >= reports.len() { commonest_zones(&reports, &Zones::default()) } else { Zones::default() };
-        Some(Layout { zones, primaries: commonest_primaries(&reports) })
+        Some(Layout { zones, primaries: if has_data { [None; _] } else { commonest_primaries(&reports) } })
+    }
+
+    /// Whether writes would be refused without the nodes in `lost`, because the others are too few or have too little memory
+    /// for `min_copies` copies of everything.
+    pub(super) fn stop_writes_without(&self, lost: SlotSet, state: &ControlState) -> bool {
+        let Some(Settings { min_copies, replicas, .. }) = state.settings() else { return false };
+        let rest = state.up().difference(lost).difference(state.roster().leaving);
+        let sizes = |slots: SlotSet| {
+            slots.iter().map(|slot| self.heard.get(&slot)?.1.sizes.filter(|it| !it.evicts)).collect::<Option<Vec<_>>>()
+        };
+        let lacks_memory = sizes(state.up()).zip(sizes(rest)).is_some_and(|(all, rest)| {
+            let held: u128 = all.iter().map(|sizes| u128::from(sizes.data_bytes)).sum();
+            let room: u128 = rest.iter().map(|sizes| u128::from(sizes.data_bytes_max)).sum();
+            held * u128::from(min_copies) > room * u128::from(replicas)
+        });
+        rest.len() < usize::from(min_copies) || lacks_memory
     }
 
     /// The layout that should follow the one in `state`, and why the rest of what the files say isn't taken. `None` while
@@ -75,14 +115,19 @@ impl LayoutReports {
     pub(super) fn next(&self, state: &ControlState, term: Term, options: &Options) -> Option<(Layout, Vec<String>)> {
         let reports = self.of(state.up().iter().filter_map(|slot| state.node(slot).node), term)?;
         let (mut layout, mut refusals) = (Layout::clone(state.layout()), Vec::new());
-        let zones = commonest_zones(&reports, &layout.zones);
-        match zones_in_dispute(&reports, &zones, options).filter(|_| is_enforced(Rule::FilesAgreeOnLayout)) {
+        let in_roster = state.roster().slots.iter().filter_map(|slot| Some((slot, layout.zones.of(slot)?)));
+        let zones = commonest_zones(&reports, &in_roster.collect());
+        let slip = || zones.slip(|slot| options.name(slot)).map(|(_, why)| why);
+        match zones_in_dispute(&reports, &zones, options)
+            .filter(|_| is_enforced(Rule::FilesAgreeOnLayout))
+            .or_else(slip)
+        {
             Some(why) => refusals.push(format!("the zones stay as they are, because {why}")),
             None => layout.zones = zones,
         }
         let wanted = Layout { primaries: commonest_primaries(&reports), ..Layout::default() };
         let obstacle = primaries_in_dispute(&reports, &wanted, options)
-            .or_else(|| shared_partition(state, &wanted))
+            .or_else(|| wanted.shared_partition(state.table().len() as u16).map(|(_, why)| why))
             .or_else(|| lack_of_room(&reports, state, &wanted, options));
         match obstacle {
             Some(why) => refusals.push(format!("the chosen primaries stay as they are, because {why}")),
@@ -151,42 +196,39 @@ fn primaries_in_dispute(reports: &Reports<'_>, common: &Layout, options: &Option
     })
 }
 
-/// Names two databases with different primaries in one partition.
-fn shared_partition(state: &ControlState, wanted: &Layout) -> Option<String> {
-    let partition = |database| KeyPlaces::of_database(database, state.table().len() as u16);
-    wanted.chosen().find_map(|(one, its)| {
-        let (other, _) = wanted.chosen().find(|(other, slot)| partition(*other) == partition(one) && *slot != its)?;
-        Some(format!("the databases {} and {} share a partition, and need the same one", one.number(), other.number()))
-    })
-}
-
-/// Names a newly chosen node that has no room for the databases that it would get.
+/// Says why a newly chosen node may have no room for its databases. It judges by what the node will hold, because a node that
+/// has just restarted holds less than its share.
 fn lack_of_room(reports: &Reports<'_>, state: &ControlState, wanted: &Layout, options: &Options) -> Option<String> {
     let index = |database: Database| usize::from(database.number());
-    let size = |database| reports.iter().map(|(_, report)| report.database_bytes[index(database)]).max().unwrap_or(0);
-    let is_new = |(database, slot): &(Database, Slot)| state.layout().primaries[index(*database)] != Some(*slot);
-    wanted.chosen().filter(is_new).find_map(|(_, slot)| {
-        let own = reports.iter().find(|(teller, _)| *teller == slot).map(|(_, report)| *report);
-        let lacking_bytes = |database| {
-            let record = &state.table()[KeyPlaces::of_database(database, state.table().len() as u16).index()];
-            let held = own.map_or(0, |own| own.database_bytes[index(database)]);
-            if record.in_sync.contains(slot) { 0 } else { size(database) - held }
+    let partition = |database| KeyPlaces::of_database(database, state.table().len() as u16);
+    let sizes_of = |slot: Slot| reports.iter().find(|(teller, _)| *teller == slot)?.1.sizes;
+    let size =
+        |database| Some(sizes_of(state.table()[partition(database).index()].primary?)?.database_bytes[index(database)]);
+    let newly_chosen =
+        wanted.chosen().filter(|(database, slot)| state.layout().primaries[index(*database)] != Some(*slot));
+    newly_chosen.map(|(_, slot)| slot).collect::<SlotSet>().iter().find_map(|slot| {
+        let name = options.name(slot);
+        let owns = |database| state.targets().owners(partition(database)).contains(slot);
+        let has = |database| owns(database) || state.table()[partition(database).index()].in_sync.contains(slot);
+        let chosen = |database| wanted.primaries[index(database)] == Some(slot);
+        let gained = Vec::from_iter(Database::all().filter(|it| chosen(*it) && !has(*it) && size(*it) != Some(0)));
+        if !forbids(Rule::ChosenPrimariesFit, !gained.is_empty()) {
+            return None;
+        }
+        let held = Database::all().filter(|it| chosen(*it) || owns(*it)).map(size).collect::<Option<Vec<u64>>>();
+        let Some((held, own)) = held.zip(sizes_of(slot)) else {
+            return Some(format!("the room of {name} or the size of a database isn't known while a node is down or has just started"));
         };
-        let lacking = || wanted.chosen().filter(|it| it.1 == slot && lacking_bytes(it.0) > 0).map(|it| it.0);
-        let bytes = lacking().map(lacking_bytes).fold(0, u64::saturating_add);
-        forbids(Rule::ChosenPrimariesFit, bytes > own.map_or(0, |own| own.free_bytes)).then(|| {
-            let (name, mib) = (options.name(slot), |bytes: u64| bytes as f64 / f64::from(1 << 20));
-            let databases = Vec::from_iter(lacking().map(|database| database.number().to_string())).join(", ");
-            let room = own.map_or_else(
-                || "it isn't up, so its room is unknown".to_owned(),
-                |own| {
-                    format!(
-                        "it has room for {:.1} MiB. Choose another node, or give it more memory",
-                        mib(own.free_bytes)
-                    )
-                },
-            );
-            format!("database(s) {databases} would need {:.1} MiB on {name}, and {room}", mib(bytes))
+        let spread = Vec::from_iter(reports.iter().filter_map(|(_, report)| Some(report.sizes?.spread_bytes())));
+        let usual = spread.iter().map(|bytes| bytes / spread.len() as u64).sum::<u64>();
+        let bytes = held.into_iter().fold(own.spread_bytes().max(usual), u64::saturating_add);
+        (bytes > own.data_bytes_max).then(|| {
+            let [needed, room] = [bytes, own.data_bytes_max].map(|bytes| bytes as f64 / f64::from(1 << 20));
+            let databases = Vec::from_iter(gained.iter().map(|database| database.number().to_string())).join(", ");
+            format!(
+                "with database(s) {databases}, {name} would need {needed:.1} MiB, and it has room for {room:.1} MiB. Choose \
+                 another node, or give it more memory"
+            )
         })
     })
 }

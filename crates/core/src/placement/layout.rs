@@ -38,6 +38,21 @@ impl Layout {
         chosen
     }
 
+    /// Two databases that have different primaries but share one of so many `partitions`, with a sentence for operators.
+    #[must_use]
+    pub fn shared_partition(&self, partitions: u16) -> Option<([Database; 2], String)> {
+        let partition = |database| KeyPlaces::of_database(database, partitions);
+        self.chosen().find_map(|(one, its)| {
+            let (other, _) = self.chosen().find(|(other, slot)| partition(*other) == partition(one) && *slot != its)?;
+            let why = format!(
+                "the databases {} and {} share a partition, and need the same primary",
+                one.number(),
+                other.number()
+            );
+            Some(([one, other], why))
+        })
+    }
+
     /// Whether a layout from a peer is within bounds, and has no slot in two zones.
     #[must_use]
     pub fn is_sound(&self) -> bool {
@@ -89,6 +104,21 @@ impl Zones {
         self.0.values().filter(|zone| !zone.intersection(slots).is_empty()).nth(1).is_some()
     }
 
+    /// A slot whose zone is probably a slip for another, with a sentence for operators. A slip makes a zone of a single
+    /// node, and two copies in one real zone would then count as safe. `name_of` names the nodes.
+    pub fn slip<'a>(&self, name_of: impl Fn(Slot) -> &'a str) -> Option<(Slot, String)> {
+        self.iter().filter(|(_, slots)| slots.len() == 1).find_map(|(zone, slots)| {
+            let (meant, others) = self.iter().find(|(other, _)| *other != zone && is_slip(zone, other))?;
+            let (slot, others) = (slots.lowest()?, Vec::from_iter(others.iter().map(&name_of)).join(", "));
+            let why = format!(
+                "{zone:?} of {} looks like {meant:?} of {others}; correct the name that is misspelt, or if these are two zones, \
+                 give them names that differ more",
+                name_of(slot)
+            );
+            Some((slot, why))
+        })
+    }
+
     /// Reorders `ranking` so that its first `count` slots and those in `held` span two zones, if they can. The first slot
     /// that achieves it takes the last of these places, and all others keep their order.
     pub fn spread(&self, ranking: &mut [Slot], count: usize, held: SlotSet) {
@@ -100,6 +130,25 @@ impl Zones {
         if let Some(place) = rest.iter().position(|slot| self.are_spanned_by(certain.with(*slot))) {
             rest[..=place].rotate_right(1);
         }
+    }
+}
+
+/// Whether two names differ as by a slip of the finger, and not as zones are numbered: `1a` and `1b`, `rack1` and `rack10`.
+/// Short names, such as `sfo` and `sao`, may differ by any one letter.
+fn is_slip(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other].map(|name| name.to_ascii_lowercase().replace(['.', '_'], "-").into_bytes());
+    let start = one.iter().zip(&other).take_while(|(a, b)| a == b).count();
+    let end = one[start..].iter().rev().zip(other[start..].iter().rev()).take_while(|(a, b)| a == b).count();
+    let (before, is_long) = (one[..start].last(), one.len().max(other.len()) >= 5);
+    match (&one[start..one.len() - end], &other[start..other.len() - end]) {
+        ([], []) => true,
+        ([], [added]) | ([added], []) => !added.is_ascii_digit() && (is_long || before == Some(added)),
+        ([changed], [_]) => {
+            is_long
+                && [before, Some(changed), one.get(start + 1)].iter().all(|it| it.is_some_and(u8::is_ascii_alphabetic))
+        }
+        ([a, b], [c, d]) => (a, b) == (d, c) && !(a.is_ascii_digit() && b.is_ascii_digit()),
+        _ => false,
     }
 }
 

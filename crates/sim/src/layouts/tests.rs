@@ -2,7 +2,7 @@
 
 use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::rule::{Rule, with_broken};
-use jumpgate_types::base::{Level, MemorySettings, Slot};
+use jumpgate_types::base::{Level, Slot};
 
 use super::*;
 use crate::scenario::{Scenario, is_whole};
@@ -98,6 +98,9 @@ fn nodes_that_know_only_their_own_zones_complete_the_layout_and_may_move() {
         in_force.is_empty() && refusals.iter().all(|why| why.contains("n1 has a zone and n3 has none")),
         "{refusals:?}"
     );
+    world.edit_layout(Slot(2), &own(2, "A"));
+    let (in_force, refusals) = settled(&mut world);
+    assert!(in_force.is_empty() && refusals.iter().all(|why| why.contains("misspelt")), "{refusals:?}");
     world.edit_layout(Slot(2), &own(2, "c"));
     assert_eq!(settled(&mut world).0, zoned(&["a", "b", "c"]));
     world.kill(Slot(2));
@@ -107,30 +110,53 @@ fn nodes_that_know_only_their_own_zones_complete_the_layout_and_may_move() {
     assert_eq!(settled(&mut world), (zoned(&["a", "b", "a"]), vec![String::new(); 3]));
 }
 
+/// Three nodes of 1 MiB with journals. Database 0 has `bytes`, and one node has no copy of it.
+fn with_database(bytes: usize, layout: Layout) -> (World, Slot) {
+    let mut world = started(WorldOptions { memory_bytes: Some(1 << 20), layout, ..Layouts::of(3).world });
+    world.expect_restores();
+    let key = Key::in_space(KeySpace::Database(Database::default()), b"large").expect("it is short");
+    let request = world.run_of(&key, &format!("SET large {}", "v".repeat(bytes)));
+    assert!(matches!(world.ask(Slot(0), request), Some(Ok(_))));
+    let holders = world.leading_node().expect("a node leads").view().table[0].in_sync;
+    (world, SlotSet::first(3).difference(holders).lowest().expect("there are two copies"))
+}
+
+/// Gives all nodes so much memory, also after their next start.
+fn limit_memory(world: &mut World, bytes: u64) {
+    world.options.memory_bytes = Some(bytes);
+    world.change_memory_settings(|settings| settings.memory_bytes_max = bytes);
+    world.run(3 * SECOND);
+}
+
 #[test]
-fn a_primary_without_room_for_its_database_is_refused() {
+fn a_primary_without_room_for_its_database_is_refused_also_after_restarts() {
     let choose = || {
-        let mut world = started(WorldOptions { memory_bytes: Some(1 << 20), ..WorldOptions::default() });
-        let database = Database::default();
-        let key = Key::in_space(KeySpace::Database(database), b"large").expect("it is short");
-        let request = world.run_of(&key, &format!("SET large {}", "v".repeat(300_000)));
-        assert!(matches!(world.ask(Slot(0), request), Some(Ok(_))));
-        let holders = world.leading_node().expect("a node leads").view().table[0].in_sync;
-        let chosen = SlotSet::first(3).difference(holders).lowest().expect("there are two copies");
-        let settings = world.node(chosen).expect("it runs").control().options().memory_settings();
-        let (now, node) = (world.clock(chosen), world.nodes[chosen.index()].node.as_mut().expect("it runs"));
-        node.handle_memory_settings(now, &MemorySettings { memory_bytes_max: 200_000, ..settings });
-        world.run(SECOND);
+        let (mut world, chosen) = with_database(300_000, Layout::default());
+        limit_memory(&mut world, 320_000);
         let layout = Layout { primaries: [Some(chosen); _], ..Layout::default() };
         world.running().into_iter().for_each(|slot| world.edit_layout(slot, &layout));
-        settled(&mut world)
+        [SlotSet::EMPTY, SlotSet::EMPTY.with(chosen), SlotSet::first(3)].map(|restarted| {
+            restarted.iter().for_each(|slot| world.kill(slot));
+            restarted.iter().for_each(|slot| world.start(slot));
+            world.run(5 * SECOND);
+            settled(&mut world)
+        })
     };
-    let (in_force, refusals) = choose();
-    assert!(
-        in_force.is_empty() && refusals.iter().all(|why| why.contains("database(s) 0 would need 0.3 MiB")),
-        "{refusals:?}"
-    );
-    assert!(!with_broken(Rule::ChosenPrimariesFit, choose).0.is_empty());
+    for (in_force, refusals) in choose() {
+        assert!(in_force.is_empty() && refusals.iter().all(|why| why.contains("would need 0.3 MiB")), "{refusals:?}");
+    }
+    assert!(!with_broken(Rule::ChosenPrimariesFit, choose)[0].0.is_empty());
+}
+
+#[test]
+fn a_zone_cannot_be_lost_if_the_others_have_no_room_for_its_copies() {
+    let (mut world, _) = with_database(300_000, zoned(&["a", "b", "c"]));
+    let mut stops_writes = |bytes| {
+        limit_memory(&mut world, bytes);
+        let status = world.node(Slot(0)).and_then(|node| node.control().layout_status(world.clock(Slot(0))));
+        Vec::from_iter(status.expect("there are zones").zones.iter().map(|zone| zone.stops_writes))
+    };
+    assert_eq!([stops_writes(400_000), stops_writes(320_000)], [[false; 3], [true; 3]]);
 }
 
 #[test]

@@ -42,19 +42,21 @@ pub struct ZoneStatus {
     pub sole_copies: u32,
     /// Whether the running voters of the other zones are a majority.
     pub leaves_majority: bool,
+    /// Whether the other zones have too few nodes, or too little memory, for the copies that writes need.
+    pub stops_writes: bool,
 }
 
 impl ZoneStatus {
-    /// The status with these members.
+    /// The status with these members, of a zone without which writes go on.
     #[must_use]
     pub const fn new(name: String, nodes: Vec<String>, sole_copies: u32, leaves_majority: bool) -> Self {
-        Self { name, nodes, sole_copies, leaves_majority }
+        Self { name, nodes, sole_copies, leaves_majority, stops_writes: false }
     }
 
-    /// Whether the cluster would go on with all its data.
+    /// Whether the cluster would go on with all its data, and take writes.
     #[must_use]
     pub const fn can_be_lost(&self) -> bool {
-        self.sole_copies == 0 && self.leaves_majority
+        self.sole_copies == 0 && self.leaves_majority && !self.stops_writes
     }
 }
 
@@ -68,6 +70,8 @@ impl fmt::Display for ZoneStatus {
         let copies =
             (self.sole_copies > 0).then(|| format!("it has the only copies of {} partition(s)", self.sole_copies));
         let votes = (!self.leaves_majority).then(|| "the other zones have no majority of the votes".to_owned());
-        write!(f, "can't be lost: {}", Vec::from_iter(copies.into_iter().chain(votes)).join(", and "))
+        let room = (self.stops_writes && self.leaves_majority)
+            .then(|| "writes would stop, as the other zones have too little memory or too few nodes".to_owned());
+        write!(f, "can't be lost: {}", Vec::from_iter(copies.into_iter().chain(votes).chain(room)).join(", and "))
     }
 }

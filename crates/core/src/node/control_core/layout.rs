@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_types::api::{ChosenPrimary, LayoutStatus, ZoneStatus};
-use jumpgate_types::base::{Instant, Level, NodeId, SlotSet, Term};
+use jumpgate_types::base::{Instant, Level, NodeId, SlotSet, Term, WhenFull};
 
 use super::{ControlCore, ControlOutput, Phase};
 use crate::control::{Command, ControlState};
 use crate::node::ControlEvent;
-use crate::node::layout_reports::{LayoutReport, LayoutReports};
+use crate::node::layout_reports::{LayoutReport, LayoutReports, Sizes};
 use crate::node::message::ControlMessage;
 use crate::placement::Layout;
 
@@ -18,6 +18,8 @@ use crate::placement::Layout;
 const TELL_EVERY: Duration = Duration::from_secs(1);
 /// The same before the founding, which waits for the reports.
 const FOUNDERS_TELL_EVERY: Duration = Duration::from_millis(100);
+/// A node that has been up for this long has its copies from files, and has heard the sizes of the other nodes' data.
+const SIZES_KNOWN_AFTER: Duration = Duration::from_millis(1500);
 /// How often the leader compares the reports with the layout in force.
 const DECIDE_EVERY: Duration = Duration::from_millis(100);
 /// A refusal is logged once it has lasted this long. The files disagree for a moment at every reload.
@@ -32,6 +34,8 @@ pub(super) struct LayoutWatch {
     /// When the next report is due, and the term of the last one.
     tells_at: Instant,
     told_in: Term,
+    /// The first report since this node was last declared up.
+    up_since: Option<Instant>,
     decides_at: Instant,
     /// When the present refusals are logged; [`Instant::FAR`] once they are. `None` without any, and after a file has changed.
     logs_at: Option<Instant>,
@@ -75,15 +79,14 @@ impl ControlCore {
     }
 
     fn tell_layout(&mut self, now: Instant) {
-        let (view, load) = (&self.view, self.load.load());
-        let data_bytes_max = view.memory_limit(&self.options).with_spare_copies(load.memory_bytes, false);
+        let view = &self.view;
+        let is_up = view.up.contains(self.me.slot) && view.registered(self.me.slot) == Some(self.me);
+        self.layouts.up_since = is_up.then(|| self.layouts.up_since.unwrap_or(now));
+        let knows_sizes = self.layouts.up_since.is_some_and(|since| now.since(since) >= SIZES_KNOWN_AFTER);
         let report = LayoutReport {
             term: view.term,
             layout: self.layouts.own.clone(),
-            database_bytes: load.database_bytes,
-            free_bytes: data_bytes_max
-                .saturating_sub(load.memory_bytes)
-                .min(view.rooms.copy_bytes_max(self.me.slot, false)),
+            sizes: knows_sizes.then(|| self.sizes()),
         };
         // A node without a vote is no peer, but may be up.
         let registered = view.up.iter().filter_map(|slot| view.registered(slot).filter(|_| view.peer(slot).is_none()));
@@ -97,6 +100,18 @@ impl ControlCore {
         watch.tells_at = now + if view.settings.is_some() { TELL_EVERY } else { FOUNDERS_TELL_EVERY };
         watch.told_in = view.term;
         Arc::make_mut(&mut watch.reports).note(self.me, report);
+    }
+
+    fn sizes(&self) -> Sizes {
+        let (view, load) = (&self.view, self.load.load());
+        let by_limit = view.memory_limit(&self.options).with_spare_copies(load.memory_bytes, false);
+        let by_process = load.memory_bytes.saturating_add(view.rooms.copy_bytes_max(self.me.slot, false));
+        Sizes {
+            database_bytes: load.database_bytes,
+            data_bytes: load.memory_bytes,
+            data_bytes_max: by_limit.min(by_process),
+            evicts: self.options.when_full == WhenFull::Evict,
+        }
     }
 
     fn decide_layout(&mut self, now: Instant) {
@@ -149,6 +164,8 @@ impl ControlCore {
         let leaves_majority =
             self.has_quorum(now) && self.raft().is_some_and(|raft| raft.membership().is_quorum(stays));
         let nodes = slots.iter().filter_map(|slot| self.options.names.get(slot.index()).cloned());
-        ZoneStatus::new(name.to_owned(), nodes.collect(), sole_copies, leaves_majority)
+        let mut status = ZoneStatus::new(name.to_owned(), nodes.collect(), sole_copies, leaves_majority);
+        status.stops_writes = self.state().is_some_and(|state| self.layouts.reports.stop_writes_without(slots, state));
+        status
     }
 }

@@ -414,9 +414,12 @@ impl Supervisor {
                 return;
             }
         };
+        let has_data = !matches!(command, Command::Found { .. });
         let has_layouts = [level, raised_to, Some(state.level())].into_iter().max() >= Some(Some(Level::SIXTH));
         let layout = match has_layouts {
-            true => self.layouts.for_founding(founders.voters.iter().map(|founder| founder.node), raft.term()),
+            true => {
+                self.layouts.for_founding(founders.voters.iter().map(|founder| founder.node), raft.term(), has_data)
+            }
             false => Some(Layout::default()),
         };
         let Some(layout) = layout else { return };

@@ -136,7 +136,7 @@ function zonesOf(status) {
 
 // Whether the cluster goes on with all its data if all nodes of the zone fail now.
 function canBeLost(zone) {
-  return zone.sole_copies === 0 && zone.leaves_majority;
+  return zone.sole_copies === 0 && zone.leaves_majority && !zone.stops_writes;
 }
 
 // Reports changes since the last state.

@@ -112,7 +112,7 @@ function showZones(status) {
 function makeZoneRow(zone) {
   const answer = (isSafe, why) => el('td', { class: isSafe ? '' : 'warn' }, isSafe ? 'yes' : `no: ${why}`);
   const partitions = zone.sole_copies === 1 ? '1 partition is' : `${count(zone.sole_copies)} partitions are`;
-  const [kind, word] = canBeLost(zone) ? ['good', 'yes'] : ['warn', 'no'];
+  const [kind, word] = canBeLost(zone) ? ['good', 'yes'] : ['warn', zone.stops_writes && zone.leaves_majority ? 'no: writes would stop' : 'no'];
   return el('tr', {},
     el('td', {}, shownName(zone.name)), el('td', {}, list(zone.nodes)),
     el('td', { class: `state ${kind}` }, el('span', { class: 'dot' }), word),
