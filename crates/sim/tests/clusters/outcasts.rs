@@ -125,3 +125,25 @@ fn a_founder_without_any_log_founds_the_next_cluster_after_the_others_have_resta
         assert_eq!(world.complaints(), &[] as &[String]);
     }
 }
+
+#[test]
+fn a_returning_leader_does_not_take_an_ended_process_for_a_second_one() {
+    let mut world = World::new(WorldOptions { verbose: true, ..WorldOptions::default() }, 43);
+    assert!(world.run_until(PATIENCE, is_whole), "the cluster did not form");
+    let first = world.leader().expect("one leads");
+    let [second, restarted] = [1, 2].map(|nth| Slot((first.0 + nth) % 3));
+    for (from, to) in [(first, second), (second, first)] {
+        // The next leader doesn't hear this process announce itself.
+        world.network.cut_both_ways(restarted, to, true, false);
+        world.kill(restarted);
+        world.start(restarted);
+        world.run(Duration::from_secs(1));
+        world.network.cuts.clear();
+        assert!(world.run_until(PATIENCE, is_whole), "it didn't return");
+        let action = AdminAction::Transfer { to: Some(format!("n{}", to.0 + 1)) };
+        let answer = world.request(from, &AdminRequest { action, dry_run: false }, PATIENCE);
+        answer.expect("an answer in time").expect("it hands over");
+    }
+    world.run(Duration::from_secs(1));
+    assert!(world.story().contains("NodeUp") && !world.story().contains("DuplicateSlot"));
+}

@@ -277,6 +277,8 @@ impl Supervisor {
             // Stopping nodes and founders repeat their messages to the next leader.
             self.stopping.clear();
             self.first_leader = FirstLeader::default();
+            // A process that announced itself may be replaced before this node leads again.
+            self.second_processes = SecondProcesses::default();
         } else if self.leadership.as_ref().is_none_or(|leadership| leadership.term != raft.term()) {
             self.leadership = Some(Leadership {
                 term: raft.term(),
