@@ -57,7 +57,10 @@ impl Lender {
         let now_bytes = if spare.is_needed { unused_bytes.min(lasting_bytes) } else { unused_bytes };
         pool.set_loan(Loan { bytes: beyond_fixed(whole), now_bytes, lasting_bytes });
         pool.set_ceiling(resident_bytes.saturating_add(spare.utmost_bytes).try_into().unwrap_or(usize::MAX));
-        pool.set_recalled(spare.is_needed);
+        // Just below the point where the node is full, its room is only the part of the pool that is left to small requests. If
+        // connections stayed then, large writes would be refused for good, because the node would never become full.
+        let lacks_room = pool.is_used_up() && spare.unused_bytes < pool.size() as u64 / BUSY_PART;
+        pool.set_recalled(spare.is_needed || lacks_room);
         let is_busy = spare.unused_bytes + connection_bytes < measured - measured / BUSY_PART;
         self.wants_purge(now, spare.beside_data_bytes, pool.refusals()) || is_busy
     }
@@ -119,6 +122,21 @@ mod tests {
             pool.counted_connection_bytes() / MIB
         });
         assert_eq!(staying_mib, [100, 16 + 40]);
+    }
+
+    #[test]
+    fn connections_beyond_their_share_go_once_they_keep_large_requests_out() {
+        const MIB: usize = 1 << 20;
+        let (pool, mut lender, mut spare) = (Pool::new(40 * MIB), Lender::default(), SpareMemory::default());
+        (spare.beside_data_bytes, spare.after_death_bytes, spare.utmost_bytes) = (148 << 20, 112 << 20, 40 << 20);
+        let mut charges = [Purpose::Connection, Purpose::Request].map(|purpose| pool.charge(purpose));
+        charges.iter_mut().zip([100, 15]).for_each(|(charge, mib)| charge.set(mib * MIB));
+        let seen = [20, 20, 20, 5].map(|unused_mib: u64| {
+            spare.unused_bytes = unused_mib << 20;
+            lender.lend(at(0), &pool, spare);
+            (pool.has_room(Purpose::Request, MIB), pool.recalled_bytes() > 0)
+        });
+        assert_eq!(seen[2..], [(true, false), (false, true)]);
     }
 
     #[test]

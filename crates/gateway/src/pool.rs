@@ -186,7 +186,8 @@ impl Pool {
     }
 
     /// How much connections must give back. A tenth of their share is included, so that clients in use can connect again.
-    pub(crate) fn recalled_bytes(&self) -> usize {
+    #[must_use]
+    pub fn recalled_bytes(&self) -> usize {
         let (excess, is_recalled) = (self.excess_bytes(), self.is_recalled.load(Ordering::Relaxed));
         if is_recalled && excess > 0 { excess + self.share(Purpose::Connection) / 10 } else { 0 }
     }
