@@ -89,8 +89,11 @@ impl LayoutReports {
         }
         let reports = self.of(founders, term)?;
         let zoned = reports.iter().filter(|(_, report)| !report.layout.zones.is_empty()).count();
-        let zones =
-            if zoned * 2 >= reports.len() { commonest_zones(&reports, &Zones::default()) } else { Zones::default() };
+        let zones = if zoned * 2 >= reports.len() {
+            commonest_zones(&reports, &Zones::default()).without_slips()
+        } else {
+            Zones::default()
+        };
         Some(Layout { zones, primaries: if has_data { [None; _] } else { commonest_primaries(&reports) } })
     }
 

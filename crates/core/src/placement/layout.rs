@@ -107,15 +107,32 @@ impl Zones {
     /// A slot whose zone is probably a slip for another, with a sentence for operators. A slip makes a zone of a single
     /// node, and two copies in one real zone would then count as safe. `name_of` names the nodes.
     pub fn slip<'a>(&self, name_of: impl Fn(Slot) -> &'a str) -> Option<(Slot, String)> {
+        let (slot, meant) = self.find_slip()?;
+        let others = Vec::from_iter(self.0[meant].iter().map(&name_of)).join(", ");
+        let why = format!(
+            "{:?} of {} looks like {meant:?} of {others}; correct the name that is misspelt, or if these are two zones, give them \
+             names that differ more",
+            self.of(slot)?,
+            name_of(slot)
+        );
+        Some((slot, why))
+    }
+
+    /// These zones, with each [slip](Self::slip) counted as the zone that it looks like.
+    #[must_use]
+    pub fn without_slips(mut self) -> Self {
+        while let Some((slipped, meant)) = self.find_slip() {
+            let zone_of = |slot| if slot == slipped { Some(meant) } else { self.of(slot) };
+            self = self.slots().iter().filter_map(|slot| Some((slot, zone_of(slot)?))).collect();
+        }
+        self
+    }
+
+    /// A slot that is alone in its zone, and the other zone that this looks like.
+    fn find_slip(&self) -> Option<(Slot, &str)> {
         self.iter().filter(|(_, slots)| slots.len() == 1).find_map(|(zone, slots)| {
-            let (meant, others) = self.iter().find(|(other, _)| *other != zone && is_slip(zone, other))?;
-            let (slot, others) = (slots.lowest()?, Vec::from_iter(others.iter().map(&name_of)).join(", "));
-            let why = format!(
-                "{zone:?} of {} looks like {meant:?} of {others}; correct the name that is misspelt, or if these are two zones, \
-                 give them names that differ more",
-                name_of(slot)
-            );
-            Some((slot, why))
+            let (meant, _) = self.iter().find(|(other, _)| *other != zone && is_slip(zone, other))?;
+            Some((slots.lowest()?, meant))
         })
     }
 

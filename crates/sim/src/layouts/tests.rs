@@ -88,6 +88,15 @@ fn a_cluster_is_founded_with_the_layout_of_most_files() {
 }
 
 #[test]
+fn a_founding_counts_a_misspelt_zone_as_the_one_that_it_looks_like() {
+    let mut world =
+        started(WorldOptions { nodes: 4, layout: zoned(&["west", "west", "wset", "east"]), ..WorldOptions::default() });
+    let (in_force, refusals) = settled(&mut world);
+    assert_eq!(in_force, zoned(&["west", "west", "west", "east"]));
+    assert!(refusals.iter().all(|why| why.contains("misspelt")), "{refusals:?}");
+}
+
+#[test]
 fn nodes_that_know_only_their_own_zones_complete_the_layout_and_may_move() {
     let mut world = started(WorldOptions::default());
     let own = |slot, zone| Layout { zones: [(Slot(slot), zone)].into_iter().collect(), ..Layout::default() };
