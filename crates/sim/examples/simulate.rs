@@ -317,13 +317,14 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             _ if place == 2 => {
                 let sizes: Result<Vec<u64>, String> = word.split(',').map(number).collect();
                 arguments.nodes = sizes?.into_iter().map(|size| size as usize).collect();
-                if arguments.nodes.iter().any(|size| !(3..=9).contains(size)) {
-                    return Err(format!("{word}: sizes are 3 to 9"));
-                }
                 place = 3;
             }
             _ => return Err(format!("{word} is too much")),
         }
+    }
+    let most = if arguments.zones { 30 } else { 9 };
+    if let Some(size) = arguments.nodes.iter().find(|size| !(3..=most).contains(*size)) {
+        return Err(format!("{size}: sizes are 3 to 9, and with --zones up to 30"));
     }
     Ok(arguments)
 }
