@@ -10,52 +10,30 @@ that, and so root, unshare, ip and nft; otherwise it is left out.
 Exit status: 0 passed, 1 failed, 2 wrong usage.
 """
 
-import argparse
-import http.client
 import pathlib
 import shutil
-import subprocess
 import sys
-import tempfile
 import time
 
 sys.dont_write_bytecode = True
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path += [str(ROOT / "tests/redis_clients"), str(ROOT / "benches")]
 
-from harness.tools import Failure, exit_at_signals  # noqa: E402
+from harness.tools import exit_at_signals  # noqa: E402
 
 from cases import CASES, Case  # noqa: E402
+from command_line import FAILURES, conclude, make_work_folder, parse_options  # noqa: E402
 from ledger import Ledger  # noqa: E402
 from machines import Machines  # noqa: E402
 from network import isolate  # noqa: E402
 from waiting import Missed  # noqa: E402
 
 ATTEMPTS = 6
-FAILURES = (Failure, OSError, http.client.HTTPException, subprocess.SubprocessError)
 EXAMPLES = """examples:
   python3 tests/recovery/run.py target/release/jumpgate
   python3 tests/recovery/run.py target/debug/jumpgate --cases crash-and-pause waitaof
   python3 tests/recovery/run.py target/release/jumpgate --logs target/drills
 """
-
-
-def parse_options() -> argparse.Namespace:
-    names = [case.name for case in CASES]
-    listing = "".join(f"  {case.name:20}{case.play.__doc__}\n" for case in CASES)
-    parser = argparse.ArgumentParser(
-        description=__doc__,
-        epilog=f"cases:\n{listing}\n{EXAMPLES}",
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-    )
-    add = parser.add_argument
-    add("program", help="the path of jumpgate")
-    add("--cases", nargs="+", choices=names, default=names, metavar="CASE", help="all by default")
-    add("--logs", type=pathlib.Path, metavar="DIR", help="where the logs and journals of failed cases stay")
-    options = parser.parse_args()
-    if not shutil.which(options.program):
-        parser.error(f"{options.program} is no program")
-    return options
 
 
 def attempt(case: Case, program: str, work: pathlib.Path) -> None:
@@ -100,13 +78,10 @@ def report(case: Case, outcome: str) -> None:
 
 
 def main() -> int:
-    options = parse_options()
+    options = parse_options(__doc__, EXAMPLES, {case.name: case.play.__doc__ for case in CASES})
     exit_at_signals()
     why_no_firewall = isolate()
-    if options.logs:
-        options.logs.mkdir(parents=True, exist_ok=True)
-    work = pathlib.Path(tempfile.mkdtemp(prefix="recovery-", dir=options.logs)).resolve()
-    print(f"Logs: {work}\n", flush=True)
+    work = make_work_folder("recovery-", options.logs)
     failed = []
     for case in CASES:
         if case.name not in options.cases:
@@ -115,12 +90,7 @@ def main() -> int:
             report(case, f"left out: {why_no_firewall}")
         elif not passes(case, options.program, work / case.name):
             failed.append(case.name)
-    if failed:
-        print(f"\nFAILED, with logs and journals in {work}: {' '.join(failed)}")
-        return 1
-    shutil.rmtree(work)
-    print("\nNo case has failed.")
-    return 0
+    return conclude(work, failed)
 
 
 if __name__ == "__main__":
