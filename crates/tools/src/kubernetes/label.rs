@@ -39,7 +39,8 @@ const STEADY_FOR: Duration = Duration::from_secs(3);
 const PROBES_PER_LOOK: u32 = 5;
 /// A later answer is a doubt. A false one costs only some forwarding.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
-/// Labels are written again after this time, in case somebody else has changed them.
+/// The labeller writes its pod's labels again after this time, in case an operator or a controller
+/// has changed them.
 const WRITE_EVERY: Duration = Duration::from_secs(30);
 
 /// The arguments of `kubernetes label`.
