@@ -42,6 +42,9 @@ const ENTRY_HEADER_BYTES: usize = 6;
 /// A block ends with the entry that brings it to this size.
 const BLOCK_BYTES: usize = 256 << 10;
 const BLOCK_BYTES_MAX: usize = BLOCK_BYTES + ENTRY_HEADER_BYTES + FRAME_BYTES_MAX;
+/// Once so many bytes wait for the disk, further entries are encoded only when their turn comes. Otherwise a large write
+/// would be in memory once more for each open file, which nothing accounts for.
+const BUFFERED_BYTES_MAX: usize = 2 * BLOCK_BYTES;
 /// The entries with data come first, so that a survey can skip them by their first byte.
 const KINDS_WITH_DATA: u8 = 2;
 
@@ -126,12 +129,14 @@ pub(super) struct BlockWriter {
     buffer: Vec<u8>,
     /// Where the unfinished block begins in `buffer`.
     block_at: Option<usize>,
+    /// The arguments of [`Self::add`] that came after `buffer` was full. These entries share their values with the table.
+    deferred: Vec<(u64, PartitionId, Entry)>,
 }
 
 impl BlockWriter {
     pub(super) fn new(salt: u64) -> Self {
         let buffer = [&MAGIC[..], &FORMAT.to_le_bytes(), &salt.to_le_bytes()].concat();
-        Self { salt, written: 0, synced: 0, buffer, block_at: None }
+        Self { salt, written: 0, synced: 0, buffer, block_at: None, deferred: Vec::new() }
     }
 
     pub(super) const fn written(&self) -> u64 {
@@ -140,6 +145,14 @@ impl BlockWriter {
 
     /// Adds an entry, and returns its size. Pass the same `unix_ms` for all entries until the next [`Self::write`].
     pub(super) fn add(&mut self, unix_ms: u64, partition: PartitionId, entry: &Entry) -> usize {
+        if self.buffer.len() < BUFFERED_BYTES_MAX {
+            return self.encode(unix_ms, partition, entry);
+        }
+        self.deferred.push((unix_ms, partition, entry.clone()));
+        codec::encoded_bytes(entry).expect("an entry has no more than a message between nodes")
+    }
+
+    fn encode(&mut self, unix_ms: u64, partition: PartitionId, entry: &Entry) -> usize {
         let block_at = self.block_at.unwrap_or_else(|| {
             let at = self.buffer.len();
             [self.written + at as u64, self.synced, unix_ms, 0]
@@ -167,15 +180,27 @@ impl BlockWriter {
         header[28..].copy_from_slice(&sum.to_le_bytes());
     }
 
+    /// Passes all added entries to `append`, a few whole blocks at a time.
+    pub(super) fn write(&mut self, mut append: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        for (unix_ms, partition, entry) in std::mem::take(&mut self.deferred) {
+            if self.buffer.len() >= BUFFERED_BYTES_MAX {
+                self.flush(&mut append)?;
+            }
+            self.encode(unix_ms, partition, &entry);
+        }
+        self.flush(append)?;
+        self.buffer.shrink_to(2 * BUFFERED_BYTES_MAX);
+        Ok(())
+    }
+
     /// Ends the block, and passes the buffered bytes to `append`, if there are any.
-    pub(super) fn write(&mut self, append: impl FnOnce(&[u8]) -> io::Result<()>) -> io::Result<()> {
+    fn flush(&mut self, append: impl FnOnce(&[u8]) -> io::Result<()>) -> io::Result<()> {
         self.end_block();
         if !self.buffer.is_empty() {
             append(&self.buffer)?;
         }
         self.written += self.buffer.len() as u64;
         self.buffer.clear();
-        self.buffer.shrink_to(4 * BLOCK_BYTES);
         Ok(())
     }
 }
@@ -342,6 +367,24 @@ mod tests {
             assert!(found.len() < 6 && found.iter().zip(0..).all(|(entry, number)| *entry == life(number)), "{at}");
             assert_eq!(flaw.map(|flaw| flaw.hides_data()), Some(at < synced), "{at}");
         }
+    }
+
+    #[test]
+    fn a_large_write_reaches_the_file_in_order_through_a_small_buffer() {
+        let long = |nth: u64| Entry::Head { name: "n".repeat(50_000), follows: None, version: Version(nth) };
+        let added: Vec<Entry> = (0..200).map(long).collect();
+        let mut writer = BlockWriter::new(7);
+        let sizes: Vec<usize> = added.iter().map(|entry| writer.add(1000, PartitionId(3), entry)).collect();
+        assert_eq!(sizes, [sizes[0]; 200]);
+        let mut bytes = Vec::new();
+        let append = |more: &[u8]| {
+            assert!(more.len() < 1 << 20, "{} bytes were buffered", more.len());
+            io::Write::write_all(&mut bytes, more)
+        };
+        writer.write(append).expect("memory takes it");
+        let (found, flaw) = entries(&bytes);
+        assert!(found == added && flaw.is_none(), "{} entries, {flaw:?}", found.len());
+        assert_eq!(writer.written(), bytes.len() as u64);
     }
 
     #[test]
