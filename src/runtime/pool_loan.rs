@@ -20,6 +20,11 @@ const FREED_WITHIN: Duration = Duration::from_millis(300);
 /// Freed memory leaves at once while the process uses more than this part of its room at rest. The largest write takes a third
 /// of that room on a backup that has forwarded it, so what the forwarding has left behind can't keep that write out.
 const BUSY_PART: u64 = 4;
+/// A refusal recalls the loans of connections if the process has less than this part of the pool's fixed size unused. With more,
+/// a request finds as much room beside them as in a full node.
+const CRAMPED_PART: u64 = 2;
+/// Such a recall lasts long enough for the gateway to notice it.
+const RECALLED_FOR: Duration = Duration::from_millis(300);
 
 /// What the loan depends on, beside the last measurement.
 #[derive(Debug, Default)]
@@ -31,6 +36,7 @@ pub(super) struct Lender {
     beside_data_bytes: u64,
     refusals: usize,
     frees_until: Instant,
+    recalls_until: Instant,
     /// What the pool had granted at the last measurement, and how much the process could still grow then.
     granted_bytes: u64,
     utmost_bytes: u64,
@@ -59,10 +65,13 @@ impl Lender {
         pool.set_ceiling(resident_bytes.saturating_add(spare.utmost_bytes).try_into().unwrap_or(usize::MAX));
         // Just below the point where the node is full, its room is only the part of the pool that is left to small requests. If
         // connections stayed then, large writes would be refused for good, because the node would never become full.
-        let lacks_room = pool.is_used_up() && spare.unused_bytes < pool.size() as u64 / BUSY_PART;
-        pool.set_recalled(spare.is_needed || lacks_room);
+        let refusals = pool.refusals();
+        if refusals != self.refusals && spare.unused_bytes < pool.bytes_max() as u64 / CRAMPED_PART {
+            self.recalls_until = now + RECALLED_FOR;
+        }
+        pool.set_recalled(spare.is_needed || now < self.recalls_until);
         let is_busy = spare.unused_bytes + connection_bytes < measured - measured / BUSY_PART;
-        self.wants_purge(now, spare.beside_data_bytes, pool.refusals()) || is_busy
+        self.wants_purge(now, spare.beside_data_bytes, refusals) || is_busy
     }
 
     /// How much of `granted_bytes` is in the measured size. A new grant is only as far as the process has grown: its owner may not
@@ -131,12 +140,19 @@ mod tests {
         (spare.beside_data_bytes, spare.after_death_bytes, spare.utmost_bytes) = (148 << 20, 112 << 20, 40 << 20);
         let mut charges = [Purpose::Connection, Purpose::Request].map(|purpose| pool.charge(purpose));
         charges.iter_mut().zip([100, 15]).for_each(|(charge, mib)| charge.set(mib * MIB));
-        let seen = [20, 20, 20, 5].map(|unused_mib: u64| {
+        let mut ask = |ms: u64, unused_mib: u64, asked_mib: usize| {
+            let now = Instant::ZERO + Duration::from_millis(ms);
             spare.unused_bytes = unused_mib << 20;
-            lender.lend(at(0), &pool, spare);
-            (pool.has_room(Purpose::Request, MIB), pool.recalled_bytes() > 0)
-        });
-        assert_eq!(seen[2..], [(true, false), (false, true)]);
+            (0..2).for_each(|_| _ = lender.lend(now, &pool, spare));
+            let is_granted = pool.reserve(Purpose::Request, asked_mib * MIB).is_ok();
+            lender.lend(now, &pool, spare);
+            (is_granted, pool.recalled_bytes() > 0)
+        };
+        assert_eq!(ask(0, 20, 1), (true, false));
+        assert_eq!(ask(0, 20, 30), (false, false), "a full node would refuse that, too");
+        assert_eq!(ask(1000, 5, 1), (false, true));
+        assert_eq!(ask(2000, 10, 1), (true, false));
+        assert_eq!(ask(3000, 10, 8), (false, true));
     }
 
     #[test]

@@ -185,11 +185,17 @@ impl Pool {
         self.is_recalled.store(is_recalled, Ordering::Relaxed);
     }
 
+    /// Whether the node [needs memory back](Self::set_recalled).
+    #[must_use]
+    pub fn is_recalled(&self) -> bool {
+        self.is_recalled.load(Ordering::Relaxed)
+    }
+
     /// How much connections must give back. A tenth of their share is included, so that clients in use can connect again.
     #[must_use]
     pub fn recalled_bytes(&self) -> usize {
-        let (excess, is_recalled) = (self.excess_bytes(), self.is_recalled.load(Ordering::Relaxed));
-        if is_recalled && excess > 0 { excess + self.share(Purpose::Connection) / 10 } else { 0 }
+        let excess = self.excess_bytes();
+        if self.is_recalled() && excess > 0 { excess + self.share(Purpose::Connection) / 10 } else { 0 }
     }
 
     /// Whether connections must free their buffers between commands. A few may keep several times what they are charged, for speed.
@@ -428,9 +434,14 @@ impl Pool {
         (total - total.saturating_sub(borrowed) / 5).min(self.large_bytes_max())
     }
 
+    /// What large charges get even in a process that is short.
+    const fn large_bytes_min(&self) -> usize {
+        self.bytes_max / 3
+    }
+
     /// How far large charges may fill the pool, by the room of the process.
     fn large_bytes_max(&self) -> usize {
-        let third = (self.bytes_max / 3).saturating_sub(self.lingering.load(Ordering::Relaxed));
+        let third = self.large_bytes_min().saturating_sub(self.lingering.load(Ordering::Relaxed));
         self.ceiling().max(third + self.counted_connection_bytes())
     }
 
@@ -505,7 +516,8 @@ impl Charge {
             let others = pool.waiting.fetch_add(held, Ordering::Relaxed);
             let _waiting = Waiting { pool: &pool, bytes: held };
             let room = pool.total_limit(pool.size(), bytes).saturating_sub(pool.counted_connection_bytes());
-            if held > 0 && others + bytes > room {
+            // Connections that leave less room than a full node has are about to be recalled.
+            if held > 0 && others + bytes > room.max(pool.large_bytes_min()) {
                 break;
             }
             tokio::time::sleep(PAUSE).await;
@@ -722,6 +734,23 @@ mod tests {
         let charges = [(); 3].map(|()| pool.reserve(Purpose::Request, 10 * MIB).expect("room"));
         let grow = async |mut charge: Charge| charge.resize_by(20 * MIB, begun + Duration::from_secs(10)).await.is_ok();
         assert_eq!(futures_util::future::join_all(charges.map(grow)).await, [true, true, false]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_growing_charge_waits_for_the_memory_that_connections_give_back() {
+        let pool = Pool::new(40 * MIB);
+        let loan = |now_mib: usize| Loan { bytes: 60 * MIB, now_bytes: now_mib * MIB, lasting_bytes: 24 * MIB };
+        pool.set_loan(loan(4));
+        let mut crowd = pool.charge(Purpose::Connection);
+        crowd.set(100 * MIB);
+        let mut buffer = pool.reserve(Purpose::Request, 1000).expect("it is small");
+        let recall = async {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            crowd.set(36 * MIB);
+            pool.set_loan(loan(60));
+        };
+        let (grown, ()) = tokio::join!(buffer.resize_by(MIB, Instant::now() + Duration::from_secs(10)), recall);
+        assert_eq!(grown, Ok(()));
     }
 
     #[test]
