@@ -40,7 +40,8 @@ static EXPIRE: Spec = row("jumpgate.expire", L4, 2, WRITE, ONE, "", "", "", "", 
 static AUTHOR: Spec = row("jumpgate.author", L4, 2, READ, NO_KEYS, "", "", "", "", Handler::Draft(set_author));
 static OVERDRAW: Spec = row("jumpgate.overdraw", L5, -2, FILL, NO_KEYS, "", "", "", "", Handler::Draft(overdraw));
 /// The commands that store parts.
-static RESTORING: [&Spec; 4] = [&RESTORE, &merge::MERGE, &merge::MERGE_UNREMEMBERED, &string_parts::RESTORE_STRING];
+static RESTORING: [&Spec; 5] =
+    [&RESTORE, &merge::STAGE, &merge::MERGE, &merge::MERGE_UNREMEMBERED, &string_parts::RESTORE_STRING];
 /// The most fields that one expiry step of the primary removes from a hash. Other writers wait meanwhile.
 const EXPIRED_AT_ONCE: usize = 4096;
 
@@ -110,8 +111,12 @@ pub fn author_call(author: u64) -> Call {
 /// # Errors
 /// If the part doesn't fit into a message.
 pub fn restore_step(key: &Key, staging: &Key, part: &ExpiringPart) -> Result<Step, Failure> {
+    part_step(&RESTORE, key, staging, part)
+}
+
+fn part_step(command: &Spec, key: &Key, staging: &Key, part: &ExpiringPart) -> Result<Step, Failure> {
     let bytes = encoded(|out| codec::encode_into(&part.part, out))?;
-    step_with_deadlines(&[RESTORE.name.as_bytes(), key.name(), staging.name(), &bytes], part)
+    step_with_deadlines(&[command.name.as_bytes(), key.name(), staging.name(), &bytes], part)
 }
 
 /// A step that stores a part, with the permission to use the [overdraft](crate::source::MemoryQuota::overdraft_bytes). It needs

@@ -156,6 +156,25 @@ fn small_hashes_that_have_fitted_into_a_cache_fit_again_and_a_queue_is_still_mer
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
+fn a_cache_evicts_nothing_to_hold_a_merged_list_twice() {
+    // The first list takes 60 % of the memory, and doesn't fit twice.
+    for (length, fits) in [(1800, false), (1300, true)] {
+        let cluster = Cluster::start(small(WhenFull::Evict));
+        let scratch = Scratch::new();
+        cluster.fill_with(MAIN, |nth| (nth < length).then(|| format!("RPUSH list {nth:01000}")));
+        let file = cluster.back_up(scratch.folder(), &[]);
+        cluster.redis(MAIN, "LSET list 0 newer");
+        cluster.redis(MAIN, "SET page cached");
+        let (code, said) = cluster.run(&["import", &file, RUNBOOK], "");
+        assert!((code == 0) == fits && !said.contains("evicted"), "{length}: {said}");
+        assert_eq!(cluster.redis(MAIN, "LLEN list"), format!(":{}", length + u64::from(fits)));
+        assert_eq!(cluster.redis(MAIN, "LREM list 0 newer"), ":1");
+        assert_eq!(cluster.redis(MAIN, "EXISTS page"), ":1");
+    }
+}
+
+#[test]
 fn the_parts_of_a_queue_are_not_evicted_while_it_is_restored() {
     let cluster = Cluster::start(small(WhenFull::Evict));
     let first = json!({"key_base64": "cQ==", "type": "list", "members": [{"text": "a"}], "more": true});

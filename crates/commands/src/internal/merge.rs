@@ -15,14 +15,17 @@ use jumpgate_collections::{Collection, Hash, Item, List, Set, SortedSet};
 use jumpgate_types::api::members::ExpiringPart;
 use jumpgate_types::api::{CollectionKind, Key};
 use jumpgate_types::codec;
-use jumpgate_types::redis::{Failure, Reply, Step};
+use jumpgate_types::redis::{Failure, Reply, Run, Step};
 
-use super::{End, Restorable, add_all, encoded, expire, missing_part, part_in, restore_step, step_with_deadlines};
+use super::{
+    End, Restorable, add_all, encoded, expire, is_overdrawing, missing_part, part_in, part_step, restore, restore_step,
+    step_with_deadlines,
+};
 use crate::args::Args;
 use crate::draft::Draft;
 use crate::edit::{Edit, Record};
 use crate::events::EventClass;
-use crate::spec::{FILL, Handler, L4, L5, Spec, row};
+use crate::spec::{FILL, Handler, L4, L5, L6, Spec, TWO, row};
 
 /// A ledger remembers a merge for so long: enough to finish a restore that has failed in the night.
 pub const REMEMBERED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
@@ -37,6 +40,8 @@ pub(super) static MERGE: Spec = row("jumpgate.merge", L4, -6, FILL, [1, 3, 1], "
 
 pub(super) static MERGE_UNREMEMBERED: Spec =
     row("jumpgate.merge-unremembered", L5, -6, FILL, [1, 3, 1], "", "", "", "", Handler::Draft(merge));
+
+pub(super) static STAGE: Spec = row("jumpgate.merge-stage", L6, -4, FILL, TWO, "", "", "", "", Handler::Draft(restore));
 
 /// The result of merging a part. The first two numbers are those of [`restore_step`], too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,6 +97,24 @@ pub fn merge_step(
     let (part, end) = (encoded(|out| codec::encode_into(&*part, out))?, if end == End::Left { b"l" } else { b"r" });
     let name = if is_remembered { MERGE.name } else { MERGE_UNREMEMBERED.name };
     step_with_deadlines(&[name.as_bytes(), key.name(), staging.name(), ledger.name(), &part, end], &expiring)
+}
+
+/// Like [`merge_step`], for a part that isn't the last one, nor of a stream. It needs level 6, and tells the primary that the
+/// present collection must stay.
+///
+/// # Errors
+/// If the part doesn't fit into a message.
+pub fn stage_step(key: &Key, staging: &Key, part: &ExpiringPart) -> Result<Step, Failure> {
+    part_step(&STAGE, key, staging, part)
+}
+
+/// The staging key of `run`, if that is one [`stage_step`].
+#[must_use]
+pub fn staging_key_in(run: &Run) -> Option<Key> {
+    let [Step::Call(call)] = &run.steps[..] else { return None };
+    let mut words = call.words.iter().skip(usize::from(is_overdrawing(&run.steps)));
+    words.next().filter(|name| *name == STAGE.name.as_bytes())?;
+    Key::in_space(run.key.space(), words.nth(1)?).ok()
 }
 
 fn merge(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Buf;
 use futures_util::{Stream, StreamExt as _, stream};
-use jumpgate_commands::internal::merge::{Keys, Merged, merge_step};
+use jumpgate_commands::internal::merge::{Keys, Merged, merge_step, stage_step};
 use jumpgate_commands::internal::string_parts::restore_string_step;
 use jumpgate_commands::internal::{self, End};
 use jumpgate_requests::lane::{Client, Lane, Numbering, Queued};
@@ -23,7 +23,7 @@ use jumpgate_types::api::members::{
     ENCODED_PART, ExpiringPart, Part, PartResult, PartResultsJson, STAGING, check_deadlines,
 };
 use jumpgate_types::api::string_parts::StringPart;
-use jumpgate_types::api::{Key, KeySpace};
+use jumpgate_types::api::{CollectionKind, Key, KeySpace};
 use jumpgate_types::base::{Level, limits};
 use jumpgate_types::codec;
 use jumpgate_types::redis::{Access, Protocol, Reply, Step};
@@ -201,6 +201,11 @@ async fn restore(
     };
     let staging = upload.map_or_else(|| key.clone(), |upload| staging_key(&key, upload));
     let step = match (part, merge) {
+        (AnyPart::Collection(part), Some(_))
+            if more && part.part.kind != CollectionKind::Stream && shared.core.level() >= Level::SIXTH =>
+        {
+            stage_step(&key, &staging, &part)?
+        }
         (AnyPart::Collection(part), Some(merge)) => {
             let ledger = merge.ledger_of(shared, &key).await?;
             let keys = Keys { key: &key, staging: &staging, ledger: &ledger, is_remembered: merge.remembers };
