@@ -28,6 +28,9 @@ pub trait StreamTransport: Send + Sync + 'static {
     /// The node in `slot` was heard after a silence. An attempt to connect may have begun before it was up, so it is
     /// repeated, and a pause before the next one ends. A connection that waits for TCP's backoff is replaced.
     fn peer_reachable(&self, slot: Slot);
+
+    /// Frees the buffers that are kept for later messages.
+    fn release_spare_buffers(&self) {}
 }
 
 /// The pulse plane: datagrams to and from slots.

@@ -183,6 +183,10 @@ impl StreamTransport for PeerStreams {
         }
     }
 
+    fn release_spare_buffers(&self) {
+        self.outboxes.iter().flatten().for_each(|outbox| outbox.release_spares());
+    }
+
     fn peer_reachable(&self, slot: Slot) {
         if let Some(outbox) = self.outbox(slot) {
             outbox.hint_reachable();

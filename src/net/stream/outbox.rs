@@ -254,6 +254,11 @@ impl Outbox {
         self.lock().release(chunk);
     }
 
+    /// Frees the buffers that are kept for reuse.
+    pub(crate) fn release_spares(&self) {
+        self.lock().spares.clear();
+    }
+
     /// Discards messages unless `keep` accepts their envelope, for example after a peer has restarted. Returns their
     /// number.
     pub fn discard(&self, keep: impl Fn(&Envelope) -> bool) -> u64 {

@@ -27,6 +27,9 @@ impl Engine {
     pub async fn drive_progress(self: Arc<Self>, shutdown: CancellationToken) {
         loop {
             self.look_after_shards();
+            if self.pool.is_recalled() {
+                self.release_spare_memory();
+            }
             if self.pool.is_short() {
                 sweeps::hurry();
             }
@@ -34,6 +37,14 @@ impl Engine {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(PROGRESS_EVERY) => {}
             }
+        }
+    }
+
+    /// Frees what the node keeps only in case of need. In a small container, that could keep out the copy of a full database.
+    fn release_spare_memory(&self) {
+        self.transport.release_spare_buffers();
+        for mut state in self.shards.iter().filter_map(LockedShard::try_lock) {
+            state.shard.trim_history(self.now());
         }
     }
 

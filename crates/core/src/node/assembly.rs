@@ -334,6 +334,9 @@ impl Node {
     /// Notes the resident size of this node's process.
     pub fn handle_resident(&mut self, now: Instant, resident: super::Resident) {
         self.control.handle_resident(now, resident);
+        if self.control.spare_memory().is_some_and(|spare| spare.is_needed) {
+            self.shards.iter_mut().for_each(|shard| shard.trim_history(now));
+        }
         self.drain(now);
     }
 

@@ -753,13 +753,19 @@ fn few_long_replies_wait_for_a_commit_and_the_other_readers_follow() {
 /// Kills a node with a partition of 4 MiB, which only the small n1 can replace. Returns the keys, too.
 fn without_room_for_a_copy() -> (World, Vec<usize>) {
     let mut world = in_containers(&[4, 32, 32], WorldOptions::default());
-    let first = (0..).find(|nth| !record(&world, *nth).in_sync.contains(N1)).expect("some have no copy there");
-    let is_beside = |nth: &usize| world.partition_of(&key(*nth)) == world.partition_of(&key(first));
-    let keys: Vec<usize> = (0..).filter(is_beside).take(128).collect();
-    keys.iter().for_each(|nth| assert!(is_done(&mut world, put(*nth, RECORD_BYTES))));
+    let keys = fill_a_partition_beside_n1(&mut world, 128);
     world.kill(Slot(2));
     world.run(Duration::from_secs(5));
     (world, keys)
+}
+
+/// Writes `count` records into one partition of which n1 has no copy, and returns their numbers.
+fn fill_a_partition_beside_n1(world: &mut World, count: usize) -> Vec<usize> {
+    let first = (0..).find(|nth| !record(world, *nth).in_sync.contains(N1)).expect("some have no copy there");
+    let is_beside = |nth: &usize| world.partition_of(&key(*nth)) == world.partition_of(&key(first));
+    let keys: Vec<usize> = (0..).filter(is_beside).take(count).collect();
+    keys.iter().for_each(|nth| assert!(is_done(world, put(*nth, RECORD_BYTES))));
+    keys
 }
 
 #[test]
@@ -770,6 +776,24 @@ fn a_copy_that_does_not_fit_is_not_begun_until_it_does() {
     assert_eq!((status.partitions.reduced, status.nodes[0].short_of_memory), (1, true));
     keys[..96].iter().for_each(|nth| assert!(is_done(&mut world, delete(*nth))));
     assert!(world.run_until(PATIENCE, |world| record(world, keys[0]).in_sync.contains(N1)));
+}
+
+#[test]
+fn history_gives_way_to_a_copy_unless_a_viewer_may_ask_for_it() {
+    for has_viewer in [false, true] {
+        let process_bytes = vec![4 << 20, 32 << 20, 32 << 20];
+        let mut world =
+            formed(WorldOptions { process_bytes, memory_bytes: Some(8 << 20), nodes: 3, ..WorldOptions::default() });
+        if has_viewer {
+            world.watch(N1);
+        }
+        let own = (0..).find(|nth| record(&world, *nth).in_sync.contains(N1)).expect("some have a copy there");
+        (0..40).for_each(|_| assert!(is_done(&mut world, put(own, RECORD_BYTES))));
+        let keys = fill_a_partition_beside_n1(&mut world, 72);
+        world.kill(Slot(2));
+        let is_copied = world.run_until(PATIENCE, |world| record(world, keys[0]).in_sync.contains(N1));
+        assert_eq!(is_copied, !has_viewer, "{} % are taken", world.resident_percent(N1));
+    }
 }
 
 #[test]

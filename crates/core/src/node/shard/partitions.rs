@@ -140,8 +140,20 @@ impl ShardCore {
         let Self { context, replicas, outbox, feed, publications, .. } = self;
         publications.send_commits(&replicas[index], before, outbox);
         feed.send_commits(&replicas[index], before, context, outbox);
-        let has_readers = feed.expects_viewers(now) || publications.has_listeners();
-        self.rings.trim(now, index, has_readers, &self.snapshot_readers, context, replicas);
+        let has_readers = self.has_readers(now);
+        self.rings.trim(now, index, has_readers, &self.snapshot_readers, &self.context, &mut self.replicas);
+    }
+
+    /// Whether viewers or subscribers may ask for old effects.
+    fn has_readers(&self, now: Instant) -> bool {
+        self.feed.expects_viewers(now) || self.publications.has_listeners()
+    }
+
+    /// Frees the recent effects that no reader awaits. Call it while the node [needs memory](crate::node::SpareMemory::is_needed).
+    pub fn trim_history(&mut self, now: Instant) {
+        if !self.has_readers(now) {
+            self.rings.shrink(now, &self.snapshot_readers, &self.context, &mut self.replicas);
+        }
     }
 
     /// Lets the replicas send the effects and acks that they have gathered.

@@ -19,6 +19,9 @@ const MEMORY_PART: u64 = 8;
 /// How many effects the rings keep while there are neither viewers nor subscribers. More effects would push more useful data
 /// out of the processor's cache.
 const UNSEEN_EFFECTS_MAX: usize = 256;
+/// Of those effects, a node that needs the memory keeps only this part of the rings' size. That still covers the moment
+/// until all nodes know of a first reader.
+const SHRUNK_PART: u64 = 16;
 
 /// What the rings of a shard's replicas hold together.
 #[derive(Debug, Default)]
@@ -61,10 +64,8 @@ impl Rings {
         replicas: &mut Replicas,
     ) {
         let effects_max = context.options.feed_effects_max;
-        let cores = effects_max.div_ceil(limits::FEED_EFFECTS_MAX).max(1);
         let effects_enough = if has_readers { effects_max } else { effects_max.min(UNSEEN_EFFECTS_MAX) };
-        let memory = context.options.memory_bytes_max_at(context.view.level) / u64::from(context.options.shards);
-        let bytes_max = ((cores * limits::FEED_BYTES_MAX) as u64).min(memory / MEMORY_PART);
+        let bytes_max = bytes_max(context);
         let is_busy = |ring: &Ring| {
             // A single large value is no reason to drop the newest effect before the oldest.
             has_readers && ring.held() > 1 && (ring.held() > effects_max / 2 || ring.bytes() as u64 > bytes_max / 2)
@@ -80,6 +81,22 @@ impl Rings {
             let Some(oldest) = busy.inspect(|busy| self.order.forget(*busy, 1)).or_else(|| self.order.pop()) else {
                 return;
             };
+            self.bytes -= replicas[oldest].evict_from_ring() as u64;
+        }
+    }
+
+    /// Drops most effects, but none that the reader of a backup snapshot needs.
+    pub(super) fn shrink(
+        &mut self,
+        now: Instant,
+        snapshot_readers: &SnapshotReaders,
+        context: &Context,
+        replicas: &mut Replicas,
+    ) {
+        while self.bytes > bytes_max(context) / SHRUNK_PART
+            && !self.is_oldest_awaited(now, snapshot_readers, replicas)
+            && let Some(oldest) = self.order.pop()
+        {
             self.bytes -= replicas[oldest].evict_from_ring() as u64;
         }
     }
@@ -102,6 +119,14 @@ impl Rings {
         let bytes: u64 = replicas.iter().map(|replica| replica.ring().bytes() as u64).sum();
         assert_eq!(self.bytes, bytes, "the rings hold other than what was counted");
     }
+}
+
+/// The size that the rings of a shard may have together.
+#[inline]
+fn bytes_max(context: &Context) -> u64 {
+    let cores = context.options.feed_effects_max.div_ceil(limits::FEED_EFFECTS_MAX).max(1);
+    let memory = context.options.memory_bytes_max_at(context.view.level) / u64::from(context.options.shards);
+    ((cores * limits::FEED_BYTES_MAX) as u64).min(memory / MEMORY_PART)
 }
 
 /// The effects in all rings of a shard, in order of arrival.
