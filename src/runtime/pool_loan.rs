@@ -143,7 +143,7 @@ mod tests {
         let mut ask = |ms: u64, unused_mib: u64, asked_mib: usize| {
             let now = Instant::ZERO + Duration::from_millis(ms);
             spare.unused_bytes = unused_mib << 20;
-            (0..2).for_each(|_| _ = lender.lend(now, &pool, spare));
+            (0..3).for_each(|_| _ = lender.lend(now, &pool, spare));
             let is_granted = pool.reserve(Purpose::Request, asked_mib * MIB).is_ok();
             lender.lend(now, &pool, spare);
             (is_granted, pool.recalled_bytes() > 0)
