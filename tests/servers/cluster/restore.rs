@@ -157,20 +157,19 @@ fn small_hashes_that_have_fitted_into_a_cache_fit_again_and_a_queue_is_still_mer
 
 #[test]
 #[ignore = "takes long: run with --include-ignored"]
-fn a_cache_evicts_nothing_to_hold_a_merged_list_twice() {
+fn a_cache_never_evicts_the_list_that_it_merges_into() {
     // The first list takes 60 % of the memory, and doesn't fit twice.
-    for (length, fits) in [(1800, false), (1300, true)] {
+    for (length, fits) in [(1800, false), (1000, true)] {
         let cluster = Cluster::start(small(WhenFull::Evict));
         let scratch = Scratch::new();
         cluster.fill_with(MAIN, |nth| (nth < length).then(|| format!("RPUSH list {nth:01000}")));
         let file = cluster.back_up(scratch.folder(), &[]);
         cluster.redis(MAIN, "LSET list 0 newer");
-        cluster.redis(MAIN, "SET page cached");
-        let (code, said) = cluster.run(&["import", &file, RUNBOOK], "");
-        assert!((code == 0) == fits && !said.contains("evicted"), "{length}: {said}");
+        cluster.fill_with(MAIN, |nth| (nth < 2200 - length).then(|| format!("SET page:{nth} {nth:01000}")));
+        let (_, said) = cluster.run(&["import", &file, RUNBOOK], "");
+        assert_eq!(said.contains("the key is as it was"), !fits, "{length}: {said}");
         assert_eq!(cluster.redis(MAIN, "LLEN list"), format!(":{}", length + u64::from(fits)));
         assert_eq!(cluster.redis(MAIN, "LREM list 0 newer"), ":1");
-        assert_eq!(cluster.redis(MAIN, "EXISTS page"), ":1");
     }
 }
 

@@ -68,6 +68,8 @@ pub(super) struct Primary {
     answers: WaitingAnswers,
     pub(super) pending: Pending,
     pub(super) pins: Pins,
+    /// The collections that imports are merging into, each with its staging key. A merge has ended once that key is gone.
+    pub(super) merges: Vec<(Key, Key)>,
     /// Set while the primary looks for collections that have lost rows.
     pub(super) salvage: Option<Box<Salvage>>,
     /// Set once a client has watched a missing key.
@@ -387,6 +389,7 @@ impl Replica {
             salvage: self.begin_salvage(now),
             answers: WaitingAnswers::default(),
             pins: Pins::default(),
+            merges: Vec::new(),
             deletes: None,
             long_run: (Seq::ZERO, 0),
             packed_through: Seq::ZERO,

@@ -10,7 +10,7 @@ use jumpgate_types::api::members::{ExpiringPart, Member, PAGE_BYTES_MAX, Part, P
 use jumpgate_types::api::{CollectionKind, Key, PutMode, Scope};
 
 use super::dry_run::memory_of;
-use super::outcome::{NotStored, Stored, of_part};
+use super::outcome::{Cause, NotStored, Stored, of_part};
 use super::record::Record;
 use super::{Destination, Importer, in_two_groups};
 use crate::Failure;
@@ -195,7 +195,11 @@ impl Importer {
                     (upload.id, upload.is_skipped) = (None, true);
                     return self.note_stored(upload.line, &upload.key, &stored);
                 }
-                Err(error) => {
+                Err(mut error) => {
+                    if error.cause == Cause::Full && self.merge.is_some() {
+                        error.reason +=
+                            "; the key is as it was. A merge needs memory for both of its versions: raise that limit";
+                    }
                     self.note_failed(Some((line, upload.key.clone(), 0, error)));
                     return self.discard(upload).await;
                 }

@@ -39,8 +39,6 @@ const SHORT_PERCENT: u64 = 100;
 /// The most that is evicted in advance for all waiting writes of a shard, in percent of the memory, unless a single
 /// write needs more.
 const AWAITED_PERCENT_MAX: u64 = 1;
-/// A cache evicts at most this percentage of its memory for the members that a merge may hold twice.
-const DOUBLED_PERCENT_MAX: u64 = 5;
 /// A run may overwrite this much, and a request may carry this much, however little room the processes have. So pipelines
 /// can still replace and delete the values of a full node.
 const WRITTEN_BYTES_FREE: u64 = 2 << 20;
@@ -362,11 +360,9 @@ impl ShardCore {
         if let Operation::Run(_, run) = operation
             && let Some(staging) = merge::staging_key_in(run)
         {
+            // The use protects the collection until the first part is ordered, and after a merge that has failed.
             self.note_use(now, index, &run.key);
-            if self.doubles_much(index, &run.key, &staging) {
-                // The run is executed again, as on a node that doesn't evict.
-                return Admission::Never;
-            }
+            self.replicas[index].note_merge(&run.key, staging);
         }
         self.at_pace(now, holders, paced_bytes, |shard| {
             let fits = shard.memory().too_full_for(&shard.replicas[index], bytes, FITS_PERCENT).is_empty()
@@ -379,14 +375,6 @@ impl ShardCore {
             shard.replicas[index].unpin();
             admission
         })
-    }
-
-    /// Whether both the collection under `key` and the one that a merge gathers under `staging` are large. They may have the same
-    /// members, so evictions could empty the cache for memory that is free again after the merge.
-    fn doubles_much(&self, index: usize, key: &Key, staging: &Key) -> bool {
-        let replica = &self.replicas[index];
-        let doubled_bytes = replica.value_bytes(key).min(replica.value_bytes(staging)) as u64;
-        doubled_bytes > self.data_quota(index, key.space(), false).memory_bytes_max / 100 * DOUBLED_PERCENT_MAX
     }
 
     /// Evicts for a write that adds `bytes`, if memory is short. A run whose `reads` have listed keys is executed again
