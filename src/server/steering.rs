@@ -28,7 +28,8 @@ use crate::runtime::{Engine, unix_ms};
 
 /// How often the limit of the process is read, and a watched file.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-const NO_FILE: &str = "this process was started without a cluster.toml";
+const NO_FILE: &str =
+    "this process was started without a cluster.toml; change its limits with CONFIG SET, or restart it";
 
 /// The settings of one node.
 pub(super) struct NodeSteering {

@@ -1,4 +1,4 @@
-# Alerts for Prometheus. docs/operating/monitoring.md says what each means and what to do.
+# Alerts for Prometheus. docs/reference/alerts.md says what each means and what to do.
 #
 # They expect the nodes of a cluster as one job:
 #

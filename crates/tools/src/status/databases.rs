@@ -80,7 +80,7 @@ pub(super) fn port_lines(FullStatus { redis_ports, databases, .. }: &FullStatus,
     }
     if let Some(address) = cluster {
         let others = if standalone.is_some() {
-            "only for Redis Cluster clients, and with other keys"
+            "only for Redis Cluster clients, and has separate keys"
         } else {
             "a Redis Cluster"
         };
@@ -130,7 +130,7 @@ mod tests {
         (answer.redis_ports, answer.databases) = (Some(ports), vec![DatabaseStatus::default()]);
         let expected = [
             "Redis clients: the databases are at redis://a:6380",
-            "Redis clients: a:6379 is only for Redis Cluster clients, and with other keys. Its connections (3) don't see the \
+            "Redis clients: a:6379 is only for Redis Cluster clients, and has separate keys. Its connections (3) don't see the \
              keys of the databases above",
         ];
         assert_eq!(port_lines(&answer, false), expected);
