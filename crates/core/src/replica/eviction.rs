@@ -5,8 +5,7 @@
 //!
 //! A value with an uncommitted write stays, because the eviction would remove the new value. Files stay, because their chunks
 //! and manifests need each other. In databases, keys without an expiry stay unless the setting says otherwise: they may be a
-//! queue, and the write that needs the memory may belong to a cache. A collection stays while an import merges into it, or
-//! the import's older version would silently take its place.
+//! queue, and the write that needs the memory may belong to a cache.
 
 use std::sync::Arc;
 
@@ -15,9 +14,8 @@ use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::rule::{Rule, requires};
 use jumpgate_types::base::{EvictInDatabases, Instant, Level, Mover};
 
-use super::primary::Primary;
 use super::{Output, Replica, ReplicaOptions};
-use crate::store::{Bookmark, Effect, LastUse, Stored, Table};
+use crate::store::{Bookmark, Effect, LastUse, Stored};
 
 /// The leader answers reads from its own backup copy, so the primary doesn't see these uses. The leader passes a read
 /// on to the primary if the value's last known use is older than the idle time of evicted values, divided by this
@@ -121,28 +119,24 @@ impl Replica {
         let key = stored.key_bytes();
         let is_pending = self.primary.as_ref().is_some_and(|primary| primary.pending.has_key(key))
             || Database::of_stored(key).is_some_and(|database| self.ordered().is_being_flushed(database));
-        let is_pinned = self.primary.as_ref().is_some_and(|primary| primary.pins.has(key));
+        let is_pinned = self.primary.as_ref().is_some_and(|primary| primary.pins.has(key) || primary.merges.has(key));
         !is_pinned
-            && !self.is_being_merged(key)
             && self.is_cached(key, stored.expires_at().is_some())
             && requires(Rule::PendingValuesStay, !is_pending)
     }
 
-    /// Keeps the collection under `key` from eviction for as long as a merge has parts under `staging`.
-    pub(crate) fn note_merge(&mut self, key: &Key, staging: Key) {
-        let Some(primary) = &mut self.primary else { return };
-        let mut merges = std::mem::take(&mut primary.merges);
-        merges.retain(|(_, other)| *other != staging && is_staged(other, primary, &self.table));
-        merges.push((key.clone(), staging));
-        primary.merges = merges;
+    /// Keeps the collection under `key` from eviction, if there is one, while a merge gathers parts under `staging`.
+    pub(crate) fn note_merge(&mut self, now: Instant, key: &Key, staging: Key) {
+        if let Some(primary) = self.primary.as_mut().filter(|_| self.table.read(key).is_some()) {
+            primary.merges.note(now, key.clone(), staging);
+        }
     }
 
-    fn is_being_merged(&self, key: &[u8]) -> bool {
-        let Some(primary) = &self.primary else { return false };
-        primary
-            .merges
-            .iter()
-            .any(|(merged, staging)| merged.as_bytes() == key && is_staged(staging, primary, &self.table))
+    /// Forgets the merges that are over. Returns whether there were any merges.
+    pub(crate) fn sweep_merges(&mut self, now: Instant) -> bool {
+        let Some(primary) = self.primary.as_mut().filter(|primary| !primary.merges.is_empty()) else { return false };
+        primary.merges.sweep(now, |staging| self.table.read(staging).is_some());
+        true
     }
 
     /// Orders the eviction of `key`, if that is still possible. Returns the accounted size of its record and rows.
@@ -190,9 +184,4 @@ impl Replica {
         }
         reports
     }
-}
-
-/// Whether there are parts under `staging`, committed or not.
-fn is_staged(staging: &Key, primary: &Primary, table: &Table) -> bool {
-    primary.pending.has_key(staging.as_bytes()) || table.read(staging).is_some()
 }

@@ -60,7 +60,7 @@
 //! |---|---|
 //! | `writes` | how a write or an atomic batch becomes effects |
 //! | `dedup` | dedup entries, by which a retried write is done only once |
-//! | `expiry`, `eviction` | the deletes that a primary orders by itself |
+//! | `expiry`, `eviction`, `merges` | the deletes that a primary orders by itself; the collections that they spare |
 //! | `runs`, `pins`, `watches` | what a draft reads, and how it becomes effects; keys that it holds; what `WATCH` needs |
 //! | `surviving_keys` | lists and counts the keys of a database without a quorum |
 //! | `collections`, `packed_runs`, `long_strings` | rows and drops; runs with very many changes; strings in pieces |
@@ -89,6 +89,7 @@ mod expiry;
 mod following;
 mod history;
 mod long_strings;
+mod merges;
 mod message;
 mod ordered;
 mod packed_runs;

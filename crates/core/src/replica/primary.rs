@@ -34,6 +34,7 @@ use self::answers::WaitingAnswers;
 use self::handback::Handback;
 use self::proposal::Proposal;
 use super::effect_log::EffectLog;
+use super::merges::Merges;
 use super::message::AttachId;
 use super::peer_copies::{Filling, PeerCopy, Stream, StreamContext};
 use super::pending::Pending;
@@ -68,8 +69,7 @@ pub(super) struct Primary {
     answers: WaitingAnswers,
     pub(super) pending: Pending,
     pub(super) pins: Pins,
-    /// The collections that imports are merging into, each with its staging key. A merge has ended once that key is gone.
-    pub(super) merges: Vec<(Key, Key)>,
+    pub(super) merges: Merges,
     /// Set while the primary looks for collections that have lost rows.
     pub(super) salvage: Option<Box<Salvage>>,
     /// Set once a client has watched a missing key.
@@ -389,7 +389,7 @@ impl Replica {
             salvage: self.begin_salvage(now),
             answers: WaitingAnswers::default(),
             pins: Pins::default(),
-            merges: Vec::new(),
+            merges: Merges::default(),
             deletes: None,
             long_run: (Seq::ZERO, 0),
             packed_through: Seq::ZERO,

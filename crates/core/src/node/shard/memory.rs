@@ -360,9 +360,9 @@ impl ShardCore {
         if let Operation::Run(_, run) = operation
             && let Some(staging) = merge::staging_key_in(run)
         {
-            // The use protects the collection until the first part is ordered, and after a merge that has failed.
             self.note_use(now, index, &run.key);
-            self.replicas[index].note_merge(&run.key, staging);
+            self.replicas[index].note_merge(now, &run.key, staging);
+            self.has_merges = true;
         }
         self.at_pace(now, holders, paced_bytes, |shard| {
             let fits = shard.memory().too_full_for(&shard.replicas[index], bytes, FITS_PERCENT).is_empty()
@@ -424,6 +424,19 @@ impl ShardCore {
                 let awaited_max = self.memory().share(AWAITED_PERCENT_MAX) as i64;
                 self.evictor.await_room(price, awaited_max, too_full);
                 Admission::Soon
+            }
+        }
+    }
+
+    /// Lets collections be evicted again once their merges are over.
+    pub(super) fn sweep_merges(&mut self, now: Instant) {
+        if !std::mem::take(&mut self.has_merges) {
+            return;
+        }
+        for (index, replica) in self.replicas.iter_mut().enumerate() {
+            if replica.sweep_merges(now) {
+                self.evictor.note_change(index);
+                self.has_merges = true;
             }
         }
     }

@@ -268,6 +268,8 @@ pub struct ShardCore {
     defragmentation: Defragmentation,
     evictor: Evictor,
     database_evictions: DatabaseEvictions,
+    /// Whether a replica may be keeping a collection from eviction for a merge.
+    has_merges: bool,
     /// When to look next for partitions that other nodes should lead.
     give_back_at: Instant,
 
@@ -316,6 +318,7 @@ impl ShardCore {
             defragmentation: Defragmentation::default(),
             evictor: Evictor::new(seed ^ 0x0e71_c7ed),
             database_evictions: DatabaseEvictions::new(),
+            has_merges: false,
             give_back_at: Instant::FAR,
             rejected: BTreeMap::new(),
             forwarded_requests: 0,
@@ -551,6 +554,7 @@ impl ShardCore {
         self.go_on_scanning(now);
         if now >= self.sweep_at {
             self.sweep(now);
+            self.sweep_merges(now);
         }
         if now >= self.waiters.due_at() {
             self.waiters.expire(now, &mut self.detours, &mut self.outbox);
@@ -589,6 +593,7 @@ impl ShardCore {
             || !self.censuses.is_empty()
             || !self.turns.is_empty()
             || !self.queues.is_empty()
+            || self.has_merges
             || self.outbox.has_unsent()
             || self.publications.has_listeners()
             || self.feed.needs_sweep();
