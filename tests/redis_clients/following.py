@@ -154,7 +154,8 @@ def each_wait_of_the_source_is_answered(stage: Stage) -> None:
     server = stage.redis(*AT_ONCE)
     follow(stage, server.url).until_it_says("caught up")
     # The acknowledgements that come unasked, four in a second, would need far longer than `until` waits.
-    server.client.send([["INCR", "n"], ["WAIT", 1, 0]] * 1000)
+    # The pipelines are short, because Valkey 9.1 stops in the middle of a long one with WAITs.
+    until("the last wait", lambda: server.client.pipeline([["INCR", "n"], ["WAIT", 1, 0]] * 50)[-2].value == b"1000")
     until("the last write", lambda: stage.databases.ask("GET", "n").value == b"1000")
 
 
