@@ -295,6 +295,14 @@ def no_journal(queue):
         assert not status().get("journal", {}).get("nodes")
 
 
+def lose_two_pods():
+    """Their nodes die without a handover, and their successors stay pending."""
+    run("kubectl cordon m1 m2")
+    # The kubelet might start a killed node again before its pod is deleted. That node would then stop in order.
+    signal_nodes(signal.SIGSTOP, ["jumpgate-0", "jumpgate-1"])
+    run("kubectl delete pods jumpgate-0 jumpgate-1 --grace-period 1")
+
+
 def tls():
     with step("nodes=4, with TLS and a password of one's own"):
         helm(f"install jumpgate {CHART} --wait --set image={NEW},tls.enabled=true,auth.password=drill-password")
@@ -307,9 +315,7 @@ def tls():
             until("a Redis client reads", lambda: run(ask) == "hello\n")
     with step("without a leader, no pod goes"):
         # Two of four nodes stay away. The hook's pod tolerates the cordon.
-        run("kubectl cordon m1 m2")
-        signal_nodes(signal.SIGKILL, ["jumpgate-0", "jumpgate-1"])
-        run("kubectl delete pods jumpgate-0 jumpgate-1 --grace-period 1")
+        lose_two_pods()
         upgrade("nodes=3", TOLERATING, fails=True)
         assert "the pods stay" in run("kubectl logs job/jumpgate-shrink") and get("statefulset jumpgate")["spec"]["replicas"] == 4
         run("kubectl uncordon m1 m2")
@@ -321,9 +327,7 @@ def outage():
     with step("an upgrade gives two pending pods a toleration"):
         jumpgate("put greeting hello --db 0")
         time.sleep(JOURNAL_S)
-        run("kubectl cordon m1 m2")
-        signal_nodes(signal.SIGKILL, ["jumpgate-0", "jumpgate-1"])
-        run("kubectl delete pods jumpgate-0 jumpgate-1 --grace-period 1")
+        lose_two_pods()
         until("both are pending", lambda: [pod["status"]["phase"] for pod in pods()] == ["Pending", "Pending", "Running"])
         upgrade("nodes=3", f"--wait {TOLERATING}")
         settle(3)
