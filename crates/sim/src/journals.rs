@@ -13,6 +13,8 @@ use super::disk::Disk;
 use super::planned_stop::{DelayedTask, Loading};
 use super::world::{Event, World};
 
+/// docs/reference/files.md promises that a journal that is behind tries its disk again within this time.
+const RETRIES_WITHIN: Duration = Duration::from_secs(8);
 /// How long the thread lets changes gather.
 const GATHERS_FOR: Duration = Duration::from_millis(4);
 const SLOW_SCAN_EVERY: Duration = Duration::from_millis(40);
@@ -43,11 +45,16 @@ pub(super) struct JournalHost {
 }
 
 impl JournalHost {
-    /// Whether the disk takes and syncs all writes in good time.
+    /// Whether the disk takes and syncs all writes in good time, and the journal has had the time to find that out.
     pub(super) fn is_sound(&self, now: Instant) -> bool {
         let disk = &self.disk;
         let troubled_until = disk.full.unwrap_or_default().1.max(disk.stalled_until).max(self.hangs_until);
-        troubled_until <= now && !disk.is_read_only && disk.sync_takes < Duration::from_secs(1)
+        let has_trouble = self.journal.as_ref().is_some_and(|journal| journal.report().trouble.is_some());
+        let pause = if has_trouble { RETRIES_WITHIN } else { Duration::ZERO };
+        troubled_until <= now
+            && now.since(troubled_until) >= pause
+            && !disk.is_read_only
+            && disk.sync_takes < Duration::from_secs(1)
     }
 }
 
