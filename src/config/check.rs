@@ -22,8 +22,11 @@ pub(super) fn parse(
 pub(super) fn read_toml<'a>(file_name: &str, text: &'a str) -> Result<DeTable<'a>, ConfigError> {
     let source = ConfigText { file_name, text };
     DeTable::parse(text).map(toml::Spanned::into_inner).map_err(|error| {
-        let at = error.span().map_or(text.len(), |span| span.start);
-        ConfigError::new(source.place(at), None, format!("this is not TOML: {}", error.message()))
+        let span = error.span().unwrap_or(text.len()..text.len());
+        // The text at other errors may be a secret value.
+        let key = text.get(span.clone()).filter(|_| error.message() == "duplicate key");
+        let advice = key.map(|key| format!("; write {key:?} only once")).unwrap_or_default();
+        ConfigError::new(source.place(span.start), None, format!("this is not TOML: {}{advice}", error.message()))
     })
 }
 

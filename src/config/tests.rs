@@ -455,6 +455,10 @@ fn a_mistake_in_the_whole_file_names_the_file() {
         ("node = [1]", "cluster.toml:1: [[node]] 1: has to be a table".to_owned()),
         ("[limits]\nvalue = 8MiB", "cluster.toml:2: this is not TOML: ".to_owned()),
         ("[limits]\nkey = 1\nkey = 2", "cluster.toml:3: this is not TOML: duplicate key".to_owned()),
+        (
+            "[limits]\n[limits]",
+            "cluster.toml:2: this is not TOML: duplicate key; write \"limits\" only once".to_owned(),
+        ),
     ];
     for (text, message) in table {
         let error = parse(text).expect_err(text).to_string();
