@@ -66,6 +66,8 @@ def a_lower_limit_deletes_nothing_that_may_not_be_evicted() -> None:
         check("whether it is still nearly full", int(sessions.ask("DBSIZE").value) > 6000, True)
         sessions.ask("CONFIG", "SET", "maxmemory", "50mb")
         has("the status", cluster.run("status").stdout, "WARNING: a node that restarts returns to its file's values")
+        cluster.edit('memory = "8MiB"', 'memory = "50MiB"')
+        has("the report", cluster.run("reload").stdout, "n1: already runs with the settings in its file")
 
 
 def a_signal_changes_one_node() -> None:

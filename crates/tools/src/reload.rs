@@ -73,13 +73,17 @@ async fn await_layout(client: &Client) -> Result<(), Failure> {
 /// What a reload has done at one node.
 fn reload_lines(settings: &NodeSettings) -> Vec<String> {
     let node = printable(&settings.node);
+    let differences = difference_lines(settings);
     let mut lines = match &settings.failure {
         Some(why) => return vec![format!("{node}: FAILED: {}", printable(why))],
         None if settings.is_down => vec![format!("{node}: is down, and reads its file when it starts or returns")],
+        None if settings.taken.is_empty() && differences.is_empty() => {
+            vec![format!("{node}: already runs with the settings in its file")]
+        }
         None if settings.taken.is_empty() => vec![format!("{node}: nothing has changed")],
         None => settings.taken.iter().map(|change| line_of(settings, change.effect(), change)).collect(),
     };
-    lines.extend(difference_lines(settings));
+    lines.extend(differences);
     lines
 }
 
