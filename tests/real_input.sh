@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Imports a dictionary into a real cluster, and exports it before and after nodes are killed.
 #
-#     bash tests/real_input.sh [FILE]
+#     [JUMPGATE=PROGRAM] bash tests/real_input.sh [FILE]
 #
 # FILE has one word on each line. By default it is Debian's word list (package wamerican), which is installed if possible.
 # Three `jumpgate serve` processes hold the words:
@@ -61,12 +61,11 @@ flatten() {
 
 # ---- the program and its input -----------------------------------------------------------------------------------------
 
-program=""
-for candidate in "${JUMPGATE:-}" target/release/jumpgate target/debug/jumpgate; do
+program=${JUMPGATE:-}
+for candidate in target/release/jumpgate target/debug/jumpgate; do
     # A program that is older than the source would test other code.
-    if [ -n "$candidate" ] && [ -x "$candidate" ] && [ -z "$(find src crates clients Cargo.lock -newer "$candidate" -print -quit)" ]; then
+    if [ -z "$program" ] && [ -x "$candidate" ] && [ -z "$(find src crates clients Cargo.lock -newer "$candidate" -print -quit)" ]; then
         program=$candidate
-        break
     fi
 done
 if [ -z "$program" ]; then
