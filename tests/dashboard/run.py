@@ -26,8 +26,8 @@ Five nodes run under light load. A headless Chromium opens the page of one of th
     advice    three of five nodes restart: the page says what `jumpgate status` says, and no partition counts as whole
     outage    the remaining copies of databases die, too: no database looks healthy, or vanishes
 
-With --pictures it writes dashboard-light.png, -dark.png, -phone.png and -advice.png to that folder. Pillow makes them smaller, if
-it is installed.
+With --pictures it skips most checks, and writes dashboard-light.png, -dark.png, -phone.png and -advice.png to that folder.
+Pillow makes them smaller, if it is installed.
 """
 
 import argparse
@@ -655,10 +655,11 @@ def whole_page(browser, width, height, phone=False, scale=1, dark=False):
 
 
 def pose(browser, cluster, home):
-    """Replaces the odd keys of the steps with those of an application. Returns the connections of its workers."""
+    """Stores the keys of an application. Returns the connections of its workers."""
     users = [("SET", f"session:{nth}", json.dumps({"user": nth, "cart": [7, 12]}), "EX", "1800") for nth in range(2400)]
-    clients = [cluster.redis(home, 0, ("FLUSHALL",), ("SELECT", "1"), *users, ("HSET", "user:1207", "name", "Ada"))]
+    clients = [cluster.redis(home, 0, ("SELECT", "1"), *users, ("HSET", "user:1207", "name", "Ada"))]
     clients += [cluster.redis(home, 0, ("RPUSH", "mail", *map(str, range(340))), ("ZADD", "scheduled", *map(str, range(56))))]
+    clients += [cluster.redis(home, 3, *(("SET", f"page:{nth}", "p" * 2000, "EX", "600") for nth in range(300)))]
     for name in cluster.alive():
         clients += [cluster.redis(name, 0, ("BLPOP", "jobs", "0")) for _ in range(2)] + [cluster.redis(name, 0, ("SUBSCRIBE", "news"))]
     cluster.until("the keys are there", lambda: cluster.ask(home, "GET", "/v1/db/1/members/user:1207")[0] == 200)
@@ -705,7 +706,8 @@ def main():
             ("queues", lambda: queues(browser, cluster, home)), ("usage", lambda: usage(browser, cluster)),
             ("narrow", lambda: narrow(browser)), ("gossip", lambda: gossip(browser)), ("zones", lambda: zones(browser, cluster, home)),
         ]
-        for name, step in steps:
+        # The nodes would go on showing the odd queues of the later steps, also after a flush.
+        for name, step in steps[:1] if arguments.pictures else steps:
             step()
             print(f"  ok: {name}", flush=True)
         if arguments.pictures:
@@ -725,7 +727,7 @@ def main():
         advice(browser, cluster)
         print("  ok: advice", flush=True)
         if arguments.pictures:
-            take(browser, arguments.pictures, "dashboard-advice.png", width=1280, height=800)
+            take(browser, arguments.pictures, "dashboard-advice.png", width=1360, height=800)
         outage(browser, cluster)
         print("  ok: outage", flush=True)
         foreign = browser.hosts - {f"127.0.0.1:{cluster.http_port(nth)}" for nth in range(1, NODES + 1)}
