@@ -284,7 +284,9 @@ impl Pool {
     /// The largest charge for `purpose`.
     #[must_use]
     pub fn charge_bytes_max(&self, purpose: Purpose) -> usize {
-        without_fifth(self.share(purpose))
+        let share = self.share(purpose);
+        // One long answer at a time may exceed the pool, so it needn't leave the fifth either.
+        if purpose == Purpose::Passage { share } else { without_fifth(share) }
     }
 
     /// An empty charge.
@@ -725,7 +727,16 @@ mod tests {
         let first = pool.reserve_passage(8 * MIB).expect("it passes");
         assert!(pool.reserve_passage(8 * MIB).is_err());
         drop(first);
-        assert!(pool.reserve_passage(8 * MIB).is_ok() && pool.reserve_passage(33 * MIB).is_err());
+        assert!(pool.reserve_passage(8 * MIB).is_ok());
+    }
+
+    #[test]
+    fn a_lone_long_answer_may_take_the_whole_pool_if_the_process_has_room() {
+        let pool = Pool::new(40 * MIB);
+        let refusal = |mib: usize| pool.reserve_passage(mib * MIB).err();
+        assert_eq!([40, 41].map(refusal), [None, Some(Refusal::TooLarge { bytes_max: 40 * MIB })]);
+        pool.set_ceiling(39 * MIB);
+        assert_eq!(refusal(40), Some(Refusal::InUse { bytes: 40 * MIB }));
     }
 
     #[tokio::test(start_paused = true)]
