@@ -24,6 +24,8 @@ LOADS["reversed"] = [[IdleConnections], CLIENTS, DATA]
 RESTARTED = {load.name for load in [*DATA, *FRAGMENTING]}
 # `[cluster] replace_after`. With more than two copies, the survivors take those of a dead node only then.
 REPLACE_SECONDS = 10
+# A busy machine fills one copy of a full database within this time.
+COPY_SECONDS = 60
 # The tables of a flushed node still take a little.
 EMPTY_BYTES = 4 * MIB
 
@@ -135,6 +137,9 @@ class Course:
         for caller in [*self.gauge.askers, *self.application.workers]:
             caller.close()
         cluster.restart(list(cluster.nodes), cluster.program)
+        for node in cluster.nodes:
+            cluster.wait(node, "/readyz")
+        self.trial.wait_until(lambda: not cluster.reduced(), "all copies after the restart", cluster.reduced, COPY_SECONDS)
         for node in cluster.nodes:
             cluster.wait(node, "/readyz/copies")
 

@@ -10,7 +10,7 @@ A load fails if:
   - a client hangs, or gets an error that is neither a clear refusal nor that of a failover;
   - it stores data and is never refused, or it is one of served_loads.py and is refused;
   - a small GET or pop stops or is refused for lack of memory, or a job of a queue never comes;
-  - an acknowledged write is missing or changed;
+  - an acknowledged write is missing or changed, or a node lacks a copy after the restart;
   - the nodes' memory doesn't come back after FLUSHALL, or they take no large write.
 
 It needs the right to make cgroups below its own. Exit status: 0 passed, 1 failed, 2 wrong usage, 3 no cgroups.
