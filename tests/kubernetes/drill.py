@@ -588,6 +588,9 @@ def dead_labellers(connecting):
     with connecting("the primary's pod is deleted while only one other labeller lives"), frozen(labellers(["jumpgate-0"])):
         run("kubectl delete pod jumpgate-2")
         await_primary("jumpgate-2")
+    with connecting("the frozen labeller goes on"):
+        time.sleep(5)  # A request that was under way ends as a doubt, so it steps in first.
+        await_primary("jumpgate-2")
     with connecting("the primary changes while no label can"):
         run("kubectl delete rolebinding jumpgate-nodes")
         jumpgate("node drain jumpgate-2 --yes --wait")
