@@ -172,6 +172,9 @@ machine() {
     ip link set eth0 up
     ip route add default via $api
     sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.{all,eth0}.rp_filter=0
+    # A connection that a dead pod hasn't answered would tie its source port to that pod for two minutes. The drill's clients
+    # come back to their ports after one, so a step's fault would fail a connection in a later step.
+    sysctl -qw net.netfilter.nf_conntrack_tcp_timeout_syn_sent=5
     mount -t tmpfs tmpfs /run
     mount --bind lib /var/lib
     mount --bind log /var/log
