@@ -64,7 +64,14 @@ impl Operator<'_> {
     /// must name its last holders then. Returns whether all partitions are served.
     pub(super) fn expect_current_copies_served(&mut self, present: SlotSet) -> bool {
         let loading = self.world.nodes.iter().map(|process| process.journal.loads_for).max().unwrap_or_default();
-        if self.work_until(SERVES_WITHIN + loading, |world| world.unserved().is_empty()) {
+        let is_served = |world: &World| world.unserved().is_empty();
+        let has_served = self.work_until(SERVES_WITHIN + loading, is_served);
+        // An absent node that has woken up meanwhile begins another founding, which gets the same time.
+        let absent = SlotSet::first(self.world.options.nodes).difference(present);
+        let running = absent.iter().filter(|slot| self.world.node(*slot).is_some());
+        let wakes = running.map(|slot| self.world.nodes[slot.index()].paused_until);
+        let end = wakes.filter(|at| *at <= self.world.now).max().map(|at| at + SERVES_WITHIN + loading);
+        if has_served || end.is_some_and(|end| self.work_until(end.since(self.world.now), is_served)) {
             self.world.count("served by a majority");
             return true;
         } else if self.world.is_broken() {
@@ -73,7 +80,7 @@ impl Operator<'_> {
         self.world.count("partitions wait");
         let advice = match leading(self.world) {
             Some(leader) => self.world.advice_at(leader.view().me.slot),
-            None => present.iter().map(|slot| self.world.advice_at(slot)).collect(),
+            None => present.iter().map(|slot| self.world.advice_at(slot)).collect::<Vec<_>>().join("\n"),
         };
         for partition in self.world.unserved() {
             let holders = self.world.histories.writes.current_copies(partition);
@@ -85,7 +92,6 @@ impl Operator<'_> {
             }
             // If nothing is served, it is the absent nodes that count.
             let is_founded = leading(self.world).is_some_and(|node| node.view().settings.is_some());
-            let absent = SlotSet::first(self.world.options.nodes).difference(present);
             let awaited = if is_founded { self.world.histories.writes.last_holders(partition) } else { absent };
             let names_a_holder = holders.is_empty() || awaited.iter().any(|slot| advice.contains(&node_name(slot)));
             if !advice.contains("jumpgate recover") || !names_a_holder {

@@ -68,6 +68,20 @@ fn a_start_waits_after_the_disks_took_not_even_an_empty_file() {
     });
 }
 
+#[test]
+fn a_founding_that_lacks_a_sound_disk_goes_on_when_a_paused_node_wakes() {
+    let complaints = tell(&options(3), 0, &|operator| {
+        operator.disk(2).is_read_only = true;
+        operator.work(5);
+        operator.world.histories.has_full_disk = true;
+        operator.world.suspend(Slot(0), SERVES_WITHIN.saturating_sub(SECOND / 8));
+        operator.kill(&[1, 2]);
+        operator.start(&[1, 2]);
+        assert!(operator.expect_current_copies_served(set(&[1, 2])));
+    });
+    assert_eq!(complaints, "");
+}
+
 /// A journal with trouble is recorded as late, and is no witness after a power cut.
 #[test]
 fn nodes_that_were_paused_together_report_no_trouble_with_their_disks() {
