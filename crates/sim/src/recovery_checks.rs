@@ -17,7 +17,7 @@ use jumpgate_core::control::Command;
 use jumpgate_core::journal::Disk as _;
 use jumpgate_core::raft::Payload;
 use jumpgate_core::replica::Replica;
-use jumpgate_types::base::{ClusterId, Instant, Level, LogIndex, PartitionId, Slot, SlotSet};
+use jumpgate_types::base::{ClusterId, Epoch, Instant, Level, LogIndex, PartitionId, Slot, SlotSet};
 use jumpgate_types::codec;
 
 use super::checks::replica;
@@ -68,6 +68,8 @@ struct Holder {
     heard_at: Instant,
     /// Whether its disk has the partition for certain, and no log says that it leaves the in-sync set.
     has_current_copy: bool,
+    /// The epoch whose in-sync set lacks it. It stays a holder until that epoch's primary commits a write.
+    left_in: Option<Epoch>,
 }
 
 impl WriteLedger {
@@ -89,6 +91,10 @@ impl WriteLedger {
         let write = Write { number: self.count, cluster, unix_ms, is_confirmed: false, acked_by };
         self.writes.entry(primary.partition()).or_default().push(write);
         self.count += 1;
+        // No entry of the control log has to follow before all nodes die.
+        if let Some(holders) = self.holders.get_mut(&primary.partition()).filter(|_| self.decided.0 == cluster) {
+            holders.retain(|holder| holder.left_in.is_none_or(|epoch| record.epoch < epoch));
+        }
     }
 
     pub(super) fn is_given_up(&self, partition: PartitionId) -> bool {
@@ -169,8 +175,11 @@ impl World {
             let holders = self.histories.writes.holders.entry(partition).or_default();
             if !has_begun {
                 // The new primary may have a restored copy, which has yet to be checked against the earlier holders.
-                let others = holders.iter_mut().filter(|holder| !record.in_sync.contains(holder.life.slot));
-                others.for_each(|holder| holder.has_current_copy = false);
+                for holder in holders {
+                    let has_left = !record.in_sync.contains(holder.life.slot);
+                    holder.has_current_copy &= !has_left;
+                    holder.left_in = has_left.then_some(record.epoch);
+                }
                 continue;
             }
             let holder = |slot: Slot| {
@@ -178,7 +187,13 @@ impl World {
                 let own = process.node.as_ref().filter(|own| view.registered(slot) == Some(own.view().me));
                 let life = Life { slot, number: process.lives };
                 let known = holders.iter().find(|known| known.life == life || known.life.slot == slot && own.is_none());
-                let new = own.map(|_| Holder { life, since: self.now, heard_at: self.now, has_current_copy: false });
+                let new = own.map(|_| Holder {
+                    life,
+                    since: self.now,
+                    heard_at: self.now,
+                    has_current_copy: false,
+                    left_in: None,
+                });
                 let mut holder = known.copied().or(new)?;
                 let is_in_touch = own.is_some_and(|own| own.view().applied.0 + 4 >= view.applied.0);
                 if !is_in_touch || self.now.since(holder.heard_at) > Duration::from_millis(500) {
@@ -187,7 +202,7 @@ impl World {
                 if !process.journal.is_sound(self.now) {
                     holder = Holder { since: self.now, has_current_copy: false, ..holder };
                 }
-                holder.heard_at = self.now;
+                (holder.heard_at, holder.left_in) = (self.now, None);
                 holder.has_current_copy |= self.now.since(holder.since) >= ON_DISK_AFTER;
                 Some(holder)
             };

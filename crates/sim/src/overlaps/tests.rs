@@ -95,6 +95,26 @@ impl Operator<'_> {
 }
 
 #[test]
+fn a_survivor_that_was_declared_down_is_no_last_holder_of_the_next_write() {
+    for seed in 0..3 {
+        let complaints = tell(&two_copies(3), seed, &|operator| {
+            operator.slow_down_fills();
+            let leader = leading(operator.world).expect("a node leads").view().me.slot;
+            let cut_off = operator.world.draw_other(&mut operator.rng, leader);
+            operator.world.network.isolate(cut_off, false, true);
+            operator.work_until(2 * SECOND, |world| leading(world).is_some_and(|it| !it.view().up.contains(cut_off)));
+            operator.work_ms(60);
+            let others: Vec<u8> = (0..3).filter(|slot| *slot != cut_off.0).collect();
+            operator.kill(&others);
+            operator.world.network.cuts.clear();
+            operator.start(&others);
+            operator.expect_all_served();
+        });
+        assert_eq!(complaints, "", "seed {seed}");
+    }
+}
+
+#[test]
 fn a_crash_and_a_pause_lose_no_write() {
     assert_needed(Rule::OnlyCurrentCopiesContinue, "left the in-sync set", &two_copies(3), |operator| {
         operator.slow_down_fills();
