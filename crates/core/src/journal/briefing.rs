@@ -29,7 +29,7 @@ pub struct Briefing {
     pub applied: Option<LogIndex>,
     /// What to look for in the files.
     pub search: Arc<Search>,
-    /// How often the cluster has gone on without writes that this process had in sync. Each time, the journal's present files
+    /// How often the cluster has gone on without writes that this process has recorded. Each time, the journal's present files
     /// are to be set aside.
     pub abandonments: u32,
     /// An instant, and the cluster's clock at that instant. The shards have been told of every entry that the control log had

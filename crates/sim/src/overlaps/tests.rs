@@ -381,3 +381,34 @@ fn newer_files_stay_although_no_founder_knows_that_its_survivor_was_expelled() {
         operator.expect_newer_files(Slot(2));
     });
 }
+
+#[test]
+fn a_running_node_that_has_left_the_in_sync_set_keeps_files_with_writes_that_the_last_holders_lack() {
+    // Seven nodes have a majority without the three holders.
+    let options = WorldOptions { replicas: Some(3), ..Overlaps::of(7).world };
+    for is_cut_off in [false, true] {
+        let complaints = tell(&options, 0, &|operator| {
+            operator.slow_down_fills();
+            let holders = operator.holders();
+            let (left, last) = (Slot(holders[0]), &holders[1..]);
+            for slot in last {
+                operator.world.nodes[usize::from(*slot)].journal.hangs_until = operator.world.now + 2 * SECOND;
+            }
+            operator.work(1);
+            operator.world.suspend(left, SECOND / 4);
+            operator.work_ms(400);
+            if is_cut_off {
+                operator.split_off(&[left.0]);
+            }
+            operator.kill(last);
+            operator.work(1);
+            operator.start(last);
+            operator.work(8);
+            operator.world.network.calm();
+            operator.expect_all_served();
+            operator.expect(operator.world.counts.contains_key("trace of lost writes"), "no file has a lost write");
+            operator.expect_newer_files(left);
+        });
+        assert_eq!(complaints, "", "cut off: {is_cut_off}");
+    }
+}

@@ -42,7 +42,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Revivals {
     /// This node's copies. Its shards have the loaded ones.
-    spares: BTreeMap<PartitionId, Spare>,
+    pub(super) spares: BTreeMap<PartitionId, Spare>,
     /// The highest version in the loaded files.
     version_max: Version,
     /// The partitions without a primary.
@@ -155,8 +155,9 @@ impl ControlCore {
         self.revivals.unserved.keys().copied().filter(may_return).collect()
     }
 
-    /// Logs the revivals since the view `before`, and notes if they go on without this node's in-sync copies.
-    pub(super) fn note_revivals(&mut self, before: &View) {
+    /// Logs the revivals since the view `before`, and notes if they go on without writes in this node's journal. `spares` are the
+    /// copies that the node had found until then.
+    pub(super) fn note_revivals(&mut self, before: &View, spares: &BTreeMap<PartitionId, Spare>) {
         let view = &self.view;
         if view.revived != before.revived {
             let all: Vec<Revival> = view.revived.values().map(|(_, revival)| *revival).collect();
@@ -167,11 +168,18 @@ impl ControlCore {
         }
         let is_abandoned = |index: usize| {
             let partition = PartitionId(index as u16);
-            let is_given_up =
-                view.table[index].in_sync.is_empty() || view.revived_in(partition) != before.revived_in(partition);
-            is_given_up
-                && before.table[index].in_sync.contains(view.me.slot)
-                && !before.table[index].reserve.is_called_back
+            let record = &before.table[index];
+            let is_revived = view.revived_in(partition) != before.revived_in(partition);
+            if record.in_sync.contains(view.me.slot) {
+                return (is_revived || view.table[index].in_sync.is_empty()) && !record.reserve.is_called_back;
+            }
+            // A node that has left the set may have more than a last holder's journal, which a power cut has shortened.
+            let was_in_reserve = record.reserve.complete.contains(view.me.slot);
+            is_revived
+                && view.revived.get(&partition).is_some_and(|(_, revival)| revival.node != view.me)
+                && spares
+                    .get(&partition)
+                    .map_or(was_in_reserve, |spare| self.is_abandoned_in_journal(partition, *spare))
         };
         if self.has_journal()
             && is_enforced(Rule::NewerFilesAreSetAside)
@@ -184,6 +192,15 @@ impl ControlCore {
             let events = describe_revivals(&revivals, view.table.len()).into_iter().map(JournalEvent::Revived);
             self.outputs.extend(events.map(|event| ControlOutput::Event(ControlEvent::Journal(event))));
         }
+    }
+
+    /// Whether this process has written `spare`, and the partition has gone on without some of its writes. The keeper judges the
+    /// files of earlier processes.
+    fn is_abandoned_in_journal(&self, partition: PartitionId, spare: Spare) -> bool {
+        let loaded = self.keeper.holdings().and_then(|holdings| holdings.spare(partition));
+        let end = |spare: Spare| (spare.copy.cluster, spare.copy.last);
+        let judged = self.judge().and_then(|judge| judge.judge(partition, self.me.slot, spare));
+        loaded.map(end) != Some(end(spare)) && judged.is_some_and(|copy| copy.is_abandoned)
     }
 
     /// Searches, reports and judges. Call it a few times a second.
