@@ -45,8 +45,8 @@ pub(crate) struct Data {
     replaced: BTreeSet<ClusterId>,
 }
 
-/// The state of a replica, and the record that it knew.
-type Seen = (ReplicaStatus, ChangeNumber);
+/// The state of a replica, the record that it knew, and its commit point.
+type Seen = (ReplicaStatus, ChangeNumber, Seq);
 
 #[derive(Clone, Debug, Default)]
 struct Partition {
@@ -153,7 +153,7 @@ impl Data {
             self.seen[slot] = (view.me, vec![None; self.partitions.len()]);
         }
         for replica in acted_on {
-            let now = (replica.status(), replica.record().change);
+            let now = (replica.status(), replica.record().change, replica.committed().seq);
             let seen = &mut self.seen[slot].1[replica.partition().index()];
             let before = *seen;
             if before == Some(now) {
@@ -251,12 +251,14 @@ impl Data {
         if now.role == ReplicaRole::Primary && now.applied.seq > partition.committed.seq {
             partition.committed = now.applied;
             self.check_members(processes, number)?;
-            // Commits under an earlier record needed other copies.
-            if before.is_some_and(|(_, change)| change == replica.record().change) {
-                check_counting(processes, node, replica, now)?;
+            // Commits under an earlier record needed other copies. A large one may still be applied in slices.
+            let is_new_commit =
+                |(_, change, seq): Seen| change == replica.record().change && seq < replica.committed().seq;
+            if before.is_some_and(is_new_commit) {
+                check_counting(processes, node, replica)?;
             }
         }
-        if now.serving && !before.is_some_and(|(before, _)| before.serving) {
+        if now.serving && !before.is_some_and(|(before, ..)| before.serving) {
             check_epoch(processes, node, replica, now.epoch)?;
         }
         Ok(())
@@ -265,25 +267,19 @@ impl Data {
 
 /// Checks that every counting learner has what a primary commits in its epoch. A learner with a newer record may have
 /// left and dropped everything.
-fn check_counting(
-    processes: &[Process],
-    node: &Node,
-    replica_here: &Replica,
-    now: ReplicaStatus,
-) -> Result<(), String> {
-    let (number, record) = (replica_here.partition(), replica_here.record());
-    if replica_here.epoch_start().is_none_or(|start| now.applied.seq <= start) {
+fn check_counting(processes: &[Process], node: &Node, replica_here: &Replica) -> Result<(), String> {
+    let (number, record, committed) = (replica_here.partition(), replica_here.record(), replica_here.committed());
+    if replica_here.epoch_start().is_none_or(|start| committed.seq <= start) {
         return Ok(());
     }
     for slot in record.counting.iter() {
         let member = node.view().registered(slot).and_then(|id| living(processes, id));
         let Some(member) = member.and_then(|member| replica(member, number)) else { continue };
         let last = member.status().last;
-        if member.record().change <= record.change && last.seq < now.applied.seq {
+        if member.record().change <= record.change && last.seq < committed.seq {
             return Err(format!(
-                "{} commits {number} through {}, and {slot}, which counts, has it through {last}",
-                node.view().me,
-                now.applied
+                "{} commits {number} through {committed}, and {slot}, which counts, has it through {last}",
+                node.view().me
             ));
         }
     }
