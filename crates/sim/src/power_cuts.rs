@@ -183,8 +183,9 @@ impl<'a> Operator<'a> {
         }
         // With slow scans one rewrite may follow the other while clients write, so the nodes never have single files at
         // the same instant. The journals must then keep up, finish their rewrites, and come to rest with the clients.
+        // The wait may have ended while an entry of the control log was on its way to the other nodes.
         self.world.nodes.iter().all(|it| it.journal.scans_slowly)
-            && journals_keep_up(self.world)
+            && self.world.run_until(Duration::from_millis(5), journals_keep_up)
             && oldest_files(self.world).into_iter().zip(before).all(|(now, before)| now > before)
             && self.world.run_until(ANSWERS_WITHIN, is_on_all_disks)
     }
