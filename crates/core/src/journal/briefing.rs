@@ -29,9 +29,6 @@ pub struct Briefing {
     pub applied: Option<LogIndex>,
     /// What to look for in the files.
     pub search: Arc<Search>,
-    /// How often the cluster has gone on without writes that this process has recorded. Each time, the journal's present files
-    /// are to be set aside.
-    pub abandonments: u32,
     /// An instant, and the cluster's clock at that instant. The shards have been told of every entry that the control log had
     /// committed by then.
     pub current_at: Option<(Instant, u64)>,
@@ -119,6 +116,8 @@ pub struct DiskReport {
     pub is_rewriting: bool,
     /// Whether a later snapshot on some disk has replaced each copy that the process loaded.
     pub has_replaced_inherited: bool,
+    /// Whether this journal has written a file with writes that the cluster has gone on without.
+    pub has_newer_files: bool,
     /// The promise that is on the disk; `None` while the journal is behind.
     pub promise: Option<Promise>,
     /// The shorter time of the last two syncs. A single slow sync says little about a disk.

@@ -7,6 +7,7 @@
 //! Invariants:
 //! - A file is deleted only when each of its snapshots under a synced checkpoint has a successor: in a later file
 //!   under a synced checkpoint, or on the disks of the nodes that hold the partition now.
+//! - A file with writes that a partition has gone on without is set aside, and gets no further snapshot.
 //! - Each step of a scan takes the shard's changes under the same lock, so a file has both in the shard's order.
 
 use std::collections::BTreeMap;
@@ -26,7 +27,7 @@ use super::file::{BlockWriter, Entry};
 use super::promise_file::PromiseFile;
 use super::report::{Moment, RecordedState};
 use super::survey::Survey;
-use crate::control::{LastSets, Promise};
+use crate::control::{LastSets, Point, Promise};
 use crate::placement::PartitionSet;
 use crate::replica::{Change, JournalSnapshotPart};
 use crate::store::{Effect, Table};
@@ -116,8 +117,6 @@ pub struct Journal {
     /// The run and the last sets in that briefing.
     run: RecordedRun,
     last_sets: Option<LastSets>,
-    /// See [`Briefing::abandonments`].
-    abandonments: u32,
     promise: PromiseFile,
     /// When the last snapshot of each partition stopped getting changes. For loaded copies, `began_at` stands in.
     ended_at: BTreeMap<PartitionId, Instant>,
@@ -164,6 +163,10 @@ struct File {
     last_sets: Option<LastSets>,
     /// Whether it may have writes that the cluster has gone on without. It is set aside then, not deleted.
     is_suspect: bool,
+    /// Whether its last state tells the next process to set the files aside.
+    names_suspects: bool,
+    /// The last effect of each snapshot in this file that has no successor yet.
+    ends: BTreeMap<PartitionId, Position>,
     /// The snapshots in this file that still get changes.
     live: BTreeMap<PartitionId, SnapshotState>,
     /// The partitions whose snapshots in this file are under a synced checkpoint, and have no successor yet.
@@ -280,7 +283,6 @@ impl Journal {
             state: None,
             run: RecordedRun::default(),
             last_sets: None,
-            abandonments: 0,
             promise: PromiseFile::default(),
             ended_at: BTreeMap::new(),
             began_at: now,
@@ -390,10 +392,6 @@ impl Journal {
             self.run = briefing.run;
             self.last_sets.clone_from(&briefing.last_sets);
         }
-        if briefing.abandonments > self.abandonments {
-            self.abandonments = briefing.abandonments;
-            self.files.iter_mut().for_each(|file| file.is_suspect = true);
-        }
         if briefing.inherited != Fate::Stay {
             for (number, has_unloaded_data) in self.inherited.files.drain(..) {
                 if has_unloaded_data || briefing.inherited == Fate::SetAside {
@@ -408,6 +406,7 @@ impl Journal {
 
     /// The part of a step that can fail. Returns whether a scan should go on in the next step.
     fn try_step(&mut self, briefing: &Briefing, shards: &mut dyn Shards, disk: &mut dyn Disk) -> io::Result<bool> {
+        self.mark_suspect_files();
         self.poll_sync(disk, false)?;
         if self.files.iter().all(|file| !file.is_open) {
             if self.sync.is_some() || self.retry.is_some_and(|(at, _)| self.now < at) {
@@ -434,7 +433,10 @@ impl Journal {
                 self.queue_missing_snapshots(briefing);
                 self.release_moved(briefing);
             }
-            is_scanning = self.scan_snapshots(cluster, shards)?;
+            // The changes that were just taken may be the last ones of an abandoned copy.
+            self.mark_suspect_files();
+            is_scanning =
+                self.files.last().is_some_and(|file| file.is_suspect) || self.scan_snapshots(cluster, shards)?;
             self.maybe_write_checkpoint();
         }
         // The disk comes last: it may take long, and times to live count from the time of this step.
@@ -486,6 +488,8 @@ impl Journal {
             run,
             last_sets: None,
             is_suspect: false,
+            names_suspects: false,
+            ends: BTreeMap::new(),
             live,
             needed,
             change_bytes: 0,
@@ -495,10 +499,23 @@ impl Journal {
         Ok(())
     }
 
+    /// Marks the files with a snapshot that ends in a tail that its partition has gone on without.
+    fn mark_suspect_files(&mut self) {
+        let Some(sets) = self.last_sets.as_ref().filter(|_| is_enforced(Rule::NewerFilesAreSetAside)) else { return };
+        let is_dropped = |(partition, last): (&PartitionId, &Position)| {
+            sets.of(*partition).has_dropped(Point::of_effect(sets.founding, *last))
+        };
+        for file in self.files.iter_mut().filter(|file| file.ends.iter().any(is_dropped)) {
+            (file.is_suspect, self.report.has_newer_files) = (true, true);
+        }
+    }
+
     /// Records what must not wait: a new identity or run, a file's first state, and a state that changes
     /// `has_suspect_files`. With `is_due`, it records any new state.
     fn record_identity_and_state(&mut self, is_due: bool) {
         let (me, unix_ms) = (self.options.me, self.unix_ms);
+        // The next process judges only its best copies, and a later snapshot would hide the lost writes from it.
+        let has_suspects = self.files.iter().rev().skip(1).any(|file| file.is_suspect);
         let Some(file) = self.files.last_mut().filter(|file| file.is_open) else { return };
         if std::mem::replace(&mut file.life, me) != me {
             file.blocks.add(unix_ms, NO_PARTITION, &Entry::Life(me));
@@ -508,14 +525,14 @@ impl Journal {
             file.blocks.add(unix_ms, NO_PARTITION, &Entry::Run(self.run));
             self.wants_sync = true;
         }
-        let is_new = |state: &&Arc<RecordedState>| {
-            let recorded = file.state.as_ref().filter(|recorded| recorded.has_suspect_files == state.has_suspect_files);
-            recorded.is_none_or(|recorded| is_due && !Arc::ptr_eq(recorded, state))
-        };
-        if let Some(state) = self.state.as_ref().filter(is_new) {
+        let Some(state) = &self.state else { return };
+        let has_suspect_files = state.has_suspect_files || has_suspects;
+        let recorded = file.state.as_ref().filter(|_| file.names_suspects == has_suspect_files);
+        if recorded.is_none_or(|recorded| is_due && !Arc::ptr_eq(recorded, state)) {
             file.record_last_sets(unix_ms, self.last_sets.as_ref());
-            file.blocks.add(unix_ms, NO_PARTITION, &Entry::State(Box::new(RecordedState::clone(state))));
-            (file.state, self.wants_sync) = (Some(Arc::clone(state)), true);
+            let entry = Entry::State(Box::new(RecordedState { has_suspect_files, ..RecordedState::clone(state) }));
+            file.blocks.add(unix_ms, NO_PARTITION, &entry);
+            (file.state, file.names_suspects, self.wants_sync) = (Some(Arc::clone(state)), has_suspect_files, true);
         }
     }
 
@@ -625,6 +642,7 @@ impl Journal {
         for file in self.files.iter_mut().filter(|file| file.number < number) {
             file.needed.remove(partition);
             file.live.remove(&partition);
+            file.ends.remove(&partition);
         }
     }
 
@@ -735,8 +753,12 @@ impl Journal {
     /// Appends `entry` to each open file in which the snapshot of `partition` gets changes.
     fn add(&mut self, partition: PartitionId, entry: &Entry) {
         let unix_ms = self.unix_ms;
-        let files = self.open_files().filter(|file| file.live.contains_key(&partition));
-        files.for_each(|file| file.change_bytes += file.blocks.add(unix_ms, partition, entry) as u64);
+        for file in self.open_files().filter(|file| file.live.contains_key(&partition)) {
+            file.change_bytes += file.blocks.add(unix_ms, partition, entry) as u64;
+            if let Entry::Commit { last, .. } = entry {
+                file.ends.insert(partition, *last);
+            }
+        }
     }
 
     fn add_changes(&mut self, changes: &mut Vec<(PartitionId, Change)>) {
@@ -831,6 +853,7 @@ impl Journal {
         let (partition, mut bytes) = (scan.partition, 0);
         let mut add = |entry: Entry| bytes += file.blocks.add(self.unix_ms, partition, &entry);
         if let Some((last, recent)) = begins {
+            file.ends.insert(partition, last);
             let snapshot = file.live.entry(partition).or_insert(SnapshotState::Scanning);
             add(Entry::Begin { last, overlaps: *snapshot == SnapshotState::Continuing, recent });
         }

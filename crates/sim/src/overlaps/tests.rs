@@ -1,8 +1,8 @@
 //! The traps of a recovery from journals. Each story goes well, and goes wrong if its rule is broken.
 
 use jumpgate_types::api::{AdminAction, Response};
-use jumpgate_types::base::Instant;
 use jumpgate_types::base::rule::Rule;
+use jumpgate_types::base::{Instant, PartitionId};
 
 use super::*;
 use crate::majorities::{SERVES_WITHIN, leading};
@@ -382,33 +382,88 @@ fn newer_files_stay_although_no_founder_knows_that_its_survivor_was_expelled() {
     });
 }
 
+impl Operator<'_> {
+    /// A holder of the first partition leaves its in-sync set and runs on. The power of the others fails, and their journals have
+    /// less than its own. Returns that node, and the others.
+    fn leave_with_newer_files(&mut self) -> (Slot, Vec<u8>) {
+        self.slow_down_fills();
+        let mut last = self.holders();
+        let left = Slot(last.remove(0));
+        for slot in &last {
+            self.world.nodes[usize::from(*slot)].journal.hangs_until = self.world.now + 2 * SECOND;
+        }
+        self.work(1);
+        self.world.suspend(left, SECOND / 4);
+        self.work_ms(400);
+        self.kill(&last);
+        (left, last)
+    }
+}
+
+/// Seven nodes have a majority without the three holders of a partition.
+fn three_copies_of_seven() -> WorldOptions {
+    WorldOptions { replicas: Some(3), ..Overlaps::of(7).world }
+}
+
 #[test]
-fn a_running_node_that_has_left_the_in_sync_set_keeps_files_with_writes_that_the_last_holders_lack() {
-    // Seven nodes have a majority without the three holders.
-    let options = WorldOptions { replicas: Some(3), ..Overlaps::of(7).world };
+fn a_running_node_that_has_left_the_in_sync_set_keeps_its_newer_files() {
     for is_cut_off in [false, true] {
-        let complaints = tell(&options, 0, &|operator| {
-            operator.slow_down_fills();
-            let holders = operator.holders();
-            let (left, last) = (Slot(holders[0]), &holders[1..]);
-            for slot in last {
-                operator.world.nodes[usize::from(*slot)].journal.hangs_until = operator.world.now + 2 * SECOND;
-            }
-            operator.work(1);
-            operator.world.suspend(left, SECOND / 4);
-            operator.work_ms(400);
+        assert_needed(Rule::NewerFilesAreSetAside, "files", &three_copies_of_seven(), |operator| {
+            let (left, last) = operator.leave_with_newer_files();
             if is_cut_off {
                 operator.split_off(&[left.0]);
             }
-            operator.kill(last);
             operator.work(1);
-            operator.start(last);
+            operator.start(&last);
             operator.work(8);
             operator.world.network.calm();
             operator.expect_all_served();
-            operator.expect(operator.world.counts.contains_key("trace of lost writes"), "no file has a lost write");
+            operator.expect(operator.world.counts.contains_key("trace of lost writes"), "no disk has a lost write");
             operator.expect_newer_files(left);
         });
-        assert_eq!(complaints, "", "cut off: {is_cut_off}");
     }
+}
+
+#[test]
+fn newer_files_stay_although_their_node_dies_while_it_replaces_them() {
+    let complaints = tell(&three_copies_of_seven(), 0, &|operator| {
+        let (left, last) = operator.leave_with_newer_files();
+        operator.work(1);
+        operator.start(&last);
+        operator.world.network.calm();
+        operator.world.nodes[left.index()].journal.scans_slowly = true;
+        // The journal's new file has the refilled copy, and its older file is still there.
+        let is_hidden = |world: &World| {
+            let report = world.nodes[left.index()].journal.journal.as_ref().expect("it runs").report();
+            report.has_newer_files && report.on_disk.as_ref().is_some_and(|(_, whole)| whole.contains(PartitionId(0)))
+        };
+        assert!(operator.work_until(2 * SERVES_WITHIN, is_hidden));
+        assert_eq!(operator.disk(left.index()).set_aside, 0);
+        operator.world.kill(left);
+        operator.start(&[left.0]);
+        let is_kept =
+            operator.work_until(2 * SERVES_WITHIN, |world| world.nodes[left.index()].journal.disk.set_aside > 0);
+        operator.expect(is_kept, "no file is set aside");
+    });
+    assert_eq!(complaints, "");
+}
+
+#[test]
+fn a_revival_that_loses_nothing_sets_no_file_aside() {
+    let complaints = tell(&three_copies_of_seven(), 0, &|operator| {
+        operator.slow_down_fills();
+        let holders = operator.holders();
+        operator.world.suspend(Slot(holders[0]), SECOND / 4);
+        operator.work_ms(400);
+        operator.split_off(&holders[..1]);
+        holders[1..].iter().for_each(|slot| operator.world.kill(Slot(*slot)));
+        operator.start(&holders[1..]);
+        operator.work(8);
+        operator.world.network.calm();
+        operator.expect_all_served();
+        operator.work(5);
+        assert!(!operator.world.full_status(Slot(0)).expect("it runs").journal.revived.is_empty());
+        assert_eq!(operator.disk(holders[0].into()).set_aside, 0);
+    });
+    assert_eq!(complaints, "");
 }

@@ -364,7 +364,6 @@ impl ControlCore {
             last_sets: self.journals.last_sets.clone(),
             applied: (view.level >= Level::SIXTH).then_some(view.applied),
             search: Arc::clone(&self.revivals.search),
-            abandonments: self.revivals.abandonments,
             current_at: self.journals.current_at.map(|at| (at, self.journals.clock_ms(at))),
             version: Version(self.options.unix_micros_at_zero + now.0 / 1000),
             held: partitions().filter(is_held).collect::<PartitionSet>(),

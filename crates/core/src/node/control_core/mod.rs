@@ -719,7 +719,6 @@ impl ControlCore {
         let has_other_readers = std::mem::take(&mut self.readers.has_changed);
         if is_new_phase || has_changed || has_other_readers {
             self.note_doubts(now);
-            let spares = self.revivals.spares.clone();
             if let Phase::Member(member) = &self.phase {
                 self.revivals.note_state(now, self.me, member.state(), &self.view);
             }
@@ -731,7 +730,7 @@ impl ControlCore {
             self.room.retain(|node| view.registered(node.slot) == Some(node));
             let before = std::mem::replace(&mut self.view, view);
             self.note_exits(now, &before);
-            self.note_revivals(&before, &spares);
+            self.note_revivals(&before);
             // Order any renaming of kept files before the shards get this view. Once they acknowledge a write in a new
             // cluster, the old file must not look current any more.
             self.update_file_state(now);

@@ -42,14 +42,12 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Revivals {
     /// This node's copies. Its shards have the loaded ones.
-    pub(super) spares: BTreeMap<PartitionId, Spare>,
+    spares: BTreeMap<PartitionId, Spare>,
     /// The highest version in the loaded files.
     version_max: Version,
     /// The partitions without a primary.
     pub(super) unserved: BTreeMap<PartitionId, Unserved>,
     pub(super) search: Arc<Search>,
-    /// See [`crate::journal::Briefing::abandonments`].
-    pub(super) abandonments: u32,
     /// The last report from each slot, this node's own included.
     reports: BTreeMap<Slot, (NodeId, SpareReport)>,
     reports_at: Instant,
@@ -155,9 +153,8 @@ impl ControlCore {
         self.revivals.unserved.keys().copied().filter(may_return).collect()
     }
 
-    /// Logs the revivals since the view `before`, and notes if they go on without writes in this node's journal. `spares` are the
-    /// copies that the node had found until then.
-    pub(super) fn note_revivals(&mut self, before: &View, spares: &BTreeMap<PartitionId, Spare>) {
+    /// Logs the revivals since the view `before`.
+    pub(super) fn note_revivals(&mut self, before: &View) {
         let view = &self.view;
         if view.revived != before.revived {
             let all: Vec<Revival> = view.revived.values().map(|(_, revival)| *revival).collect();
@@ -166,41 +163,11 @@ impl ControlCore {
         if before.registered(view.me.slot) != Some(view.me) || view.registered(view.me.slot) != Some(view.me) {
             return;
         }
-        let is_abandoned = |index: usize| {
-            let partition = PartitionId(index as u16);
-            let record = &before.table[index];
-            let is_revived = view.revived_in(partition) != before.revived_in(partition);
-            if record.in_sync.contains(view.me.slot) {
-                return (is_revived || view.table[index].in_sync.is_empty()) && !record.reserve.is_called_back;
-            }
-            // A node that has left the set may have more than a last holder's journal, which a power cut has shortened.
-            let was_in_reserve = record.reserve.complete.contains(view.me.slot);
-            is_revived
-                && view.revived.get(&partition).is_some_and(|(_, revival)| revival.node != view.me)
-                && spares
-                    .get(&partition)
-                    .map_or(was_in_reserve, |spare| self.is_abandoned_in_journal(partition, *spare))
-        };
-        if self.has_journal()
-            && is_enforced(Rule::NewerFilesAreSetAside)
-            && view.table.changed_since(&before.table).any(is_abandoned)
-        {
-            self.revivals.abandonments += 1;
-        }
         if view.revived != before.revived {
             let revivals: Vec<Revival> = before.new_revivals(&view.revived).map(|(_, revival)| revival).collect();
             let events = describe_revivals(&revivals, view.table.len()).into_iter().map(JournalEvent::Revived);
             self.outputs.extend(events.map(|event| ControlOutput::Event(ControlEvent::Journal(event))));
         }
-    }
-
-    /// Whether this process has written `spare`, and the partition has gone on without some of its writes. The keeper judges the
-    /// files of earlier processes.
-    fn is_abandoned_in_journal(&self, partition: PartitionId, spare: Spare) -> bool {
-        let loaded = self.keeper.holdings().and_then(|holdings| holdings.spare(partition));
-        let end = |spare: Spare| (spare.copy.cluster, spare.copy.last);
-        let judged = self.judge().and_then(|judge| judge.judge(partition, self.me.slot, spare));
-        loaded.map(end) != Some(end(spare)) && judged.is_some_and(|copy| copy.is_abandoned)
     }
 
     /// Searches, reports and judges. Call it a few times a second.
@@ -263,7 +230,7 @@ impl ControlCore {
             })
             .collect();
         let version_max = revivals.version_max.max(Version(self.options.unix_micros_at_zero + now.0 / 1000));
-        let has_newer_files = self.keeper.has_newer_files() || revivals.abandonments > 0;
+        let has_newer_files = self.keeper.has_newer_files() || self.journals.disk.has_newer_files;
         let report = SpareReport { progress: self.journal_progress(now), findings, version_max, has_newer_files };
         let is_behind = |report: &SpareReport| report.progress == Some(JournalProgress::Behind);
         let is_told = |(_, told): &(NodeId, SpareReport)| {
