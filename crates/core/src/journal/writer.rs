@@ -801,11 +801,17 @@ impl Journal {
 
     // ---- snapshots ---------------------------------------------------------------------------------------------
 
-    /// Queues the copies that lack a whole snapshot in the newest file, once the previous queue has been worked off.
+    /// Queues the copies that lack a whole snapshot in the newest file, once the previous queue has been worked off. A copy that
+    /// no file has doesn't wait for that, because a rewrite may take minutes.
     fn queue_missing_snapshots(&mut self, briefing: &Briefing) {
-        let Some(newest) = self.files.last().filter(|_| self.scan_queue.is_empty() && self.scan.is_none()) else {
-            return;
-        };
+        let Some(newest) = self.files.last() else { return };
+        let is_live = |partition: &PartitionId| self.files.iter().any(|file| file.live.contains_key(partition));
+        let scanned = self.scan.as_ref().map(|scan| scan.partition);
+        if !self.scan_queue.is_empty() || scanned.is_some() {
+            self.scan_queue.retain(is_live);
+            let missing = briefing.held.iter().filter(|partition| !is_live(partition) && Some(*partition) != scanned);
+            return self.scan_queue.extend(missing);
+        }
         if self.report.is_rewriting || briefing.held.is_empty() {
             // The rewrite counts as done even if some copy can't be scanned now. Otherwise no further rewrite could
             // begin, and the file would grow for ever.
@@ -815,8 +821,7 @@ impl Journal {
         self.scan_queue
             .extend(briefing.held.iter().filter(|partition| newest.live.get(partition) != Some(&SnapshotState::Whole)));
         // Copies whose changes go to no file sort last, so they are scanned first.
-        self.scan_queue
-            .sort_by_cached_key(|partition| self.files.iter().all(|file| !file.live.contains_key(partition)));
+        self.scan_queue.sort_by_cached_key(|partition| !is_live(partition));
         if std::mem::replace(&mut self.report.is_rewriting, !self.scan_queue.is_empty()) && self.scan_queue.is_empty() {
             (self.checkpoint_at, self.wants_rewrite) = (self.now, false);
         }

@@ -120,7 +120,7 @@ impl Process {
             match *event {
                 Run(milliseconds) => self.run(Duration::from_millis(milliseconds)),
                 Join => self.join(),
-                Put => self.put(),
+                Put => self.put(Blob::from_static(b"value")),
                 Rewrite => self.journal.handle_rewrite(),
                 Break(fault) => self.files.disk.fault = Some(fault),
                 Mend => self.files.disk.fault = None,
@@ -178,10 +178,10 @@ impl Process {
         self.shard.replica.handle_timeout(self.now, UNIX_MS * 1000, &mut Vec::new());
     }
 
-    fn put(&mut self) {
+    fn put(&mut self, value: Blob) {
         let put = Operation::Put {
             key: "key".parse().expect("a key"),
-            value: Blob::from_static(b"value"),
+            value,
             content_type: None,
             ttl_ms: None,
             mode: PutMode::Upsert,
@@ -283,6 +283,24 @@ fn a_rewrite_feeds_both_files_until_the_new_snapshot_is_under_a_synced_checkpoin
             "1: Checkpoint(p0) | 2: Head Life State Begin Whole Checkpoint(p0)"),
     ];
     check(cases, |events| Process::settled().written_by(events));
+}
+
+#[test]
+fn a_new_copy_does_not_wait_for_the_rest_of_a_rewrite() {
+    // The shard's one copy stands for each partition. By its pace, a rewrite of twenty takes 0.6 s.
+    let mut process = Process::settled();
+    process.put(vec![0; 1 << 20].into());
+    let process =
+        process.after(&[Brief(|briefing| briefing.held = PartitionSet::first(20)), Run(3000), Rewrite, Run(50)]);
+    let process = process.after(&[Brief(|briefing| briefing.held = PartitionSet::first(21)), Run(150)]);
+    let mut whole = Vec::new();
+    let newest = process.files.disk.files.values().last().expect("it has a file");
+    let read = file::read(newest.as_slice(), &mut |raw| {
+        whole.extend(matches!(raw.decode()?, Entry::Whole { .. }).then_some(raw.partition));
+        Ok(true)
+    });
+    read.expect("the file is sound");
+    assert!(whole.len() < 20 && whole.contains(&PartitionId(20)), "{whole:?}");
 }
 
 #[test]
