@@ -171,7 +171,11 @@ impl World {
 
     /// Checks that each partition is still on two disks, if all are healthy and it was.
     pub(super) fn check_disks(&mut self) {
-        let must_hold = self.histories.is_gentle && self.nodes.iter().all(|it| it.journal.disk.set_aside == 0);
+        // A new cluster serves before its first snapshots are synced.
+        let is_new = self.now.since(Instant::ZERO) < Duration::from_secs(1)
+            && self.nodes.iter().all(|it| it.journal.disk.deletions() == 0);
+        let must_hold =
+            self.histories.is_gentle && !is_new && self.nodes.iter().all(|it| it.journal.disk.set_aside == 0);
         let node = self.running().into_iter().find_map(|slot| self.node(slot));
         let Some(options) = node.filter(|_| must_hold).map(|it| options_of(it, Instant::ZERO)) else {
             return;

@@ -552,6 +552,7 @@ impl Journal {
                 .for_each(|it| _ = file.blocks.add(self.unix_ms, partition, it));
             self.ended_at.insert(partition, self.now);
         }
+        file.needed.clone_from(&partitions);
         let moment = Moment { clock_ms: 0, unix_ms: self.began_unix_ms };
         file.blocks.add(self.unix_ms, NO_PARTITION, &Entry::Checkpoint { moment, partitions, version_max });
     }

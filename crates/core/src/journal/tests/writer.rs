@@ -304,6 +304,26 @@ fn a_new_copy_does_not_wait_for_the_rest_of_a_rewrite() {
 }
 
 #[test]
+fn the_empty_snapshots_of_a_new_cluster_outlast_a_rewrite_in_its_first_moment() {
+    let begin_empty = |briefing: &mut Briefing| {
+        let mut state = RecordedState::default();
+        state.offer.holders = vec![Default::default(); 2];
+        (briefing.state, briefing.began_empty) = (Some(Arc::new(state)), true);
+    };
+    let events = [
+        Join,
+        LoseLeader,
+        Brief(begin_empty),
+        Brief(|it| it.held = PartitionSet::default()),
+        Run(100),
+        Rewrite,
+        Run(200),
+    ];
+    let process = Process::start(empty()).after(&events);
+    assert_eq!(process.files.disk.files.keys().copied().collect::<Vec<_>>(), [1, 2]);
+}
+
+#[test]
 fn a_file_is_rewritten_when_it_is_large_and_a_rewrite_would_shrink_it() {
     // The sizes of file and tables now, and after the last rewrite. The slack is 100 bytes.
     let cases = [
