@@ -274,6 +274,7 @@ impl FirstLeader {
             holders: Holders::among(founders.standings()).slots,
             runs: founders.standings().map(|(node, standing)| (node.slot, standing.loaded)).collect(),
             survivors: founders.survivors,
+            absent: founders.absent,
         };
         journal::choose(&kept.collect(), &journals.collect(), &witnesses, given_up)
     }

@@ -58,6 +58,8 @@ pub struct Witnesses {
     pub runs: BTreeMap<Slot, RecordedRun>,
     /// The nodes that some founder hears, and whose processes still have copies in memory.
     pub survivors: SlotSet,
+    /// The nodes that the founding goes on without.
+    pub absent: SlotSet,
 }
 
 /// What a founding from journals loses.
@@ -419,7 +421,8 @@ impl Lineage<'_> {
             is_superseded: false,
             others: files.holdings.keys().copied().collect::<SlotSet>().difference(origin.taken),
         };
-        let last_sets = self.next_last_sets(&choice, origin.lacks_files);
+        // An absent node may have joined and been filled after the last state that the founders have recorded.
+        let last_sets = self.next_last_sets(&choice, origin.lacks_files || !files.witnesses.absent.is_empty());
         let origin = Some(origin).filter(|_| choice.level >= Level::FOURTH);
         Some(Outcome { origin, choice, cost: Some(cost), last_sets })
     }
