@@ -467,3 +467,27 @@ fn a_revival_that_loses_nothing_sets_no_file_aside() {
     });
     assert_eq!(complaints, "");
 }
+
+#[test]
+fn a_node_that_has_joined_just_before_a_power_cut_keeps_its_newer_files() {
+    let complaints = tell(&two_copies(4), 0, &|operator| {
+        let node = || node_name(Slot(3));
+        let ask = |world: &mut World, action| world.admin(world.leader().expect("a node leads"), action);
+        ask(operator.world, AdminAction::RemoveNode { node: node() });
+        operator.work(8);
+        ask(operator.world, AdminAction::AddNode { node: node() });
+        operator.start(&[3]);
+        let has_joined = |world: &World| leading(world).is_some_and(|it| it.view().registered(Slot(3)).is_some());
+        assert!(operator.world.run_until(SERVES_WITHIN, has_joined));
+        // The other nodes have promised to count it, but record no state that has it.
+        (0..3).for_each(|slot| operator.world.nodes[slot].journal.hangs_until = Instant::FAR);
+        operator.world.histories.is_blind = true;
+        operator.work(2);
+        operator.reboot_without(&[3]);
+        operator.expect_all_served();
+        ask(operator.world, AdminAction::AddNode { node: node() });
+        operator.start(&[3]);
+        operator.expect_newer_files(Slot(3));
+    });
+    assert_eq!(complaints, "");
+}
