@@ -838,13 +838,16 @@ impl Journal {
             let Some(partition) = self.scan.as_ref().filter(|_| may_go_on).map(|scan| scan.partition) else {
                 return Ok(false);
             };
-            // Only rewrites are paced. Any other snapshot is urgent, because the disk lacks that copy.
-            let is_rewritten = self.files.iter().any(|file| file.live.get(&partition) == Some(&SnapshotState::Whole));
-            if is_rewritten && self.ahead_bytes > REWRITTEN_BYTES_PER_MS {
+            // Only rewrites are paced. Any other snapshot is urgent, because the disk lacks that copy. So is the scan before it.
+            let is_whole = |partition: &PartitionId| {
+                self.files.iter().any(|file| file.live.get(partition) == Some(&SnapshotState::Whole))
+            };
+            let is_paced = is_whole(&partition) && self.scan_queue.last().is_none_or(is_whole);
+            if is_paced && self.ahead_bytes > REWRITTEN_BYTES_PER_MS {
                 break;
             }
             let scanned = self.visit_shard(cluster, ShardId::of(partition, self.options.shards), true, shards)?;
-            self.ahead_bytes += scanned.filter(|_| is_rewritten).unwrap_or_default() as u64;
+            self.ahead_bytes += scanned.filter(|_| is_paced).unwrap_or_default() as u64;
             match scanned {
                 Some(more) if bytes + more >= SCANNED_BYTES_PER_STEP => break,
                 Some(more) => bytes += more,

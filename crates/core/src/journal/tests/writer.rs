@@ -120,7 +120,7 @@ impl Process {
             match *event {
                 Run(milliseconds) => self.run(Duration::from_millis(milliseconds)),
                 Join => self.join(),
-                Put => self.put(Blob::from_static(b"value")),
+                Put => self.put("key", Blob::from_static(b"value")),
                 Rewrite => self.journal.handle_rewrite(),
                 Break(fault) => self.files.disk.fault = Some(fault),
                 Mend => self.files.disk.fault = None,
@@ -178,9 +178,9 @@ impl Process {
         self.shard.replica.handle_timeout(self.now, UNIX_MS * 1000, &mut Vec::new());
     }
 
-    fn put(&mut self, value: Blob) {
+    fn put(&mut self, key: &str, value: Blob) {
         let put = Operation::Put {
-            key: "key".parse().expect("a key"),
+            key: key.parse().expect("a key"),
             value,
             content_type: None,
             ttl_ms: None,
@@ -289,7 +289,7 @@ fn a_rewrite_feeds_both_files_until_the_new_snapshot_is_under_a_synced_checkpoin
 fn a_new_copy_does_not_wait_for_the_rest_of_a_rewrite() {
     // The shard's one copy stands for each partition. By its pace, a rewrite of twenty takes 0.6 s.
     let mut process = Process::settled();
-    process.put(vec![0; 1 << 20].into());
+    process.put("key", vec![0; 1 << 20].into());
     let process =
         process.after(&[Brief(|briefing| briefing.held = PartitionSet::first(20)), Run(3000), Rewrite, Run(50)]);
     let process = process.after(&[Brief(|briefing| briefing.held = PartitionSet::first(21)), Run(150)]);
@@ -301,6 +301,15 @@ fn a_new_copy_does_not_wait_for_the_rest_of_a_rewrite() {
     });
     read.expect("the file is sound");
     assert!(whole.len() < 20 && whole.contains(&PartitionId(20)), "{whole:?}");
+}
+
+#[test]
+fn a_new_copy_does_not_wait_for_the_paced_scan_of_a_large_one() {
+    let mut process = Process::settled();
+    (0..20).for_each(|number| process.put(&format!("key-{number}"), vec![0; 1 << 20].into()));
+    let process = process.after(&[Run(3000), Rewrite, Run(50)]);
+    let written = process.written_by(&[Brief(|briefing| briefing.held = PartitionSet::first(2)), Run(350)]);
+    assert!(written.contains("Whole Begin"), "{written}");
 }
 
 #[test]
