@@ -171,12 +171,13 @@ impl World {
 
     /// Checks that each partition is still on two disks, if all are healthy and it was.
     pub(super) fn check_disks(&mut self) {
-        // A new cluster serves before its first snapshots are synced.
-        let is_new = self.now.since(Instant::ZERO) < Duration::from_secs(1)
-            && self.nodes.iter().all(|it| it.journal.disk.deletions() == 0);
+        let node = self.running().into_iter().find_map(|slot| self.node(slot));
+        // A new cluster serves before two journals have synced their first checkpoints.
+        let journals = self.nodes.iter().filter_map(|it| it.journal.journal.as_ref());
+        let is_new = node.is_some_and(|node| !node.view().goes_on)
+            && journals.filter(|journal| journal.report().on_disk.is_some()).count() < 2;
         let must_hold =
             self.histories.is_gentle && !is_new && self.nodes.iter().all(|it| it.journal.disk.set_aside == 0);
-        let node = self.running().into_iter().find_map(|slot| self.node(slot));
         let Some(options) = node.filter(|_| must_hold).map(|it| options_of(it, Instant::ZERO)) else {
             return;
         };
