@@ -12,10 +12,11 @@
 //! Some clusters are in an upgrade from level 4 or 5. Their nodes start as either release, until the operator finishes the
 //! upgrade.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_core::journal::{Disk as _, LOST_MS_MAX};
+use jumpgate_core::journal::{Disk as _, Journal, LOST_MS_MAX};
 use jumpgate_core::keep::FileName;
 use jumpgate_types::api::{AdminAction, Database, Key, KeySpace, Operation, Request};
 use jumpgate_types::base::{Generation, Level, LogIndex, Rng, Slot, SlotSet};
@@ -187,7 +188,21 @@ impl<'a> Operator<'a> {
         self.world.nodes.iter().all(|it| it.journal.scans_slowly)
             && self.world.run_until(Duration::from_millis(5), journals_keep_up)
             && oldest_files(self.world).into_iter().zip(before).all(|(now, before)| now > before)
-            && self.world.run_until(ANSWERS_WITHIN, is_on_all_disks)
+            && self.await_rest()
+    }
+
+    /// Waits without clients until each journal has had a single file. Checkpoints alone call for a rewrite of the simulator's
+    /// small files, so with slow scans some node may always be in one.
+    fn await_rest(&mut self) -> bool {
+        let rested = Cell::new(SlotSet::EMPTY);
+        let all_rest = self.world.run_until(ANSWERS_WITHIN, |world| {
+            let tidy = SlotSet::first(world.nodes.len()).iter().filter(|slot| is_tidy(&world.nodes[slot.index()]));
+            rested.set(rested.get().union(tidy.collect()));
+            is_on_all_disks(world)
+        });
+        all_rest
+            || rested.get().len() == self.world.nodes.len()
+                && self.world.run_until(Duration::from_millis(5), journals_keep_up)
     }
 
     /// The last entry that each node has applied.
@@ -526,16 +541,15 @@ fn has_lost(world: &World) -> bool {
 
 /// Whether the cluster serves, each copy is on its disk, and no node has files from before its start.
 pub(super) fn is_on_all_disks(world: &World) -> bool {
-    let is_tidy = |process: &super::process::Process| {
-        process.host.files().all(|(name, _)| name.is_aside())
-            && process.journal.disk.list().is_ok_and(|listing| listing.numbers.len() == 1)
-            && process
-                .journal
-                .journal
-                .as_ref()
-                .is_some_and(|it| it.report().has_replaced_inherited && it.report().trouble.is_none())
-    };
     journals_keep_up(world) && world.nodes.iter().all(is_tidy)
+}
+
+/// Whether the node has a single file, and its journal has no trouble.
+fn is_tidy(process: &super::process::Process) -> bool {
+    let report = process.journal.journal.as_ref().map(Journal::report);
+    process.host.files().all(|(name, _)| name.is_aside())
+        && process.journal.disk.list().is_ok_and(|listing| listing.numbers.len() == 1)
+        && report.is_some_and(|report| report.has_replaced_inherited && report.trouble.is_none())
 }
 
 /// Whether the cluster serves, and all but the last moment's writes are on the disks of all their copies.
@@ -694,7 +708,7 @@ mod tests {
     #[test]
     #[ignore = "takes long: run with --include-ignored"]
     fn journals_that_wait_to_be_set_aside_are_not_deleted_after_another_restart() {
-        let (slot, set_aside) = (Slot(1), std::cell::Cell::new(0));
+        let (slot, set_aside) = (Slot(1), Cell::new(0));
         for seed in 0..4 {
             let complaints = tell_in(PowerCuts::of(4).world, seed, |operator| {
                 outlast_restarts_in_memory(operator);
@@ -714,7 +728,7 @@ mod tests {
     fn a_power_cut_right_after_journals_were_set_aside_does_not_set_their_successor_aside() {
         let slot = Slot(1);
         let set_aside = |world: &World| world.nodes[slot.index()].journal.disk.set_aside;
-        let was_cut = std::cell::Cell::new(false);
+        let was_cut = Cell::new(false);
         // Whether journals are set aside at all depends on the seed.
         for seed in (0..8).take_while(|_| !was_cut.get()) {
             let complaints = tell_in(PowerCuts::of(4).world, seed, |operator| {
