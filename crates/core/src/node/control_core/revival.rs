@@ -156,14 +156,12 @@ impl ControlCore {
     /// Logs the revivals since the view `before`.
     pub(super) fn note_revivals(&mut self, before: &View) {
         let view = &self.view;
-        if view.revived != before.revived {
-            let all: Vec<Revival> = view.revived.values().map(|(_, revival)| *revival).collect();
-            self.revivals.described = describe_revivals(&all, view.table.len());
-        }
-        if before.registered(view.me.slot) != Some(view.me) || view.registered(view.me.slot) != Some(view.me) {
+        if view.revived == before.revived {
             return;
         }
-        if view.revived != before.revived {
+        let all: Vec<Revival> = view.revived.values().map(|(_, revival)| *revival).collect();
+        self.revivals.described = describe_revivals(&all, view.table.len());
+        if before.registered(view.me.slot) == Some(view.me) && view.registered(view.me.slot) == Some(view.me) {
             let revivals: Vec<Revival> = before.new_revivals(&view.revived).map(|(_, revival)| revival).collect();
             let events = describe_revivals(&revivals, view.table.len()).into_iter().map(JournalEvent::Revived);
             self.outputs.extend(events.map(|event| ControlOutput::Event(ControlEvent::Journal(event))));
