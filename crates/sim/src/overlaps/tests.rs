@@ -17,6 +17,11 @@ fn two_copies(nodes: usize) -> WorldOptions {
     WorldOptions { replicas: Some(2), ..Overlaps::of(nodes).world }
 }
 
+/// Seven nodes have a majority without the three holders of a partition.
+fn three_copies_of_seven() -> WorldOptions {
+    WorldOptions { replicas: Some(3), ..Overlaps::of(7).world }
+}
+
 impl Operator<'_> {
     fn slow_down_fills(&mut self) {
         self.work(3);
@@ -81,6 +86,22 @@ impl Operator<'_> {
         self.deafen(Slot(2));
         self.start(&[0, 1]);
         self.work(8);
+    }
+
+    /// A holder of the first partition leaves its in-sync set and runs on. The power of the others fails, and their journals have
+    /// less than its own. Returns that node, and the others.
+    fn leave_with_newer_files(&mut self) -> (Slot, Vec<u8>) {
+        self.slow_down_fills();
+        let mut last = self.holders();
+        let left = Slot(last.remove(0));
+        for slot in &last {
+            self.world.nodes[usize::from(*slot)].journal.hangs_until = self.world.now + 2 * SECOND;
+        }
+        self.work(1);
+        self.world.suspend(left, SECOND / 4);
+        self.work_ms(400);
+        self.kill(&last);
+        (left, last)
     }
 
     fn expect_newer_files(&mut self, slot: Slot) {
@@ -380,29 +401,6 @@ fn newer_files_stay_although_no_founder_knows_that_its_survivor_was_expelled() {
         operator.start(&[2]);
         operator.expect_newer_files(Slot(2));
     });
-}
-
-impl Operator<'_> {
-    /// A holder of the first partition leaves its in-sync set and runs on. The power of the others fails, and their journals have
-    /// less than its own. Returns that node, and the others.
-    fn leave_with_newer_files(&mut self) -> (Slot, Vec<u8>) {
-        self.slow_down_fills();
-        let mut last = self.holders();
-        let left = Slot(last.remove(0));
-        for slot in &last {
-            self.world.nodes[usize::from(*slot)].journal.hangs_until = self.world.now + 2 * SECOND;
-        }
-        self.work(1);
-        self.world.suspend(left, SECOND / 4);
-        self.work_ms(400);
-        self.kill(&last);
-        (left, last)
-    }
-}
-
-/// Seven nodes have a majority without the three holders of a partition.
-fn three_copies_of_seven() -> WorldOptions {
-    WorldOptions { replicas: Some(3), ..Overlaps::of(7).world }
 }
 
 #[test]
