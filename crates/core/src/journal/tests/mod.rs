@@ -164,16 +164,20 @@ impl NodeFiles {
     }
 
     fn load_as(&mut self, cluster_name: &str) -> Loaded {
-        let options = JournalOptions {
+        let options = self.options(cluster_name);
+        self.kept.given.clear();
+        super::load(&mut self.kept, &mut self.disk, options, NOW, UNIX_MS)
+    }
+
+    fn options(&self, cluster_name: &str) -> JournalOptions {
+        JournalOptions {
             cluster_name: cluster_name.to_owned(),
             me: NodeId::new(Slot(0), Incarnation(1)),
             version: Version::ZERO,
             shards: 1,
             slack_bytes: 1 << 20,
             scans_per_step: if self.never_scans { 0 } else { 16 },
-        };
-        self.kept.given.clear();
-        super::load(&mut self.kept, &mut self.disk, options, NOW, UNIX_MS)
+        }
     }
 
     /// Starts a process without a journal.

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use jumpgate_types::api::{Operation, Precondition, PutMode};
 use jumpgate_types::base::{
-    Blob, ChangeNumber, ClusterId, Epoch, Incarnation, Instant, NodeId, PartitionId, PartitionRecord, RequestId,
+    Blob, ChangeNumber, ClusterId, Epoch, Incarnation, Instant, Level, NodeId, PartitionId, PartitionRecord, RequestId,
     ShardId, Slot,
 };
 
 use self::Event::*;
 use super::DiskFault::{Full, SyncsFail, SyncsHang};
-use super::{DiskFault, NOW, NodeFiles, UNIX_MS, check, empty, killed, list, stopped};
+use super::{DiskFault, NAME, NOW, NodeFiles, UNIX_MS, check, empty, killed, list, stopped};
 use crate::journal::file::{self, Entry};
 use crate::journal::writer::Sizes;
-use crate::journal::{Briefing, Copies, Fate, Journal, RecordedState, Shards};
+use crate::journal::{Briefing, Copies, Fate, Journal, Loaded, RecordedState, Shards, Survivor, load_survivor};
 use crate::placement::PartitionSet;
 use crate::replica::{Change, Replica, ReplicaOptions};
 
@@ -55,6 +55,8 @@ struct Shard {
     replica: Replica,
     is_in_sync: bool,
     has_overflowed: bool,
+    /// The changes of other partitions than p0.
+    other_changes: Vec<(PartitionId, Change)>,
 }
 
 impl Shards for Shard {
@@ -70,6 +72,7 @@ impl Copies for Shard {
 
     fn take_changes(&mut self, _: ClusterId, changes: &mut Vec<(PartitionId, Change)>) -> bool {
         self.replica.take_changes(|change| changes.push((P0, change)));
+        changes.append(&mut self.other_changes);
         std::mem::take(&mut self.has_overflowed)
     }
 
@@ -99,11 +102,15 @@ struct Process {
 impl Process {
     fn start(mut files: NodeFiles) -> Self {
         let loaded = files.load();
+        Self::of(files, loaded)
+    }
+
+    fn of(files: NodeFiles, loaded: Loaded) -> Self {
         let replica = Replica::new(P0, &Arc::new(ReplicaOptions::new(ME)));
         Self {
             files,
             journal: loaded.journal,
-            shard: Shard { replica, is_in_sync: false, has_overflowed: false },
+            shard: Shard { replica, is_in_sync: false, has_overflowed: false, other_changes: Vec::new() },
             briefing: Briefing { journal: loaded.files.journal, me: ME, ..Briefing::default() },
             has_leader: true,
             now: NOW,
@@ -201,6 +208,18 @@ impl Process {
         list(added.filter(|(_, names)| !names.is_empty()).map(|(number, names)| format!("{number}: {names}")), " | ")
     }
 
+    /// The partitions whose snapshots are whole in the newest file, in their order.
+    fn whole_snapshots(&self) -> Vec<PartitionId> {
+        let mut whole = Vec::new();
+        let newest = self.files.disk.files.values().last().expect("it has a file");
+        let read = file::read(newest.as_slice(), &mut |raw| {
+            whole.extend(matches!(raw.decode()?, Entry::Whole { .. }).then_some(raw.partition));
+            Ok(true)
+        });
+        read.expect("the file is sound");
+        whole
+    }
+
     /// The files, and what the journal reports about them.
     fn describe(&self) -> String {
         let report = self.journal.report();
@@ -293,13 +312,7 @@ fn a_new_copy_does_not_wait_for_the_rest_of_a_rewrite() {
     let process =
         process.after(&[Brief(|briefing| briefing.held = PartitionSet::first(20)), Run(3000), Rewrite, Run(50)]);
     let process = process.after(&[Brief(|briefing| briefing.held = PartitionSet::first(21)), Run(150)]);
-    let mut whole = Vec::new();
-    let newest = process.files.disk.files.values().last().expect("it has a file");
-    let read = file::read(newest.as_slice(), &mut |raw| {
-        whole.extend(matches!(raw.decode()?, Entry::Whole { .. }).then_some(raw.partition));
-        Ok(true)
-    });
-    read.expect("the file is sound");
+    let whole = process.whole_snapshots();
     assert!(whole.len() < 20 && whole.contains(&PartitionId(20)), "{whole:?}");
 }
 
@@ -310,6 +323,26 @@ fn a_new_copy_does_not_wait_for_the_paced_scan_of_a_large_one() {
     let process = process.after(&[Run(3000), Rewrite, Run(50)]);
     let written = process.written_by(&[Brief(|briefing| briefing.held = PartitionSet::first(2)), Run(350)]);
     assert!(written.contains("Whole Begin"), "{written}");
+}
+
+#[test]
+fn a_survivors_copy_that_no_file_has_is_scanned_before_those_that_continue_a_file() {
+    let mut files = stopped(3);
+    let mut offer = files.load_kept().report.offer().expect("the kept file is sound").clone();
+    let mut copies = std::mem::take(&mut files.kept.given);
+    // The survivor has a write that wasn't committed yet, and so is in no file.
+    let ahead = copies.get_mut(&P0).expect("the node holds it");
+    ahead.last.seq = ahead.last.seq.next();
+    offer.copies[P0.index()] = Some(ahead.last);
+    let other = (PartitionId(1), Change::Restored(copies[&PartitionId(1)].last));
+
+    let survivor = Survivor { offer, level: Level::FOURTH, copies };
+    let options = files.options(NAME);
+    let loaded = load_survivor(survivor, &mut files.kept, &mut files.disk, options, NOW, UNIX_MS);
+    let mut process = Process::of(files, loaded);
+    process.shard.other_changes.push(other);
+    let process = process.after(&[Join, Brief(|briefing| briefing.held = PartitionSet::first(2)), Run(10)]);
+    assert_eq!(process.whole_snapshots(), [P0, PartitionId(1)]);
 }
 
 #[test]
