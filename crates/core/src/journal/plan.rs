@@ -493,9 +493,12 @@ impl Lineage<'_> {
             let provenance = copy.spare.provenance;
             provenance.is_damaged || provenance.had_newer_writes || copy.taken.last > best.taken.last
         };
+        // A holder that has joined again, or taken part in a founding, may have new files that hide what it has lost.
+        let in_sync = self.last_state().map(|state| state.offer.holders[partition.index()].in_sync);
+        let are_only_silent = !set.holders().is_empty() && in_sync == Some(set.holders());
         is_recent
             && best.spare.copy.is_whole
-            && set.wait.is_none()
+            && (set.wait.is_none() || are_only_silent)
             && self.missing().is_empty()
             && !copies.iter().any(may_know_more)
     }

@@ -5,6 +5,7 @@ use jumpgate_types::base::rule::Rule;
 use jumpgate_types::base::{Instant, PartitionId};
 
 use super::*;
+use crate::disk::Disk;
 use crate::majorities::{SERVES_WITHIN, leading};
 use crate::requests::node_name;
 use crate::scenario::{get, put};
@@ -102,6 +103,22 @@ impl Operator<'_> {
         self.work_ms(400);
         self.kill(&last);
         (left, last)
+    }
+
+    /// The holders of the first partition lose their power one after the other. The last one is a stand-in, whose journal doesn't
+    /// have the partition yet. Returns that node.
+    fn lose_unrecorded_copy(&mut self) -> u8 {
+        let first = self.holders();
+        self.kill(&first[..1]);
+        let in_sync = |world: &World| leading(world).map(|node| node.view().table[0].in_sync).unwrap_or_default();
+        assert!(self.world.run_until(SERVES_WITHIN, |world| !in_sync(world).is_subset(set(&first))));
+        let stand_in = in_sync(self.world).difference(set(&first)).lowest().expect("it is in sync");
+        self.world.nodes[stand_in.index()].journal.hangs_until = Instant::FAR;
+        self.kill(&first[1..]);
+        assert!(self.world.run_until(SERVES_WITHIN, |world| in_sync(world) == set(&[stand_in.0])));
+        self.cut_power(stand_in);
+        self.world.nodes[stand_in.index()].journal.hangs_until = Instant::ZERO;
+        stand_in.0
     }
 
     fn expect_newer_files(&mut self, slot: Slot) {
@@ -488,4 +505,46 @@ fn a_node_that_has_joined_just_before_a_power_cut_keeps_its_newer_files() {
         operator.expect_newer_files(Slot(3));
     });
     assert_eq!(complaints, "");
+}
+
+#[test]
+fn a_power_cut_that_takes_a_new_copy_first_needs_no_operator() {
+    for seed in 0..3 {
+        let complaints = tell(&two_copies(7), seed, &|operator| {
+            operator.lose_unrecorded_copy();
+            // By then the other journals know that the partition has no primary.
+            operator.work_ms(1200);
+            operator.reboot_without(&[]);
+            operator.expect_all_served();
+        });
+        assert_eq!(complaints, "", "seed {seed}");
+    }
+}
+
+#[test]
+fn a_power_cut_does_not_hide_that_the_last_holder_has_returned_without_its_files() {
+    let complaints = tell(&two_copies(7), 0, &|operator| {
+        let last = operator.lose_unrecorded_copy();
+        *operator.disk(last.into()) = Disk::default();
+        operator.start(&[last]);
+        operator.work_ms(1500);
+        let present = operator.reboot_without(&[]);
+        operator.expect_current_copies_served(present);
+        operator.expect(operator.world.unserved().contains(&PartitionId(0)), "an older copy continues");
+    });
+    assert_eq!(complaints, "");
+}
+
+#[test]
+fn a_second_power_cut_loses_no_more_than_the_first_while_snapshots_are_slow() {
+    assert_needed(Rule::LoadedCopiesAreContinued, "has lost", &two_copies(3), |operator| {
+        operator.work(10);
+        operator.world.nodes.iter_mut().for_each(|it| it.journal.scans_slowly = true);
+        operator.reboot_without(&[]);
+        operator.expect_all_served();
+        operator.work_ms(2200);
+        operator.world.histories.is_gentle = true;
+        operator.reboot_without(&[]);
+        operator.expect_all_served();
+    });
 }
