@@ -7,6 +7,7 @@ import socket
 import struct
 import threading
 import time
+from collections.abc import Iterator
 from typing import Any
 
 from servers import Cluster
@@ -84,6 +85,17 @@ class LinkedCluster(Cluster):
             return f'stream = "{HOST}:{link.port}"\nbind_{line[0]}'
 
         return re.sub(r'^stream = "[\d.]+:(\d+)"', divert, super().settings(*options), flags=re.MULTILINE)
+
+    @contextlib.contextmanager
+    def delayed(self, seconds: float) -> Iterator[None]:
+        """Delays all links meanwhile."""
+        for link in self.links.values():
+            link.delay = seconds
+        try:
+            yield
+        finally:
+            for link in self.links.values():
+                link.delay = 0
 
     def stop(self) -> None:
         super().stop()

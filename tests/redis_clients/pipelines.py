@@ -39,13 +39,10 @@ def place(cluster: Cluster) -> tuple[int, int, int]:
 def transactions_and_pings_share_one_commit(cluster: LinkedCluster) -> None:
     """A reader would see the counts between several commits, which the delay keeps apart."""
     writer, reader = (Connection(cluster.standalone_port(place(cluster)[0])) for _ in range(2))
-    for link in cluster.links.values():
-        link.delay = 0.005
-    writer.send(commands("MULTI; INCR count; LPUSH queue job; EXEC; PING; INCR count") * 25)
     seen = set()
-    until("the last count", lambda: seen.add(reader.ask("GET", "count").value) or b"50" in seen)
-    for link in cluster.links.values():
-        link.delay = 0
+    with cluster.delayed(0.005):
+        writer.send(commands("MULTI; INCR count; LPUSH queue job; EXEC; PING; INCR count") * 25)
+        until("the last count", lambda: seen.add(reader.ask("GET", "count").value) or b"50" in seen)
     expect(seen - {None}, {b"50"})
 
 
@@ -104,11 +101,15 @@ def messages_to_different_channels_keep_their_order(cluster: LinkedCluster) -> N
 
 
 def transactions_on_different_tags_keep_their_order(cluster: LinkedCluster) -> None:
-    with contextlib.closing(Connection(cluster.redis_port(1))) as subscriber:
-        subscriber.ask("SUBSCRIBE", "done")
-        text = ";".join(f"MULTI; SET k{nth} 1; PUBLISH done {nth}; EXEC" for nth in range(12))
+    """Each entry's id has the time at which it was added. The delay keeps these times apart by more than clocks differ.
+
+    Messages wouldn't show the order: those of different primaries may overtake each other on the way to a subscriber.
+    """
+    text = ";".join(f"MULTI; XADD k{nth} * field 1; EXEC" for nth in range(12))
+    with cluster.delayed(0.005):
         replies = Connection(cluster.redis_port(2)).pipeline(commands(text + "; SET a 1; PING; EXISTS k1 k2 a"))
-        expect([int(subscriber.read().value[2].value) for _ in range(12)], list(range(12)))
+    times = [int(reply.value[0].value.split(b"-")[0]) for reply in replies[2:36:3]]
+    expect(times, sorted(set(times)))
     expect(replies[-1].value, b"3")
 
 
