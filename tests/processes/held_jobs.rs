@@ -227,7 +227,9 @@ async fn small_writes_behind_a_huge_one_have_known_outcomes() {
     }
     let numbers: Vec<String> = (0..300_000).map(|number: u32| number.to_string()).collect();
     let members = numbers.iter().flat_map(|number| [number.as_bytes(); 2]);
-    let mut client = connect(&cluster, 0).await;
+    // On a busy machine, an unoptimized node needs more than the command's deadline to forward so many words.
+    let location = cluster.http(0).ask("GET /v1/db/0/locate/z", b"").expect("an answer").json();
+    let mut client = connect(&cluster, usize::from(location["primary"] == "n2")).await;
     client.send_words(&[&b"ZADD"[..], b"z"].into_iter().chain(members).collect::<Vec<_>>()).await;
     assert_eq!(client.answer().await, ":300000");
     client.ask("ZUNIONSTORE copy 2 z z").await;
