@@ -109,6 +109,11 @@ impl LastSet {
         self.holder(slot).map(|holder| holder.entered)
     }
 
+    /// Whether a waiting partition has holders, and the log knows of no checkpoint since any of them entered.
+    pub(crate) fn has_only_new_holders(&self) -> bool {
+        !self.holders.is_empty() && self.holders.iter().all(|holder| holder.current_from == holder.entered)
+    }
+
     /// Whether a copy that ends at `last` has effects that the partition has gone on without.
     pub(crate) fn has_dropped(&self, last: Point) -> bool {
         // Epoch 0 stands for a copy that was taken, and has no later effect.

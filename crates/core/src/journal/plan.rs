@@ -493,14 +493,20 @@ impl Lineage<'_> {
             let provenance = copy.spare.provenance;
             provenance.is_damaged || provenance.had_newer_writes || copy.taken.last > best.taken.last
         };
-        // A holder that has joined again, or taken part in a founding, may have new files that hide what it has lost.
-        let in_sync = self.last_state().map(|state| state.offer.holders[partition.index()].in_sync);
-        let are_only_silent = !set.holders().is_empty() && in_sync == Some(set.holders());
         is_recent
             && best.spare.copy.is_whole
-            && (set.wait.is_none() || are_only_silent)
+            && (set.wait.is_none() || set.has_only_new_holders() && self.has_files_of(files, partition, set.holders()))
             && self.missing().is_empty()
             && !copies.iter().any(may_know_more)
+    }
+
+    /// Whether the founders have the files of the very processes that had `partition` in sync as its `holders`. The files
+    /// of a later process would hide a missing volume.
+    fn has_files_of(&self, files: &FounderFiles, partition: PartitionId, holders: SlotSet) -> bool {
+        let Some(RecordedState { offer, .. }) = self.last_state() else { return false };
+        let life = |slot: Slot| offer.registered.get(slot.index()).copied().flatten();
+        offer.holders[partition.index()].in_sync == holders
+            && holders.iter().all(|slot| life(slot).is_some_and(|life| files.lives.contains(&life)))
     }
 
     /// The last sets of the cluster that is founded by `choice`; `None` below level 6. If the founding `lacks_files`, those may

@@ -121,6 +121,12 @@ impl Operator<'_> {
         stand_in.0
     }
 
+    fn expect_first_partition_to_wait_after_a_cut(&mut self) {
+        let present = self.reboot_without(&[]);
+        self.expect_current_copies_served(present);
+        self.expect(self.world.unserved().contains(&PartitionId(0)), "an older copy continues");
+    }
+
     fn expect_newer_files(&mut self, slot: Slot) {
         let is_told = |world: &World| {
             let nodes = world.full_status(Slot(0)).map(|answer| answer.journal.nodes).unwrap_or_default();
@@ -523,14 +529,40 @@ fn a_power_cut_that_takes_a_new_copy_first_needs_no_operator() {
 
 #[test]
 fn a_power_cut_does_not_hide_that_the_last_holder_has_returned_without_its_files() {
+    for is_return_recorded in [true, false] {
+        let complaints = tell(&two_copies(7), 0, &|operator| {
+            let last = operator.lose_unrecorded_copy();
+            if !is_return_recorded {
+                operator.work_ms(1200);
+                operator.world.nodes.iter_mut().for_each(|it| it.journal.hangs_until = Instant::FAR);
+                operator.world.nodes[usize::from(last)].journal.hangs_until = Instant::ZERO;
+            }
+            *operator.disk(last.into()) = Disk::default();
+            operator.start(&[last]);
+            let has_state = |world: &World| world.nodes[usize::from(last)].journal.disk.synced_part().bytes() > 500;
+            assert!(operator.work_until(SERVES_WITHIN, has_state));
+            operator.work_ms(if is_return_recorded { 1200 } else { 100 });
+            operator.expect_first_partition_to_wait_after_a_cut();
+        });
+        assert_eq!(complaints, "", "recorded: {is_return_recorded}");
+    }
+}
+
+#[test]
+fn a_last_holder_with_an_older_volume_does_not_pass_for_a_new_copy() {
     let complaints = tell(&two_copies(7), 0, &|operator| {
-        let last = operator.lose_unrecorded_copy();
-        *operator.disk(last.into()) = Disk::default();
-        operator.start(&[last]);
-        operator.work_ms(1500);
-        let present = operator.reboot_without(&[]);
-        operator.expect_current_copies_served(present);
-        operator.expect(operator.world.unserved().contains(&PartitionId(0)), "an older copy continues");
+        let holders = operator.holders();
+        let older = operator.disk(holders[1].into()).synced_part();
+        operator.slow_down_fills();
+        operator.work(2);
+        for slot in &holders {
+            operator.kill(&[*slot]);
+            operator.work_ms(300);
+        }
+        operator.work_ms(900);
+        *operator.disk(holders[1].into()) = older;
+        operator.world.histories.writes.distrust(operator.world.now, Slot(holders[1]), None);
+        operator.expect_first_partition_to_wait_after_a_cut();
     });
     assert_eq!(complaints, "");
 }
