@@ -354,7 +354,9 @@ impl Holdings {
     /// the same versions.
     fn leap_for_unrecorded_runs(&mut self, surveys: &[Survey]) {
         self.version_max = self.version_max.max(self.state.origin.version_floor);
-        for survey in surveys.iter().rev().take_while(|survey| survey.state.is_none()) {
+        // The earliest process comes first: its clock may have been ahead of the later ones'.
+        let first = surveys.iter().rposition(|survey| survey.state.is_some()).map_or(0, |recorded| recorded + 1);
+        for survey in &surveys[first..] {
             if is_enforced(Rule::UnrecordedRunsCount) {
                 self.version_max =
                     Version(self.version_max.max(survey.version_max).0.saturating_add(VERSION_LEAP_MICROS));
@@ -411,5 +413,17 @@ mod tests {
         let chains = BTreeMap::from([(PartitionId(0), vec![(1, snapshot)]), (PartitionId(1), vec![(4, snapshot)])]);
         let copies = chains.keys().map(|partition| (*partition, KeptCopy::default())).collect();
         assert_eq!(replaced_files(&Holdings::default(), &surveys, &chains, &copies), [1, 3, 4]);
+    }
+
+    #[test]
+    fn each_unrecorded_run_leaps_beyond_the_one_before_although_the_clock_was_set_back() {
+        let clocks = [10 * VERSION_LEAP_MICROS, 1].map(Version);
+        let surveys = clocks.map(|version_max| Survey { version_max, ..Survey::default() });
+        let after = |runs: usize| {
+            let mut holdings = Holdings::default();
+            holdings.leap_for_unrecorded_runs(&surveys[..runs]);
+            holdings.version_max.0
+        };
+        assert_eq!(after(2), after(1) + VERSION_LEAP_MICROS);
     }
 }
