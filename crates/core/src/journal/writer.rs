@@ -806,17 +806,11 @@ impl Journal {
     /// no file has doesn't wait for that, because a rewrite may take minutes.
     fn queue_missing_snapshots(&mut self, briefing: &Briefing) {
         let Some(newest) = self.files.last() else { return };
-        let is_recorded = |partition: &PartitionId| {
-            // The changes of a continued copy are of no use while its beginning is only in memory or in a kept file.
-            let counts =
-                |it: &SnapshotState| *it != SnapshotState::Continuing || self.inherited.journaled.contains(*partition);
-            self.files.iter().any(|file| file.live.get(partition).is_some_and(counts))
-        };
+        let is_live = |partition: &PartitionId| self.files.iter().any(|file| file.live.contains_key(partition));
         let scanned = self.scan.as_ref().map(|scan| scan.partition);
         if !self.scan_queue.is_empty() || scanned.is_some() {
-            self.scan_queue.retain(is_recorded);
-            let missing =
-                briefing.held.iter().filter(|partition| !is_recorded(partition) && Some(*partition) != scanned);
+            self.scan_queue.retain(is_live);
+            let missing = briefing.held.iter().filter(|partition| !is_live(partition) && Some(*partition) != scanned);
             return self.scan_queue.extend(missing);
         }
         if self.report.is_rewriting || briefing.held.is_empty() {
@@ -827,8 +821,13 @@ impl Journal {
         }
         self.scan_queue
             .extend(briefing.held.iter().filter(|partition| newest.live.get(partition) != Some(&SnapshotState::Whole)));
-        // Copies that no file has sort last, so they are scanned first.
-        self.scan_queue.sort_by_cached_key(|partition| !is_recorded(partition));
+        // Copies whose changes go to no file sort last, so they are scanned first. Next are those whose changes continue what only
+        // a survivor's memory or a kept file has.
+        let lacks_beginning = |partition: &PartitionId| {
+            newest.live.get(partition) == Some(&SnapshotState::Continuing)
+                && !self.inherited.journaled.contains(*partition)
+        };
+        self.scan_queue.sort_by_cached_key(|partition| (!is_live(partition), lacks_beginning(partition)));
         if std::mem::replace(&mut self.report.is_rewriting, !self.scan_queue.is_empty()) && self.scan_queue.is_empty() {
             (self.checkpoint_at, self.wants_rewrite) = (self.now, false);
         }

@@ -326,7 +326,7 @@ fn a_new_copy_does_not_wait_for_the_paced_scan_of_a_large_one() {
 }
 
 #[test]
-fn a_survivors_copy_that_no_file_has_is_scanned_before_those_that_continue_a_file() {
+fn copies_that_no_file_has_are_scanned_before_those_that_continue_a_file() {
     let mut files = stopped(3);
     let mut offer = files.load_kept().report.offer().expect("the kept file is sound").clone();
     let mut copies = std::mem::take(&mut files.kept.given);
@@ -341,8 +341,8 @@ fn a_survivors_copy_that_no_file_has_is_scanned_before_those_that_continue_a_fil
     let loaded = load_survivor(survivor, &mut files.kept, &mut files.disk, options, NOW, UNIX_MS);
     let mut process = Process::of(files, loaded);
     process.shard.other_changes.push(other);
-    let process = process.after(&[Join, Brief(|briefing| briefing.held = PartitionSet::first(2)), Run(10)]);
-    assert_eq!(process.whole_snapshots(), [P0, PartitionId(1)]);
+    let process = process.after(&[Join, Brief(|briefing| briefing.held = PartitionSet::first(3)), Run(10)]);
+    assert_eq!(process.whole_snapshots(), [2, 0, 1].map(PartitionId), "p2 is a new copy");
 }
 
 #[test]
