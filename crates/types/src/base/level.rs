@@ -25,8 +25,10 @@ impl Level {
     pub const FIFTH: Self = Self(5);
     /// The level of release 0.6.0.
     pub const SIXTH: Self = Self(6);
+    /// The level of release 0.7.0.
+    pub const SEVENTH: Self = Self(7);
     /// The highest level that this program knows.
-    pub const NEWEST: Self = Self::SIXTH;
+    pub const NEWEST: Self = Self::SEVENTH;
 
     /// What this level adds, for users.
     #[must_use]
@@ -68,6 +70,7 @@ impl Level {
                 "CONFIG SET of maxmemory, and `jumpgate reload` for all nodes",
                 "zones, and chosen primaries for databases",
             ],
+            Self::SEVENTH => &["every node follows the rules of 0.7.0, because earlier releases can no longer join"],
             _ => &[],
         }
     }
@@ -112,6 +115,8 @@ impl Release {
     pub const FOURTH: Self = Self { major: 0, minor: 4, patch: 0 };
     /// The release that brought level 5.
     pub const FIFTH: Self = Self { major: 0, minor: 5, patch: 0 };
+    /// The release that brought level 6.
+    pub const SIXTH: Self = Self { major: 0, minor: 6, patch: 0 };
     /// The release of this program.
     pub const THIS: Self = Self {
         major: number(env!("CARGO_PKG_VERSION_MAJOR")),
@@ -159,6 +164,7 @@ impl SupportedLevels {
             Level::THIRD => Release::THIRD,
             Level::FOURTH => Release::FOURTH,
             Level::FIFTH => Release::FIFTH,
+            Level::SIXTH => Release::SIXTH,
             _ => Release::THIS,
         };
         Self { newest, release, cluster }
@@ -176,8 +182,16 @@ mod tests {
     fn a_release_is_the_version_of_the_package() {
         assert_eq!(Release::THIS.to_string(), env!("CARGO_PKG_VERSION"));
         assert!(
-            [Release::FIRST, Release::SECOND, Release::THIRD, Release::FOURTH, Release::FIFTH, Release::THIS]
-                .is_sorted_by(|a, b| a < b)
+            [
+                Release::FIRST,
+                Release::SECOND,
+                Release::THIRD,
+                Release::FOURTH,
+                Release::FIFTH,
+                Release::SIXTH,
+                Release::THIS
+            ]
+            .is_sorted_by(|a, b| a < b)
         );
     }
 
