@@ -388,7 +388,7 @@ def manifest():
         run("kubectl apply -f -", re.sub(r"      affinity:\n(        .*\n)+", "", text))
 
     run(f"kubectl create secret generic jumpgate-secret --from-literal secret={os.urandom(16).hex()}")
-    apply(run(f"git -C {ROOT} show 0c5d4394:deploy/kubernetes.yaml"), RELEASED)
+    apply(run(f"git -C {ROOT} show f7b33a0d:deploy/kubernetes.yaml"), RELEASED)
     run(f"kubectl rollout status statefulset jumpgate --timeout {PATIENCE_S}s")
     queue = Queue("jumpgate.manifest")
     with step("the released manifest", queue):
