@@ -1,6 +1,9 @@
 //! A node's folder for kept data. The control core decides what happens there; `jumpgate_core::keep` names the files.
 //!
 //! A file is written as `n1.kept.part`, and renamed when it is complete. No rename replaces another file.
+//!
+//! A node may have a second folder, for a file that the disk doesn't take. The core sees the files of both as one folder, and a
+//! rename leaves a file in the folder where it is.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,7 +27,7 @@ use super::ServerError;
 use super::foreign_files::ForeignFiles;
 use super::journal::Journaler;
 use super::keep_space::{self, Space};
-use super::kept_folder::{self, folder_of};
+use super::kept_folder::{self, folder_of, with_end};
 use super::memory_plan::MemoryPlan;
 use super::private_files::{self, unless_missing};
 use crate::config::Config;
@@ -36,6 +39,8 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// The suffix of an empty file that exists while a process without a journal runs. If a start finds it, the last
 /// process was killed.
 const RUNNING: &str = ".running";
+/// The suffix of a file that is being written.
+const PART: &str = ".part";
 
 /// Warns if the node ends while its file is being written. Returns whether it warned.
 pub(super) fn tell_unwritten(keeper: Option<&Arc<Keeper>>) -> bool {
@@ -56,6 +61,8 @@ pub(super) struct Keeper {
     node: String,
     cluster: String,
     file: PathBuf,
+    /// See [`kept_folder::fallback_file`].
+    fallback: Option<PathBuf>,
     journaler: Option<Journaler>,
     foreign: ForeignFiles,
     /// See [`private_files::open`].
@@ -75,7 +82,7 @@ impl Keeper {
     /// If a folder can't be used, or another process writes this node's journal.
     pub(super) fn of(config: &Config, slot: Slot) -> Result<Option<Arc<Self>>, ServerError> {
         let Some(file) = kept_folder::kept_file(config, slot) else { return Ok(None) };
-        let keeper = Self::new(config, slot, file);
+        let keeper = Self { fallback: kept_folder::fallback_file(config, slot), ..Self::new(config, slot, file) };
         if let Some(Journaler { paths, .. }) =
             keeper.journaler.as_ref().filter(|journaler| journaler.paths.are_in_use())
         {
@@ -88,9 +95,13 @@ impl Keeper {
         keeper.journaler.as_ref().map_or(Ok(()), Journaler::require_folder)?;
         if let Some(configured) = config.kept_file(slot).filter(|_| config.cluster.keep.is_some()) {
             kept_folder::fetch_files(config, slot).map_err(|error| refusal(&error, folder_of(&configured)))?;
-            keeper.require_folder(keeper.folder())?;
-            // Nothing shows whether this is the node's first start, and an upgrade must not keep a node from starting.
-            keeper.require_private_files(keeper.folder()).unwrap_or_else(|refusal| error!("{refusal}"));
+            match keeper.require_folder(keeper.folder()) {
+                // Nothing shows whether this is the node's first start, and an upgrade must not keep a node from
+                // starting.
+                Ok(()) => keeper.require_private_files(keeper.folder()).unwrap_or_else(|refusal| error!("{refusal}")),
+                Err(refusal) if keeper.fallback.is_some() => warn!("{refusal}"),
+                Err(refusal) => return Err(refusal),
+            }
         }
         Ok(Some(Arc::new(keeper)))
     }
@@ -128,6 +139,7 @@ impl Keeper {
             node: config.nodes[slot.index()].id.clone(),
             cluster: config.cluster.name.clone(),
             file,
+            fallback: None,
             journaler: Journaler::of(config, slot),
             foreign: ForeignFiles::of(config, slot),
             is_trusted: config.cluster.trust_folders,
@@ -140,7 +152,7 @@ impl Keeper {
     /// Refuses a folder in which no file can be created, and warns of a small one. The error names the path
     /// `configured`.
     fn require_folder(&self, configured: &Path) -> Result<(), ServerError> {
-        self.probe(|_| Ok(())).map_err(|error| refusal(&error, configured))?;
+        probe(&self.file, |_| Ok(())).map_err(|error| refusal(&error, configured))?;
         if let Some(shortage) = Space::of(self.folder()).shortage(self.memory_bytes_max) {
             warn!(
                 "[cluster] keep: {} may not be able to keep all of its data when all nodes are stopped: {shortage}",
@@ -152,7 +164,7 @@ impl Keeper {
 
     /// Refuses a folder whose files the next start would refuse.
     fn require_private_files(&self, configured: &Path) -> Result<(), ServerError> {
-        self.probe(|file| private_files::require_private(file, self.is_trusted))
+        probe(&self.file, |file| private_files::require_private(file, self.is_trusted))
             .map_err(|error| refusal(&error, configured))
     }
 
@@ -161,20 +173,26 @@ impl Keeper {
     }
 
     fn with_end(&self, end: &str) -> PathBuf {
-        kept_folder::with_end(&self.file, end)
+        with_end(&self.file, end)
     }
 
-    fn part(&self) -> PathBuf {
-        self.with_end(".part")
+    /// The paths at which a kept file may be written, the preferred one first.
+    fn places(&self) -> impl Iterator<Item = &PathBuf> {
+        std::iter::once(&self.file).chain(&self.fallback)
+    }
+
+    /// The place that has a file with this `end`, or else the usual one. If both have one, the disk has refused the newer.
+    fn place_of(&self, end: &str) -> &Path {
+        self.fallback.as_ref().filter(|fallback| with_end(fallback, end).exists()).unwrap_or(&self.file)
     }
 
     fn path(&self, name: FileName) -> PathBuf {
-        self.with_end(&name.suffix())
+        with_end(self.place_of(&name.suffix()), &name.suffix())
     }
 
     fn names(&self) -> Vec<FileName> {
         let stem = self.file.file_name().unwrap_or_default().to_string_lossy();
-        let entries = fs::read_dir(self.folder()).into_iter().flatten().flatten();
+        let entries = self.places().flat_map(|place| fs::read_dir(folder_of(place))).flatten().flatten();
         let listed =
             entries.filter_map(|entry| FileName::from_suffix(entry.file_name().to_str()?.strip_prefix(&*stem)?));
         // `Kept` and `Used` must be found even if the folder can't be listed. After any error but "not found" they
@@ -186,13 +204,8 @@ impl Keeper {
         let mut names: Vec<FileName> = listed.filter(|name| name.is_aside()).collect();
         names.extend([FileName::Kept, FileName::Used].into_iter().filter(may_exist));
         names.sort_unstable();
+        names.dedup();
         names
-    }
-
-    /// Creates a file, does `check` with it, and deletes it.
-    fn probe(&self, check: impl FnOnce(&fs::File) -> io::Result<()>) -> io::Result<()> {
-        let path = self.with_end(".probe");
-        check(&private_files::replace(&path)?).and(fs::remove_file(path))
     }
 
     // ---- the start ---------------------------------------------------------------------------------------------
@@ -203,12 +216,13 @@ impl Keeper {
     /// # Errors
     /// If the journal's threads can't be started.
     pub(super) fn load(&self, engine: &Arc<Engine>, survivor: Option<Survivor>) -> io::Result<ControlInput> {
-        let bytes = self.file.metadata().map_or(0, |metadata| metadata.len());
-        if let Some(shortage) = self.file.parent().and_then(|folder| keep_space::shortage_of_loading(folder, bytes)) {
+        let file = self.path(FileName::Kept);
+        let bytes = file.metadata().map_or(0, |metadata| metadata.len());
+        if let Some(shortage) = keep_space::shortage_of_loading(folder_of(&file), bytes) {
             warn!(
                 "[cluster] keep: the kernel may kill this node while it loads {}: {shortage}. The file stays. Start the \
                  node in a new container, or with more memory",
-                self.file.display()
+                file.display()
             );
         }
         let (begun, mut loading) = (Instant::now(), Loading { keeper: self, engine });
@@ -288,7 +302,7 @@ impl Keeper {
         // data, so it must not end.
         let marked = renamed.or_else(unless_missing);
         if let Err(error) = &marked {
-            error!("[cluster] keep: {} can't be renamed: {error}", self.file.display());
+            error!("[cluster] keep: {} can't be renamed: {error}", self.path(FileName::Kept).display());
             self.is_unmarked.store(true, Ordering::Relaxed);
         }
         marked.is_ok()
@@ -307,11 +321,11 @@ impl Keeper {
     }
 
     fn try_set_aside(&self, name: FileName, why: &str) -> io::Result<()> {
-        let aside = name.aside(&self.names());
+        let (path, aside) = (self.path(name), name.aside(&self.names()));
         self.rename(name, aside)?;
         warn!(
             "{} is set aside as {}: {why}. If you don't need its data: jumpgate delete-set-aside, at this node",
-            self.path(name).display(),
+            path.display(),
             self.path(aside).display()
         );
         Ok(())
@@ -323,9 +337,10 @@ impl Keeper {
     }
 
     fn rename(&self, from: FileName, to: FileName) -> io::Result<()> {
-        fs::rename(self.path(from), self.path(to))?;
+        let place = self.place_of(&from.suffix());
+        fs::rename(with_end(place, &from.suffix()), with_end(place, &to.suffix()))?;
         // The rename must survive a power cut, but the caller can't wait for the disk.
-        let folder = self.folder().to_owned();
+        let folder = folder_of(place).to_owned();
         std::thread::spawn(move || private_files::sync_folder(&folder));
         Ok(())
     }
@@ -399,34 +414,53 @@ impl Keeper {
 
     /// Whether a file of `bytes` can be written. Logs why not.
     pub(super) fn has_room(&self, bytes: u64) -> bool {
-        let refusal = self.probe(|file| keep_space::reserve(file, self.folder(), bytes)).err();
-        refusal.iter().for_each(|error| error!("[cluster] keep: {} can't be written: {error}", self.file.display()));
-        refusal.is_none()
+        self.places().any(|place| {
+            let reserved = probe(place, |file| self.reserve(file, place, bytes));
+            reserved
+                .inspect_err(|error| error!("[cluster] keep: {} can't be written: {error}", place.display()))
+                .is_ok()
+        })
+    }
+
+    /// Makes room for `bytes` in the new `file` at `place`.
+    fn reserve(&self, file: &fs::File, place: &Path, bytes: u64) -> io::Result<()> {
+        // The node's limit for data leaves no memory for the fallback. If the kernel killed the node for it, the data would be
+        // lost, while a node that waits still has it.
+        if place != self.file
+            && let Some(shortage) = Space::of(folder_of(place)).shortage_of_memory(bytes)
+        {
+            return Err(io::Error::other(shortage));
+        }
+        keep_space::reserve(file, folder_of(place), bytes)
     }
 
     /// Writes the file of an ended `engine`. Returns whether it is complete. After a failure, the caller may try again
     /// if [`Unwritten::is_whole`].
     pub(super) fn write(&self, engine: &Engine, data: &mut Unwritten) -> bool {
-        let begun = Instant::now();
         self.is_writing.store(true, Ordering::Relaxed);
-        let written = self.try_write(engine, data);
-        self.is_writing.store(written.is_err(), Ordering::Relaxed);
-        match written {
+        let is_written = self.places().any(|place| !data.has_freed && self.write_at(place, engine, data));
+        self.is_writing.store(!is_written, Ordering::Relaxed);
+        is_written
+    }
+
+    fn write_at(&self, place: &Path, engine: &Engine, data: &mut Unwritten) -> bool {
+        let begun = Instant::now();
+        match self.try_write(place, engine, data) {
             Ok((keys, bytes)) => {
                 info!(
                     "{} keeps {} keys in {} ({}), written within {:.1?}: the cluster continues with them at its next start",
                     self.node,
                     HumanCount(keys),
-                    self.file.display(),
+                    place.display(),
                     HumanBytes(bytes),
                     begun.elapsed()
                 );
                 true
             }
             Err(error) => {
-                let _ = fs::remove_file(self.part());
-                if data.error.replace(error.kind()) != Some(error.kind()) {
-                    error!("[cluster] keep: {} can't be written: {error}", self.file.display());
+                let _ = fs::remove_file(with_end(place, PART));
+                if data.errors.insert(place.to_owned(), error.kind()) != Some(error.kind()) {
+                    error!("[cluster] keep: {} can't be written: {error}", place.display());
                 }
                 false
             }
@@ -438,11 +472,12 @@ impl Keeper {
         self.is_writing.store(false, Ordering::Relaxed);
     }
 
-    fn try_write(&self, engine: &Engine, data: &mut Unwritten) -> io::Result<(u64, u64)> {
-        let (offer, frees) = (&data.offer, keep_space::lies_in_memory(self.folder()));
-        let file = private_files::replace(&self.part())?;
+    fn try_write(&self, place: &Path, engine: &Engine, data: &mut Unwritten) -> io::Result<(u64, u64)> {
+        let part = with_end(place, PART);
+        let file = private_files::replace(&part)?;
+        let (offer, frees) = (&data.offer, keep_space::lies_in_memory(folder_of(place)));
         // Reserve first: if the data doesn't fit, no copy has been freed yet.
-        keep_space::reserve(&file, self.folder(), *data.bytes.get_or_insert_with(|| engine.kept_bytes()))?;
+        self.reserve(&file, place, *data.bytes.get_or_insert_with(|| engine.kept_bytes()))?;
         let out = BufWriter::with_capacity(BUFFER_BYTES, file);
         // A reader counts every time to live from the time in the head, so all copies are written as of that moment.
         let (now, now_unix_ms) = (engine.now(), unix_ms());
@@ -463,11 +498,19 @@ impl Keeper {
         file.set_len(bytes)?;
         // Slow on a disk, immediate on tmpfs.
         file.sync_all()?;
-        self.make_way(FileName::Kept)?;
-        fs::rename(self.part(), &self.file)?;
-        private_files::sync_folder(self.folder())?;
+        // An older file on a disk that refuses the rename too is in nobody's way: the fallback is read first.
+        self.make_way(FileName::Kept)
+            .or_else(|error| if place == self.file || place.exists() { Err(error) } else { Ok(()) })?;
+        fs::rename(part, place)?;
+        private_files::sync_folder(folder_of(place))?;
         Ok((keys, bytes))
     }
+}
+
+/// Creates a file beside `place`, does `check` with it, and deletes it.
+fn probe(place: &Path, check: impl FnOnce(&fs::File) -> io::Result<()>) -> io::Result<()> {
+    let path = with_end(place, ".probe");
+    check(&private_files::replace(&path)?).and(fs::remove_file(path))
 }
 
 fn refusal(error: &io::Error, folder: &Path) -> ServerError {
@@ -486,8 +529,8 @@ pub(super) struct Unwritten {
     bytes: Option<u64>,
     taken: BTreeMap<PartitionId, KeptCopy>,
     has_freed: bool,
-    /// Why the last try has failed.
-    error: Option<io::ErrorKind>,
+    /// Why the last try at each place has failed.
+    errors: BTreeMap<PathBuf, io::ErrorKind>,
 }
 
 impl Unwritten {
@@ -496,8 +539,8 @@ impl Unwritten {
     }
 
     /// Whether a try has failed, and all copies are still in memory.
-    pub(super) const fn is_whole(&self) -> bool {
-        self.error.is_some() && !self.has_freed
+    pub(super) fn is_whole(&self) -> bool {
+        !self.errors.is_empty() && !self.has_freed
     }
 }
 
@@ -513,7 +556,8 @@ impl Storage for Loading<'_> {
     }
 
     fn rename_unfinished(&mut self, to: FileName) {
-        let (part, to) = (self.keeper.part(), self.keeper.path(to));
+        let place = self.keeper.place_of(PART);
+        let (part, to) = (with_end(place, PART), with_end(place, &to.suffix()));
         if !part.is_file() {
             return;
         }

@@ -62,6 +62,12 @@ impl Space {
             let free = HumanBytes(free);
             return Some(format!("its folder has room for {free}, and tables may take {full} ([limits] memory)"));
         }
+        self.shortage_of_memory(bytes)
+    }
+
+    /// Why tables of `bytes` and their file may not fit into the memory of the process; `None` if they do.
+    pub(super) fn shortage_of_memory(self, bytes: u64) -> Option<String> {
+        let full = HumanBytes(bytes);
         // Tables give little memory back while they shrink.
         let needed = 2 * bytes + BESIDE_TABLES;
         let memory = self.memory.filter(|memory| *memory < needed)?;

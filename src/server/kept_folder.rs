@@ -2,7 +2,7 @@
 //!
 //! A kept file in memory costs over a third of a node's capacity. So a node with a journal on a disk writes its file beside that,
 //! even if `[cluster] keep` names a folder in memory. A link there, `n1.kept.moved`, leads a later start without the journal
-//! to the files.
+//! to the files. While the disk is full, the folder in memory is the [`fallback_file`]'s.
 
 use std::ffi::OsString;
 use std::os::unix::fs::symlink;
@@ -11,7 +11,7 @@ use std::{fs, io};
 
 use jumpgate_core::keep::FileName;
 use jumpgate_types::base::Slot;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::keep_space::lies_in_memory;
 use super::private_files::{self, unless_missing};
@@ -29,6 +29,11 @@ pub(super) fn kept_file(config: &Config, slot: Slot) -> Option<PathBuf> {
     journal.and_then(|folder| Some(folder.join(configured.file_name()?))).or(Some(configured))
 }
 
+/// Where the kept file of the node in `slot` goes if the disk doesn't take it: the folder in memory that `keep` names.
+pub(super) fn fallback_file(config: &Config, slot: Slot) -> Option<PathBuf> {
+    config.kept_file(slot).filter(|configured| kept_file(config, slot).as_ref() != Some(configured))
+}
+
 /// Whether the kept file of the node in `slot` takes memory.
 pub(super) fn is_in_memory(config: &Config, slot: Slot) -> bool {
     kept_file(config, slot).is_some_and(|file| would_lie_in_memory(&file))
@@ -42,16 +47,19 @@ fn would_lie_in_memory(path: &Path) -> bool {
 /// Moves the files of the node in `slot` to the folder of its [`kept_file`], from wherever its last start has left them.
 ///
 /// # Errors
-/// If a file can't be moved. It stays whole where it is.
+/// If a file can't be moved, unless the node can use it as its [`fallback_file`]. It stays whole where it is.
 pub(super) fn fetch_files(config: &Config, slot: Slot) -> io::Result<()> {
     let Some((configured, file)) = config.kept_file(slot).zip(kept_file(config, slot)) else { return Ok(()) };
     let link = with_end(&configured, LINK);
     let linked = fs::read_link(&link).ok();
-    for former in linked.iter().chain([&configured]).filter(|former| **former != file) {
+    if let Some(former) = linked.as_ref().filter(|former| **former != file) {
         move_files(former, &file, config.cluster.trust_folders)?;
     }
     if file == configured {
         return linked.map_or(Ok(()), |_| fs::remove_file(link));
+    }
+    if let Err(error) = move_files(&configured, &file, config.cluster.trust_folders) {
+        warn!("[cluster] keep: a file stays in memory, because it can't go to {}: {error}", folder_of(&file).display());
     }
     // This also makes the link's folder.
     private_files::replace(&link)?;
@@ -80,8 +88,8 @@ fn move_file(source: &Path, to: &Path, end: &str, is_trusted: bool) -> io::Resul
     let copy_path = with_end(to, MOVING);
     let mut original = private_files::open(source, is_trusted)?;
     let mut copy = private_files::replace(&copy_path)?;
-    let bytes = io::copy(&mut original, &mut copy).inspect_err(|_| _ = fs::remove_file(&copy_path))?;
-    copy.sync_all()?;
+    let copied = io::copy(&mut original, &mut copy).and_then(|bytes| copy.sync_all().map(|()| bytes));
+    let bytes = copied.inspect_err(|_| _ = fs::remove_file(&copy_path))?;
     let target = with_end(to, end);
     if let Some(name) = FileName::from_suffix(end).filter(|_| target.exists()) {
         let mut taken = Vec::new();

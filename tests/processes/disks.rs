@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use jumpgate::config::Config;
-use jumpgate_testing::processes::{Cluster, Scratch, Start, add_redis_standalone, contents, until};
+use jumpgate_testing::processes::{Cluster, Contents, Scratch, Start, add_redis_standalone, contents, until};
 
 use super::journal::{ask, command, start};
 
@@ -125,6 +125,29 @@ fn a_planned_stop_waits_for_room_or_for_a_second_signal() {
             assert_eq!(disks.cluster.stop(0).code(), Some(1));
         }
     }
+}
+
+#[test]
+#[ignore = "takes long: run with --include-ignored"]
+fn a_stop_with_full_disks_keeps_the_data_in_memory_where_the_next_start_finds_it() {
+    let Some([memory, _]) = Scratch::in_memory_and_on_disk() else { return };
+    let mut disks = Disks::prepare(3, |config| config.cluster.keep = Some(memory.file("{node}")));
+    let nodes = [0, 1, 2];
+    start(&mut disks.cluster, &nodes);
+    disks.set("full", true);
+    let mut stored = Contents::new();
+    for stays_full in [true, false] {
+        let late = contents(&format!("{stays_full}/"), 100);
+        disks.cluster.put_all(&nodes, &late);
+        stored.extend(late);
+        nodes.iter().for_each(|node| disks.cluster.process(*node).signal("TERM"));
+        assert_eq!(nodes.map(|node| disks.cluster.wait(node).code()), [Some(0); 3]);
+        disks.set("full", stays_full);
+        nodes.iter().for_each(|node| disks.cluster.spawn(*node));
+        disks.cluster.wait_until_whole();
+        disks.cluster.expect(&nodes, &stored);
+    }
+    assert_eq!(["n1/n1.kept", "n1/n1.kept.used"].map(|name| memory.file(name).exists()), [false; 2]);
 }
 
 #[test]
