@@ -1,4 +1,4 @@
-//! Real nodes read what releases 0.2.0 to 0.5.0 left on disk.
+//! Real nodes read what releases 0.2.0 to 0.6.0 left on disk.
 //!
 //! `tests/upgrades/` has what each released program wrote of one cluster with three nodes and four partitions: an
 //! export, an export with `--text`, and each node's kept file. What expires does so after a hundred years.
@@ -13,12 +13,17 @@
 //! The cluster of 0.5.0 imported the export of 0.4.0, and was killed. Its second run got a third library and the keys of database 4,
 //! and database 3 followed a Redis until the import was killed. `killed` and `stopped` are as for 0.4.0, with promise files.
 //! `redis-server` is the folder of the program under that name, which has loaded a dump, changed a key, and was killed.
+//!
+//! The cluster of 0.6.0 had three zones and a chosen primary. It imported the export of 0.5.0, and was killed. Its second run got
+//! the keys of database 5. `waiting` is from five nodes with zones and two copies: n1 and n5, which held database 1, were killed
+//! some seconds before the others. As `redis-server` with `appendonly`, the program loaded a dump of Redis, saved, changed a
+//! key, and was killed. Then it ran again, and was stopped.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use jumpgate::config::Config;
+use jumpgate::config::{Config, Replicas};
 use jumpgate_testing::bank::redis::{Redis, Reply};
 use jumpgate_testing::cluster::{Builder, InProcess};
 use jumpgate_testing::processes::{PortBlock, Process};
@@ -123,6 +128,18 @@ impl Cluster {
         let unfollow = self.run(&["import", "--unfollow"]);
         assert_eq!(unfollow.code, 0, "{unfollow:?}");
         assert_eq!(self.ask(3, &["INCR", "followed"]), Reply::text("3"));
+    }
+
+    fn assert_has_the_records_of_0_6_0(&self) {
+        self.assert_exports_like("0.6.0");
+        self.assert_serves_the_records_of_0_4_0();
+        assert_eq!(self.ask(5, &["GET", "twice"]), Reply::text("2"));
+    }
+
+    fn assert_continues_the_cluster_of_0_6_0(&self) {
+        self.assert_has_the_records_of_0_6_0();
+        assert_eq!(self.ask(0, &["EVALSHA", LOADED_SCRIPT, "0"]), Reply::text("7"));
+        assert_eq!(self.0.core(0).level(), Level::SIXTH, "no operator has finished the upgrade");
     }
 
     fn assert_serves_the_records_of_0_4_0(&self) {
@@ -375,11 +392,15 @@ fn redis_server_continues_in_the_folder_of_0_5_0() {
     std::fs::rename(journal.folder(), folder.file("jumpgate")).expect("both are on one disk");
     let ports = PortBlock::claim();
     let port = ports.first() + 1;
-    let mut command = program(&["redis-server", "--port", &port.to_string(), "--dir"]);
-    command.arg(folder.folder());
-    let _server = Process::start(command, &folder, "server");
+    let _server = start_redis_server(&folder, port, &[]);
     let value = until("it serves", || Redis::new(port, Some(3)).ask(&["GET", "followed"]).ok());
     assert_eq!(value, Reply::text("3"), "the dump has 2");
+}
+
+fn start_redis_server(folder: &Scratch, port: u16, options: &[&str]) -> Process {
+    let mut command = program(&["redis-server", "--port", &port.to_string(), "--dir"]);
+    command.arg(folder.folder()).args(options);
+    Process::start(command, folder, "server")
 }
 
 #[test]
@@ -390,4 +411,78 @@ fn a_token_of_0_5_0_reaches_only_its_database() {
         Cluster::start_with(Level::NEWEST, |config| config.security.tokens_file = Some(folder.file("tokens")));
     let put = |database| cluster.run(&["put", "key", "value", "--db", database, "--token", "only-for-this-test"]);
     assert_eq!(["2", "3"].map(|database| put(database).code == 0), [true, false]);
+}
+
+#[test]
+fn a_cluster_continues_with_the_journals_of_0_6_0() {
+    let journals = left_by("0.6.0", "killed", ".journal.");
+    let cluster = start_with_journals(&journals);
+    cluster.assert_continues_the_cluster_of_0_6_0();
+    assert_are_replaced(&journals);
+}
+
+#[test]
+fn a_partition_waits_for_its_last_set_in_the_journals_of_0_6_0() {
+    let journals = left_by("0.6.0", "waiting", ".journal.");
+    let mut nodes = Builder::new("released", 5).partitions(4).with_redis_standalone().bind();
+    nodes.config.cluster.journal = Some(journals.folder().to_owned());
+    nodes.config.cluster.replicas = Replicas::Number(2);
+    (1..=3).for_each(|node| nodes.start_node(node));
+    let port = nodes.redis_standalone_port(1);
+    let read = |database| until("it is served", || Redis::new(port, Some(database)).ask(&["GET", "key"]).ok());
+    assert_eq!(read(0), Reply::text("late"));
+    let awaited = until("the status names the holders", || {
+        let status: Value = serde_json::from_slice(&nodes.http(1).ask("GET /v1/cluster", b"").ok()?.body).ok()?;
+        status["journal"]["waiting"]["awaited"].as_array().filter(|names| !names.is_empty()).cloned()
+    });
+    assert_eq!(awaited, ["n1", "n5"]);
+    nodes.start_node(0);
+    nodes.start_node(4);
+    assert_eq!(read(1), Reply::text("early"));
+}
+
+#[test]
+fn a_cluster_continues_with_the_files_that_0_6_0_kept() {
+    let kept = left_by("0.6.0", "stopped", ".kept");
+    Cluster::start(Some(kept.folder())).assert_continues_the_cluster_of_0_6_0();
+}
+
+#[test]
+fn a_cluster_continues_with_the_kept_files_of_0_6_0_beside_its_journals() {
+    let files = left_by("0.6.0", "stopped", ".");
+    start_with_journals(&files).assert_continues_the_cluster_of_0_6_0();
+}
+
+#[test]
+fn exports_of_0_6_0_are_imported() {
+    import_exports("0.6.0", 26, Cluster::assert_has_the_records_of_0_6_0);
+}
+
+#[test]
+fn a_backup_of_0_6_0_is_restored_before_and_after_an_upgrade_is_finished() {
+    for level in [Level::SIXTH, Level::NEWEST] {
+        let cluster = Cluster::start_with(level, |_| {});
+        let import = cluster.run(&["import", "--merge", &released_name("0.6.0", "released.backup")]);
+        assert_eq!(import.code, 0, "at level {level}: {import:?}");
+        cluster.assert_has_the_records_of_0_6_0();
+    }
+}
+
+#[test]
+fn redis_server_continues_in_the_folders_of_0_6_0_and_replaces_their_saves() {
+    for name in ["redis-server-killed", "redis-server-stopped"] {
+        let folder = left_by("0.6.0", name, ".");
+        for inner in ["jumpgate", "appendonlydir", "before-jumpgate"] {
+            let copy = left_by("0.6.0", &format!("{name}/{inner}"), ".");
+            std::fs::rename(copy.folder(), folder.file(inner)).expect("both are on one disk");
+        }
+        let ports = PortBlock::claim();
+        let port = ports.first() + 1;
+        let _server = start_redis_server(&folder, port, &["--appendonly", "yes"]);
+        let ask = |command: &[&str]| until("it answers", || Redis::new(port, Some(3)).ask(command).ok());
+        assert_eq!(ask(&["GET", "followed"]), Reply::text("4"), "{name}");
+        ask(&["SAVE"]);
+        let set_aside = std::fs::read_dir(folder.file("before-jumpgate")).expect("it was copied");
+        assert_eq!(set_aside.count(), 1, "in {name}, only the dump of Redis is foreign");
+    }
 }

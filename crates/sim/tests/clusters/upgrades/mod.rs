@@ -16,12 +16,13 @@ use jumpgate_types::base::{Blob, Level, Slot};
 const PATIENCE: Duration = Duration::from_secs(10);
 const NODES: usize = 3;
 /// The level of each earlier release, with its name.
-const RELEASED: [(Level, &str); 5] = [
+const RELEASED: [(Level, &str); 6] = [
     (Level::FIRST, "0.1.0"),
     (Level::SECOND, "0.2.0"),
     (Level::THIRD, "0.3.0"),
     (Level::FOURTH, "0.4.0"),
     (Level::FIFTH, "0.5.0"),
+    (Level::SIXTH, "0.6.0"),
 ];
 
 fn world(releases: [Level; NODES], seed: u64) -> World {
@@ -127,7 +128,7 @@ fn every_earlier_level_has_its_release() {
 
 #[test]
 fn journals_bring_back_the_data_and_the_level_in_each_state_of_an_upgrade() {
-    [Level::FOURTH, Level::FIFTH].into_iter().for_each(kill_all_in_each_state);
+    [Level::FOURTH, Level::FIFTH, Level::SIXTH].into_iter().for_each(kill_all_in_each_state);
 }
 
 fn kill_all_in_each_state(old: Level) {

@@ -7,7 +7,8 @@
 //! 0.3.0, whose logs are all random. Level 2 would apply each of them in another way. The logs of 0.4.0 have commands
 //! of those earlier logs, at level 4 and with `Restore` for `Resume`. One of them tries that at level 3.
 //! Those of 0.5.0 have the commands of the logs of 0.4.0, at level 5, with
-//! promises between them. Some promises come before the level rises. Level 5 has added no cause.
+//! promises between them. Some promises come before the level rises. Level 5 has added no cause. The logs of 0.6.0 are
+//! random. Most begin with the last sets of the log before them, and some reach level 6 only in their middle.
 //!
 //! | file | a line is |
 //! |---|---|
@@ -146,6 +147,16 @@ fn messages_of_0_5_0_are_understood_and_written_as_before() {
     assert!(missing.is_empty(), "no message has {missing:?}");
 }
 
+#[test]
+fn messages_of_0_6_0_are_understood_and_written_as_before() {
+    let messages = check_messages("0.6.0", Level::SIXTH);
+    let names: BTreeSet<&str> = messages.iter().flatten().map(String::as_str).collect();
+    let added = "Hearing EvidenceReport LastSets Holder Wait Provenance Spares Spare Synced Behind Readable Question \
+                 Settings Reload Override NoKeys ExpiringKeys AllKeys BusiestKeys Answer SettingChange Layout Zones Sizes";
+    let missing: Vec<_> = added.split(' ').filter(|name| !names.contains(name)).collect();
+    assert!(missing.is_empty(), "no message has {missing:?}");
+}
+
 /// Like [`decoded`], for a value that travels as a reply.
 fn check_reply<T: Debug>(digits: &str, says: &str, read: fn(Reply) -> T, write: fn(T) -> Reply) {
     let value = read(codec::decode(&from_hex(digits)).expect("a reply"));
@@ -280,4 +291,10 @@ fn a_log_of_0_4_0_leads_to_the_same_state_after_every_entry() {
 fn a_log_of_0_5_0_leads_to_the_same_state_after_every_entry() {
     let later = ["2 RaiseLevel", "2 Resume", "4 Restore", "5 Promise"];
     assert_eq!(replay_all("0.5.0"), [&FIRST_COMMANDS[..], &later].concat());
+}
+
+#[test]
+fn a_log_of_0_6_0_leads_to_the_same_state_after_every_entry() {
+    let later = ["2 RaiseLevel", "4 Restore", "6 NoteJournals", "6 RestoreWithLastSets", "6 Revive", "6 SetLayout"];
+    assert_eq!(replay_all("0.6.0"), [&FIRST_COMMANDS[..], &later].concat());
 }

@@ -1,4 +1,4 @@
-//! The steps that levels 4 and 5 have added keep their encoding, and have the same effects at each level as in its release.
+//! The steps that levels 4 to 6 have added keep their encoding, and have the same effects at each level as in its release.
 //!
 //! A gateway of one release sends a step to a primary of the other, and a third node may lead the result later. So today's code
 //! builds each step and executes it on a map, and the whole transcript has to be the one in `tests/upgrades`.
@@ -24,6 +24,7 @@ use jumpgate_commands::internal::string_parts::restore_string_step;
 use jumpgate_commands::internal::{self, hold_renewal, long_string, memory_use, merge};
 use jumpgate_commands::loaded_scripts::Request;
 use jumpgate_commands::packed::{Packing, Piece};
+use jumpgate_commands::pubsub;
 use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
 use jumpgate_commands::tracking::committed_step;
@@ -107,12 +108,18 @@ impl Primary {
     }
 
     fn execute_at(&mut self, key: Key, step: Step) {
-        self.note("step", &step);
-        let run = Run { key, steps: vec![step], access: Access::ALL, protocol: Protocol::Resp2, settled: 0 };
+        self.execute_run(key, vec![step]);
+    }
+
+    fn execute_run(&mut self, key: Key, steps: Vec<Step>) {
+        steps.iter().for_each(|step| self.note("step", step));
+        let run = Run { key, steps, access: Access::ALL, protocol: Protocol::Resp2, settled: 0 };
         let outcome = run::execute(&run, self.environment, self, None).expect("nothing halts it");
-        match &outcome.replies[0] {
-            Reply::Error(failure) => self.transcript.push(format!("reply {:?}", failure.code)),
-            reply => self.note("reply", reply),
+        for reply in &outcome.replies {
+            match reply {
+                Reply::Error(failure) => self.transcript.push(format!("reply {:?}", failure.code)),
+                reply => self.note("reply", reply),
+            }
         }
         outcome.published.iter().for_each(|publication| self.note("published", publication));
         for piece in &outcome.pieces {
@@ -357,6 +364,63 @@ fn questions_to_a_shard(primary: &mut Primary) {
     primary.note("value", &memory);
 }
 
+fn staged_merges(primary: &mut Primary) {
+    primary.command("RPUSH jobs present");
+    let first = Part { more: true, ..part(CollectionKind::List, "a b") };
+    let step = merge::stage_step(&key("jobs"), &key("staging"), &first.into()).expect("it is small");
+    primary.execute(step.clone());
+    primary.execute(internal::overdrawing(&step));
+    primary.merge_staged("jobs", "staging", Part { offset: 2, ..part(CollectionKind::List, "c") }.into(), End::Right);
+    primary.command("LRANGE jobs 0 -1");
+}
+
+fn commands_of_level_6(primary: &mut Primary) {
+    primary.command("INCREX a BYINT 7 PX 5000");
+    primary.command("INCREX a BYINT 7 UBOUND 10");
+    primary.command("INCREX a BYINT 7 UBOUND 10 SATURATE PX 9000 ENX");
+    primary.command("INCREX b BYFLOAT -0.5 LBOUND -1");
+    primary.command("DIGEST a");
+    for condition in ["IFDEQ", "IFDNE"] {
+        primary.command(&format!("SET a 3 {condition} 0123456789abcdef"));
+        primary.command(&format!("DELEX b {condition} 0123456789abcdef"));
+    }
+    primary.command("MSET a abc b bd");
+    for operator in ["DIFF", "DIFF1", "ANDOR", "ONE"] {
+        primary.command(&format!("BITOP {operator} bits a b"));
+    }
+    primary.command("ZADD first 5 a 6 b");
+    primary.command("ZADD second 7 b");
+    primary.command("ZUNIONSTORE union 2 first second AGGREGATE COUNT");
+    primary.command("ZINTER 2 first second AGGREGATE COUNT WITHSCORES");
+    (1..=3).for_each(|number| primary.command(&format!("XADD stream {number}-1 field value")));
+    primary.command("XGROUP CREATE stream group 0");
+    primary.command("XREADGROUP GROUP group worker STREAMS stream >");
+    primary.command("XACK stream group 1-1");
+    primary.command("XTRIM stream MAXLEN 0 ACKED");
+    primary.command("XADD stream DELREF MAXLEN 2 4-1 field value");
+    primary.command("XTRIM stream MAXLEN 0 KEEPREF");
+}
+
+/// Each transaction of a run keeps its own changes.
+fn transactions_in_one_run(primary: &mut Primary) {
+    let exec = |lines: [&str; 2]| Step::Exec { watches: Vec::new(), calls: lines.map(call).into() };
+    let steps = vec![
+        exec(["SET a 1", "RPUSH list a"]),
+        exec(["SET a 2", "RPUSH list b"]),
+        Step::Call(call("DEL a")),
+        exec(["SET a 3", "LPOP list"]),
+    ];
+    primary.execute_run(key(""), steps);
+}
+
+/// Messages keep their order only if all gateways send them to the same partition.
+fn routes_of_channels(primary: &mut Primary) {
+    for (channel, is_sharded) in [("news", false), ("{tag}news", false), ("news", true)] {
+        let route = pubsub::route(SPACE, channel.as_bytes(), is_sharded, primary.environment.level);
+        primary.note("value", &route);
+    }
+}
+
 fn play(level: Level, story: fn(&mut Primary)) -> Vec<String> {
     let mut primary = Primary::new(level);
     story(&mut primary);
@@ -370,8 +434,8 @@ fn play_in_both_forms(level: Level, story: fn(&mut Primary)) -> Vec<String> {
 
 #[test]
 fn steps_of_level_4_are_built_and_executed_as_in_0_4_0() {
-    // Level 5 has changed none of them.
-    for level in [Level::FOURTH, Level::FIFTH] {
+    // Levels 5 and 6 have changed none of them.
+    for level in [Level::FOURTH, Level::FIFTH, Level::SIXTH] {
         let transcripts = [
             play_in_both_forms(level, fields_with_deadlines),
             play_in_both_forms(level, merges),
@@ -385,14 +449,27 @@ fn steps_of_level_4_are_built_and_executed_as_in_0_4_0() {
 
 #[test]
 fn steps_of_level_5_are_built_and_executed_as_in_0_5_0() {
-    let level = Level::FIFTH;
+    for level in [Level::FIFTH, Level::SIXTH] {
+        let transcripts = [
+            play(level, strings_in_parts),
+            play_in_both_forms(level, merges_into_a_full_node),
+            play(level, following),
+            play(level, commands_of_level_5),
+            play(level, libraries_at_every_node),
+            play(level, questions_to_a_shard),
+        ];
+        assert_is_released("0.5.0", "steps.txt", &transcripts.concat());
+    }
+}
+
+#[test]
+fn steps_of_level_6_are_built_and_executed_as_in_0_6_0() {
+    let level = Level::SIXTH;
     let transcripts = [
-        play(level, strings_in_parts),
-        play_in_both_forms(level, merges_into_a_full_node),
-        play(level, following),
-        play(level, commands_of_level_5),
-        play(level, libraries_at_every_node),
-        play(level, questions_to_a_shard),
+        play_in_both_forms(level, staged_merges),
+        play(level, commands_of_level_6),
+        play_in_both_forms(level, transactions_in_one_run),
+        play(level, routes_of_channels),
     ];
-    assert_is_released("0.5.0", "steps.txt", &transcripts.concat());
+    assert_is_released("0.6.0", "steps.txt", &transcripts.concat());
 }
