@@ -1,4 +1,4 @@
-//! Programs that were written for releases 0.2.0 to 0.5.0 still compile.
+//! Programs that were written for releases 0.2.0 to 0.6.0 still compile.
 //!
 //! These files name the public items of those releases as another crate does. Of `api` and `client` they also have the
 //! fields, signatures and traits. Of other modules they have the variants, and the methods without type parameters.
@@ -24,6 +24,7 @@ mod api;
 mod api_0_3_0;
 mod api_0_4_0;
 mod api_0_5_0;
+mod api_0_6_0;
 mod client;
 mod cores;
 mod internals_0_3_0;

@@ -1,4 +1,4 @@
-//! Programs that were written for releases 0.2.0 to 0.5.0 of this crate still compile: these are its public items.
+//! Programs that were written for releases 0.2.0 to 0.6.0 of this crate still compile: these are its public items.
 //!
 //! The crate `jumpgate` offers the same items, and its `tests/released` checks their fields, variants and
 //! signatures. If this doesn't compile, keep the old name in `src/released.rs`.
