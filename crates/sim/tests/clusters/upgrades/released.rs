@@ -74,7 +74,7 @@ const NOT_ON_THE_WIRE: &str = ", evidence: Evidence { last_sets: None, survivor:
 fn decoded<T: Encode + Decode<()> + Debug>(digits: &str, says: &str) -> T {
     let bytes = from_hex(digits);
     let message: T = codec::decode(&bytes).unwrap_or_else(|error| panic!("{says} isn't understood: {error}"));
-    let says = RENAMED.iter().fold(says.to_owned(), |says, (old, new)| says.replace(old, new));
+    let says = RENAMED.iter().fold(says.replace(NOT_ON_THE_WIRE, ""), |says, (old, new)| says.replace(old, new));
     assert_eq!(format!("{message:?}").replace(NOT_ON_THE_WIRE, ""), says, "the bytes {digits} mean something else");
     assert_eq!(encoded(&message), bytes, "{says} is written in another way");
     message
