@@ -2,18 +2,19 @@
 
 use std::error::Error;
 use std::fs;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, RETRY_AFTER};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use jumpgate_types::base::pem;
 use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::steps::Pod;
@@ -22,8 +23,18 @@ use crate::Failure;
 
 /// Where Kubernetes mounts a pod's credentials.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// A request that takes longer has failed.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
+/// A request that takes longer has failed. The API server gives a change 34 s, with its admission webhooks, and drops the
+/// change of a client that has hung up.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(40);
+/// No webhook delays the connection, so a server that is gone is noticed sooner.
+const CONNECTS_WITHIN: Duration = Duration::from_secs(5);
+/// How often a request is sent to a server that answers `429`. Kubernetes' own clients repeat it ten times.
+const ATTEMPTS_MAX: usize = 11;
+/// The pause after a `429` that names none, and the longest one.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// How much of an answer in plain text a message repeats.
+const TEXT_CHARACTERS_MAX: usize = 200;
 /// Many times the list of 64 pods.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
@@ -33,6 +44,16 @@ pub(super) struct Api {
     port: u16,
     namespace: String,
     tls: TlsConnector,
+    /// No request is sent before this time, because the server has asked for a pause. It outlasts a dropped request.
+    paused_until: Mutex<Instant>,
+}
+
+/// An answer of the API server.
+struct Answer {
+    status: StatusCode,
+    retry_after: Option<Duration>,
+    /// JSON, but for the refusals of the server's filters, such as `429`, and those of proxies.
+    body: Bytes,
 }
 
 /// What Kubernetes knows of a StatefulSet. One that doesn't exist has no replicas, but may have left pods.
@@ -50,7 +71,8 @@ impl Api {
             let variable = |name| std::env::var(name).map_err(|_| format!("{name} isn't set"));
             let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?.parse()?);
             let config = trust::client_config(pem::certificates(account_file("ca.crt")?.as_bytes())?)?;
-            Ok(Self { host, port, namespace: account_file("namespace")?, tls: Arc::new(config).into() })
+            let paused_until = Mutex::new(Instant::now());
+            Ok(Self { host, port, namespace: account_file("namespace")?, tls: Arc::new(config).into(), paused_until })
         };
         find().map_err(|error| {
             Failure::Usage(format!(
@@ -125,22 +147,33 @@ impl Api {
     }
 
     async fn ask_at(&self, method: Method, path: &str, body: Option<Value>) -> Result<Option<Value>, Failure> {
-        let why = match tokio::time::timeout(ANSWERS_WITHIN, self.exchange(&method, path, body)).await {
-            Ok(Ok((status, answer))) if status.is_success() => return Ok(Some(answer)),
-            Ok(Ok((StatusCode::NOT_FOUND, _))) => return Ok(None),
-            Ok(Ok((status, answer))) => format!("{status}: {}", answer["message"].as_str().unwrap_or_default()),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "no answer in time".to_owned(),
-        };
-        Err(Failure::Failed(format!("Kubernetes didn't do {method} {path}: {why}")))
+        let failed = |why: String| Failure::Failed(format!("Kubernetes didn't do {method} {path}: {why}"));
+        let mut attempts = 0;
+        loop {
+            let paused_until = *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
+            sleep_until(paused_until).await;
+            let answer = timeout(ANSWERS_WITHIN, self.exchange(&method, path, body.as_ref()))
+                .await
+                .map_err(|_| failed("no answer in time".to_owned()))?
+                .map_err(|error| failed(error.to_string()))?;
+            attempts += 1;
+            if answer.status == StatusCode::TOO_MANY_REQUESTS {
+                let pause = answer.retry_after.unwrap_or_default().clamp(PAUSE_MIN, PAUSE_MAX);
+                *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now() + pause;
+                if attempts < ATTEMPTS_MAX {
+                    continue;
+                }
+            }
+            return answer.result().map_err(failed);
+        }
     }
 
     async fn exchange(
         &self,
         method: &Method,
         path: &str,
-        body: Option<Value>,
-    ) -> Result<(StatusCode, Value), Box<dyn Error + Send + Sync>> {
+        body: Option<&Value>,
+    ) -> Result<Answer, Box<dyn Error + Send + Sync>> {
         let request = Request::builder()
             .method(method)
             .uri(path)
@@ -152,13 +185,34 @@ impl Api {
                 if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" },
             )
             .body(Full::new(body.map_or_else(Bytes::new, |body| body.to_string().into())))?;
-        let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
-        let stream = self.tls.connect(ServerName::try_from(self.host.clone())?, stream).await?;
+        let name = ServerName::try_from(self.host.clone())?;
+        let connecting =
+            async { self.tls.connect(name, TcpStream::connect((self.host.as_str(), self.port)).await?).await };
+        let stream = timeout(CONNECTS_WITHIN, connecting).await.map_err(|_| "no connection in time")??;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);
         let (head, body) = sender.send_request(request).await?.into_parts();
-        let bytes = Limited::new(body, ANSWER_BYTES_MAX).collect().await?.to_bytes();
-        Ok((head.status, serde_json::from_slice(&bytes)?))
+        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await?.to_bytes();
+        let seconds = head.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+        Ok(Answer { status: head.status, retry_after: seconds.map(Duration::from_secs), body })
+    }
+}
+
+impl Answer {
+    /// The object; `None` if there is no such thing. A `404` in plain text is a proxy's, and doesn't prove that.
+    fn result(self) -> Result<Option<Value>, String> {
+        let status = self.status;
+        match serde_json::from_slice::<Value>(&self.body) {
+            Ok(object) if status.is_success() => Ok(Some(object)),
+            Ok(_) if status == StatusCode::NOT_FOUND => Ok(None),
+            Ok(object) => Err(format!("{status}: {}", object["message"].as_str().unwrap_or_default())),
+            // It may be a part of a Secret.
+            Err(_) if status.is_success() => Err("the answer is not JSON".to_owned()),
+            Err(_) => {
+                let text: String = String::from_utf8_lossy(&self.body).chars().take(TEXT_CHARACTERS_MAX).collect();
+                Err(format!("{status}: {}", text.trim()))
+            }
+        }
     }
 }
 

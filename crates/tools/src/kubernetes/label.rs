@@ -106,9 +106,22 @@ impl Label {
         loop {
             let place = standing.place(&seen, Instant::now());
             if written.is_none_or(|(last, at)| last != place || at.elapsed() >= WRITE_EVERY) {
-                written = match promptly(api.label_pod(&self.pod, place.labels())).await {
+                // A slow admission webhook delays the change. Giving it up would drop it, which is right only for a step
+                // aside that has lost its reason.
+                let result = tokio::select! {
+                    result = api.label_pod(&self.pod, place.labels()) => result,
+                    changed = self.until_changed(api, &client, key, &seen), if place == Place::Aside => {
+                        (seen, written) = (changed, None);
+                        continue;
+                    }
+                };
+                written = match result {
                     Ok(()) => {
                         teller.tell(place.describe(&seen));
+                        if written.is_none_or(|(last, _)| last == Place::Primary) {
+                            // The time without the primary's label begins only now.
+                            standing = Standing::default();
+                        }
                         Some((place, Instant::now()))
                     }
                     Err(why) => {
@@ -132,6 +145,21 @@ impl Label {
                 self.look(api, &client, key).await
             };
             seen = next.await.unwrap_or_else(|why| Seen::Doubt(reason(why)));
+        }
+    }
+
+    /// Looks until it sees something else than the other primary in `seen`.
+    async fn until_changed(&self, api: &Api, client: &Client, key: &Key, seen: &Seen) -> Seen {
+        let Seen::Other(primary) = seen else { return seen.clone() };
+        loop {
+            let next = async {
+                watch(client, primary).await?;
+                self.look(api, client, key).await
+            };
+            let next = next.await.unwrap_or_else(|why| Seen::Doubt(reason(why)));
+            if next != *seen {
+                return next;
+            }
         }
     }
 
@@ -202,7 +230,7 @@ async fn watch(client: &Client, primary: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A request to Kubernetes that hangs must not keep the pod aside.
+/// A question to Kubernetes that hangs must not keep the pod aside.
 async fn promptly<T>(request: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let late = |_| Failure::Failed("Kubernetes didn't answer in time".to_owned());
     timeout(2 * ANSWERS_WITHIN, request).await.map_err(late)?
