@@ -70,6 +70,7 @@ start following.py
 start redis_names.py
 start redis_saves.py
 start redis_settings.py
+start client_certificates.py
 start laravel.py
 start clients.py "$work"
 start replica_port.py

@@ -1,4 +1,4 @@
-//! `jumpgate cert`: makes an authority for development, and certificates for a cluster's nodes and gateways.
+//! `jumpgate cert`: makes an authority for development, and certificates for a cluster's nodes, gateways and clients.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,7 +16,7 @@ use rustls::RootCertStore;
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 
 use super::{Failure, serve};
 use crate::config::{Config, Transport};
@@ -47,10 +47,14 @@ again: it makes the node's certificate, and a new one for the gateways with the 
 get new certificates and keys. Running nodes load new files by themselves. The authority stays; for another one use another
 DIR. While both are in use, put both certificates into one file.
 
+With --client it makes only a certificate for a client, as client-NAME.pem and client-NAME.key, and needs no cluster.toml.
+The line for [security] goes to stdout. With it, nodes let in only the clients that have a certificate of this authority.
+
 Examples:
   jumpgate cert --config cluster.toml --out certificates
   jumpgate cert >> cluster.toml                          if it has no [stream] and no [security] yet
-  jumpgate cert --out certificates --days 90 --force     renew them")]
+  jumpgate cert --out certificates --days 90 --force     renew them
+  jumpgate cert --out certificates --client shop         a certificate for a client")]
 pub struct Cert {
     /// The cluster's configuration
     #[arg(long, value_name = "FILE", default_value = serve::FILE, env = "JUMPGATE_CONFIG", value_parser = serve::file_parser())]
@@ -61,9 +65,12 @@ pub struct Cert {
     /// How long new certificates are valid
     #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=i64::from(DAYS_MAX)))]
     pub days: u32,
-    /// Replace existing certificates and keys of nodes and gateways
+    /// Replace existing certificates and keys of nodes and gateways, or those of --client
     #[arg(long)]
     pub force: bool,
+    /// Make a certificate for the client with this name, and no others; may be repeated
+    #[arg(long, value_name = "NAME", value_parser = client_name)]
+    pub client: Vec<String>,
 }
 
 impl Cert {
@@ -72,9 +79,11 @@ impl Cert {
     /// # Errors
     /// If the configuration is wrong, a file can't be written, or an existing one can't be used.
     pub fn run(self) -> Result<(), Failure> {
+        if !self.client.is_empty() {
+            return self.make_for_clients();
+        }
         let mut config = serve::read(&self.config)?;
-        make_folder(&self.out).map_err(|error| failed(&self.out, &error))?;
-        let out = fs::canonicalize(&self.out).map_err(|error| failed(&self.out, &error))?;
+        let out = self.folder()?;
         let authority = authority(&out)?;
         for (node, name) in config.nodes.iter().zip(config.certificate_names()) {
             let uses = [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
@@ -92,6 +101,8 @@ impl Cert {
         config.security.tls_cert = Some(out.join("gateway.pem"));
         config.security.tls_key = Some(out.join("gateway.key"));
         config.security.tls_authority = Some(out.join("authority.pem"));
+        // That file isn't made here, and may be on other machines.
+        config.security.tls_client_authority = None;
         for slot in 0..config.nodes.len() {
             let slot = Slot(slot as u8);
             let checked = server::check_certificates(&config, slot).and_then(|()| server::check_gateway(&config, slot));
@@ -102,6 +113,32 @@ impl Cert {
         let mut output = Output::new();
         output.bytes(settings(&config).as_bytes())?;
         output.flush()
+    }
+
+    fn make_for_clients(&self) -> Result<(), Failure> {
+        let out = self.folder()?;
+        let authority = authority(&out)?;
+        let authority_file = out.join("authority.pem");
+        for name in &self.client {
+            // It has no DNS name, so it can't stand for a node or a gateway.
+            let uses = vec![ExtendedKeyUsagePurpose::ClientAuth];
+            self.make(&out, &Wanted { file: format!("client-{name}"), names: Vec::new(), uses }, &authority)?;
+            let certificate = out.join(format!("client-{name}.pem"));
+            if !is_valid_for_clients(&certificate, &authority_file) {
+                return Err(Failure::Failed(format!(
+                    "{} is missing, has expired or has another authority; --force makes a new one",
+                    certificate.display()
+                )));
+            }
+        }
+        let mut output = Output::new();
+        output.line(format!("tls_client_authority = {}", toml::Value::String(authority_file.display().to_string())))?;
+        output.flush()
+    }
+
+    /// The full path of --out, which is made if necessary.
+    fn folder(&self) -> Result<PathBuf, Failure> {
+        make_folder(&self.out).and_then(|()| fs::canonicalize(&self.out)).map_err(|error| failed(&self.out, &error))
     }
 
     /// Makes a key and its certificate. If the key exists, only the certificate is made anew, and only if it lacks a
@@ -122,11 +159,20 @@ impl Cert {
             write(&key, &pair.serialize_pem(), 0o600, self.force)?;
         }
         write(&certificate, &made.pem(), 0o644, true)?;
-        let names = wanted.names.join(", ");
+        let names = if wanted.names.is_empty() { "a client".to_owned() } else { wanted.names.join(", ") };
         let what = if keeps_key { "for the key that was there" } else { "and its key" };
         note(&format!("{} {what}: {names}; valid for {} days", certificate.display(), self.days));
         Ok(())
     }
+}
+
+/// Parses the name of a client. It becomes a part of file names, and of a common name of at most 64 characters.
+fn client_name(text: &str) -> Result<String, String> {
+    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    if is_plain && (1..=50).contains(&text.len()) {
+        return Ok(text.to_owned());
+    }
+    Err("write 1 to 50 letters, digits, hyphens, underscores and dots".to_owned())
 }
 
 /// A certificate that should exist.
@@ -221,6 +267,17 @@ fn is_ours(certificate: &Path, authority: &Path) -> bool {
     )
 }
 
+/// Whether a gateway with this authority for clients would accept the certificate now.
+fn is_valid_for_clients(certificate: &Path, authority: &Path) -> bool {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(read_certificates(authority));
+    let builder = WebPkiClientVerifier::builder_with_provider(roots.into(), ring::default_provider().into());
+    let Ok(verifier) = builder.build() else { return false };
+    read_certificates(certificate)
+        .first()
+        .is_some_and(|leaf| verifier.verify_client_cert(leaf, &[], UnixTime::now()).is_ok())
+}
+
 /// Whether an existing certificate isn't valid for one of these names.
 fn lacks_name(certificate: &Path, names: &[String]) -> bool {
     let found = read_certificates(certificate);
@@ -235,15 +292,7 @@ fn lonely(there: &Path, missing: &Path) -> Failure {
 
 /// All names of the gateways: those in `advertise`, `gateway` and `hosts`, and those that Redis clients are given.
 fn gateway_names(config: &Config) -> Vec<String> {
-    let host = |url: &str| {
-        let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
-        let without_port = match rest.strip_prefix('[') {
-            Some(inner) => inner.split_once(']').map_or(inner, |(host, _)| host),
-            None => rest.rsplit_once(':').map_or(rest, |(host, _)| host),
-        };
-        without_port.to_owned()
-    };
-    let advertised = config.nodes.iter().map(|node| host(&node.advertise));
+    let advertised = config.nodes.iter().map(|node| node.advertised_host().to_owned());
     let listening = config.nodes.iter().map(|node| node.gateway.host.clone());
     let redis = config.nodes.iter().flat_map(|node| {
         [
@@ -333,7 +382,7 @@ mod tests {
         }
 
         fn run(&self, force: bool) -> Result<(), Failure> {
-            Cert { config: self.file("cluster.toml"), out: self.file("out"), days: 30, force }.run()
+            Cert { config: self.file("cluster.toml"), out: self.file("out"), days: 30, force, client: Vec::new() }.run()
         }
 
         fn text(&self, name: &str) -> String {

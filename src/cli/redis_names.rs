@@ -140,7 +140,13 @@ fn configuration(conf: &RedisConf, folder: &Path, sockets: &RedisSockets) -> Res
     if let Some(tls) = &conf.tls {
         config.security.tls_cert = Some(folder.join(&tls.certificate));
         config.security.tls_key = Some(folder.join(&tls.key));
-        config.gateway.http = Some(true);
+        config.security.tls_client_authority = tls.client_authority.as_ref().map(|path| folder.join(path));
+        // If every client over TCP needs a certificate, the HTTP port must not let the users of this machine in without.
+        let allows_plain = tls.client_authority.is_none() || conf.port != Some(0);
+        config.gateway.http = Some(allows_plain);
+        if !allows_plain {
+            config.nodes[0].advertise = config.nodes[0].advertise.replacen("http://", "https://", 1);
+        }
     }
     config.gateway.socket = conf.socket.as_ref().map(|path| folder.join(path));
     config.gateway.socket_mode = conf.socket_mode;

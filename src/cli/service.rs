@@ -69,8 +69,15 @@ impl Service {
         let folders = [&config.cluster.journal, &config.cluster.keep].into_iter().flatten();
         let read_only = folders.filter(|folder| !folder.starts_with(STATE_FOLDER) && !folder.starts_with("/dev/shm"));
         let security = &config.security;
-        let files =
-            [&security.secret_file, &security.tokens_file, &security.tls_cert, &security.tls_key].into_iter().flatten();
+        let files = [
+            &security.secret_file,
+            &security.tokens_file,
+            &security.tls_cert,
+            &security.tls_key,
+            &security.tls_authority,
+            &security.tls_client_authority,
+        ];
+        let files = files.into_iter().flatten();
         let hidden = files.filter(|file| ["/home", "/root", "/tmp"].iter().any(|folder| file.starts_with(folder)));
         let mut doubts =
             Vec::from_iter((!has_node).then(|| format!("{VARIABLES} has no line such as JUMPGATE_NODE=n1")));

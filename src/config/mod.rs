@@ -225,6 +225,11 @@ impl Config {
         })
     }
 
+    /// The file with the authorities of clients' certificates for the node in `slot`.
+    pub(crate) fn client_authority_file(&self, slot: Slot) -> Option<PathBuf> {
+        Some(certificates::path(self.security.tls_client_authority.as_ref()?, &self.nodes.get(slot.index())?.id))
+    }
+
     /// The address of FTP on the node in `slot`. All nodes read the same setting, but two nodes on one machine can't
     /// share a port. So a node adds 1 to the port for each earlier node with the same host in `gateway`.
     #[must_use]

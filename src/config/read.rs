@@ -20,10 +20,12 @@ pub(super) const NODE: &str = "node";
 const DATABASE: &str = "database";
 
 /// Variables that aren't settings of the file.
-const OTHER_VARIABLES: [&str; 8] = [
+const OTHER_VARIABLES: [&str; 10] = [
     "JUMPGATE_NODE",
     "JUMPGATE_URL",
     "JUMPGATE_CACERT",
+    "JUMPGATE_CLIENT_CERT",
+    "JUMPGATE_CLIENT_KEY",
     "JUMPGATE_TOKEN",
     "JUMPGATE_TOKEN_FILE",
     "JUMPGATE_CONFIG",

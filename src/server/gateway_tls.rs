@@ -1,10 +1,10 @@
-//! The gateway's certificate.
+//! The gateway's certificate, and the authority of its clients.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use jumpgate_gateway::{Tls, TlsFile, TlsIdentity, TlsPems};
+use jumpgate_gateway::{ClientAuthority, Tls, TlsFile, TlsIdentity, TlsPems};
 use jumpgate_types::base::{Slot, text};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -41,12 +41,30 @@ pub(super) fn check(config: &Config, slot: Slot) -> Result<(), ServerError> {
 }
 
 /// Loads a gateway's certificate from its files.
-pub(super) struct GatewayCertificateLoader(GatewayFiles);
+pub(super) struct GatewayCertificateLoader {
+    files: GatewayFiles,
+    client_authority_file: Option<PathBuf>,
+    /// All about the authority of clients but its file's content.
+    client_authority: ClientAuthority,
+}
+
+/// The contents of all files. They change together.
+#[derive(Clone, PartialEq)]
+struct Contents {
+    pems: TlsPems,
+    client_authority: Option<ClientAuthority>,
+}
 
 impl GatewayCertificateLoader {
     /// The files of the node in `slot`; `None` without TLS.
     pub(super) fn of(config: &Config, slot: Slot) -> Option<Self> {
-        config.gateway_files(slot).map(Self)
+        let files = config.gateway_files(slot)?;
+        let own_id = &config.nodes.get(slot.index())?.id;
+        let others = config.nodes.iter().filter(|node| node.id != *own_id);
+        let mut client_authority = ClientAuthority::default();
+        client_authority.is_optional = config.security.client_certificate_is_optional;
+        client_authority.gateway_names = others.map(|node| node.advertised_host().to_owned()).collect();
+        Some(Self { files, client_authority_file: config.client_authority_file(slot), client_authority })
     }
 
     /// Loads the files.
@@ -57,20 +75,32 @@ impl GatewayCertificateLoader {
         self.parse(self.read()?)
     }
 
-    fn read(&self) -> Result<TlsPems, ServerError> {
+    fn read(&self) -> Result<Contents, ServerError> {
         let load = |file: TlsFile, path: &Path| {
             credential_files::load(path, privacy(file), FILE_BYTES_MAX).map_err(|error| self.unreadable(file, &error))
         };
-        let authority = self.0.authority.as_deref().map(|path| load(TlsFile::Authority, path)).transpose()?;
-        Ok(TlsPems {
-            certificate: load(TlsFile::Certificate, &self.0.certificate)?,
-            key: load(TlsFile::Key, &self.0.key)?,
+        let authority = self.files.authority.as_deref().map(|path| load(TlsFile::Authority, path)).transpose()?;
+        let pems = TlsPems {
+            certificate: load(TlsFile::Certificate, &self.files.certificate)?,
+            key: load(TlsFile::Key, &self.files.key)?,
             authority,
-        })
+        };
+        let Some(path) = &self.client_authority_file else { return Ok(Contents { pems, client_authority: None }) };
+        let mut client_authority = self.client_authority.clone();
+        client_authority.pem = credential_files::load(path, Privacy::Public, FILE_BYTES_MAX)
+            .map_err(|error| self.client_authority_refusal(&error.to_string()))?;
+        Ok(Contents { pems, client_authority: Some(client_authority) })
     }
 
-    fn parse(&self, pems: TlsPems) -> Result<TlsIdentity, ServerError> {
-        TlsIdentity::parse(pems, SystemTime::now()).map_err(|error| self.refusal(error.file, &error.problem))
+    fn parse(&self, contents: Contents) -> Result<TlsIdentity, ServerError> {
+        let identity = TlsIdentity::parse(contents.pems, SystemTime::now())
+            .map_err(|error| self.refusal(error.file, &error.problem))?;
+        let Some(authority) = contents.client_authority else { return Ok(identity) };
+        identity.with_client_authority(authority).map_err(|why| self.client_authority_refusal(&why))
+    }
+
+    fn client_authority_refusal(&self, why: &str) -> ServerError {
+        refusal("tls_client_authority", self.client_authority_file.as_ref(), why)
     }
 
     fn unreadable(&self, file: TlsFile, error: &FileError) -> ServerError {
@@ -79,13 +109,17 @@ impl GatewayCertificateLoader {
 
     fn refusal(&self, file: TlsFile, why: &str) -> ServerError {
         let (setting, path) = match file {
-            TlsFile::Certificate => ("tls_cert", Some(&self.0.certificate)),
-            TlsFile::Key => ("tls_key", Some(&self.0.key)),
-            TlsFile::Authority => ("tls_authority", self.0.authority.as_ref()),
+            TlsFile::Certificate => ("tls_cert", Some(&self.files.certificate)),
+            TlsFile::Key => ("tls_key", Some(&self.files.key)),
+            TlsFile::Authority => ("tls_authority", self.files.authority.as_ref()),
         };
-        let path = path.map_or_else(String::new, |path| text::file_name(path));
-        ServerError::Refused(format!("[security] {setting}: {path} can't be used: {why}"))
+        refusal(setting, path, why)
     }
+}
+
+fn refusal(setting: &str, path: Option<&PathBuf>, why: &str) -> ServerError {
+    let path = path.map_or_else(String::new, |path| text::file_name(path));
+    ServerError::Refused(format!("[security] {setting}: {path} can't be used: {why}"))
 }
 
 const fn privacy(file: TlsFile) -> Privacy {
@@ -102,23 +136,31 @@ struct Current {
 }
 
 impl Renewable for Current {
-    type Pems = TlsPems;
+    type Pems = Contents;
     type Identity = TlsIdentity;
 
-    fn read(&self) -> Result<TlsPems, ServerError> {
+    fn read(&self) -> Result<Contents, ServerError> {
         self.loader.read()
     }
 
-    fn parse(&self, pems: TlsPems) -> Result<TlsIdentity, ServerError> {
-        self.loader.parse(pems)
+    fn parse(&self, contents: Contents) -> Result<TlsIdentity, ServerError> {
+        self.loader.parse(contents)
     }
 
-    fn is_current(&self, pems: &TlsPems) -> bool {
-        self.tls.identity().is_of(pems)
+    fn is_current(&self, contents: &Contents) -> bool {
+        let identity = self.tls.identity();
+        identity.is_of(&contents.pems) && identity.client_authority() == contents.client_authority.as_ref()
     }
 
     fn replace(&self, identity: TlsIdentity) {
-        info!("the gateway's certificate has changed");
+        let before = self.tls.identity();
+        let has_other_clients = before.client_authority() != identity.client_authority();
+        if has_other_clients {
+            info!("the authority of clients' certificates has changed");
+        }
+        if !has_other_clients || before.public_pems() != identity.public_pems() {
+            info!("the gateway's certificate has changed");
+        }
         self.tls.replace(identity);
     }
 
@@ -127,7 +169,7 @@ impl Renewable for Current {
     }
 
     fn name(&self) -> String {
-        format!("[security] tls_cert: {}", self.loader.0.certificate.display())
+        format!("[security] tls_cert: {}", self.loader.files.certificate.display())
     }
 
     fn peers(&self) -> &'static str {

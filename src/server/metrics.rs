@@ -148,7 +148,9 @@ impl Numbers {
         );
         let settings = ["security.tls_cert", "security.tls_authority", "stream.certificate", "stream.authority"];
         let known = [of_gateway, of_streams].into_iter().flat_map(Option::unwrap_or_default).zip(settings);
+        let of_clients = self.tls.as_ref().and_then(|tls| pem::expiries(&tls.identity().client_authority()?.pem).max());
         known
+            .chain([(of_clients, "security.tls_client_authority")])
             .filter_map(|(end, setting)| Some((end?, setting)))
             .fold(family, |family, (end, setting)| family.with(vec![("setting", setting.into())], end))
     }

@@ -40,7 +40,11 @@ pub(super) fn command(name: &str) -> io::Result<Command> {
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let mut command = Command::new(program.unwrap_or_else(|| PathBuf::from("/proc/self/exe")));
     command.arg0("jumpgate").args([name, "--standalone", "--timeout", "60s"]);
-    command.env_remove("JUMPGATE_CACERT").stdin(Stdio::null());
+    command
+        .env_remove("JUMPGATE_CACERT")
+        .env_remove("JUMPGATE_CLIENT_CERT")
+        .env_remove("JUMPGATE_CLIENT_KEY")
+        .stdin(Stdio::null());
     #[allow(unsafe_code, reason = "the standard library has no safe way to do that")]
     // SAFETY: these are plain system calls, which allocate nothing and install no handler.
     unsafe {

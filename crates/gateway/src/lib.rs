@@ -54,6 +54,7 @@ pub use access::Refused;
 pub use ftp::{Ftp, FtpOptions};
 pub use http::QUEUE_NAME_BYTES_MAX;
 pub use listen::{AllListeners, Gateway, Listeners};
+pub use shared::client_certificates::ClientAuthority;
 pub use shared::guard::Guard;
 #[doc(hidden)]
 pub use shared::live_settings::{LiveSettings, Steering};

@@ -110,8 +110,8 @@ impl Backup {
         let backups = async {
             let Some(every) = self.every else { return self.take_if_due(&client, files).await.map(drop) };
             loop {
-                // The token in a file may have changed. A pipe can't be read again.
-                if self.target.token_file.as_ref().is_some_and(|path| path.is_file())
+                // The token or a certificate may have been renewed.
+                if self.target.has_only_regular_files()
                     && let Ok(renewed) = self.target.client()
                 {
                     client = renewed;

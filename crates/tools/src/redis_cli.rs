@@ -10,13 +10,14 @@ use std::sync::LazyLock;
 use clap::{ArgAction, Parser};
 use jumpgate_commands::connection::REDIS_VERSION;
 use redis::{
-    Client, Cmd, Connection, ConnectionAddr, ConnectionInfo, IntoConnectionInfo as _, RedisConnectionInfo, RedisError,
-    Value,
+    Client, ClientTlsConfig, Cmd, Connection, ConnectionAddr, ConnectionInfo, IntoConnectionInfo as _,
+    RedisConnectionInfo, RedisError, TlsCertificates, Value,
 };
 
 use super::Failure;
 use super::import::PASSWORD;
 use super::output::{Output, note, one_line};
+use super::target::read;
 
 /// Launchers take the first number for Redis' release.
 static VERSION: LazyLock<String> =
@@ -35,6 +36,7 @@ As with Redis' own program, the exit code is 1 if the server can't be reached. W
 Examples:
   redis-cli ping
   redis-cli --rdb backup.rdb
+  redis-cli --tls --cacert ca.crt --cert client.crt --key client.key ping
   REDISCLI_AUTH=… redis-cli -e -h redis -n 2 llen celery"
 )]
 struct RedisCli {
@@ -59,6 +61,18 @@ struct RedisCli {
     /// The database
     #[arg(short = 'n', value_name = "N")]
     database: Option<i64>,
+    /// Connect with TLS. The server's certificate has to name the host
+    #[arg(long)]
+    tls: bool,
+    /// The server's authority; by default those that this machine trusts
+    #[arg(long, value_name = "FILE")]
+    cacert: Option<PathBuf>,
+    /// A certificate to show to the server
+    #[arg(long, value_name = "FILE", requires = "key")]
+    cert: Option<PathBuf>,
+    /// The key of that certificate
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    key: Option<PathBuf>,
     /// Print replies without quotes and types, as is done anyway if stdout is no terminal
     #[arg(long)]
     raw: bool,
@@ -99,7 +113,7 @@ pub fn run_redis_cli(arguments: Vec<OsString>) -> Result<(), Failure> {
     if let Some(path) = &cli.rdb {
         return rdb_download::download(info.addr(), &logins, path);
     }
-    let mut connection = connect(info)?;
+    let mut connection = cli.connect(info)?;
     let broken = |error| Failure::Failed(format!("the connection broke: {error}"));
     let mut ask = |words: &[&[u8]]| {
         let sent = connection.send_packed_command(&Cmd::new().arg(words).get_packed_command());
@@ -138,6 +152,12 @@ impl RedisCli {
         };
         let info = info
             .map_err(|_| Failure::Failed("the URL is not redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]".to_owned()))?;
+        let info = match info.addr().clone() {
+            ConnectionAddr::Tcp(host, port) if self.tls => {
+                info.set_addr(ConnectionAddr::TcpTls { host, port, insecure: false, tls_params: None })
+            }
+            _ => info,
+        };
         let settings = info.redis_settings();
         let from_variable = || [PASSWORD, "VALKEYCLI_AUTH"].iter().find_map(|name| std::env::var(name).ok());
         let password = self.password.clone().or(settings.password().map(str::to_owned)).or_else(from_variable);
@@ -149,13 +169,28 @@ impl RedisCli {
             login.into_iter().chain((database != 0).then(|| vec!["SELECT".to_owned(), database.to_string()])).collect();
         Ok((info, logins))
     }
-}
 
-fn connect(info: ConnectionInfo) -> Result<Connection, Failure> {
-    let address = info.addr().to_string();
-    let client = Client::open(info.set_redis_settings(RedisConnectionInfo::default().set_skip_set_lib_name()));
-    let connection = client.and_then(|client| client.get_connection());
-    connection.map_err(|error| Failure::Failed(format!("cannot connect to {address}: {error}")))
+    fn connect(&self, info: ConnectionInfo) -> Result<Connection, Failure> {
+        let address = info.addr().to_string();
+        let info = info.set_redis_settings(RedisConnectionInfo::default().set_skip_set_lib_name());
+        let client = match info.addr() {
+            ConnectionAddr::TcpTls { .. } => Client::build_with_tls(info, self.certificates()?),
+            _ => Client::open(info),
+        };
+        let connection = client.and_then(|client| client.get_connection());
+        connection.map_err(|error| Failure::Failed(format!("cannot connect to {address}: {error}")))
+    }
+
+    fn certificates(&self) -> Result<TlsCertificates, Failure> {
+        let file = |path: &Option<PathBuf>, option| match path.as_ref().map(|path| read(path, option)).transpose() {
+            // Docker reserves the exit code 2 of a health check.
+            Err(Failure::Usage(why)) => Err(Failure::Failed(why)),
+            result => result,
+        };
+        let own = file(&self.cert, "--cert")?.zip(file(&self.key, "--key")?);
+        let client_tls = own.map(|(client_cert, client_key)| ClientTlsConfig { client_cert, client_key });
+        Ok(TlsCertificates { client_tls, root_cert: file(&self.cacert, "--cacert")? })
+    }
 }
 
 /// Adds the lines of a reply, one for each item.

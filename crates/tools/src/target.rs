@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use jumpgate_client::client::{Client, Credentials};
+use jumpgate_client::client::{Client, ClientCertificate, Credentials};
 use jumpgate_types::base::{parse_duration, text};
 
 use super::Failure;
@@ -40,6 +40,12 @@ pub struct Target {
     /// The authority's certificate, for gateways at https://
     #[arg(long, value_name = "FILE", env = "JUMPGATE_CACERT", value_parser = path_or_none(), help_heading = "Cluster")]
     pub cacert: Option<PathBuf>,
+    /// A certificate to show to gateways that ask for one
+    #[arg(long, value_name = "FILE", env = "JUMPGATE_CLIENT_CERT", value_parser = path_or_none(), help_heading = "Cluster")]
+    pub client_cert: Option<PathBuf>,
+    /// The key of that certificate, unless it is in the same file
+    #[arg(long, value_name = "FILE", env = "JUMPGATE_CLIENT_KEY", value_parser = path_or_none(), help_heading = "Cluster")]
+    pub client_key: Option<PathBuf>,
     /// The token. Other users of this machine can see it in the list of processes, so prefer --token-file [env:
     /// JUMPGATE_TOKEN]
     #[arg(long, value_name = "TOKEN", conflicts_with = "token_file", help_heading = "Cluster")]
@@ -57,12 +63,43 @@ fn path_or_none() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().map(PathBuf::from)
 }
 
+/// The path of an option, unless it is empty.
+fn given(path: Option<&PathBuf>) -> Option<&Path> {
+    path.map(PathBuf::as_path).filter(|path| !path.as_os_str().is_empty())
+}
+
+/// All that a client needs to get in.
+pub(super) struct Login {
+    credentials: Credentials,
+    certificate: Option<ClientCertificate>,
+}
+
 impl Target {
-    /// The client's token, and the authority that it trusts.
-    pub(super) fn credentials(&self) -> Result<Credentials, Failure> {
-        let is_set = |path: &&PathBuf| !path.as_os_str().is_empty();
-        let authority = self.cacert.as_ref().filter(is_set).map(|path| read(path, "--cacert")).transpose()?;
-        Ok(Credentials { token: self.token()?, authority })
+    /// The client's token and certificate, and the authority that it trusts.
+    pub(super) fn credentials(&self) -> Result<Login, Failure> {
+        let authority = given(self.cacert.as_ref()).map(|path| read(path, "--cacert")).transpose()?;
+        Ok(Login { credentials: Credentials { token: self.token()?, authority }, certificate: self.certificate()? })
+    }
+
+    fn certificate(&self) -> Result<Option<ClientCertificate>, Failure> {
+        let key = given(self.client_key.as_ref()).map(|path| read(path, "--client-key")).transpose()?;
+        let Some(path) = given(self.client_cert.as_ref()) else {
+            return if key.is_some() {
+                Err(Failure::Usage("--client-key needs --client-cert".to_owned()))
+            } else {
+                Ok(None)
+            };
+        };
+        let certificate = read(path, "--client-cert")?;
+        let parsed = ClientCertificate::from_pem(&certificate, key.as_ref().unwrap_or(&certificate));
+        parsed.map(Some).map_err(|error| Failure::Usage(format!("{error}; check --client-cert and --client-key")))
+    }
+
+    /// Whether the credentials can be read again, to follow their renewal. A pipe can't.
+    pub(super) fn has_only_regular_files(&self) -> bool {
+        let token_file = self.token_file.clone().or_else(|| env::var_os(TOKEN_FILE).map(PathBuf::from));
+        let paths = [&token_file, &self.cacert, &self.client_cert, &self.client_key];
+        paths.into_iter().filter_map(|path| given(path.as_ref())).all(Path::is_file)
     }
 
     /// The token. An option counts more than the environment. An empty variable counts as not set.
@@ -96,8 +133,12 @@ impl Target {
 
     /// A client of these gateways. A command with several clients reads the credentials once, because they may come from a
     /// pipe.
-    pub(super) fn client_of(&self, urls: Vec<String>, credentials: &Credentials) -> Result<Client, Failure> {
-        Ok(Client::with_credentials(urls, credentials)?.with_timeout(self.timeout))
+    pub(super) fn client_of(&self, urls: Vec<String>, login: &Login) -> Result<Client, Failure> {
+        let client = match &login.certificate {
+            Some(certificate) => Client::with_certificate(urls, &login.credentials, certificate),
+            None => Client::with_credentials(urls, &login.credentials),
+        };
+        Ok(client?.with_timeout(self.timeout))
     }
 }
 

@@ -26,6 +26,8 @@ fn plan(add: Option<&str>, remove: Option<&str>, replicas: Option<u8>) -> Plan {
     let target = Target {
         urls: Vec::new(),
         cacert: None,
+        client_cert: None,
+        client_key: None,
         token: None,
         token_file: None,
         timeout: std::time::Duration::from_secs(1),

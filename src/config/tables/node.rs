@@ -46,6 +46,15 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
+    /// The host in `advertise`, without brackets.
+    pub(crate) fn advertised_host(&self) -> &str {
+        let rest = self.advertise.split_once("://").map_or(self.advertise.as_str(), |(_, rest)| rest);
+        match rest.strip_prefix('[') {
+            Some(inner) => inner.split_once(']').map_or(inner, |(host, _)| host),
+            None => rest.split([':', '/']).next().unwrap_or(rest),
+        }
+    }
+
     /// A node whose other settings have their defaults.
     fn new(id: String, [pulse, stream, gateway]: [Address; 3], scheme: &str) -> Self {
         Self {

@@ -17,8 +17,19 @@ pub struct SecurityConfig {
     pub tls_key: Option<PathBuf>,
     /// The certificates of the gateways' authorities, in PEM. Nodes need them to pass on operators' requests.
     pub tls_authority: Option<PathBuf>,
+    /// The certificates of the authorities of clients' certificates, in PEM. Without it, clients are asked for none.
+    pub tls_client_authority: Option<PathBuf>,
+    /// Whether clients without a certificate get in beside `tls_client_authority`.
+    pub client_certificate_is_optional: bool,
     /// Clients' tokens and their roles.
     pub tokens_file: Option<PathBuf>,
+}
+
+impl SecurityConfig {
+    /// Whether clients with TLS need a certificate.
+    pub(crate) const fn requires_client_certificates(&self) -> bool {
+        self.tls_client_authority.is_some() && !self.client_certificate_is_optional
+    }
 }
 
 pub(in crate::config) const SECTION: Section = Section {
@@ -27,6 +38,9 @@ pub(in crate::config) const SECTION: Section = Section {
     check,
     when_default: DefaultSection::Noted("Without [security] there is no secret. On loopback none is needed."),
 };
+
+/// The words for whether a client's certificate is optional.
+const CLIENT_CERTIFICATE: [(&str, bool); 2] = [("required", false), ("optional", true)];
 
 const SETTINGS: &[Setting] = &[
     Setting::new(
@@ -54,6 +68,20 @@ const SETTINGS: &[Setting] = &[
         |config| show::path(config.security.tls_authority.as_ref()?),
     ),
     Setting::new(
+        "tls_client_authority",
+        "the authorities of clients' certificates",
+        |config, raw| set(&mut config.security.tls_client_authority, values::path(raw)),
+        |config| show::path(config.security.tls_client_authority.as_ref()?),
+    ),
+    Setting::new(
+        "tls_client_certificate",
+        "required | optional",
+        |config, raw| {
+            set(&mut config.security.client_certificate_is_optional, values::choice(raw, &CLIENT_CERTIFICATE))
+        },
+        |config| show::choice(config.security.client_certificate_is_optional, &CLIENT_CERTIFICATE),
+    ),
+    Setting::new(
         "tokens_file",
         "clients' tokens and roles",
         |config, raw| set(&mut config.security.tokens_file, values::path(raw)),
@@ -65,6 +93,14 @@ fn check(config: &Config, table: &Table<'_>) -> Result<(), ConfigError> {
     let security = &config.security;
     if security.tls_authority.is_some() && security.tls_cert.is_none() {
         return Err(table.error("tls_authority", "needs tls_cert and tls_key beside it"));
+    }
+    if security.tls_client_authority.is_some() && security.tls_cert.is_none() {
+        return Err(table.error("tls_client_authority", "needs tls_cert and tls_key beside it"));
+    }
+    // An operator who has written "required" relies on it.
+    let is_chosen = table.optional("tls_client_certificate", |_| Ok(()))?.is_some();
+    if is_chosen && security.tls_client_authority.is_none() {
+        return Err(table.error("tls_client_certificate", "needs tls_client_authority beside it"));
     }
     match (&security.tls_cert, &security.tls_key) {
         (Some(_), None) => Err(table.error("tls_cert", "needs tls_key beside it")),

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use jumpgate_client::client::{Client, ClientError, Credentials, PutOptions};
+use jumpgate_client::client::{BadCertificate, Client, ClientCertificate, ClientError, Credentials, PutOptions};
 use jumpgate_gateway::access::{self, Access, Role};
 use jumpgate_gateway::service::Leadership;
-use jumpgate_gateway::{GatewayOptions, Guard, PeerGateway, Tls, TlsIdentity, TlsPems};
+use jumpgate_gateway::{ClientAuthority, GatewayOptions, Guard, PeerGateway, Tls, TlsIdentity, TlsPems};
 use jumpgate_testing::raw_http::{Served, soon};
-use jumpgate_types::api::Consistency;
+use jumpgate_types::api::{Consistency, Outcome};
 use jumpgate_types::base::FollowerMode;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::pki_types::pem::PemObject as _;
@@ -240,6 +240,38 @@ async fn the_client_speaks_tls_and_shows_its_token() {
         }
     };
     assert!(ended.to_string().contains("not valid any more"), "{ended}");
+}
+
+#[tokio::test]
+async fn the_client_shows_its_certificate_and_knows_that_a_refused_write_has_not_happened() {
+    let (made, of_client, foreign) = (Made::new(), Made::new(), Made::new());
+    let mut authority = ClientAuthority::default();
+    authority.pem = of_client.authority.clone().into_bytes();
+    // The gateways' authority vouches only for gateways of this cluster, and `made` has no such name.
+    authority.gateway_names = vec!["n2.example.org".to_owned()];
+    let tls = Arc::new(Tls::new(made.identity().with_client_authority(authority).expect("an authority")));
+    let served = Served::start(GatewayOptions { tls: Some(tls), http: false, ..Default::default() }).await;
+    let client_of = |own: &Made| {
+        let certificate =
+            ClientCertificate::from_pem(own.certificate.as_bytes(), own.key.as_bytes()).expect("they fit");
+        let urls = vec![format!("https://{}", served.address)];
+        Client::with_certificate(urls, &made.credentials(None), &certificate).expect("good credentials")
+    };
+    let key = "a".parse().expect("a key");
+    for stranger in [&foreign, &made] {
+        let client = client_of(stranger);
+        let error = client.put(&key, "x".into(), &PutOptions::default()).await.expect_err("another authority");
+        assert!(error.outcome() == Outcome::Definite && error.to_string().contains("another authority"), "{error}");
+        let error = client.watch("", true, None).await.expect_err("another authority");
+        assert!(error.to_string().contains("another authority"), "{error}");
+    }
+    assert!(served.core.state().requests.is_empty());
+    let client = client_of(&of_client);
+    client.put(&key, "x".into(), &PutOptions::default()).await.expect("it gets in");
+    let mut feed = soon(client.watch("", true, None)).await.expect("a feed");
+    assert_eq!(soon(feed.next()).await.expect("an event").kind, "live");
+    let mismatch = ClientCertificate::from_pem(of_client.certificate.as_bytes(), foreign.key.as_bytes());
+    assert!(matches!(mismatch, Err(BadCertificate::Key(_))), "{mismatch:?}");
 }
 
 #[tokio::test]

@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::address::redirected;
 use super::error::root_cause;
+use super::tls::refusal_of_certificate;
 use super::{ClientError, Failure, GatewayUrl, Inner};
 
 /// Redirects that one attempt follows. The leader may change once or twice meanwhile; more are a loop.
@@ -246,10 +247,14 @@ impl Inner {
         let started = Instant::now();
         match timeout_at(until, self.http.request(request)).await {
             Ok(Ok(response)) => Ok(response),
-            Ok(Err(error)) if error.is_connect() => {
-                Err(Failure::Definite(ClientError::Unreachable { urls: root_of(uri), reason: root_cause(&error) }))
+            Ok(Err(error)) => {
+                let reason = match refusal_of_certificate(&error) {
+                    Some(reason) => reason,
+                    None if error.is_connect() => root_cause(&error),
+                    None => return Err(call.unanswered(root_of(uri), root_cause(&error))),
+                };
+                Err(Failure::Definite(ClientError::Unreachable { urls: root_of(uri), reason }))
             }
-            Ok(Err(error)) => Err(call.unanswered(root_of(uri), root_cause(&error))),
             Err(_) => Err(call.unanswered(root_of(uri), silence(started))),
         }
     }

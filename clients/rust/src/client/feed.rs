@@ -18,7 +18,7 @@ use tokio_tungstenite::{WebSocketStream, client_async_with_config};
 use super::address::{port_of, redirected};
 use super::error::root_cause;
 use super::exchange::root_of;
-use super::tls::Socket;
+use super::tls::{Socket, refusal_of_certificate};
 use super::{CONNECT_TIMEOUT, ClientError, Failure, GatewayUrl, Inner};
 
 /// Redirects that opening a feed follows.
@@ -186,7 +186,10 @@ impl Inner {
                 };
                 Err(Refusal::Failure(if again { Failure::Definite(error) } else { Failure::Final(error) }))
             }
-            Err(error) => Err(definite(ClientError::NoAnswer { url, reason: root_cause(&error) })),
+            Err(error) => Err(definite(match refusal_of_certificate(&error) {
+                Some(reason) => ClientError::Unreachable { urls: url, reason },
+                None => ClientError::NoAnswer { url, reason: root_cause(&error) },
+            })),
         }
     }
 

@@ -51,15 +51,18 @@
 //! | `feed` | [`Feed`]: changes as they happen, over WebSocket |
 //! | `admin` | [`Client::admin`]: operations |
 //! | `tls` | connections, with TLS or without |
+//! | `certificate` | [`ClientCertificate`] |
 //! | `error` | [`ClientError`] |
 //!
 //! A client may have a token, and the certificate of the gateways' authority ([`Credentials`]). It follows no redirect
-//! from `https://` to `http://`, because its token would go out unencrypted.
+//! from `https://` to `http://`, because its token would go out unencrypted. For gateways that ask for a certificate,
+//! use [`Client::with_certificate`].
 
 mod address;
 mod admin;
 mod backup;
 mod batch;
+mod certificate;
 mod change;
 mod error;
 mod exchange;
@@ -82,6 +85,7 @@ use std::time::Duration;
 use address::{GatewayUrl, encode_query, key_path};
 pub use batch::BatchOptions;
 use bytes::Bytes;
+pub use certificate::{BadCertificate, ClientCertificate};
 pub use change::{ChangeOptions, Changed};
 pub use error::ClientError;
 use exchange::{Call, Reply, Safety};
@@ -198,7 +202,22 @@ impl Client {
     /// As for [`Client::new`]. Also if a gateway uses TLS and no valid authority is given, or if the token can't be
     /// sent.
     pub fn with_credentials(urls: Vec<String>, credentials: &Credentials) -> Result<Self, ClientError> {
-        let trust = Trust::of(credentials.authority.as_deref())?;
+        Self::with_trust(urls, credentials, Trust::of(credentials.authority.as_deref(), None)?)
+    }
+
+    /// Like [`Client::with_credentials`], and shows `certificate` to gateways that ask for one.
+    ///
+    /// # Errors
+    /// As for [`Client::with_credentials`].
+    pub fn with_certificate(
+        urls: Vec<String>,
+        credentials: &Credentials,
+        certificate: &ClientCertificate,
+    ) -> Result<Self, ClientError> {
+        Self::with_trust(urls, credentials, Trust::of(credentials.authority.as_deref(), Some(certificate))?)
+    }
+
+    fn with_trust(urls: Vec<String>, credentials: &Credentials, trust: Trust) -> Result<Self, ClientError> {
         let gateways = urls.iter().map(|url| GatewayUrl::parse(url)).collect::<Result<Vec<_>, _>>()?;
         if gateways.is_empty() {
             return Err(ClientError::BadUrl { url: String::new(), reason: "no gateway is given".to_owned() });

@@ -16,7 +16,8 @@ use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::rt::TokioIo;
 use jumpgate_types::base::pem;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::sign::SingleCertAndKey;
+use rustls::{AlertDescription, ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -25,9 +26,9 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 use tower_service::Service;
 
-use super::ClientError;
+use super::{ClientCertificate, ClientError};
 
-/// The trusted authorities of gateways.
+/// The trusted authorities of gateways, and the client's own certificate.
 #[derive(Clone)]
 pub(super) struct Trust(Option<TlsConnector>);
 
@@ -38,8 +39,8 @@ impl std::fmt::Debug for Trust {
 }
 
 impl Trust {
-    /// Trusts the certificates in `authority`, in PEM; none without it.
-    pub(super) fn of(authority: Option<&[u8]>) -> Result<Self, ClientError> {
+    /// Trusts the certificates in `authority`, in PEM; none without it. Shows `own` to gateways that ask.
+    pub(super) fn of(authority: Option<&[u8]>, own: Option<&ClientCertificate>) -> Result<Self, ClientError> {
         let Some(bytes) = authority else { return Ok(Self(None)) };
         let bad = |reason: String| ClientError::BadAuthority { reason };
         let mut roots = RootCertStore::empty();
@@ -51,6 +52,9 @@ impl Trust {
             .map_err(|error| bad(error.to_string()))?
             .with_root_certificates(roots)
             .with_no_client_auth();
+        if let Some(own) = own {
+            config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(Arc::clone(&own.0)));
+        }
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Self(Some(TlsConnector::from(Arc::new(config)))))
     }
@@ -70,6 +74,24 @@ impl Trust {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         Ok(Socket::new(Either::Right(Box::new(connector.connect(name, stream).await?))))
     }
+}
+
+/// Why the gateway has refused the client's certificate, if that has caused `error`. It has then read no request, although in
+/// TLS 1.3 the client has sent one by that time.
+pub(super) fn refusal_of_certificate(error: &(dyn std::error::Error + 'static)) -> Option<String> {
+    let mut causes = std::iter::successors(Some(error), |cause| cause.source());
+    let of_tls = causes.find_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref())?;
+    let rustls::Error::AlertReceived(alert) = of_tls else { return None };
+    let why = match alert {
+        AlertDescription::CertificateRequired => return Some("it needs a certificate of this client".to_owned()),
+        AlertDescription::CertificateExpired => "it has expired, or is not valid yet",
+        AlertDescription::UnknownCA | AlertDescription::DecryptError => "it is from another authority",
+        AlertDescription::BadCertificate
+        | AlertDescription::UnsupportedCertificate
+        | AlertDescription::CertificateUnknown => "the node's log says why",
+        _ => return None,
+    };
+    Some(format!("it refuses this client's certificate: {why}"))
 }
 
 /// Opens connections for the HTTP client.

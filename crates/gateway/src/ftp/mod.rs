@@ -111,6 +111,12 @@ impl Server {
         self.has_tls() && !self.options.plain
     }
 
+    fn log_failed_handshake(&self, peer: std::net::IpAddr, error: &std::io::Error) {
+        if let Some(tls) = &self.options.gateway.tls {
+            tls.log_failure(peer, error);
+        }
+    }
+
     /// The TLS configuration for one session.
     fn tls(&self, kind: &str) -> Result<Arc<ServerConfig>, Reply> {
         let identity = match (&self.options.gateway.tls, &self.options.tls) {

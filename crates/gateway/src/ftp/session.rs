@@ -185,7 +185,8 @@ impl Session {
         let (Either::Left(stream), Some(tls)) = (self.socket, self.state.tls) else {
             return Err(io::ErrorKind::Other.into());
         };
-        let socket = secure(stream, &tls, self.server.options.idle_timeout.min(self.server.options.pause_max)).await?;
+        let secured = secure(stream, &tls, self.server.options.idle_timeout.min(self.server.options.pause_max)).await;
+        let socket = secured.inspect_err(|error| self.server.log_failed_handshake(self.peer, error))?;
         // A client may close an upload before it has read its session tickets, which would reset the connection. The
         // tickets of the control connection are enough.
         let mut data = ServerConfig::clone(&tls);
@@ -711,7 +712,10 @@ impl Session {
             Some(tls) => secure(stream.into(), tls, pause_max).await,
             None => Ok(Either::Left(stream.into())),
         };
-        let socket = socket.map_err(|error| Reply::new(425, format!("the data connection has no TLS: {error}")))?;
+        let socket = socket.map_err(|error| {
+            self.server.log_failed_handshake(self.peer, &error);
+            Reply::new(425, format!("the data connection has no TLS: {error}"))
+        })?;
         Ok((DataConnection::new(socket, pause_max), permit))
     }
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::cors::Origins;
 use crate::pool::{Charge, Pool, Purpose};
 use crate::shared::Shared;
+use crate::shared::client_certificates;
 use crate::shared::connection::Connection;
 use crate::shared::guard::Login;
 
@@ -20,6 +21,8 @@ pub(crate) struct HttpConnection {
     pub(crate) origins: Arc<Origins>,
     /// The connection exceeds the limit, and serves only health checks and metrics.
     pub(crate) is_spare: bool,
+    /// The client needs a certificate and has shown none, so it gets only health checks.
+    pub(crate) lacks_certificate: bool,
     /// Whether the connection has shown a valid token.
     is_authenticated: AtomicBool,
     is_upgraded: AtomicBool,
@@ -52,6 +55,7 @@ impl HttpConnection {
             shared: Arc::clone(&connection.shared),
             origins,
             is_spare,
+            lacks_certificate: false,
             is_authenticated: AtomicBool::new(false),
             is_upgraded: AtomicBool::new(false),
             growth: Mutex::new(Growth { allowed, beyond }),
@@ -109,9 +113,16 @@ impl HttpConnection {
         self.has_outgrown_allowance.load(Ordering::Relaxed) && self.is_http2()
     }
 
-    /// Whether the connection exceeds a limit, and so gets only one more answer.
+    /// Whether the connection exceeds a limit or lacks a certificate, and so gets only one more answer.
     pub(crate) fn is_closing(&self) -> bool {
-        self.is_spare || self.has_outgrown_allowance.load(Ordering::Relaxed)
+        self.is_spare || self.lacks_certificate || self.has_outgrown_allowance.load(Ordering::Relaxed)
+    }
+
+    /// Logs that a request is refused because the connection has no certificate.
+    pub(crate) fn log_missing_certificate(&self) {
+        if let Some(tls) = &self.shared.options.tls {
+            tls.log_refusal(self.connection.peer, &client_certificates::Refusal::Missing);
+        }
     }
 
     /// Checks the token of a request.

@@ -39,6 +39,8 @@ pub(crate) const BACKUP_PART: &str = "/backup/part";
 /// Records that a backup is complete. This route exists only directly below `/v1`.
 pub(crate) const BACKUP_DONE: &str = "/backup/done";
 
+/// The health checks. They need no certificate of a client.
+pub(crate) const HEALTH: [&str; 5] = ["/healthz", "/readyz", "/readyz/copies", "/leaderz", "/servez"];
 /// Paths that need no token.
 const OPEN: [&str; 7] = ["/", "/healthz", "/readyz", "/readyz/copies", "/leaderz", "/servez", "/openapi.json"];
 /// Paths that work under any host name and at the connection limit.

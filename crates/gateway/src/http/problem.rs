@@ -108,6 +108,12 @@ impl Problem {
         Self::new(StatusCode::FORBIDDEN, "foreign-origin", "Foreign origin", detail.into(), Extra::Nothing)
     }
 
+    /// The client has shown no certificate, and needs one.
+    pub(crate) fn certificate_required() -> Self {
+        let detail = "this port serves only HTTPS clients that show a certificate";
+        Self::new(StatusCode::FORBIDDEN, "certificate-required", "Certificate required", detail.into(), Extra::Nothing)
+    }
+
     /// The client isn't authenticated, or its address is blocked.
     pub(crate) fn refused(refused: Refused) -> Self {
         let refusal = match refused {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
@@ -94,7 +94,7 @@ impl Drop for Connection {
 
 /// Sends `refusal` and waits a moment for the client to close. Closing with unread bytes would reset the connection
 /// before the client has read the answer.
-pub(crate) async fn refuse(mut stream: TcpStream, refusal: &[u8]) {
+pub(crate) async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin, refusal: &[u8]) {
     let refusing = async {
         stream.write_all(refusal).await?;
         stream.shutdown().await?;

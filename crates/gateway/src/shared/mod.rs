@@ -13,6 +13,7 @@
 //! | `subnets` | tells clients of the nodes' own network from those that come through a published port |
 //! | `tls` | the gateway's certificate, and TLS beside a plain protocol on one port |
 //! | `tls_handshake` | makes the signatures of handshakes on other threads |
+//! | `client_certificates` | verifies the certificates of clients, and logs refusals |
 //! | `guard` | the valid tokens, and the rate limit for unknown ones |
 //! | `password_checks` | passwords that wait for their slow hash, and the results |
 //! | `unread`, `pages` | charges to the pool: for answers that wait for their clients, and for pages of listings |
@@ -25,6 +26,7 @@
 //! | `clock` | the gateway's clocks |
 
 pub(crate) mod alarm;
+pub(crate) mod client_certificates;
 pub(crate) mod client_report;
 pub(crate) mod clock;
 pub(crate) mod collector;

@@ -6,7 +6,8 @@
 //!                               └─ they aren't ─▶ the protocol's refusal, closed
 //! ```
 //!
-//! A node also uses `tls_authority` to verify the leader's gateway when it passes on an operator's request.
+//! A node also uses `tls_authority` to verify the leader's gateway when it passes on an operator's request. It
+//! shows its own certificate there, if that gateway asks clients for one.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use arc_swap::ArcSwap;
 use jumpgate_types::base::pem;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::ParsedCertificate;
+use rustls::server::{NoServerSessionStorage, ParsedCertificate};
 use rustls::sign::SingleCertAndKey;
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use thiserror::Error;
@@ -26,6 +27,7 @@ use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
 use super::Shared;
+use super::client_certificates::{ClientAuthority, Refusal, RefusalLog, Verifier};
 use super::connection::refuse;
 use super::tls_handshake::handshake;
 use crate::workers::client_stream::ClientStream;
@@ -78,6 +80,12 @@ pub struct TlsError {
 pub struct TlsIdentity {
     pems: TlsPems,
     chain: Vec<CertificateDer<'static>>,
+    /// The authorities of gateways.
+    roots: Arc<RootCertStore>,
+    client_authority: Option<ClientAuthority>,
+    /// For HTTP, with ALPN. It requires no certificate of a client, because health checks can't show one.
+    http: Arc<ServerConfig>,
+    /// For the other protocols.
     server: Arc<ServerConfig>,
     /// The configuration for requests to other gateways; `None` without an authority.
     client: Option<Arc<ClientConfig>>,
@@ -113,26 +121,54 @@ impl TlsIdentity {
         }
         verify(&chain, &roots, &provider, now).map_err(|problem| invalid(TlsFile::Certificate, problem))?;
         let unusable = |error: rustls::Error| invalid(TlsFile::Certificate, format!("TLS can't be set up: {error}"));
-        let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+        let roots = Arc::new(roots);
+        let own = Arc::new(SingleCertAndKey::from(own));
+        let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(unusable)?
             .with_no_client_auth()
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
-        server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+            .with_cert_resolver(Arc::clone(&own) as _);
         let client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(unusable)?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+            .with_root_certificates(Arc::clone(&roots))
+            .with_client_cert_resolver(own);
         let client = pems.authority.is_some().then(|| Arc::new(client));
-        Ok(Self { pems, chain, server: Arc::new(server), client })
+        let http = with_alpn(server.clone());
+        Ok(Self { pems, chain, roots, client_authority: None, http, server: Arc::new(server), client })
+    }
+
+    /// The same identity, which asks clients for a certificate of `authority`.
+    ///
+    /// # Errors
+    /// What is wrong with the authority's certificates.
+    pub fn with_client_authority(self, authority: ClientAuthority) -> Result<Self, String> {
+        let provider = self.server.crypto_provider();
+        let verifier = Verifier::new(&authority, Arc::clone(&self.roots), Arc::clone(provider))?;
+        let verifying = |verifier: Verifier| {
+            let mut server = ServerConfig::builder_with_provider(Arc::clone(provider))
+                .with_safe_default_protocol_versions()
+                .map_err(|error| error.to_string())?
+                .with_client_cert_verifier(Arc::new(verifier))
+                .with_cert_resolver(Arc::clone(&self.server.cert_resolver));
+            // A resumed session shows no certificate, so it would outlast the certificate's expiry.
+            server.session_storage = Arc::new(NoServerSessionStorage {});
+            Ok::<_, String>(server)
+        };
+        let http = with_alpn(verifying(verifier.allowing_none())?);
+        let server = Arc::new(verifying(verifier)?);
+        Ok(Self { client_authority: Some(authority), http, server, ..self })
+    }
+
+    /// The authority of clients' certificates; `None` if clients are asked for none.
+    #[must_use]
+    pub const fn client_authority(&self) -> Option<&ClientAuthority> {
+        self.client_authority.as_ref()
     }
 
     /// The configuration for a protocol without ALPN.
     pub(crate) fn server(&self) -> ServerConfig {
-        let mut server = ServerConfig::clone(&self.server);
-        server.alpn_protocols.clear();
-        server
+        ServerConfig::clone(&self.server)
     }
 
     /// Whether this identity was built from `pems`.
@@ -157,29 +193,50 @@ impl TlsIdentity {
 
 /// The certificate of all gateways of a node. It can be replaced while they run.
 #[derive(Debug)]
-pub struct Tls(ArcSwap<TlsIdentity>);
+pub struct Tls {
+    identity: ArcSwap<TlsIdentity>,
+    refusals: RefusalLog,
+}
 
 impl Tls {
     /// Starts with `identity`.
     #[must_use]
     pub fn new(identity: TlsIdentity) -> Self {
-        Self(ArcSwap::from_pointee(identity))
+        Self { identity: ArcSwap::from_pointee(identity), refusals: RefusalLog::default() }
     }
 
     /// The current certificate.
     #[must_use]
     pub fn identity(&self) -> Arc<TlsIdentity> {
-        self.0.load_full()
+        self.identity.load_full()
     }
 
     /// Replaces the certificate for new connections.
     pub fn replace(&self, identity: TlsIdentity) {
-        self.0.store(Arc::new(identity));
+        self.identity.store(Arc::new(identity));
     }
 
     /// The configuration for requests to other gateways; `None` without an authority.
     pub(crate) fn client(&self) -> Option<Arc<ClientConfig>> {
-        self.0.load().client.clone()
+        self.identity.load().client.clone()
+    }
+
+    /// Whether clients need a certificate.
+    pub(crate) fn requires_certificates(&self) -> bool {
+        self.identity.load().client_authority.as_ref().is_some_and(|authority| !authority.is_optional)
+    }
+
+    /// Logs that the client at `peer` is refused for its certificate.
+    pub(crate) fn log_refusal(&self, peer: IpAddr, refusal: &Refusal) {
+        self.refusals.log(peer, refusal);
+    }
+
+    /// Logs a failed handshake.
+    pub(crate) fn log_failure(&self, peer: IpAddr, error: &std::io::Error) {
+        match Refusal::of(error) {
+            Some(refusal) => self.log_refusal(peer, &refusal),
+            None => tracing::debug!(%peer, %error, "a TLS handshake failed"),
+        }
     }
 }
 
@@ -187,8 +244,8 @@ impl Tls {
 pub(crate) struct AcceptOptions {
     /// The time until the client's first byte.
     pub(crate) first_byte_timeout: Duration,
-    /// Whether clients select the protocol by ALPN.
-    pub(crate) has_alpn: bool,
+    /// Whether the protocol is HTTP. Its clients select a version by ALPN, and it refuses those without a certificate itself.
+    pub(crate) is_http: bool,
     /// The answer to a plain connection; `None` if plain connections are allowed, too.
     pub(crate) refusal: Option<&'static [u8]>,
 }
@@ -224,12 +281,12 @@ async fn negotiate(
     }
     if first == [HANDSHAKE] {
         let identity = tls.identity();
-        let server = if accept_options.has_alpn { Arc::clone(&identity.server) } else { Arc::new(identity.server()) };
+        let server = Arc::clone(if accept_options.is_http { &identity.http } else { &identity.server });
         let deadline = deadline.min(Instant::now() + HANDSHAKE_TIMEOUT);
         return match timeout_at(deadline, Box::pin(handshake(stream.into(), server))).await {
             Ok(Ok(stream)) => Some(Socket::Right(stream)),
             Ok(Err(error)) => {
-                tracing::debug!(%peer, %error, "a TLS handshake failed");
+                tls.log_failure(peer, &error);
                 None
             }
             Err(_) => None,
@@ -238,6 +295,11 @@ async fn negotiate(
     let Some(refusal) = accept_options.refusal else { return Some(Socket::Left(stream.into())) };
     refuse(stream, refusal).await;
     None
+}
+
+fn with_alpn(mut server: ServerConfig) -> Arc<ServerConfig> {
+    server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Arc::new(server)
 }
 
 fn invalid(file: TlsFile, problem: impl Into<String>) -> TlsError {

@@ -17,6 +17,8 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_rustls::{LazyConfigAcceptor, TlsStream};
 
+use super::client_certificates::Refusal;
+use super::connection::refuse;
 use crate::workers::client_stream::ClientStream;
 
 /// The signing threads: at most one for every two cores, and only while there is work.
@@ -30,7 +32,16 @@ pub(crate) async fn handshake(
 ) -> io::Result<Box<TlsStream<ClientStream>>> {
     let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
     let signed = SIGNERS.run(move || check_open(&hello.io).map(|()| hello.into_stream(config))).await??;
-    Ok(Box::new(TlsStream::Server(signed.await?)))
+    match signed.into_fallible().await {
+        Ok(stream) => Ok(Box::new(TlsStream::Server(stream))),
+        Err((error, stream)) => {
+            // In TLS 1.3 the client sends its request before it hears about its certificate. A reset would lose the alert.
+            if Refusal::of(&error).is_some() {
+                refuse(stream, &[]).await;
+            }
+            Err(error)
+        }
+    }
 }
 
 /// Fails if the client has given up.

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
-use jumpgate_client::client::{Client, Credentials};
+use jumpgate_client::client::Client;
 use jumpgate_types::api::{ClusterStatus, NodeStatus, Role};
 use tokio::time::sleep;
 
@@ -15,6 +15,7 @@ use super::{Drill, Error, Row, WorkFolder};
 use crate::Failure;
 use crate::harness::{Fault, Nodes, Process, Processes, Signal, run};
 use crate::output::note;
+use crate::target::Login;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the others may take to notice a fault.
@@ -62,7 +63,7 @@ impl<'a> Runner<'a> {
         work: &'a WorkFolder,
         nodes: Nodes,
         mut gateways: Vec<String>,
-        credentials: &Credentials,
+        credentials: &Login,
     ) -> Result<Self, Failure> {
         let client_of = |urls: &[String]| drill.target.client_of(urls.to_vec(), credentials);
         let groups = gateways.chunks(if drill.is_strict() { 1 } else { gateways.len() });

@@ -1,4 +1,4 @@
-//! Checks before any route: the transfer coding, `Host` and `Origin` (`hosts`), and the token (`token`).
+//! Checks before any route: the client's certificate, the transfer coding, `Host` and `Origin` (`hosts`), and the token (`token`).
 //!
 //! The token is checked for all but the open paths (401, 403, 429). The resulting grant travels with the request;
 //! handlers check it against keys.
@@ -22,6 +22,10 @@ pub(super) fn admit<B>(
     hosts: &Hosts,
     request: &Request<B>,
 ) -> Result<Option<Login>, Problem> {
+    if connection.lacks_certificate && !paths::HEALTH.contains(&request.uri().path()) {
+        connection.log_missing_certificate();
+        return Err(Problem::certificate_required());
+    }
     if request.headers().contains_key(UNSUPPORTED_CODING) {
         return Err(Problem::unknown_coding());
     }

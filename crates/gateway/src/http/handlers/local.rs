@@ -15,6 +15,7 @@ use crate::access::{Grant, Role};
 use crate::http::answers::compress;
 use crate::http::answers::{HandlerResult, ONLY_READ, json, options, other_method};
 use crate::http::cors::Origins;
+use crate::http::paths::HEALTH;
 use crate::http::problem::Problem;
 use crate::http::request::call::{Call, key_below};
 use crate::shared::{STATUS_TIMEOUT, Shared};
@@ -23,8 +24,6 @@ use crate::telemetry::traffic::LATENCY_BOUNDS_US;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
-
-const HEALTH: [&str; 5] = ["/healthz", "/readyz", FILLED, "/leaderz", "/servez"];
 
 const OPENAPI: &str = "/openapi.json";
 

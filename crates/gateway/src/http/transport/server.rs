@@ -37,8 +37,8 @@ const STREAM_BUFFER_BYTES: usize = 64 << 10;
 /// The buffers of all connections may grow by this part of the pool's fixed size.
 const ALLOWANCE_PART: usize = 4;
 
-/// How long a spare connection accepts requests. It needs a timer, because over HTTP/2 no header can close a
-/// connection.
+/// How long a spare connection, or one without a required certificate, accepts requests. It needs a timer, because over
+/// HTTP/2 no header can close a connection.
 const SPARE_FOR: Duration = Duration::from_secs(2);
 
 /// The answer to a connection beyond the limit.
@@ -115,14 +115,22 @@ impl Server {
         is_spare: bool,
     ) {
         let shared = Arc::clone(&connection.shared);
-        let connection =
-            Arc::new(HttpConnection::new(connection, Arc::clone(&self.origins), &self.allowance, is_spare));
+        let mut connection = HttpConnection::new(connection, Arc::clone(&self.origins), &self.allowance, is_spare);
+        let needs_certificate = shared.options.tls.as_ref().is_some_and(|tls| tls.requires_certificates());
         let accept_options = tls::AcceptOptions {
             first_byte_timeout: shared.options.header_timeout.min(tls::HANDSHAKE_TIMEOUT),
-            has_alpn: true,
-            refusal: (!shared.options.http).then_some(PLAIN_REFUSAL),
+            is_http: true,
+            // A client without TLS is then one more without a certificate: it gets health checks, and nothing else.
+            refusal: (!shared.options.http && !needs_certificate).then_some(PLAIN_REFUSAL),
         };
         let Some(socket) = tls::accept(stream, peer.ip(), &shared, &accept_options).await else { return };
+        connection.lacks_certificate = needs_certificate
+            && match &socket {
+                tls::Socket::Left(_) => !shared.options.http,
+                tls::Socket::Right(stream) => stream.get_ref().1.peer_certificates().is_none(),
+            };
+        let is_brief = is_spare || connection.lacks_certificate;
+        let connection = Arc::new(connection);
         let service = TowerToHyperService::new(warp::service(routes(&connection)));
         let service = Observed::new(
             Arc::clone(&connection),
@@ -147,7 +155,7 @@ impl Server {
                 return Poll::Ready(Shutdown::Immediate);
             }
             let ends =
-                !is_ending && (connection.needs_goaway() || is_spare && spare_time.as_mut().poll(context).is_ready());
+                !is_ending && (connection.needs_goaway() || is_brief && spare_time.as_mut().poll(context).is_ready());
             is_ending |= ends;
             if ends { Poll::Ready(Shutdown::Graceful) } else { Poll::Pending }
         });

@@ -79,6 +79,6 @@ pub(super) async fn accept(stream: TcpStream, peer: SocketAddr, shared: &Shared,
     }
     // Connection pools connect long before their first command.
     let refusal = (!allows_plain).then_some(PLAIN_REFUSAL);
-    let accept_options = AcceptOptions { first_byte_timeout: shared.options.idle_timeout, has_alpn: false, refusal };
+    let accept_options = AcceptOptions { first_byte_timeout: shared.options.idle_timeout, is_http: false, refusal };
     tls::accept(stream, peer.ip(), shared, &accept_options).await
 }

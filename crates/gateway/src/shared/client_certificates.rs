@@ -1,0 +1,230 @@
+//! Verifies the certificates of clients, and logs refusals.
+//!
+//! A certificate only opens the connection. Tokens give the rights. Three kinds are accepted:
+//! - one that an authority for clients has signed;
+//! - one of those authorities itself, so that a self-signed certificate works as it does with OpenSSL;
+//! - that of another gateway, which relays a request. It is verified as this node verifies that gateway before it sends
+//!   a token there, so nodes need no further certificate.
+
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use std::{fmt, io};
+
+use jumpgate_types::base::pem;
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
+use tokio::time::Instant;
+
+/// How often each kind of refusal is logged. Anyone who reaches the port can cause one.
+const LOGGED_EVERY: Duration = Duration::from_secs(60);
+
+/// Which certificates of clients a gateway accepts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClientAuthority {
+    /// The certificates of the authorities, in PEM.
+    pub pem: Vec<u8>,
+    /// Whether clients without a certificate are let in, too.
+    pub is_optional: bool,
+    /// The host names of the other gateways. A certificate of the gateways' authority for one of them is accepted.
+    pub gateway_names: Vec<String>,
+}
+
+/// Decides about a client's certificate during the handshake.
+#[derive(Clone, Debug)]
+pub(super) struct Verifier {
+    of_clients: Arc<dyn ClientCertVerifier>,
+    authorities: Vec<CertificateDer<'static>>,
+    gateway_roots: Arc<RootCertStore>,
+    gateway_names: Vec<ServerName<'static>>,
+    provider: Arc<CryptoProvider>,
+    is_mandatory: bool,
+}
+
+impl Verifier {
+    /// The error says what is wrong with the authority's file.
+    pub(super) fn new(
+        authority: &ClientAuthority,
+        gateway_roots: Arc<RootCertStore>,
+        provider: Arc<CryptoProvider>,
+    ) -> Result<Self, String> {
+        let authorities = pem::certificates(&authority.pem)?;
+        let mut roots = RootCertStore::empty();
+        for certificate in &authorities {
+            roots.add(certificate.clone()).map_err(|error| error.to_string())?;
+        }
+        let of_clients = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
+            .build()
+            .map_err(|error| error.to_string())?;
+        let gateway_names = authority.gateway_names.iter().filter_map(|name| name.clone().try_into().ok()).collect();
+        Ok(Self {
+            of_clients,
+            authorities,
+            gateway_roots,
+            gateway_names,
+            provider,
+            is_mandatory: !authority.is_optional,
+        })
+    }
+
+    /// The same, but a handshake without a certificate succeeds. The protocol then has to refuse the client.
+    pub(super) fn allowing_none(&self) -> Self {
+        Self { is_mandatory: false, ..self.clone() }
+    }
+
+    fn is_of_a_gateway(&self, leaf: &CertificateDer<'_>, between: &[CertificateDer<'_>], now: UnixTime) -> bool {
+        let Ok(leaf) = ParsedCertificate::try_from(leaf) else { return false };
+        let algorithms = self.provider.signature_verification_algorithms.all;
+        self.gateway_names.iter().any(|name| verify_server_name(&leaf, name).is_ok())
+            && verify_server_cert_signed_by_trust_anchor(&leaf, &self.gateway_roots, between, now, algorithms).is_ok()
+    }
+}
+
+impl ClientCertVerifier for Verifier {
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_mandatory
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.of_clients.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        between: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        match self.of_clients.verify_client_cert(leaf, between, now) {
+            // An authority in the place of a leaf is `Other`. The period of validity is checked before that.
+            Err(rustls::Error::InvalidCertificate(CertificateError::Other(_))) if self.authorities.contains(leaf) => {
+                Ok(ClientCertVerified::assertion())
+            }
+            Err(_) if self.is_of_a_gateway(leaf, between, now) => Ok(ClientCertVerified::assertion()),
+            result => result,
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.of_clients.verify_tls12_signature(message, leaf, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.of_clients.verify_tls13_signature(message, leaf, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.of_clients.supported_verify_schemes()
+    }
+}
+
+/// Why a client's certificate is refused.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    Missing,
+    Expired,
+    NotYetValid,
+    Foreign,
+    NotForClients,
+    /// With the library's reason.
+    Unusable(String),
+}
+
+impl Refusal {
+    const KINDS: usize = 6;
+
+    /// The refusal that has ended a handshake; `None` if it has failed for another reason.
+    pub(crate) fn of(error: &io::Error) -> Option<Self> {
+        match error.get_ref()?.downcast_ref()? {
+            rustls::Error::NoCertificatesPresented => Some(Self::Missing),
+            rustls::Error::InvalidCertificate(error) => Some(match error {
+                CertificateError::Expired | CertificateError::ExpiredContext { .. } => Self::Expired,
+                CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => Self::NotYetValid,
+                CertificateError::UnknownIssuer | CertificateError::BadSignature => Self::Foreign,
+                CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+                    Self::NotForClients
+                }
+                other => Self::Unusable(other.to_string()),
+            }),
+            _ => None,
+        }
+    }
+
+    const fn kind(&self) -> usize {
+        match self {
+            Self::Missing => 0,
+            Self::Expired => 1,
+            Self::NotYetValid => 2,
+            Self::Foreign => 3,
+            Self::NotForClients => 4,
+            Self::Unusable(_) => 5,
+        }
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Missing => f.write_str("it has shown no certificate"),
+            Self::Expired => f.write_str("its certificate has expired"),
+            Self::NotYetValid => f.write_str("its certificate is not valid yet; check the clocks"),
+            Self::Foreign => f.write_str("its certificate is from another authority than tls_client_authority"),
+            Self::NotForClients => f.write_str("its certificate's extended key usage lacks clientAuth"),
+            Self::Unusable(why) => {
+                write!(f, "its certificate can't be used ({why}); it has to be of X.509 version 3, and no authority")
+            }
+        }
+    }
+}
+
+/// Logs refusals at a bounded rate. Each kind has its own, so that a flood of one doesn't hide another.
+#[derive(Debug, Default)]
+pub(super) struct RefusalLog(Mutex<[Logged; Refusal::KINDS]>);
+
+#[derive(Debug, Default)]
+struct Logged {
+    at: Option<Instant>,
+    /// The refusals since then.
+    unlogged: u64,
+}
+
+impl RefusalLog {
+    pub(super) fn log(&self, peer: IpAddr, refusal: &Refusal) {
+        let peer = peer.to_canonical();
+        match self.count(refusal, Instant::now()) {
+            None => {}
+            Some(0) => tracing::warn!("a client at {peer} is refused: {refusal}"),
+            Some(more) => {
+                tracing::warn!("a client at {peer} is refused, like {more} since the last such line: {refusal}")
+            }
+        }
+    }
+
+    /// If a line is due, returns how many refusals of this kind have had none.
+    fn count(&self, refusal: &Refusal, now: Instant) -> Option<u64> {
+        let mut kinds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let logged = &mut kinds[refusal.kind()];
+        if logged.at.is_some_and(|at| now.duration_since(at) < LOGGED_EVERY) {
+            logged.unlogged += 1;
+            return None;
+        }
+        logged.at = Some(now);
+        Some(std::mem::take(&mut logged.unlogged))
+    }
+}
