@@ -8,6 +8,7 @@
 # | docker-compose.yml | docker compose and docker-compose, as far as installed | Debian's packages |
 # | the Helm chart, and that kubernetes.yaml is generated from it | helm | conda-forge's package kubernetes-helm |
 # | kubernetes.yaml, and what the chart renders | kubernetes-validate, with the schemas of Kubernetes | PyPI |
+# | the resources of the chart's pods, and its check of settings | tests/kubernetes/rendered.py | it uses the YAML library of kubernetes-validate |
 # | the cluster.toml in it | jumpgate on the path, or JUMPGATE=path | cargo build |
 # | alerts.yaml | promtool, which also runs alerts.test.yaml | Debian's package prometheus |
 # | the example in docs/operating/proxies.md | nginx -t | Debian's package nginx |
@@ -102,7 +103,7 @@ all_on+=,podLabels.team=shop,priorityClassName=high,resources.limits.cpu=2,servi
 all_on+=',podSecurityContext.fsGroup=7,securityContext.runAsUser=7,extraEnv[0].name=TZ,extraEnv[0].value=UTC,backup.then=rclone'
 all_on+=',extraVolumes[0].name=own,extraVolumes[0].emptyDir.medium=Memory,extraVolumeMounts[0].name=own,extraVolumeMounts[0].mountPath=/own'
 helpers=zones.enabled=true,primaryService.enabled=true
-all_on+=,$helpers,primaryService.database=2
+all_on+=,$helpers,primaryService.database=2,tls.clientCertificates=required
 has_no_fixed_user() { chart --api-versions security.openshift.io/v1 --set backup.enabled=true >"$work/rendered.yaml" && ! grep 65532 "$work/rendered.yaml"; }
 has_no_fixed_limit() { chart --set memory=6Gi >"$work/rendered.yaml" && ! grep LIMITS_MEMORY "$work/rendered.yaml"; }
 pods_with() { chart --show-only templates/nodes.yaml --set "$1"; }
@@ -117,7 +118,8 @@ keeps_token_from_node() {
 operator=metrics.podMonitor=true,metrics.alerts=true
 if command -v helm >/dev/null; then
     for wrong in nodes=2 node=5 memory=1GB journal.enable=true spread.machines=always primaryService.database=16 \
-        settings.JUMPGATE_REDIS_PRIMARY=store-3 settings.JUMPGATE_DATABASE_1_PRIMARY=n1 zones.enabled=true,image=jumpgate:0.5.0; do
+        settings.JUMPGATE_REDIS_PRIMARY=store-3 settings.JUMPGATE_DATABASE_1_PRIMARY=n1 zones.enabled=true,image=jumpgate:0.5.0 \
+        tls.clientCertificates=required tls.enabled=true,tls.clientCertificates=required,image=jumpgate:0.6.0; do
         refuses "values of the chart ($wrong)" chart --set "$wrong"
     done
     good "the chart, by helm lint" helm lint --strict deploy/helm --kube-version 1.34.0
@@ -156,6 +158,7 @@ if command -v kubernetes-validate >/dev/null; then
     good "the chart, by kubernetes-validate" valid_chart
     good "the chart with all parts, by kubernetes-validate" valid_chart --set "$all_on"
     good "the chart without tokens, by kubernetes-validate" valid_chart --set auth.enabled=false,backup.enabled=true
+    good "the chart's pods, by tests/kubernetes/rendered.py" python3 -B tests/kubernetes/rendered.py "$program"
 else
     missing "kubernetes.yaml, because kubernetes-validate isn't there (--install gets it)"
 fi

@@ -17,10 +17,15 @@ memory: 1Gi
 cpu: 250m
 # Requests and limits of each node's container, in the form of Kubernetes. They override the two values above.
 resources: {}
+# Each `resources` below replaces the chart's own for that container. Those are Guaranteed if the nodes' are, and else Burstable.
+jobs:
+  resources: {}
 
 # Variables of the nodes (docs/reference/configuration.md), such as JUMPGATE_LIMITS_WHEN_FULL: evict
 # Those that a running node can take, such as the limits, go into its file, and change without new pods.
 settings: {}
+# Before each upgrade, a job checks the settings with the new image. If no node could start with them, the upgrade fails.
+checkSettings: true
 # Further names by which HTTP clients reach the nodes, such as that of an ingress.
 hosts: []
 clusterDomain: cluster.local
@@ -44,6 +49,11 @@ tls:
   enabled: false
   # A Secret with `tls.crt`, `tls.key` and `ca.crt`. Without it the chart makes an authority and a certificate.
   existingSecret: ""
+  # Whether clients show a certificate: none, optional or required.
+  clientCertificates: none
+  # A Secret with the clients' authorities in `ca.crt`, and a certificate for the chart's own clients in `tls.crt` and `tls.key`.
+  # Without it the chart makes an authority and one certificate, which applications can use too.
+  existingClientSecret: ""
 
 # With the journal, the data outlasts the death of all pods. Each node gets a volume.
 journal:
@@ -63,6 +73,7 @@ backup:
   then: ""
   image: ""
   extraEnv: []
+  resources: {}
 
 # Each is preferred, required or none. Only with `machines: required` does the death of a machine cost one node at most.
 spread:
@@ -72,6 +83,7 @@ spread:
 # ClusterRole that reads machines.
 zones:
   enabled: false
+  resources: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
@@ -96,6 +108,7 @@ service:
 primaryService:
   enabled: false
   database: 0
+  resources: {}
 
 # Only nodes reach each other's planes. It needs a network plugin with policies.
 networkPolicy: true

@@ -4,6 +4,8 @@
     life       under a queue, and as an arbitrary user: an upgrade from RELEASED and back, the journal, scaling both ways and by a rollback, a drain,
                the death of all pods, and a backup with its restore
     tls        scaling with TLS; without a leader, no pod goes
+    settings   an upgrade with a wrong setting fails and changes nothing; all pods keep the class Guaranteed; client certificates
+               are turned on, and the probes, the labellers, the backups and the jobs go on
     outage     an upgrade lets pods start that had no machine, while the cluster has no quorum
     down       an upgrade that begins while one pod is down loses no job
     template   syncs as by Argo CD, with `helm template`, keep the generated secrets
@@ -321,6 +323,36 @@ def tls():
         run("kubectl uncordon m1 m2")
 
 
+def settings():
+    make_volumes(5)
+    label_machines()
+    values = "tls.enabled=true,zones.enabled=true,primaryService.enabled=true,journal.enabled=true,cpu=300m,resources.limits.cpu=300m"
+    helm(f"install jumpgate {CHART} --wait --set image={NEW},auth.password=drill-password,{values},{AS_USER}")
+    with step("the helpers keep the class Guaranteed"):
+        assert [pod["status"]["qosClass"] for pod in pods()] == ["Guaranteed"] * 3
+    for flags in ("", "--atomic"):
+        with step(f"an upgrade with a wrong setting fails {flags}"):
+            before = get("configmap jumpgate")["data"], pod_ids()
+            upgrade("settings.JUMPGATE_DATABASE_0_MEMORY=much", flags, fails=True)
+            assert "[database.0] memory" in run("kubectl logs job/jumpgate-check")
+            assert (get("configmap jumpgate")["data"], pod_ids()) == before
+    with step("client certificates are turned on"):
+        jumpgate("put greeting hello --db 0")
+        upgrade("tls.clientCertificates=required,backup.enabled=true")
+        settle(3)
+        until("only the primary is in its service", lambda: endpoints() == [primary_of(0)])
+        until("a backup", lambda: re.search(r"/backups/.*\.backup", run("kubectl logs deployment/jumpgate-backup")))
+        with tempfile.TemporaryDirectory() as folder:
+            for name, key in (("tls", "ca.crt"), ("client-tls", "tls.crt"), ("client-tls", "tls.key")):
+                Path(folder, key).write_bytes(base64.b64decode(get(f"secret jumpgate-{name}")["data"][key]))
+            ask = f"redis-cli --tls --cacert {folder}/ca.crt -h jumpgate.settings -p 6380 -a drill-password"
+            until("a Redis client reads", lambda: run(f"{ask} --cert {folder}/tls.crt --key {folder}/tls.key get greeting") == "hello\n")
+            run(f"{ask} get greeting", fails=True)
+    with step("nodes=4, with client certificates"):
+        upgrade("nodes=4")
+        settle(4)
+
+
 def outage():
     make_volumes(3)
     helm(f"install jumpgate {CHART} --wait --set image={NEW},journal.enabled=true,{AS_USER}")
@@ -615,7 +647,7 @@ def new_pods(connecting):
 
 
 def main():
-    parts = {part.__name__: part for part in (install, life, tls, outage, down, template, manifest, zones, primary)}
+    parts = {part.__name__: part for part in (install, life, tls, settings, outage, down, template, manifest, zones, primary)}
     for name in sys.argv[1:] or parts:
         print(f"{name}:", flush=True)
         run(f"kubectl create namespace {name}")

@@ -52,7 +52,7 @@ bind_gateway = "[::]:7501"
 {{- end }}
 {{- end }}
 
-{{/* The variables of a node. `settings` of the values count more. */}}
+{{/* The variables of a node, without `extraEnv`. `settings` of the values count more. */}}
 {{- define "jumpgate.variables" -}}
 {{- $all := dict "JUMPGATE_REDIS_STANDALONE" 6380 "JUMPGATE_REDIS_SENTINEL" 26379 "JUMPGATE_REDIS_CLUSTER" 6379 }}
 {{- /* For `kubectl exec`. */}}
@@ -81,6 +81,12 @@ bind_gateway = "[::]:7501"
 {{- $_ := set $all "JUMPGATE_CACERT" "/run/tls/ca.crt" }}
 {{- $_ := set $all "JUMPGATE_URL" (print "https://$(JUMPGATE_NODE)." (include "jumpgate.nodes" .) ":7501") }}
 {{- end }}
+{{- if include "jumpgate.asksForCertificates" . }}
+{{- $_ := set $all "JUMPGATE_SECURITY_TLS_CLIENT_AUTHORITY" "/run/client-tls/ca.crt" }}
+{{- $_ := set $all "JUMPGATE_SECURITY_TLS_CLIENT_CERTIFICATE" .Values.tls.clientCertificates }}
+{{- $_ := set $all "JUMPGATE_CLIENT_CERT" "/run/client-tls/tls.crt" }}
+{{- $_ := set $all "JUMPGATE_CLIENT_KEY" "/run/client-tls/tls.key" }}
+{{- end }}
 {{- if not $isEarlier }}
 {{- $_ := set $all "JUMPGATE_CLUSTER_WATCH_CONFIG" "on" }}
 {{- end }}
@@ -94,8 +100,5 @@ bind_gateway = "[::]:7501"
     fieldRef: {fieldPath: metadata.name}
 {{- range $name, $value := $all }}
 - {name: {{ $name }}, value: {{ quote $value }}}
-{{- end }}
-{{- range .Values.extraEnv }}
-- {{ toJson . }}
 {{- end }}
 {{- end }}

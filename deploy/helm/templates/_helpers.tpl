@@ -37,14 +37,13 @@
 {{ .Values.tls.existingSecret | default (print .Release.Name "-tls") }}
 {{- end }}
 
-{{/* The limit of a node's container. */}}
-{{- define "jumpgate.memory" -}}
-{{ ((.Values.resources).limits).memory | default .Values.memory }}
+{{/* Whether the nodes ask clients for certificates. */}}
+{{- define "jumpgate.asksForCertificates" -}}
+{{ if ne (.Values.tls.clientCertificates | default "none") "none" }}yes{{ end }}
 {{- end }}
 
-{{/* Takes a processor time such as 250m or 1.5. */}}
-{{- define "jumpgate.millicores" -}}
-{{ mulf (toString . | trimSuffix "m") (ternary 1 1000 (toString . | hasSuffix "m")) }}
+{{- define "jumpgate.clientTlsSecret" -}}
+{{ .Values.tls.existingClientSecret | default (print .Release.Name "-client-tls") }}
 {{- end }}
 
 {{/* The labels of a pod. Takes the root and the name in its selector. A node's pod begins in the primary's service. */}}
@@ -116,6 +115,10 @@ imagePullPolicy: {{ . }}
 {{- if $root.Values.tls.enabled }}
 - {name: JUMPGATE_CACERT, value: /run/client/ca.crt}
 {{- end }}
+{{- if include "jumpgate.asksForCertificates" $root }}
+- {name: JUMPGATE_CLIENT_CERT, value: /run/client/tls.crt}
+- {name: JUMPGATE_CLIENT_KEY, value: /run/client/tls.key}
+{{- end }}
 {{- end }}
 
 {{/*
@@ -143,6 +146,12 @@ upgrade that makes them.
           name: {{ include "jumpgate.tlsSecret" $root }}
           optional: true
           items: [{key: ca.crt, path: ca.crt}]
+      {{- end }}
+      {{- if include "jumpgate.asksForCertificates" $root }}
+      - secret:
+          name: {{ include "jumpgate.clientTlsSecret" $root }}
+          optional: true
+          items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]
       {{- end }}
   {{- else }}
   emptyDir: {}

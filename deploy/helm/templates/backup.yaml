@@ -39,9 +39,8 @@ spec:
             {{- range .Values.backup.extraEnv }}
             - {{ toJson . }}
             {{- end }}
-          resources:
-            requests: {cpu: 10m, memory: 64Mi}
-            limits: {memory: {{ include "jumpgate.memory" . }}}
+          {{- $usual := dict "memoryRequest" "64Mi" "memoryLimit" (include "jumpgate.memory" .) "cpuLimit" "500m" }}
+          {{- include "jumpgate.resources" (list . .Values.backup.resources $usual) | nindent 10 }}
           {{- include "jumpgate.container" . | nindent 10 }}
           volumeMounts:
             - {name: backups, mountPath: /backups}

@@ -22,6 +22,10 @@ spec:
       tlsConfig:
         serverName: {{ $name }}
         ca: {secret: {name: {{ include "jumpgate.tlsSecret" . }}, key: ca.crt}}
+        {{- if include "jumpgate.asksForCertificates" . }}
+        cert: {secret: {name: {{ include "jumpgate.clientTlsSecret" . }}, key: tls.crt}}
+        keySecret: {name: {{ include "jumpgate.clientTlsSecret" . }}, key: tls.key}
+        {{- end }}
       {{- end }}
       relabelings:
         # A pod's address changes with each restart.

@@ -10,6 +10,17 @@
 {{- fail (printf "settings.%s is %v, but the nodes are %s-0 to %s-%d" $setting $node $name $name (sub $.Values.nodes 1)) }}
 {{- end }}
 {{- end }}
+{{- if include "jumpgate.asksForCertificates" . }}
+{{- if not .Values.tls.enabled }}
+{{- fail "tls.clientCertificates needs tls.enabled" }}
+{{- end }}
+{{- /* An earlier node would ignore the variables, and let every client in. */}}
+{{- range list .Values.image .Values.toolsImage .Values.backup.image }}
+{{- if regexMatch ":v?0\\.[1-6]([.@-]|$)" (. | default "") }}
+{{- fail "tls.clientCertificates needs images of 0.7.0 or later" }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- $hasHelpers := include "jumpgate.hasHelpers" . }}
 {{- $memory := include "jumpgate.memory" . }}
 {{- $scheme := ternary ", scheme: HTTPS" "" .Values.tls.enabled }}
@@ -81,6 +92,9 @@ spec:
           image: {{ .Values.image }}
           env:
             {{- include "jumpgate.variables" . | nindent 12 }}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
           ports:
             - {name: gateway, containerPort: 7501, protocol: TCP}
             - {name: redis, containerPort: 6380, protocol: TCP}
@@ -109,12 +123,7 @@ spec:
             failureThreshold: 6
           # A node takes 40 to 60 % of its limit for data.
           {{- if .Values.resources }}
-          {{- /* Kubernetes refuses a request above its limit. */}}
-          {{- $limit := (.Values.resources.limits).cpu | default .Values.cpu }}
-          {{- $isLower := lt (include "jumpgate.millicores" $limit | float64) (include "jumpgate.millicores" .Values.cpu | float64) }}
-          {{- $requests := dict "cpu" (ternary $limit .Values.cpu $isLower | toString) "memory" $memory }}
-          {{- $usual := dict "requests" $requests "limits" (dict "memory" $memory) }}
-          resources: {{ mergeOverwrite $usual .Values.resources | toJson }}
+          resources: {{ include "jumpgate.nodeResources" . }}
           {{- else }}
           resources:
             requests: {cpu: {{ quote .Values.cpu }}, memory: {{ $memory }}}
@@ -129,6 +138,9 @@ spec:
             {{- end }}
             {{- if .Values.tls.enabled }}
             - {name: tls, mountPath: /run/tls, readOnly: true}
+            {{- end }}
+            {{- if include "jumpgate.asksForCertificates" . }}
+            - {name: client-tls, mountPath: /run/client-tls, readOnly: true}
             {{- end }}
             {{- if .Values.journal.enabled }}
             - {name: journal, mountPath: /var/lib/jumpgate}
@@ -156,6 +168,10 @@ spec:
         {{- if .Values.tls.enabled }}
         - name: tls
           secret: {secretName: {{ include "jumpgate.tlsSecret" . }}, defaultMode: 0440}
+        {{- end }}
+        {{- if include "jumpgate.asksForCertificates" . }}
+        - name: client-tls
+          secret: {secretName: {{ include "jumpgate.clientTlsSecret" . }}, defaultMode: 0440}
         {{- end }}
         {{- if $hasHelpers }}
         {{- include "jumpgate.helperVolumes" . | nindent 8 }}

@@ -17,9 +17,7 @@ spec:
         {{- include "jumpgate.clientVariables" (list $root (include "jumpgate.nodes" $root) "admin-token") | nindent 8 }}
         {{- /* No option, because a toolsImage of 0.4.0 would refuse it. */}}
         - {name: CHART_HAS_VOLUMES, value: {{ quote $root.Values.journal.enabled }}}
-      resources:
-        requests: {cpu: 10m, memory: 32Mi}
-        limits: {memory: 128Mi}
+      {{- include "jumpgate.resources" (list $root ($root.Values.jobs).resources) | nindent 6 }}
       {{- include "jumpgate.container" $root | nindent 6 }}
       volumeMounts:
         - {name: client, mountPath: /run/client, readOnly: true}

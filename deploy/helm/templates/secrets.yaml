@@ -42,6 +42,17 @@ Each of $proposals has a Secret, and the keys in it whose values are random.
 {{- $proposals = append $proposals (dict "name" $name "secret" (dict "type" "kubernetes.io/tls" "data" $data) "random" (keys $data)) }}
 {{- end }}
 
+{{- if and (include "jumpgate.asksForCertificates" .) (not .Values.tls.existingClientSecret) }}
+{{- $name := include "jumpgate.clientTlsSecret" . }}
+{{- $data := (lookup "v1" "Secret" .Release.Namespace $name).data }}
+{{- if not $data }}
+{{- $authority := genCA (print .Release.Name " client authority") 3650 }}
+{{- $made := genSignedCert (print .Release.Name " client") nil nil 3650 $authority }}
+{{- $data = dict "tls.crt" (b64enc $made.Cert) "tls.key" (b64enc $made.Key) "ca.crt" (b64enc $authority.Cert) }}
+{{- end }}
+{{- $proposals = append $proposals (dict "name" $name "secret" (dict "type" "kubernetes.io/tls" "data" $data) "random" (keys $data)) }}
+{{- end }}
+
 {{- /* Argo CD renders with `helm template`, which can't read anything back: even the list of Secrets is nothing. A hook stores them then. */}}
 {{- $needsHook := and $proposals (not .Values.plainManifest) (not (lookup "v1" "Secret" .Release.Namespace "")) }}
 {{- $annotations := dict "helm.sh/resource-policy" "keep" }}
@@ -104,9 +115,7 @@ spec:
         - name: secrets
           image: {{ .Values.toolsImage | default .Values.image }}
           args: [kubernetes, secrets, /run/proposed/secrets.json]
-          resources:
-            requests: {cpu: 10m, memory: 32Mi}
-            limits: {memory: 128Mi}
+          {{- include "jumpgate.resources" (list . (.Values.jobs).resources) | nindent 10 }}
           {{- include "jumpgate.container" . | nindent 10 }}
           volumeMounts:
             - {name: proposed, mountPath: /run/proposed, readOnly: true}

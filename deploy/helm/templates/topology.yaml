@@ -6,9 +6,6 @@
 {{- /* What both helpers have. It ends in the list of their mounts. */}}
 {{- define "jumpgate.helper" -}}
 image: {{ .Values.toolsImage | default .Values.image }}
-resources:
-  requests: {cpu: 10m, memory: 32Mi}
-  limits: {memory: 128Mi}
 {{ include "jumpgate.container" . }}
 volumeMounts:
   - {name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
@@ -20,6 +17,7 @@ volumeMounts:
   args: [kubernetes, zone, $(MACHINE), /run/zone/zone]
   env:
     - {name: MACHINE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+  {{- include "jumpgate.resources" (list . .Values.zones.resources) | nindent 2 }}
   {{- include "jumpgate.helper" . | nindent 2 }}
     - {name: zone, mountPath: /run/zone}
 {{- end }}
@@ -31,6 +29,7 @@ volumeMounts:
   env:
     - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
     {{- include "jumpgate.clientVariables" (list . (include "jumpgate.nodes" .) "read-token") | nindent 4 }}
+  {{- include "jumpgate.resources" (list . .Values.primaryService.resources) | nindent 2 }}
   {{- include "jumpgate.helper" . | nindent 2 }}
     - {name: client, mountPath: /run/client, readOnly: true}
 {{- end }}
