@@ -13,6 +13,7 @@ import sys
 import tempfile
 import threading
 import time
+from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -26,14 +27,14 @@ AS_POD = """mount -t tmpfs tmpfs /var/run && mkdir -p /var/run/secrets/kubernete
 class World:
     """What the mocks answer, and what they have seen. The labeller's pod is `a`."""
 
-    def __init__(self, primary):
+    def __init__(self, primary: str) -> None:
         self.primary, self.labels, self.log = primary, {}, None
         # Takes the labels of a PATCH, and returns the seconds that the admission webhook takes.
         self.webhook = lambda _: 0
         self.refusals = 0
         self.patches = []
 
-    def until(self, what, has_happened):
+    def until(self, what: str, has_happened: Callable[[], object]) -> None:
         end = time.monotonic() + PATIENCE_S
         while not has_happened():
             assert time.monotonic() < end, f"it did not happen: {what}\n{self.log.read_text()}"
@@ -43,41 +44,56 @@ class World:
 class Mock(BaseHTTPRequestHandler):
     """Answers as the API server, and as the nodes."""
 
-    def do_GET(self):
+    def do_GET(self) -> None:
         if "/pods/" in self.path:
             status = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
-            return self.answer(200, json.dumps({"metadata": {"labels": {IN_SERVICE: "true", IS_PRIMARY: "true"}}, "status": status}))
-        location = {"partition": 0, "primary": self.server.world.primary, "in_sync": [], "learners": [], "owners": [], "lost": False}
+            return self.answer(
+                200, json.dumps({"metadata": {"labels": {IN_SERVICE: "true", IS_PRIMARY: "true"}}, "status": status})
+            )
+        location = {
+            "partition": 0,
+            "primary": self.server.world.primary,
+            "in_sync": [],
+            "learners": [],
+            "owners": [],
+            "lost": False,
+        }
         return self.answer(200, json.dumps(location))
 
-    def do_PATCH(self):
+    def do_PATCH(self) -> None:
         world = self.server.world
         labels = json.loads(self.rfile.read(int(self.headers["Content-Length"])))["metadata"]["labels"]
         world.patches.append((time.monotonic(), labels))
         if len(world.patches) <= world.refusals:
-            self.answer(429, "Too many requests, please try again later.\n", {"Retry-After": "3", "Content-Type": "text/plain"})
+            self.answer(
+                429, "Too many requests, please try again later.\n", {"Retry-After": "3", "Content-Type": "text/plain"}
+            )
         # The API server drops the change of a client that hangs up.
         elif not select.select([self.connection], [], [], world.webhook(labels))[0]:
             world.labels = labels
             self.answer(200, "{}")
 
-    def answer(self, status, body, headers=None):
+    def answer(self, status: int, body: str, headers: dict | None = None) -> None:
         self.send_response(status)
         for name, value in {"Content-Type": "application/json", "Content-Length": len(body), **(headers or {})}.items():
             self.send_header(name, value)
         self.end_headers()
         self.wfile.write(body.encode())
 
-    def log_message(self, *_):
+    def log_message(self, *_: object) -> None:
         pass
 
 
 @contextlib.contextmanager
-def labeller(world):
+def labeller(world: World) -> Iterator[None]:
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
         account = Path(folder)
-        new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -out ca.crt -subj /CN=api"
-        subprocess.run([*new.split(), "-addext", "subjectAltName=IP:127.0.0.1"], cwd=account, check=True, capture_output=True)
+        new = (
+            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key -out ca.crt -subj /CN=api"
+        )
+        subprocess.run(
+            [*new.split(), "-addext", "subjectAltName=IP:127.0.0.1"], cwd=account, check=True, capture_output=True
+        )
         for name, text in {"token": "a-token", "namespace": "shop", "hosts": "127.0.0.1 a.nodes b.nodes\n"}.items():
             (account / name).write_text(text)
         api, nodes = (stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Mock)) for _ in range(2))
@@ -88,7 +104,11 @@ def labeller(world):
             server.world = world
             threading.Thread(target=server.serve_forever, daemon=True).start()
             stack.callback(server.shutdown)
-        variables = {"PATH": os.environ["PATH"], "KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": str(api.server_port)}
+        variables = {
+            "PATH": os.environ["PATH"],
+            "KUBERNETES_SERVICE_HOST": "127.0.0.1",
+            "KUBERNETES_SERVICE_PORT": str(api.server_port),
+        }
         command = [sys.argv[1], "kubernetes", "label", "a", "--url", f"http://nodes:{nodes.server_port}"]
         world.log = account / "log"
         with world.log.open("w") as log:
@@ -98,14 +118,14 @@ def labeller(world):
         yield
 
 
-def a_slow_webhook_only_delays_the_labels():
+def a_slow_webhook_only_delays_the_labels() -> None:
     world = World("a")
     world.webhook = lambda labels: 4 if labels[IS_PRIMARY] == "true" else 0
     with labeller(world):
         world.until("the pod has the primary's label", lambda: world.labels.get(IS_PRIMARY) == "true")
 
 
-def a_pod_stays_in_the_service_for_a_while_after_it_has_lost_the_primarys_label():
+def a_pod_stays_in_the_service_for_a_while_after_it_has_lost_the_primarys_label() -> None:
     world = World("a")
     with labeller(world):
         world.until("the pod has the primary's label", lambda: world.labels.get(IS_PRIMARY) == "true")
@@ -117,17 +137,19 @@ def a_pod_stays_in_the_service_for_a_while_after_it_has_lost_the_primarys_label(
         assert aside_at - world.patches[last + 1][0] >= 3 + 3, world.patches
 
 
-def a_step_aside_is_given_up_when_its_reason_has_gone():
+def a_step_aside_is_given_up_when_its_reason_has_gone() -> None:
     world = World("b")
     world.webhook = lambda labels: 30 if labels[IN_SERVICE] == "false" else 0
     with labeller(world):
-        world.until("it begins to step aside", lambda: any(labels[IN_SERVICE] == "false" for _, labels in world.patches))
+        world.until(
+            "it begins to step aside", lambda: any(labels[IN_SERVICE] == "false" for _, labels in world.patches)
+        )
         world.primary = "a"
         world.until("the pod has the primary's label", lambda: world.labels[IS_PRIMARY] == "true")
         assert "out of the Service" not in world.log.read_text(), world.log.read_text()
 
 
-def an_overloaded_server_gets_the_pause_that_it_asks_for():
+def an_overloaded_server_gets_the_pause_that_it_asks_for() -> None:
     world = World("a")
     world.refusals = 1
     with labeller(world):

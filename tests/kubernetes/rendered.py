@@ -13,12 +13,12 @@ ROOT = Path(__file__).resolve().parents[2]
 ALL_PODS = "zones.enabled=true,primaryService.enabled=true,backup.enabled=true"
 
 
-def render(values):
+def render(values: str) -> list[dict]:
     command = ["helm", "template", "store", ROOT / "deploy/helm", "--kube-version", "1.34.0", "--set", values]
     return [document for document in yaml.safe_load_all(subprocess.check_output(command)) if document]
 
 
-def resources(values):
+def resources(values: str) -> dict:
     """Those of each container, by the names of its pod and of itself."""
     found = {}
     for document in render(values):
@@ -28,11 +28,14 @@ def resources(values):
     return found
 
 
-def every_container_follows_the_class_of_the_nodes():
+def every_container_follows_the_class_of_the_nodes() -> None:
     for values, is_guaranteed in (
         ("cpu=1,resources.limits.cpu=1000m", True),
         ("resources.limits.cpu=100m", True),
-        ("resources.limits.cpu=2,resources.requests.cpu=2,resources.limits.memory=2Gi,resources.requests.memory=2048Mi", True),
+        (
+            "resources.limits.cpu=2,resources.requests.cpu=2,resources.limits.memory=2Gi,resources.requests.memory=2048Mi",
+            True,
+        ),
         ("cpu=1,resources.limits.cpu=1,resources.requests.memory=500M", False),
         ("resources.limits.cpu=2", False),
         ("nodes=3", False),
@@ -44,13 +47,13 @@ def every_container_follows_the_class_of_the_nodes():
             assert (own["requests"] == own["limits"] and "cpu" in own["limits"]) == is_guaranteed, (values, name, own)
 
 
-def the_resources_of_every_container_can_be_set():
+def the_resources_of_every_container_can_be_set() -> None:
     parts = ("resources", "zones.resources", "primaryService.resources", "backup.resources", "jobs.resources")
     for name, own in resources(",".join([ALL_PODS, *(f"{part}.limits.cpu=7" for part in parts)])).items():
         assert own["limits"]["cpu"] == 7, (name, own)
 
 
-def run_first_hook(values):
+def run_first_hook(values: str) -> subprocess.CompletedProcess:
     """Runs the first job of an upgrade as Kubernetes would, with its volumes below a temporary folder."""
     documents = [document for document in render(values) if "pre-upgrade" in annotation(document, "hook")]
     documents.sort(key=lambda document: int(annotation(document, "hook-weight") or 0))
@@ -62,7 +65,7 @@ def run_first_hook(values):
     volumes = {volume["name"]: volume for volume in pod["volumes"]}
     with tempfile.TemporaryDirectory() as root:
 
-        def moved(text):
+        def moved(text: str) -> str:
             return re.sub(r'(^|")/', rf"\1{root}/", text, flags=re.MULTILINE)
 
         for mount in container["volumeMounts"]:
@@ -77,16 +80,23 @@ def run_first_hook(values):
         return subprocess.run(command, env=variables, capture_output=True, text=True, check=False, timeout=60)
 
 
-def annotation(document, name):
+def annotation(document: dict, name: str) -> str:
     return document["metadata"].get("annotations", {}).get(f"helm.sh/{name}", "")
 
 
-def an_upgrade_fails_with_a_setting_from_which_no_node_starts():
-    all_files = f"{ALL_PODS},journal.enabled=true,tls.enabled=true,tls.clientCertificates=required,settings.JUMPGATE_GATEWAY_HTTP=off"
+def an_upgrade_fails_with_a_setting_from_which_no_node_starts() -> None:
+    tls = "tls.enabled=true,tls.clientCertificates=required,settings.JUMPGATE_GATEWAY_HTTP=off"
+    all_files = f"{ALL_PODS},journal.enabled=true,{tls}"
+    volume = "extraVolumes[0].name=own,extraVolumeMounts[0].name=own,extraVolumeMounts[0].mountPath=/own"
     # The hook doesn't wait for a volume that no setting names, because the upgrade may be about to make it.
-    unnamed = "extraVolumes[0].name=own,extraVolumes[0].secret.secretName=later,extraVolumeMounts[0].name=own,extraVolumeMounts[0].mountPath=/own"
-    named = "extraVolumes[0].name=own,extraVolumes[0].emptyDir.medium=Memory,extraVolumeMounts[0].name=own,extraVolumeMounts[0].mountPath=/own"
-    for values in ("settings.JUMPGATE_DATABASE_0_MEMORY=1GiB", all_files, unnamed, f"{named},settings.JUMPGATE_CLUSTER_KEEP=/own"):
+    unnamed = f"{volume},extraVolumes[0].secret.secretName=later"
+    named = f"{volume},extraVolumes[0].emptyDir.medium=Memory"
+    for values in (
+        "settings.JUMPGATE_DATABASE_0_MEMORY=1GiB",
+        all_files,
+        unnamed,
+        f"{named},settings.JUMPGATE_CLUSTER_KEEP=/own",
+    ):
         ended = run_first_hook(values)
         assert ended.returncode == 0, (values, ended.stderr)
     for values, words in (
@@ -101,9 +111,11 @@ def an_upgrade_fails_with_a_setting_from_which_no_node_starts():
         assert ended.returncode != 0 and words in ended.stderr, (values, ended.stderr)
 
 
-def the_production_values_give_the_journal_what_the_chart_asks_for():
+def the_production_values_give_the_journal_what_the_chart_asks_for() -> None:
     factor = re.search(r"or ([0-9.]+) times `memory`", (ROOT / "deploy/helm/values.yaml").read_text())[1]
-    values = yaml.safe_load(re.search(r"```yaml\n(.*?)```", (ROOT / "docs/operating/kubernetes.md").read_text(), re.DOTALL)[1])
+    values = yaml.safe_load(
+        re.search(r"```yaml\n(.*?)```", (ROOT / "docs/operating/kubernetes.md").read_text(), re.DOTALL)[1]
+    )
     memory, journal = (int(size.removesuffix("Gi")) for size in (values["memory"], values["journal"]["size"]))
     assert journal >= float(factor) * memory, values
 

@@ -12,6 +12,7 @@ import ssl
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 
 import redis
 from checks import check, expect, until
@@ -43,7 +44,9 @@ class Certificates:
         self.work = work
         (work / "any.toml").write_text(must(PROGRAM, "dev", "--print-config"))
         must(PROGRAM, "cert", "--config", work / "any.toml", "--out", work / "gateways")
-        self.authority, self.gateway, self.gateway_key = (work / "gateways" / name for name in ("authority.pem", "gateway.pem", "gateway.key"))
+        self.authority, self.gateway, self.gateway_key = (
+            work / "gateways" / name for name in ("authority.pem", "gateway.pem", "gateway.key")
+        )
         self.of_clients = work / "good/authority.pem"
         for name in ("good", "foreign"):
             line = must(PROGRAM, "cert", "--out", work / name, "--client", "app")
@@ -108,7 +111,9 @@ class Secured(Cluster):
         return (self.work / f"n{node}.log").read_text()
 
     def jumpgate(self, client: str | None, node: int, *words: object) -> subprocess.CompletedProcess:
-        return run(PROGRAM, *words, "--url", self.url(node), "--token", self.token, *self.made.options(client, "--client-"))
+        return run(
+            PROGRAM, *words, "--url", self.url(node), "--token", self.token, *self.made.options(client, "--client-")
+        )
 
     def gets_in(self, client: str | None, node: int = 1) -> dict[str, bool]:
         made, login = self.made, ("--no-auth-warning", "-a", self.token)
@@ -132,7 +137,7 @@ class Secured(Cluster):
 
 
 @contextlib.contextmanager
-def secured(size: int, **variables: str):
+def secured(size: int, **variables: str) -> Iterator[Secured]:
     with tempfile.TemporaryDirectory() as folder:
         work = pathlib.Path(folder).resolve()
         cluster = Secured(work, Certificates(work), size, **variables)
@@ -173,7 +178,12 @@ def nodes_relay_with_their_own_certificate(cluster: Secured) -> None:
     for node in cluster.nodes:
         # curl follows no redirect.
         ask = ("--oauth2-bearer", cluster.token, "-o", os.devnull, "-w", "%{http_code}")
-        expect(cluster.made.curl("good", *ask, "-X", "POST", f"{cluster.url(node)}/v1/admin/nodes/n2/drain?dry_run=true").stdout, "200")
+        expect(
+            cluster.made.curl(
+                "good", *ask, "-X", "POST", f"{cluster.url(node)}/v1/admin/nodes/n2/drain?dry_run=true"
+            ).stdout,
+            "200",
+        )
         expect(cluster.made.curl("good", *ask, f"{cluster.url(node)}/v1/cluster?node=n{node % 3 + 1}").stdout, "200")
 
 
@@ -227,7 +237,16 @@ def settings_that_would_keep_no_client_out_are_named() -> None:
 
 def redis_settings_let_in_the_clients_that_redis_does(folder: Folder) -> None:
     made = Certificates(folder.links.resolve())
-    usual = ("--port", "0", "--tls-port", folder.port, "--tls-cert-file", made.gateway, "--tls-key-file", made.gateway_key)
+    usual = (
+        "--port",
+        "0",
+        "--tls-port",
+        folder.port,
+        "--tls-cert-file",
+        made.gateway,
+        "--tls-key-file",
+        made.gateway_key,
+    )
     # A self-signed certificate is its own authority.
     (made.work / "self-signed").mkdir()
     own, key = made.files("self-signed")
@@ -238,8 +257,15 @@ def redis_settings_let_in_the_clients_that_redis_does(folder: Folder) -> None:
     for real in (True, False):
         server = folder.start(*usual, "--tls-ca-cert-file", both, real=real)
         for client in clients:
-            answers = [made.redis_cli(client, folder.port, "ping", program=cli) == "PONG" for cli in ("redis-cli", folder.links / "redis-cli")]
-            check(f"who gets in with {client}", [*answers, made.redis_py(client, int(folder.port))], [client not in STRANGERS] * 3)
+            answers = [
+                made.redis_cli(client, folder.port, "ping", program=cli) == "PONG"
+                for cli in ("redis-cli", folder.links / "redis-cli")
+            ]
+            check(
+                f"who gets in with {client}",
+                [*answers, made.redis_py(client, int(folder.port))],
+                [client not in STRANGERS] * 3,
+            )
         if not real:
             # The node's own HTTP port is no way around it.
             address = re.search(r"https://(\S+)", folder.said())[1]
@@ -253,7 +279,10 @@ def redis_settings_let_in_the_clients_that_redis_does(folder: Folder) -> None:
         server = folder.start(*usual, "--tls-auth-clients", value, "--tls-ca-cert-file", "none")
         expect([made.redis_cli(client, folder.port, "ping") for client in clients], ["PONG"] * len(clients))
         folder.stop(server)
-    for options, words in ((("--tls-ca-cert-dir", "."), "tls-ca-cert-dir"), (("--tls-auth-clients", "maybe"), "yes, no or optional")):
+    for options, words in (
+        (("--tls-ca-cert-dir", "."), "tls-ca-cert-dir"),
+        (("--tls-auth-clients", "maybe"), "yes, no or optional"),
+    ):
         expect(folder.start(*usual, *options, says=words).wait(), 2)
 
 
