@@ -140,9 +140,10 @@ impl PendingRequest {
 
     fn maybe_log(&self, status: u16, took: Duration) {
         let shared = &self.connection.shared;
-        // Operators' requests take as long as data moves, and the feed waits for all nodes, so neither counts as slow.
+        // Operators' requests take as long as data moves or keys are counted, and the feed waits for all nodes.
         // An unready node answers health checks with 503, which is no failure.
-        let is_slow = took >= shared.options.slow_request && !matches!(self.route, Route::Admin | Route::Feed);
+        let may_take_long = matches!(self.route, Route::Admin | Route::Feed | Route::Other);
+        let is_slow = took >= shared.options.slow_request && !may_take_long;
         let is_failed = status >= 500 && self.route != Route::Health;
         if is_slow {
             shared.options.traffic.slow_requests.add();
