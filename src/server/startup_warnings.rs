@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use jumpgate_gateway::service::Core as _;
-use jumpgate_types::api::ClusterStatus;
+use jumpgate_types::api::advice::without_quorum;
+use jumpgate_types::api::{ClusterStatus, JournalStatus};
 use tracing::warn;
 
 use super::Server;
@@ -15,6 +16,8 @@ use crate::net::listen;
 /// How long a node looks for its cluster before it warns. The pause between warnings then doubles, up to the maximum.
 const COMPLAIN_AFTER: Duration = Duration::from_secs(5);
 const COMPLAIN_EVERY_MAX: Duration = Duration::from_secs(60);
+/// How often a starting node checks whether it is ready.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Logs what a node without a cluster may be waiting for. This process may be the second one with its id. The other
 /// nodes then know only the first process, and never answer.
@@ -22,14 +25,14 @@ pub(super) async fn warn_until_ready(server: &Server, node: &NodeConfig) {
     let (name, pulse) = (&node.id, node.pulse.to_string());
     let mut pause = COMPLAIN_AFTER;
     loop {
-        tokio::time::sleep(pause).await;
-        if server.engine.health().ready {
+        if tokio::time::timeout(pause, until_ready(server)).await.is_ok() {
             return;
         }
-        warn!(
-            "{name} can't serve yet. A new cluster is founded once every configured node is up; an \
-             existing one accepts {name} once a majority of it is up. `jumpgate status` says what it waits for"
-        );
+        let status = server.engine.status().await;
+        let advice = without_quorum(&status, &JournalStatus::default());
+        let why = advice
+            .map_or_else(|| "`jumpgate status` says what it waits for".to_owned(), |lines| lines.replace('\n', "; "));
+        warn!("{name} can't serve yet: {why}");
         if let Some(why) = server.engine.kept().waiting {
             warn!("{why}");
         }
@@ -42,6 +45,12 @@ pub(super) async fn warn_until_ready(server: &Server, node: &NodeConfig) {
             );
         }
         pause = (2 * pause).min(COMPLAIN_EVERY_MAX);
+    }
+}
+
+async fn until_ready(server: &Server) {
+    while !server.engine.health().ready {
+        tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 

@@ -400,6 +400,30 @@ def complete_until(machines: Machines) -> float:
     return eventually(read)
 
 
+def majority_returns(machines: Machines, ledger: Ledger) -> None:
+    """All die, and two of three start: neither `status` nor the log asks for `recover`."""
+    ledger.settle()
+    machines.crash(1, 2, 3)
+    machines.boot(1, 2)
+    # They must have heard each other.
+    time.sleep(1)
+
+    def is_served() -> bool:
+        status = machines.status(1)
+        if status["partitions"]["total"] == 0:
+            advice.update(status.get("advice", []))
+        return bool(status["quorum"] and status["partitions"]["total"])
+
+    advice: set[str] = set()
+    eventually(lambda: expect(is_served(), f"n1 serves nothing: {advice}"))
+    if not advice:
+        raise Missed("the nodes have resumed before they were asked")
+    advice.update((machines.work / "n1.log").read_text().splitlines())
+    needless = [line for line in advice if "jumpgate recover" in line]
+    expect(not needless, f"the nodes resume by themselves, but n1 has said: {needless}")
+    ledger.check(1)
+
+
 def accepted_loss(machines: Machines, ledger: Ledger) -> None:
     """With `accept_loss_up_to`, a small loss needs no operator, and is reported."""
     began = time.monotonic()
@@ -449,6 +473,7 @@ CASES = [
     Case(all_fail_quickly),
     Case(all_fail_in_a_fill),
     Case(all_fail_slowly),
+    Case(majority_returns, keys=SMALL),
     Case(accepted_loss, setting='accept_loss_up_to = "3s"'),
     Case(refused_loss, setting='accept_loss_up_to = "10ms"'),
 ]

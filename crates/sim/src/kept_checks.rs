@@ -21,7 +21,6 @@ use jumpgate_types::base::{ClusterId, Instant, Level, NodeId, PartitionId, Rng, 
 use jumpgate_types::redis::Reply;
 
 use super::checks::{collection, replica};
-use super::clients::MIN_COPIES;
 use super::process::all_living;
 use super::scenario::{get, put};
 use super::world::{Answer, NAME, World};
@@ -153,8 +152,9 @@ impl World {
         let Some(markers) = markers_in(file) else {
             return self.complain(format!("kept data: {slot} deletes a file that it can't read"));
         };
-        let is_short =
-            |marker: &&String| self.ledger.acknowledged.contains(*marker) && copies(marker) < usize::from(MIN_COPIES);
+        let is_short = |marker: &&String| {
+            self.ledger.acknowledged.contains(*marker) && copies(marker) < usize::from(self.min_copies())
+        };
         if let Some(marker) = markers.iter().find(is_short) {
             self.complain(format!(
                 "kept data: {slot} deletes a file with {marker}, which {} nodes have",

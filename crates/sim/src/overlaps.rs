@@ -1,5 +1,5 @@
 //! A cluster with journals whose faults overlap. Nodes crash, pause, return and lose their disks independently of each other,
-//! and links fail in one direction, while copies take seconds to fill.
+//! and links fail in one direction, while copies take seconds to fill. Pauses and kills also strike during a planned stop.
 //!
 //! After the faults, any minority stays away or hears nothing. The others must serve each partition of which they have a
 //! current copy. For the rest, either an operator runs `jumpgate recover` once, or the absent nodes return.
@@ -52,6 +52,10 @@ impl Overlaps {
                 process.journal.loads_for = operator.rng.duration(Duration::from_millis(1500));
             }
             if operator.await_promises() {
+                // Not drawn from `rng`, so that the other seeds keep their course.
+                if seed % 4 == 3 {
+                    operator.disturb_stop();
+                }
                 operator.round_with_overlaps();
             }
             0
@@ -85,6 +89,29 @@ impl Operator<'_> {
         if !self.expect_current_copies_served(all) && !self.world.is_broken() {
             self.recover(Slot(0));
         }
+        self.await_promises();
+    }
+
+    /// Tells one node to stop. Meanwhile two others pause one after the other, and the first may be killed. All run again
+    /// afterwards, and must serve.
+    fn disturb_stop(&mut self) {
+        self.work_until(Duration::from_secs(4), |_| false);
+        self.world.count("disturbed stop");
+        let stopping = self.any_slot();
+        self.world.signal(stopping);
+        for most_ms in [1000, 4000] {
+            let paused = self.world.draw_other(&mut self.rng, stopping);
+            let time = self.rng.duration(Duration::from_millis(most_ms));
+            self.world.pause(paused, time);
+            self.work_for(700);
+        }
+        if self.rng.below(3) == 0 {
+            self.work_until(Duration::from_secs(10), |world| world.node(stopping).is_none());
+        }
+        self.world.kill(stopping);
+        self.world.start(stopping);
+        self.work_until(Duration::from_secs(4), |world| !world.is_any_paused());
+        self.expect_current_copies_served(SlotSet::first(self.world.options.nodes));
         self.await_promises();
     }
 

@@ -444,7 +444,7 @@ impl World {
             names,
             partitions: self.options.partitions,
             replicas: self.replicas.unwrap_or(Options::replicas_auto(nodes)),
-            min_copies: MIN_COPIES,
+            min_copies: self.min_copies(),
             replicas_auto: self.replicas.is_none(),
             replace_after: Duration::from_secs(1),
             demote_after: Duration::from_secs(3),
@@ -748,6 +748,11 @@ impl World {
         {
             self.complain(words);
         }
+    }
+
+    /// As in a real configuration, writes never need more copies than a value should have.
+    pub(super) fn min_copies(&self) -> u8 {
+        self.options.replicas.map_or(MIN_COPIES, |replicas| replicas.min(MIN_COPIES))
     }
 
     pub(super) fn note(&mut self, line: impl FnOnce() -> String) {

@@ -849,6 +849,17 @@ impl ControlState {
             && self.table.iter().all(is_elsewhere)
     }
 
+    /// Whether some partition would be lost if the processes in `slots` ended: they have its only in-sync copies, and
+    /// its reserve may lack acknowledged writes.
+    pub(crate) fn depends_on(&self, slots: SlotSet) -> bool {
+        self.table.iter().any(|record| {
+            let missing = record.in_sync.union(record.reserve.slots()).intersection(slots).len();
+            let can_return = !record.reserve.complete.is_subset(slots)
+                && missing + usize::from(record.reserve.ended) < self.min_copies();
+            !record.in_sync.is_empty() && record.in_sync.is_subset(slots) && !can_return
+        })
+    }
+
     /// Whether `node` was let go and is in no in-sync set, or isn't registered. A node that was only declared down for
     /// its silence isn't gone, even if it holds nothing: it may be heard again, and its vote may be needed.
     #[must_use]

@@ -97,6 +97,25 @@ pub enum ControlEvent {
         /// The node.
         node: NodeId,
     },
+    /// A stopping node was declared down after it had handed over its partitions.
+    NodeStopped {
+        /// The node.
+        node: NodeId,
+    },
+    /// This node has had no leader for longer than an election takes.
+    QuorumLost {
+        /// The nodes that are silent, or have restarted.
+        missing: SlotSet,
+        /// The next steps for an operator, a line each.
+        advice: String,
+    },
+    /// This node has a leader again.
+    QuorumRegained {
+        /// The leader.
+        leader: NodeId,
+        /// How long this node has refused writes.
+        after: Duration,
+    },
     /// A node was declared up.
     NodeUp {
         /// The node.
@@ -207,6 +226,15 @@ pub enum ControlEvent {
     Journal(JournalEvent),
     /// The leader says that this process was removed from the cluster.
     Removed,
+    /// This node has left the cluster, as an operator has asked.
+    RemovedOnRequest,
+    /// A cluster without journals has no copy of some partitions any more.
+    PartitionsLost {
+        /// Their number.
+        count: usize,
+        /// Their share of the main key space, and their databases.
+        keys: String,
+    },
     /// The survivors of a lost majority continue without it.
     Recovered {
         /// The new generation.
@@ -262,8 +290,9 @@ impl ControlEvent {
             }
             _ => matches!(
                 self,
-                Self::Reborn { .. }
-                    | Self::NodeDown { .. }
+                Self::NodeDown { .. }
+                    | Self::PartitionsLost { .. }
+                    | Self::QuorumLost { .. }
                     | Self::DuplicateSlot { .. }
                     | Self::LeaderHangs { .. }
                     | Self::LeaderStarves { .. }
@@ -313,13 +342,17 @@ impl ControlEvent {
             }
             Self::NodeReturned { node } => format!("{} answers; proposing that it is up", name(node)),
             Self::NodeDown { node } => format!("{} is down: its partitions go to their backups", name(node)),
+            Self::NodeStopped { node } => format!("{} has handed over its partitions, and stops", name(node)),
             Self::NodeUp { node } => format!("{} is up as incarnation {}", name(node), node.incarnation),
             Self::Admitted { node } => format!("{} joins as incarnation {}", name(node), node.incarnation),
             Self::Demoted { node, silent_for } => {
                 format!("{} has been silent for {} s: it loses its vote", name(node), silent_for.as_secs())
             }
             Self::Replaced { slot } => {
-                format!("{} is still down: other nodes get its copies until it returns", options.name(*slot))
+                format!(
+                    "{} is still down: until it returns, other nodes take its copies as far as they can",
+                    options.name(*slot)
+                )
             }
             Self::DrainEnded { slot } => {
                 format!("the drain of {} ends, because too few other nodes are up for min_copies", options.name(*slot))
@@ -346,9 +379,18 @@ impl ControlEvent {
             Self::Kept(event) => event.describe(options),
             Self::Journal(event) => event.describe(),
             Self::Removed => "the leader says that this process was removed from the cluster".to_owned(),
-            Self::Recovered { .. } | Self::OutlastedRestarts { .. } | Self::VotersShrink { .. } => {
-                self.describe_majority(options)
+            Self::RemovedOnRequest => {
+                "this node has left the cluster: stop it, or let a member add it with `jumpgate node add`".to_owned()
             }
+            Self::PartitionsLost { count, keys } => format!(
+                "{count} partition(s) are lost, with {keys}: no running node has a copy. To give them up and use their keys \
+                 again: jumpgate recover"
+            ),
+            Self::QuorumLost { .. }
+            | Self::QuorumRegained { .. }
+            | Self::Recovered { .. }
+            | Self::OutlastedRestarts { .. }
+            | Self::VotersShrink { .. } => self.describe_majority(options),
             Self::Damage { partition, damage } => describe_damage(options, *partition, damage),
             Self::MoreDamage { count } => {
                 format!("{}: {count} more records were found damaged, or repaired", name(&options.me))
@@ -365,6 +407,17 @@ impl ControlEvent {
     fn describe_majority(&self, options: &Options) -> String {
         let (name, all) = (|node: &NodeId| options.name(node.slot), options.slots);
         match self {
+            Self::QuorumLost { missing, advice } => {
+                let names = Vec::from_iter(missing.iter().map(|slot| options.name(slot))).join(", ");
+                let missing = if names.is_empty() { String::new() } else { format!("; missing: {names}") };
+                let advice = advice.replace('\n', "; ");
+                format!("no quorum: this node refuses writes, and its reads may be old{missing}; {advice}")
+            }
+            Self::QuorumRegained { leader, after } => format!(
+                "this node is in touch with a majority again after {:.1} s, and {} leads",
+                after.as_secs_f64(),
+                name(leader)
+            ),
             Self::Recovered { generation, survivors } => format!(
                 "recovered by force: generation {generation} begins with {survivors} of {all} nodes; data that only the others held is lost"
             ),

@@ -86,6 +86,8 @@ pub struct View {
     pub version_floor: Version,
     /// Whether this process has left its cluster, and only holds its data until that is written to a file.
     pub has_ended: bool,
+    /// Whether this process hears a cluster that doesn't let it in, mostly for lack of a leader. It refuses requests then.
+    pub is_left_out: bool,
     /// Whether this node has had all its copies at some time since it joined.
     pub filled: bool,
     /// Other nodes' clocks, and whether this process was paused.

@@ -5,7 +5,7 @@ mod no_quorum;
 pub mod recovery;
 mod short_copies;
 
-pub use no_quorum::has_restarted;
+pub use no_quorum::{has_restarted, without_quorum};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterStatus, FullStatus, Location, NodeJournal, PartitionMap, Role};
@@ -56,7 +56,7 @@ pub fn lines(answer: &FullStatus) -> Vec<String> {
     let FullStatus { status, kept, journal, .. } = answer;
     let mut lines = Vec::from_iter(kept.waiting.iter().map(|why| format!("waiting: {why}")));
     lines.extend(damage(answer));
-    lines.extend(no_quorum::advice(status, journal).iter().flat_map(|text| text.lines().map(str::to_owned)));
+    lines.extend(without_quorum(status, journal).iter().flat_map(|text| text.lines().map(str::to_owned)));
     for NodeJournal { node, trouble, lost_partitions, .. } in &journal.nodes {
         lines.extend(trouble.iter().map(|why| format!("warning: the journal of {node} falls behind: {why}")));
         if *lost_partitions > 0 && Level(status.level) < Level::SIXTH {

@@ -18,6 +18,9 @@ pub struct JournalStatus {
     pub has_lost_nothing: bool,
     /// Whether a majority of the nodes may go on without the others. If not, a restart of most nodes needs all of them.
     pub majority_suffices: bool,
+    /// Whether enough nodes run with their journals, and are about to resume without an operator.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_resuming: bool,
     /// Set while partitions have no primary, from level 6 on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waiting: Option<WaitingPartitions>,
@@ -86,7 +89,9 @@ impl WaitingPartitions {
                 "The journal of {reading} is being read for them; if a disk hangs there, stop that node"
             ));
         }
-        sentences.push("To go on with the best copies that are left: jumpgate recover".to_owned());
+        if !awaited.is_empty() || !without_copy.is_empty() {
+            sentences.push("To go on with the best copies that are left: jumpgate recover".to_owned());
+        }
         sentences.join(". ")
     }
 }
@@ -108,6 +113,7 @@ impl JournalStatus {
         loss_at_start: None,
         has_lost_nothing: false,
         majority_suffices: false,
+        is_resuming: false,
         waiting: None,
         revived: Vec::new(),
         in_doubt_ms: None,

@@ -116,6 +116,10 @@ rules! {
     StragglersStartOver,
     /// A stopping node waits for copies that no node makes, although it could keep its data.
     StopsEndWithoutCopying,
+    /// A leader that wasn't told to stop decides nothing, for good, because the only nodes that were up have stopped.
+    RunningLeadersKeepDeciding,
+    /// The cluster resumes without the last copies that a stopped node has written to its kept file.
+    LastKeptCopiesAwaitFounding,
     /// A node that was removed is a member again after all nodes were stopped.
     RemovedNodesStayOutside,
     /// A file that a killed process has not finished is ignored, and a cluster may be founded empty beside it.

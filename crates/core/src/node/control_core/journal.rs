@@ -488,6 +488,7 @@ impl ControlCore {
             status.nodes.push(node);
         }
         status.majority_suffices = self.does_majority_suffice(now);
+        status.is_resuming = self.is_resuming(now);
         status.waiting =
             self.revivals.waiting.clone().filter(|_| !self.revivals.unserved.is_empty() && self.view.leader.is_some());
         status.revived.clone_from(&self.revivals.described);

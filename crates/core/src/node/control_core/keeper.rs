@@ -242,6 +242,11 @@ impl Keeper {
         self.announced(now).map(|announced| announced.node)
     }
 
+    /// Since when this process has heard some member of a cluster without a break.
+    pub(super) fn member_heard_since(&self, now: Instant) -> Option<Instant> {
+        self.announced(now).filter(|announced| announced.is_member).map(|announced| announced.since).min()
+    }
+
     /// What the journal should do with the files that this process has loaded.
     pub(super) fn journal_fate(&self) -> Fate {
         self.journal.as_ref().and_then(|journal| journal.fate).unwrap_or_default()
@@ -371,7 +376,6 @@ impl ControlCore {
     fn go_on_after_loading(&mut self, now: Instant) {
         if matches!(self.phase, Phase::Ended) && self.departure.is_none() {
             self.start_anew(now);
-            self.tells_levels_at = now;
             self.advance(now);
         }
     }
@@ -528,13 +532,14 @@ impl ControlCore {
         let untold = lasting(&|announced| self.has_journal() && self.releases.said_by(announced.node).is_none());
         // A process that has just taken a new incarnation has answered under its last one.
         let deaf = untold.difference(self.majority.standings.recent(now).map(|(node, _)| node.slot).collect());
-        let running = lasting(&|announced| announced.is_member);
+        let is_resuming = self.is_resuming(now);
+        let running = lasting(&|announced| announced.is_member && !is_resuming);
         let too_old = lasting(&|announced| !self.can_resume(announced.node)).difference(untold);
         let needed =
             bootstrap.electorate().unwrap_or_else(|| SlotSet::first(self.options.slots).difference(self.outside()));
         let absent = bootstrap.silent(now).intersection(needed);
         let has_members = self.keeper.announced(now).any(|announced| announced.is_member);
-        let absent = if has_members { SlotSet::EMPTY } else { absent };
+        let absent = if has_members || is_resuming { SlotSet::EMPTY } else { absent };
         [KeptEvent::Deaf(deaf), KeptEvent::StillRunning(running), KeptEvent::TooOld(too_old), KeptEvent::Absent(absent)]
             .into_iter()
             .find(|event| !event.awaited().is_empty())
@@ -545,7 +550,7 @@ impl ControlCore {
         let Phase::Bootstrapping(bootstrap) = &self.phase else { return None };
         let (silent, has_members) =
             (bootstrap.silent(now), self.keeper.announced(now).any(|announced| announced.is_member));
-        if silent.is_empty() || has_members || self.keeper.report.data != KeptData::Nothing {
+        if silent.is_empty() || has_members || self.keeper.report.data != KeptData::Nothing || self.is_resuming(now) {
             return None;
         }
         let names = silent.iter().map(|slot| self.options.name(slot)).collect::<Vec<_>>().join(",");
@@ -562,6 +567,7 @@ impl ControlCore {
     /// The nodes that a member without a leader waits for.
     fn awaited_nodes(&self, now: Instant) -> Option<KeptEvent> {
         let event = match &self.phase {
+            _ if self.is_resuming(now) => return None,
             Phase::Member(member) if self.view.is_degraded(now) => {
                 let loaded = |slot: &Slot| self.keeper.note_of(now, *slot).and_then(|note| note.loaded);
                 let has_other_file = |slot: &Slot| loaded(slot).is_some_and(|(cluster, _)| cluster != member.cluster());
@@ -675,11 +681,11 @@ impl ControlCore {
         }
     }
 
-    /// Leaves a cluster that has lost its majority, and takes this node's copies to the next founding.
-    fn maybe_start_over(&mut self, now: Instant) {
-        let is_due =
-            self.departure.is_none() && now >= self.keeper.starts_over_at && is_enforced(Rule::StragglersStartOver);
-        let Some(member) = self.member().filter(|member| is_due && member.raft().leader().is_none()) else { return };
+    /// Whether `member` should leave its cluster: that has lost its majority, or its last copies are in kept files.
+    fn should_leave(&self, now: Instant, member: &Member) -> bool {
+        if member.raft().leader().is_some() {
+            return member.should_make_way_for_kept_files(now, &self.options);
+        }
         let cluster = LeaderlessCluster {
             id: member.cluster(),
             ancestors: member.state().origin().map_or(&[], |origin| &origin.ancestors),
@@ -687,7 +693,14 @@ impl ControlCore {
             may_commit_without: &|nodes| member.raft().may_commit_without(nodes),
         };
         let is_outnumbered = self.view.is_degraded(now) && self.keeper.should_start_over(now, self.me, &cluster);
-        if !is_outnumbered && !self.should_give_up_cluster(now, member) {
+        is_outnumbered || self.should_give_up_cluster(now, member)
+    }
+
+    /// Leaves a cluster that can't resume, and takes this node's copies to the next founding.
+    fn maybe_start_over(&mut self, now: Instant) {
+        let is_due =
+            self.departure.is_none() && now >= self.keeper.starts_over_at && is_enforced(Rule::StragglersStartOver);
+        if !is_due || !self.member().is_some_and(|member| self.should_leave(now, member)) {
             return;
         }
         if self.keeper.is_rejoining() || self.view.settings.is_none() {

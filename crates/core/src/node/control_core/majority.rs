@@ -23,11 +23,13 @@ use crate::node::member::Member;
 use crate::node::message::PulseMessage;
 
 /// How long a process has no leader before it goes on without silent nodes. They may be starting, and may have newer data.
-const ABSENT_AWAITED_FOR: Duration = Duration::from_secs(3);
+pub(super) const ABSENT_AWAITED_FOR: Duration = Duration::from_secs(3);
 /// How long the other founders wait for a survivor that reads its journal. Its disk may hang.
 const LOADING_AWAITED_FOR: Duration = Duration::from_secs(60);
 /// A new member stays for at least this long, until it has the standings of the other founders as members.
 const MEMBER_STAYS_FOR: Duration = Duration::from_secs(1);
+/// Enough nodes with journals found a cluster within this time. If it takes longer, something else is in their way.
+const RESUMES_WITHIN: Duration = Duration::from_secs(8);
 /// How often a process without a leader repeats its standing.
 pub(super) const TELL_STANDING_EVERY: Duration = Duration::from_millis(200);
 
@@ -39,13 +41,15 @@ pub(super) struct MajorityWatch {
     pub(super) led_at: Instant,
     /// When this process last was in no cluster.
     searched_at: Instant,
+    /// Since when enough processes have been ready for a founding.
+    founders_ready_since: Option<Instant>,
     /// Since when this process has been loading its files for the next founding, and the processes that it tells so.
     pub(super) loading: Option<(Instant, BTreeSet<NodeId>)>,
 }
 
 impl MajorityWatch {
     pub(super) fn new(now: Instant) -> Self {
-        Self { standings: Arc::default(), led_at: now, searched_at: now, loading: None }
+        Self { standings: Arc::default(), led_at: now, searched_at: now, founders_ready_since: None, loading: None }
     }
 }
 
@@ -83,11 +87,37 @@ impl ControlCore {
             None => self.majority.searched_at = now,
         }
         let Some(standing) = self.standing(now) else { return };
+        self.majority.founders_ready_since = self.founders_ready_since(now, standing);
         let (standings, me) = (&mut self.majority.standings, self.me);
         if standings.of(me) != Some(standing) {
             self.tells_levels_at = now;
             Arc::make_mut(standings).note(now, me, standing);
         }
+    }
+
+    /// Since when enough processes without a leader, some of them restarted, have been ready to found a cluster.
+    fn founders_ready_since(&self, now: Instant, own: Standing) -> Option<Instant> {
+        if own.activity == Activity::Led || !self.is_founding_near(now) || self.hears_led_member(now) {
+            return None;
+        }
+        let is_any = |activity: Activity| self.unled(now).any(|(_, standing)| standing.activity == activity);
+        if is_any(Activity::Loading) {
+            Some(now)
+        } else if is_any(Activity::Searching) {
+            self.majority.founders_ready_since.or(Some(now))
+        } else {
+            None
+        }
+    }
+
+    /// Whether the processes without a leader are enough for a founding: all nodes, or a majority with promises.
+    pub(super) fn is_founding_near(&self, now: Instant) -> bool {
+        Holders::among(self.unled(now)).are_majority() || self.unled(now).count() == self.options.slots
+    }
+
+    /// Whether the nodes are about to resume from their journals, so that an operator has nothing to do.
+    pub(super) fn is_resuming(&self, now: Instant) -> bool {
+        self.majority.founders_ready_since.is_some_and(|since| now.since(since) < RESUMES_WITHIN)
     }
 
     pub(super) fn on_standing(&mut self, now: Instant, from: NodeId, standing: Standing) {

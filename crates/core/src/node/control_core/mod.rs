@@ -31,6 +31,7 @@ mod journal;
 mod keeper;
 mod layout;
 mod majority;
+mod outage;
 mod readers;
 mod releases;
 mod revival;
@@ -53,6 +54,7 @@ use jumpgate_types::codec::{CodecError, Envelope, Keyring, NameHash};
 use keeper::Keeper;
 use layout::LayoutWatch;
 use majority::MajorityWatch;
+use outage::OutageWatch;
 use readers::ReaderWatch;
 use revival::Revivals;
 
@@ -85,6 +87,7 @@ pub struct ControlCore {
     keeper: Keeper,
     journals: JournalWatch,
     majority: MajorityWatch,
+    outages: OutageWatch,
     revivals: Revivals,
     readers: ReaderWatch,
     layouts: LayoutWatch,
@@ -147,6 +150,7 @@ impl ControlCore {
             keeper: Keeper::default(),
             journals: JournalWatch::default(),
             majority: MajorityWatch::new(now),
+            outages: OutageWatch::default(),
             revivals: Revivals::default(),
             readers: ReaderWatch::default(),
             layouts: LayoutWatch::default(),
@@ -625,6 +629,7 @@ impl ControlCore {
         let outputs = &mut self.outputs;
         self.pulses.flush(self.me, generation, |to, bytes| outputs.push_back(ControlOutput::Datagram { to, bytes }));
         self.tell_view(now);
+        self.advance_outages(now);
         self.advance_journals(now);
         self.advance_layout(now);
         let until = self.member().map_or(Instant::ZERO, Member::lease_until);
@@ -681,6 +686,8 @@ impl ControlCore {
             self.outputs.extend(member.give_up_requests());
         }
         self.take_identity(NodeId::new(self.me.slot, incarnation));
+        // A process that names no release counts as the first one.
+        self.tells_levels_at = now;
         let rng = self.rng.fork();
         self.phase = Phase::Bootstrapping(Box::new(Bootstrap::new(
             self.me,
@@ -712,7 +719,7 @@ impl ControlCore {
             self.view.me != self.me || self.view.cluster != self.member().map_or(ClusterId::NONE, Member::cluster);
         let has_changed = match &mut self.phase {
             Phase::Member(member) => std::mem::take(&mut member.changed),
-            Phase::Bootstrapping(_) | Phase::Ended => false,
+            Phase::Bootstrapping(_) | Phase::Ended => self.view.is_left_out != self.outages.is_left_out,
         };
         let has_news = std::mem::take(&mut self.has_news_of_memory);
         let has_changed = has_changed || has_news && self.shortage() != self.view.shortage;
@@ -766,7 +773,9 @@ impl ControlCore {
         let Some(member) = self.member() else {
             let has_ended = matches!(self.phase, Phase::Ended);
             let level = if has_ended { self.keeper.ended_at_level() } else { Level::FIRST };
-            return View { me: self.me, peers: vec![None; slots], has_ended, level, carried, ..View::default() };
+            let is_left_out = self.outages.is_left_out;
+            let peers = vec![None; slots];
+            return View { me: self.me, peers, has_ended, is_left_out, level, carried, ..View::default() };
         };
         let state = member.state();
         let leader = member.raft().leader();
@@ -798,6 +807,7 @@ impl ControlCore {
             goes_on: state.recovery().is_some(),
             version_floor: state.origin().map(|origin| origin.version_floor).unwrap_or_default(),
             has_ended: false,
+            is_left_out: false,
             filled: self.view.filled && self.view.me == self.me,
             clocks: Arc::clone(member.measurements().clocks()),
             revived: Arc::clone(state.revived()),

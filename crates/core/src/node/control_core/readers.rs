@@ -15,7 +15,7 @@ use jumpgate_types::base::{
 
 use super::{ControlCore, ControlOutput, Phase};
 use crate::control::Settings;
-use crate::founding::{Activity, Holders};
+use crate::founding::Activity;
 use crate::journal::{Evidence, Holdings, LoadedCopy, Provenance, RecordedState, Spare, readable_copies};
 use crate::node::message::ControlMessage;
 use crate::node::{Readers, View};
@@ -107,10 +107,9 @@ impl ControlCore {
             Phase::Bootstrapping(_) => self.keeper.holdings().map_or(Level::FIRST, |holdings| holdings.state.level),
             Phase::Member(_) | Phase::Ended => return false,
         };
-        let is_founding_near =
-            Holders::among(self.unled(now)).are_majority() || self.unled(now).count() == self.options.slots;
         let is_asked = self.readers.told.values().any(|(node, _)| self.unled(now).any(|(other, _)| other == *node));
-        let is_due = self.readers.since.is_some() || !is_founding_near && (is_asked || self.has_awaited_absent(now));
+        let is_due =
+            self.readers.since.is_some() || !self.is_founding_near(now) && (is_asked || self.has_awaited_absent(now));
         level >= Level::SIXTH
             && is_due
             && is_enforced(Rule::LoadedCopiesAnswerReads)

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use jumpgate_types::api::advice::has_restarted;
 use jumpgate_types::api::{
     ClusterStatus, HealingStatus, HeldBackStatus, NodeStatus, PartitionCounts, PeerStatus, Role, TimingStatus,
     UpgradeStatus, VerificationStatus,
 };
 use jumpgate_types::base::rule::{Rule, requires};
-use jumpgate_types::base::{ClusterId, Instant, NodeId, PartitionId, Slot, Term, WhenFull};
+use jumpgate_types::base::{ClusterId, Instant, NodeId, PartitionId, Slot, SlotSet, Term, WhenFull};
 
 use super::Phase;
 use crate::control::{NodeKind, PeerReport};
@@ -60,7 +61,7 @@ impl ControlCore {
             term: view.term.0,
             quorum: self.has_quorum(now),
             table_index: view.applied.0,
-            partitions: self.partition_counts(),
+            partitions: self.partition_counts(self.serving(now, &nodes)),
             lost: (0..view.table.len() as u16).filter(|number| view.is_lost(PartitionId(*number))).collect(),
             healing: self.healing(now),
             replicas: settings.map_or(options.replicas, |settings| settings.replicas),
@@ -82,18 +83,30 @@ impl ControlCore {
         contact.is_some_and(|contact| now.since(contact) <= raft.timing().campaigns_within())
     }
 
-    fn partition_counts(&self) -> PartitionCounts {
+    /// The slots whose copies count: their nodes are up, and have neither died nor restarted since the log said so.
+    /// Without a quorum this node can't tell, and goes by the log alone.
+    fn serving(&self, now: Instant, nodes: &[NodeStatus]) -> SlotSet {
+        let up = self.view().up;
+        if !self.has_quorum(now) {
+            return up;
+        }
+        let has_ended = |node: &NodeStatus| node.role == Role::Dead || has_restarted(node);
+        up.iter().filter(|slot| !nodes.get(slot.index()).is_some_and(has_ended)).collect()
+    }
+
+    fn partition_counts(&self, serving: SlotSet) -> PartitionCounts {
         let view = self.view();
         let replicas = view.settings.map_or(0, |settings| usize::from(settings.replicas));
         let misplaced = self.state().map_or(0, |state| state.misplaced() as u32);
         let mut counts = PartitionCounts { total: view.table.len() as u32, misplaced, ..PartitionCounts::default() };
         for (partition, record) in (0..).map(PartitionId).zip(view.table.iter()) {
+            let copies = record.in_sync.intersection(serving);
             if view.is_lost(partition) {
                 counts.lost += 1;
-            } else if record.primary.is_none() {
+            } else if !record.primary.is_some_and(|primary| serving.contains(primary)) {
                 counts.unavailable += 1;
-            } else if record.in_sync.len() >= replicas
-                && requires(Rule::FullCopiesSpanZones, view.targets.is_spread(partition, record.in_sync))
+            } else if copies.len() >= replicas
+                && requires(Rule::FullCopiesSpanZones, view.targets.is_spread(partition, copies))
             {
                 counts.full += 1;
             } else {
@@ -106,7 +119,9 @@ impl ControlCore {
     /// The progress of all learners, as their primaries have reported it lately.
     fn healing(&self, now: Instant) -> Option<HealingStatus> {
         let view = self.view();
-        let partitions = view.table.iter().filter(|record| !record.learners.is_empty()).count() as u32;
+        // Only a primary fills learners.
+        let filled = view.table.iter().filter(|record| record.primary.is_some() && !record.learners.is_empty());
+        let partitions = filled.count() as u32;
         let others = (0..self.options().slots).map(|slot| Slot(slot as u8)).filter(|slot| *slot != self.me().slot);
         let told = others.filter_map(|slot| self.gossip()?.entry(slot));
         let told = told.filter(|(_, at)| now.since(*at) <= DEAD_AFTER).filter_map(|(entry, _)| entry.filling);
@@ -308,7 +323,13 @@ impl ControlCore {
         let down = raft.timing().down;
         let told = self.gossip().and_then(|gossip| gossip.entry(leader.slot));
         let is_current = told.is_none_or(|(entry, _)| entry.commit_index <= self.view().applied);
-        if self.view().up.contains(slot) && is_current && down <= DEAD_AFTER {
+        // A leader that holds still, as during a stop of all nodes, declares no silent node down.
+        let up_since = self.state().map(|state| state.node(slot).up_since);
+        let is_silent =
+            |peer: &PeerReport| peer.slot == slot && Duration::from_millis(peer.heard_ms.into()) > DEAD_AFTER;
+        let is_missed =
+            told.is_some_and(|(entry, _)| Some(entry.commit_index) >= up_since && entry.peers.iter().any(is_silent));
+        if self.view().up.contains(slot) && is_current && down <= DEAD_AFTER && !is_missed {
             return true;
         }
         // A node that is down may still answer, for example while its workers hang.

@@ -104,6 +104,8 @@ pub(super) struct Member {
     held_back: Vec<HeldBackReport>,
     /// When this node next tells the leader that it stops; `None` if it wasn't told to stop.
     stops_told_at: Option<Instant>,
+    /// Whether this process was let in, and has yet to apply the entry that registers it.
+    is_joining: bool,
     /// The leader has told this node that it was removed.
     is_removed: bool,
     recovering: Recovering,
@@ -123,6 +125,8 @@ pub(super) struct Member {
     pub(super) changed: bool,
     /// The last term whose leader this node has logged.
     announced: Term,
+    /// The slot of that leader.
+    announced_leader: Option<Slot>,
     rng: Rng,
 }
 
@@ -151,7 +155,7 @@ impl Member {
         mut rng: Rng,
     ) -> Self {
         let raft = Raft::learner(raft_options(options, me), now, rng.fork());
-        Self::new(options, me, cluster, generation, raft, now, rng)
+        Self { is_joining: true, ..Self::new(options, me, cluster, generation, raft, now, rng) }
     }
 
     fn new(
@@ -182,6 +186,7 @@ impl Member {
             requests: Vec::new(),
             held_back: Vec::new(),
             stops_told_at: None,
+            is_joining: false,
             is_removed: false,
             recovering: Recovering::default(),
             restarts: Restarts::default(),
@@ -194,6 +199,7 @@ impl Member {
             reborn_at: now + LEADER_AWAITED_FOR + rng.duration(LEADER_AWAITED_FOR),
             changed: true,
             announced: Term::ZERO,
+            announced_leader: None,
             rng,
         }
     }
@@ -447,13 +453,16 @@ impl Member {
             self.leases.handle_own_contact(contact, &self.raft.lease_timing());
         }
         out.extend(std::mem::take(&mut self.heard_again).iter().map(ControlOutput::Reachable));
-        self.maybe_announce_leader(out);
+        self.maybe_announce_leader(now, out);
         self.answer_requests(now, options, out);
         self.maybe_compact();
         self.maybe_gossip(now, load, pulses);
         self.maybe_call(now, options.slots, pulses);
         if self.is_removed {
-            out.push(ControlOutput::Event(ControlEvent::Removed));
+            let roster = self.state.roster();
+            let is_requested = roster.leaving.contains(self.me.slot) || !roster.slots.contains(self.me.slot);
+            let event = if is_requested { ControlEvent::RemovedOnRequest } else { ControlEvent::Removed };
+            out.push(ControlOutput::Event(event));
         }
         self.is_removed || self.waits_in_vain(now)
     }
@@ -463,7 +472,10 @@ impl Member {
         self.report_files(now, options, out);
         if self.is_leader() && now >= self.supervise_at {
             self.supervise_at = now + self.raft.timing().heartbeat / 2;
-            self.supervisor.supervise(now, &mut self.raft, &self.state, &self.granter, &self.measurements, options);
+            if !self.all_end(options) && !self.awaits_kept_files(now, options) {
+                let Self { supervisor, raft, state, granter, measurements, .. } = self;
+                supervisor.supervise(now, raft, state, granter, measurements, options);
+            }
             self.held_back = self.supervisor.held_back(now, &self.state, &self.measurements, options);
             out.extend(self.supervisor.take_events().into_iter().map(ControlOutput::Event));
         }
@@ -525,15 +537,14 @@ impl Member {
         };
         let command: Command = codec::decode(bytes).expect("a log entry was validated or proposed here");
         let was_up = self.state.up();
+        let is_planned_stop =
+            matches!(command, Command::NodeDown { node, witnesses } if self.state.may_go(node.slot, witnesses));
         let has_effect = self.state.apply(entry.index, &command);
         if was_up.contains(self.me.slot) != self.state.up().contains(self.me.slot) {
             self.measurements.clocks().faults.note_declaration();
         }
+        self.note_registration();
         match command {
-            Command::NodeDown { node, .. } if was_up.contains(node.slot) => {
-                out.push(ControlOutput::Event(ControlEvent::NodeDown { node }));
-            }
-            Command::NodeUp { node } => out.push(ControlOutput::Event(ControlEvent::NodeUp { node })),
             Command::ChangeInSync(changes) => {
                 self.note_given_back(entry.index, &changes);
                 // Proposals that clients wait for are handled at once.
@@ -541,6 +552,15 @@ impl Member {
                     self.supervise_at = Instant::ZERO;
                 }
             }
+            // Entries from before this process has joined may be days old, and are no news for its log.
+            _ if self.is_joining => {}
+            Command::NodeDown { node, .. } if is_planned_stop => {
+                out.push(ControlOutput::Event(ControlEvent::NodeStopped { node }));
+            }
+            Command::NodeDown { node, .. } if was_up.contains(node.slot) => {
+                out.push(ControlOutput::Event(ControlEvent::NodeDown { node }));
+            }
+            Command::NodeUp { node } => out.push(ControlOutput::Event(ControlEvent::NodeUp { node })),
             Command::Found { .. } => out.push(ControlOutput::Event(ControlEvent::Kept(KeptEvent::Nothing))),
             Command::NodeDown { .. }
             | Command::SetRoster { .. }
@@ -564,6 +584,8 @@ impl Member {
                 let layout = Arc::clone(self.state.layout());
                 out.extend(has_effect.then_some(ControlOutput::Event(ControlEvent::LayoutChanged { layout })));
             }
+            // A founding passes through earlier levels on its way to the cluster's.
+            Command::RaiseLevel { .. } if self.state.settings().is_none() => {}
             Command::RaiseLevel { to } => out.push(ControlOutput::Event(ControlEvent::LevelRaised { to })),
         }
     }
@@ -573,18 +595,31 @@ impl Member {
         let state: ControlState = codec::decode(&snapshot.state).expect("a snapshot was validated");
         assert_eq!(state.applied(), snapshot.index, "a validated snapshot holds the state at its index");
         self.state = state;
+        self.note_registration();
+    }
+
+    fn note_registration(&mut self) {
+        self.is_joining &= self.state.node(self.me.slot).node != Some(self.me);
     }
 
     /// Logs the leader once a term, as soon as it has committed an entry of that term.
-    fn maybe_announce_leader(&mut self, out: &mut Vec<ControlOutput>) {
+    fn maybe_announce_leader(&mut self, now: Instant, out: &mut Vec<ControlOutput>) {
         let Some(leader) = self.raft.leader() else { return };
         let committed = self.raft.commit_index();
         let is_own_term = self.raft.entry(committed).is_some_and(|entry| entry.term == self.raft.term());
-        if self.announced < self.raft.term() && is_own_term && self.state.settings().is_some() {
-            self.announced = self.raft.term();
-            let up = self.state.up().with(leader.slot).len();
-            out.push(ControlOutput::Event(ControlEvent::Leader { leader, term: self.raft.term(), up }));
+        if self.announced >= self.raft.term() || !is_own_term || self.state.settings().is_none() || self.is_joining {
+            return;
         }
+        self.announced = self.raft.term();
+        let mut up = self.state.up();
+        // The log says only a moment later that the previous leader is down.
+        if let Some(previous) = self.announced_leader.replace(leader.slot)
+            && self.silent_voters(now, self.raft.timing().down).contains(previous)
+        {
+            up.remove(previous);
+        }
+        let up = up.with(leader.slot).len();
+        out.push(ControlOutput::Event(ControlEvent::Leader { leader, term: self.raft.term(), up }));
     }
 
     fn maybe_compact(&mut self) {

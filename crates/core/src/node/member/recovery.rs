@@ -149,11 +149,13 @@ impl Member {
                 "no majority was possible without the survivors, so {dead} decided nothing that they don't know"
             ));
         }
-        steps.extend([
+        steps.push(
             "every partition continues with the survivors' data; data that only the other nodes held is lost"
                 .to_owned(),
-            "if the other nodes return, they start over empty".to_owned(),
-        ]);
+        );
+        if options.journal_queue_bytes.is_none() {
+            steps.push("if the other nodes return, they start over empty".to_owned());
+        }
         steps.extend(after.recovery().into_iter().flat_map(|found| self.name_databases(found)));
         steps.extend(self.warn_of_journals(now, &alive, options));
         steps.extend(options.journal_queue_bytes.map(|_| crate::founding::warn_of_left_out(&dead)));

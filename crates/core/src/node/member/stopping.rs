@@ -3,13 +3,17 @@
 //! A leader first hands over leadership, so that another node can decide the rest. Then the process tells the leader
 //! that it stops, until the log says so. Its shards give their partitions away, and the leader declares it down while
 //! it still acknowledges writes. So no node waits for it after it has ended.
+//!
+//! If all nodes that are up stop, there is no node to hand over to. The leader then holds still, and all write kept files.
 
 use std::time::Duration;
 
 use jumpgate_types::api::Error;
-use jumpgate_types::base::Instant;
+use jumpgate_types::base::rule::{Rule, forbids, requires};
+use jumpgate_types::base::{Instant, Options};
 
 use super::Member;
+use crate::control::is_settled;
 use crate::node::ControlOutput;
 use crate::node::message::ControlMessage;
 
@@ -17,6 +21,8 @@ use crate::node::message::ControlMessage;
 const TELL_EVERY: Duration = Duration::from_millis(100);
 /// How long a stopping node waits for a leader. An election takes less.
 const LEADER_AWAITED_FOR: Duration = Duration::from_secs(1);
+/// A stopping node that has been silent for this long counts as ended.
+const ENDED_AFTER: Duration = Duration::from_secs(1);
 
 impl Member {
     /// Whether this process was told to stop.
@@ -62,6 +68,41 @@ impl Member {
             }
             _ => {}
         }
+    }
+
+    /// Whether this leader must propose nothing more, because it stops together with all nodes that are up, and they
+    /// will write kept files. The first node to end must not be declared down: it has to stay in its in-sync sets for its
+    /// file to count as complete. A stopping leader that was just elected also holds still, until it knows all
+    /// committed entries.
+    ///
+    /// The log doesn't say whether this process stops: a node that is down can't record that, and may still lead.
+    pub(super) fn all_end(&self, options: &Options) -> bool {
+        let up = self.state.up();
+        let all_stop = !up.is_empty() && up == self.state.stopping() && is_settled(self.state.table());
+        let is_new = self.state.is_going(self.me) && !self.raft.is_ready_leader();
+        options.keeps && (all_stop && requires(Rule::RunningLeadersKeepDeciding, self.stops()) || is_new)
+    }
+
+    /// Whether this leader must propose nothing, because the last nodes that were up have stopped with writes that no
+    /// other node has. Without a journal only a founding reads their kept files, so a cluster that resumed would lose
+    /// those writes.
+    pub(super) fn awaits_kept_files(&self, now: Instant, options: &Options) -> bool {
+        self.are_last_copies_kept(now, options, self.raft.timing().down)
+    }
+
+    /// Whether this leader should leave its cluster, so that a founding can read the kept files that it waits for.
+    pub(in crate::node) fn should_make_way_for_kept_files(&self, now: Instant, options: &Options) -> bool {
+        self.is_leader() && self.are_last_copies_kept(now, options, ENDED_AFTER)
+    }
+
+    /// Whether no staying node is up, and some partition depends on stopping nodes that have been `silent_for` so long.
+    fn are_last_copies_kept(&self, now: Instant, options: &Options, silent_for: Duration) -> bool {
+        let stopping = self.state.stopping();
+        if !options.keeps || options.journal_queue_bytes.is_some() || self.state.up() != stopping {
+            return false;
+        }
+        let ended = stopping.union(self.state.let_go()).intersection(self.silent_voters(now, silent_for));
+        forbids(Rule::LastKeptCopiesAwaitFounding, stopping.is_subset(ended) && self.state.depends_on(ended))
     }
 
     /// Whether this process, which was told to stop at `since`, may end: `Ok` if the leader has let it go, an error if

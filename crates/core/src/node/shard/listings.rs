@@ -94,7 +94,12 @@ impl Listings {
         let is_degraded = context.view.is_degraded(now);
         let Some(gather) = self.gathers.get_mut(&id) else { return };
         gather.ask_again_at = now + ASK_AGAIN_AFTER;
-        let Some(settings) = context.view.settings else { return };
+        let Some(settings) = context.view.settings else {
+            if let Some(error) = context.left_out() {
+                self.fail(id, error, outbox);
+            }
+            return;
+        };
         // A node of an older release could not decode the key.
         if gather.scan.after.as_ref().is_some_and(|after| after.level() > context.view.level) {
             return self.fail(id, Cause::AboveLevel.error(), outbox);

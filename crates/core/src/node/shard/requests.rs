@@ -42,7 +42,12 @@ impl ShardCore {
             return self.outbox.reply(work.origin, Err(error));
         }
         let key = work.request.operation.key().expect("a listing is gathered, not routed");
-        let Some(partition) = self.context.view.partition_of(key.as_bytes()) else { return self.wait(work) };
+        let Some(partition) = self.context.view.partition_of(key.as_bytes()) else {
+            return match self.context.left_out() {
+                Some(error) => self.outbox.reply(work.origin, Err(error)),
+                None => self.wait(work),
+            };
+        };
         if ShardId::of(partition, self.context.options.shards) != self.context.id {
             // The request came before this node knew the cluster's partitions, so it was given to the wrong shard.
             self.forward(now, partition, Epoch::ZERO, self.context.view.me, work);

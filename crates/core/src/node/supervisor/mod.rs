@@ -314,7 +314,7 @@ impl Supervisor {
         options: &Options,
     ) {
         self.replaced.note(raft.membership());
-        if self.leadership.is_none() || !raft.is_leader() || self.all_end(raft, state, options) {
+        if self.leadership.is_none() || !raft.is_leader() {
             return;
         }
         if let Some(leadership) = &mut self.leadership {

@@ -18,7 +18,7 @@ use jumpgate_types::base::rule::{Rule, requires};
 use jumpgate_types::base::{Instant, LogIndex, NodeId, Options, SlotSet};
 
 use super::{Supervisor, propose};
-use crate::control::{Command, ControlState, is_settled};
+use crate::control::{Command, ControlState};
 use crate::raft::Raft;
 
 /// If nodes keep their data in files, a stopping node is let go only after this time. So if all nodes are told to stop
@@ -56,15 +56,6 @@ impl Supervisor {
                 leadership.stopping.insert(node, index);
             }
         }
-    }
-
-    /// Whether the leader must propose nothing more, because all nodes that are up are stopping and will write kept
-    /// files. The first node to end must not be declared down: it has to stay in its in-sync sets for its file to count
-    /// as complete. A stopping leader that was just elected also holds still, until it knows all committed entries.
-    pub(super) fn all_end(&self, raft: &Raft, state: &ControlState, options: &Options) -> bool {
-        let up = state.up();
-        let is_new = state.is_going(options.me) && !raft.is_ready_leader();
-        options.keeps && !up.is_empty() && (up == state.stopping() && is_settled(state.table()) || is_new)
     }
 
     /// The stopping nodes, except the leader, that may be let go as far as [`ENDS_TOGETHER_WITHIN`] is concerned.

@@ -9,6 +9,7 @@ use jumpgate_types::base::{Rng, Slot};
 
 use crate::killing_seeds::killing_seed;
 
+mod disturbed_stops;
 mod sequences;
 
 const PATIENCE: Duration = Duration::from_secs(20);

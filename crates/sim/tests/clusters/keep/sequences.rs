@@ -14,12 +14,12 @@ use super::PATIENCE;
 
 const MARKERS: u64 = 60;
 
-const fn ms(count: u64) -> Duration {
+pub(super) const fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
 }
 
 /// Runs a sequence with these seeds, and expects one of them to fail without `rule`.
-fn check(rule: Rule, seeds: std::ops::Range<u64>, sequence: impl Fn(u64)) {
+pub(super) fn check(rule: Rule, seeds: std::ops::Range<u64>, sequence: impl Fn(u64)) {
     seeds.clone().for_each(&sequence);
     let fails = |seed| with_broken(rule, || catch_unwind(AssertUnwindSafe(|| sequence(seed)))).is_err();
     assert!(seeds.into_iter().any(fails), "{rule:?} isn't noticed");
@@ -36,13 +36,13 @@ fn until(world: &mut World, what: &str, condition: impl Fn(&World) -> bool) {
     assert!(happened, "in vain: {what}; waiting: {:?}", world.why_waiting());
 }
 
-fn with_markers(mut world: World) -> World {
+pub(super) fn with_markers(mut world: World) -> World {
     until(&mut world, "the cluster forms", |world| is_whole(world) && misplaced(world) == 0);
     assert_eq!(world.write_markers(Slot(0), MARKERS, ms(2000)), MARKERS as usize);
     world
 }
 
-fn options(nodes: usize) -> WorldOptions {
+pub(super) fn options(nodes: usize) -> WorldOptions {
     WorldOptions { nodes, keeps: true, ..WorldOptions::default() }
 }
 
@@ -74,7 +74,7 @@ fn why(world: &World, slot: Slot) -> String {
 }
 
 #[track_caller]
-fn expect_everything(world: &mut World) {
+pub(super) fn expect_everything(world: &mut World) {
     until(world, "the cluster is whole", is_whole);
     world.read_markers(Slot(0));
     assert_eq!(world.complaints(), &[] as &[String]);

@@ -2,6 +2,9 @@
 
 use crate::api::{ClusterStatus, JournalStatus, NodeStatus, Role};
 
+/// What happens while [`JournalStatus::is_resuming`] is set.
+pub(super) const RESUMING: &str = "enough nodes run with their journals, and resume by themselves within seconds";
+
 /// Whether this voter has restarted, and its new process waits to be let in.
 #[must_use]
 pub fn has_restarted(node: &NodeStatus) -> bool {
@@ -9,9 +12,13 @@ pub fn has_restarted(node: &NodeStatus) -> bool {
 }
 
 /// The advice for a cluster without a quorum; `None` if there is a quorum, or no cluster yet.
-pub(super) fn advice(status: &ClusterStatus, journal: &JournalStatus) -> Option<String> {
+#[must_use]
+pub fn without_quorum(status: &ClusterStatus, journal: &JournalStatus) -> Option<String> {
     if status.quorum {
         return None;
+    }
+    if journal.is_resuming {
+        return Some(format!("waiting: {RESUMING}"));
     }
     if status.partitions.total == 0 {
         let member = status.nodes.iter().find(|node| node.role == Role::Follower && status.cluster_id.is_empty())?;
@@ -108,13 +115,13 @@ mod tests {
             (&[Candidate, Starting], &[3, 5]),
             (&[Candidate, Starting, Starting, Starting, Dead], &[4, 5]),
         ] {
-            let text = advice(&seen_by_n1(roles), &JournalStatus::default()).expect("there is no quorum");
+            let text = without_quorum(&seen_by_n1(roles), &JournalStatus::default()).expect("there is no quorum");
             let mut named: Vec<usize> = (0..cures.len()).filter(|nth| text.contains(cures[*nth])).collect();
             named.sort_by_key(|nth| text.find(cures[*nth]));
             assert_eq!(named, expected, "{roles:?}: {text}");
         }
         assert_eq!(
-            advice(
+            without_quorum(
                 &ClusterStatus { quorum: true, ..seen_by_n1(&[Follower, Follower, Dead]) },
                 &JournalStatus::default()
             ),
@@ -127,7 +134,7 @@ mod tests {
         let mut status = seen_by_n1(&[Candidate, Starting]);
         status.nodes[0].release = Some("0.2.0".to_owned());
         assert!(
-            advice(&status, &JournalStatus::default())
+            without_quorum(&status, &JournalStatus::default())
                 .is_some_and(|text| !text.contains("by themselves") && text.contains("unsafe-recover"))
         );
     }
@@ -140,7 +147,7 @@ mod tests {
                 majority_suffices,
                 ..JournalStatus::default()
             };
-            let text = advice(&seen_by_n1(&[Candidate, Starting, Dead]), &journal).expect("there is no quorum");
+            let text = without_quorum(&seen_by_n1(&[Candidate, Starting, Dead]), &journal).expect("there is no quorum");
             assert!(text.contains(enough) && !text.contains("unsafe-recover"), "{text}");
         }
     }
@@ -149,7 +156,7 @@ mod tests {
     fn mending_a_disk_comes_before_a_forced_recovery() {
         let nodes = vec![NodeJournal { trouble: Some("it is full".to_owned()), ..NodeJournal::new("n1".to_owned()) }];
         let journal = JournalStatus { nodes, ..JournalStatus::default() };
-        let text = advice(&seen_by_n1(&[Candidate, Starting, Starting]), &journal).expect("there is no quorum");
+        let text = without_quorum(&seen_by_n1(&[Candidate, Starting, Starting]), &journal).expect("there is no quorum");
         let (before, _) = text.split_once("jumpgate recover").expect("it is the last resort");
         assert!(before.contains("mend the disk of n1") && !before.contains("doesn't help"), "{text}");
     }
@@ -157,7 +164,7 @@ mod tests {
     #[test]
     fn an_empty_process_points_to_a_member() {
         let empty = |roles| {
-            advice(
+            without_quorum(
                 &ClusterStatus { partitions: PartitionCounts::default(), ..seen_by_n1(roles) },
                 &JournalStatus::default(),
             )

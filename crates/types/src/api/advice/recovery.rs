@@ -8,7 +8,7 @@
 //! | has lost its majority otherwise | `unsafe-recover` |
 //! | runs, and has partitions without a primary | `accept-loss`, once the nodes have searched their journals |
 
-use super::no_quorum::has_restarted;
+use super::no_quorum::{RESUMING, has_restarted};
 use crate::api::{AdminAction, ClusterStatus, FullStatus, Role};
 use crate::base::Level;
 
@@ -31,7 +31,9 @@ pub enum Step {
 #[must_use]
 pub fn step_for(FullStatus { status, kept, journal, .. }: &FullStatus) -> Step {
     let without = |names: Vec<String>| AdminAction::InitForce { without: names };
-    if status.partitions.total == 0 {
+    if journal.is_resuming {
+        return Step::Wait(RESUMING.to_owned());
+    } else if status.partitions.total == 0 {
         let member = status.nodes.iter().find(|node| node.role == Role::Follower && status.cluster_id.is_empty());
         return match (member, &kept.waiting) {
             (Some(member), _) => Step::Ask(member.url.clone()),
