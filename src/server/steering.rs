@@ -217,6 +217,11 @@ impl Steering for NodeSteering {
         lock(&self.state).order.next_stamp(unix_ms(), self.slot)
     }
 
+    fn check(&self, values: MemoryOverride) -> Result<(), String> {
+        let state = lock(&self.state);
+        state.running.with_override(&state.configured, values).map(drop)
+    }
+
     fn set(&self, values: MemoryOverride) -> NodeSettings {
         let mut state = lock(&self.state);
         match state.overridden_by(values) {

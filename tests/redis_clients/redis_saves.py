@@ -204,6 +204,20 @@ def appendonly_is_switched_as_in_redis(folder: Folder) -> None:
     expect(folder.cli("get", "a"), (0, "2"))
 
 
+def a_refused_config_set_changes_nothing(folder: Folder) -> None:
+    folder.start("--save", "")
+    client = folder.connect()
+    client.pipeline([["SET", nth, "v" * 10_000] for nth in range(1000)])
+    names = ["maxmemory", "maxmemory-policy", "save", "appendonly"]
+    before = client.ask("CONFIG", "GET", *names)
+    evicting = ["maxmemory", "2mb", "maxmemory-policy", "allkeys-lru"]
+    refused = [["save", "60"], ["save", "9 9", "appendonly", "yes"]]
+    for words in [*(evicting + rest for rest in refused), ["save", "9 9", "maxmemory", "1"]]:
+        expect(client.ask("CONFIG", "SET", *words).error[:21], "ERR CONFIG SET failed")
+        check(f"the settings after {words}", client.ask("CONFIG", "GET", *names), before)
+    expect(client.ask("DBSIZE").value, b"1000")
+
+
 def a_save_leaves_the_journal_its_room(folder: Folder) -> None:
     if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=56m", "none", folder.data], check=False).returncode:
         print("left out: only root can make a small disk")
@@ -224,6 +238,7 @@ if __name__ == "__main__":
         a_save_that_fails_says_so,
         a_save_leaves_the_journal_its_room,
         appendonly_is_switched_as_in_redis,
+        a_refused_config_set_changes_nothing,
         a_volume_goes_back_and_forth_under_writes,
         a_kill_at_any_step_of_a_save_costs_nothing,
         a_file_comes_through_a_socket_with_any_password,

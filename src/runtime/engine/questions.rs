@@ -96,7 +96,11 @@ impl Engine {
                 }
                 self.ask(slot, question).await
             };
-            let answer = timeout(wait, asking).await.unwrap_or(Err(Unanswered::Silent));
+            let mut answer = timeout(wait, asking).await.unwrap_or(Err(Unanswered::Silent));
+            // A node that has gone down meanwhile is no reason to call a change failed that all others have taken.
+            if other.is_some() && matches!(answer, Err(Unanswered::Silent)) && !self.view.load().up.contains(slot) {
+                answer = Err(Unanswered::Down);
+            }
             if let (Some(node), Err(Unanswered::Down | Unanswered::Silent)) = (other, &answer) {
                 self.questions.add_missed(node, question);
             }

@@ -25,6 +25,14 @@ pub trait Steering: Send + Sync {
     /// The stamp for a `CONFIG SET` that this node has just received.
     fn next_stamp(&self) -> OverrideStamp;
 
+    /// Checks the values of a `CONFIG SET`, and changes nothing.
+    ///
+    /// # Errors
+    /// Why [`Self::set`] would refuse them.
+    fn check(&self, _values: MemoryOverride) -> Result<(), String> {
+        Ok(())
+    }
+
     /// Takes the values of a `CONFIG SET`, except those that a later one has replaced.
     fn set(&self, values: MemoryOverride) -> NodeSettings;
 }

@@ -22,6 +22,7 @@ use crate::redis::{Port, Role};
 use crate::shared::Shared;
 use crate::shared::live_settings::Settings;
 use crate::shared::node_questions::CHANGES_WITHIN;
+use crate::shared::process::RedisProcess;
 
 /// How much of an unknown name an error repeats.
 const NAME_CHARACTERS_MAX: usize = 64;
@@ -157,31 +158,27 @@ fn get(settings: &[Setting], patterns: &[String]) -> Reply {
     Reply::Map(found.map(|setting| (Reply::fixed(setting.name), Reply::text(setting.value.text()))).collect())
 }
 
+/// Changes all of `pairs`, or none. So everything is checked first, and a change that can't be taken back comes last.
 async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<Reply, Failure> {
     let (settings, mut flags, mut numbers) = (settings(shared, executor), None, Vec::new());
     let mut save_points = None;
     let mut append_only = None;
+    let may_persist = shared.process.redis_server.is_some() && is_admin(executor);
     let unchanged = MemoryOverride { database: executor.space.database(), ..MemoryOverride::default() };
     let mut memory = unchanged;
     for pair in pairs.chunks(2) {
         if pair[0].eq_ignore_ascii_case(EVENTS) {
-            let invalid =
-                || Failure::generic(format!("CONFIG SET failed: '{EVENTS}' takes the letters Ag$lshzxeKEtmdn"));
-            flags = Some(EventFlags::parse(&pair[1]).ok_or_else(invalid)?);
+            flags = Some(event_flags(executor, &pair[1])?);
         } else if let Some(setting) = SlowLogSetting::ALL.into_iter().find(|it| pair[0].eq_ignore_ascii_case(it.name()))
         {
             numbers.push((setting, slow_log_value(executor, setting, &pair[1])?));
-        } else if let Some(server) = &shared.process.redis_server
-            && pair[0].eq_ignore_ascii_case("save")
-            && is_admin(executor)
-        {
-            save_points = Some((server, &pair[1]));
-        } else if let Some(server) = &shared.process.redis_server
+        } else if may_persist && pair[0].eq_ignore_ascii_case("save") {
+            save_points = Some(pair[1].as_str());
+        } else if may_persist
             && pair[0].eq_ignore_ascii_case("appendonly")
             && ["yes", "no"].iter().any(|word| pair[1].eq_ignore_ascii_case(word))
-            && is_admin(executor)
         {
-            append_only = Some(Arc::clone(server).set_append_only(pair[1].eq_ignore_ascii_case("yes")));
+            append_only = Some(pair[1].eq_ignore_ascii_case("yes"));
         } else if [MEMORY, POLICY].iter().any(|name| pair[0].eq_ignore_ascii_case(name))
             && should_override(shared, executor, check_unchanged(shared, &settings, &pair[0], &pair[1]).is_ok())?
         {
@@ -190,26 +187,59 @@ async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<R
             check_unchanged(shared, &settings, &pair[0], &pair[1])?;
         }
     }
-    if let Some(steering) = shared.process.steering.as_ref().filter(|_| memory != unchanged) {
+    let steering = if memory == unchanged { None } else { shared.process.steering.as_ref() };
+    if let Some(steering) = steering {
+        if shared.core.level() < Level::SIXTH {
+            return Err(needs_upgrade("CONFIG SET maxmemory works"));
+        }
+        steering.check(memory).map_err(|why| Failure::generic(format!("CONFIG SET failed: {why}")))?;
+    }
+    if let Some(server) = &shared.process.redis_server {
+        set_persistence(server, save_points, append_only).await?;
+    }
+    if let Some(steering) = steering {
         override_on_all_nodes(shared, MemoryOverride { stamp: steering.next_stamp(), ..memory }).await?;
     }
-    if let Some((server, text)) = save_points {
-        server.set_save_points(text).map_err(|why| Failure::generic(format!("CONFIG SET failed: 'save': {why}")))?;
-    }
-    if let Some(setting) = append_only {
-        setting.await.map_err(|why| Failure::generic(format!("CONFIG SET failed: 'appendonly': {why}")))?;
-    }
-    // It concerns the subscribers of all tokens.
-    let (hub, may_change) = (executor.hub(), executor.may_write_all());
-    match flags {
-        Some(flags) if may_change => hub.set_flags(shared, flags).await,
-        Some(flags) if flags != hub.flags() => {
-            return Err(Failure::new(ErrorCode::NoPerm, format!("'{EVENTS}' needs a token that may write all keys")));
-        }
-        _ => {}
+    if let Some(flags) = flags
+        && executor.may_write_all()
+    {
+        executor.hub().set_flags(shared, flags).await;
     }
     numbers.into_iter().for_each(|(setting, value)| executor.slow_log().set(setting, value));
     Ok(Reply::OK)
+}
+
+/// The flags in `text`, if the client may set them. They concern the subscribers of all tokens.
+fn event_flags(executor: &Executor, text: &str) -> Result<EventFlags, Failure> {
+    let invalid = || Failure::generic(format!("CONFIG SET failed: '{EVENTS}' takes the letters Ag$lshzxeKEtmdn"));
+    let flags = EventFlags::parse(text).ok_or_else(invalid)?;
+    if !executor.may_write_all() && flags != executor.hub().flags() {
+        return Err(Failure::new(ErrorCode::NoPerm, format!("'{EVENTS}' needs a token that may write all keys")));
+    }
+    Ok(flags)
+}
+
+/// Changes `save` and `appendonly`, or neither.
+async fn set_persistence(
+    server: &Arc<dyn RedisProcess>,
+    save_points: Option<&str>,
+    append_only: Option<bool>,
+) -> Result<(), Failure> {
+    let failed = |name, why| Failure::generic(format!("CONFIG SET failed: '{name}': {why}"));
+    let mut earlier_points = None;
+    if let Some(text) = save_points {
+        earlier_points = server.settings().into_iter().find(|(name, _)| *name == "save");
+        server.set_save_points(text).map_err(|why| failed("save", why))?;
+    }
+    if let Some(is_append_only) = append_only
+        && let Err(why) = Arc::clone(server).set_append_only(is_append_only).await
+    {
+        if let Some((_, text)) = earlier_points {
+            server.set_save_points(&text).map_err(|why| failed("save", why))?;
+        }
+        return Err(failed("appendonly", why));
+    }
+    Ok(())
 }
 
 /// Whether all nodes get a value of `maxmemory` or its policy. One that this node has already changes nothing, so an
@@ -237,9 +267,6 @@ fn add_override(memory: &mut MemoryOverride, name: &str, text: &str) -> Result<(
 
 /// Gives `memory` to every running node, because each of them may become the primary.
 async fn override_on_all_nodes(shared: &Shared, memory: MemoryOverride) -> Result<(), Failure> {
-    if shared.core.level() < Level::SIXTH {
-        return Err(needs_upgrade("CONFIG SET maxmemory works"));
-    }
     let nodes = shared.ask_for_settings(NodeQuestion::Override(memory), CHANGES_WITHIN).await.nodes;
     let Some((node, why)) = nodes.iter().find_map(|node| Some((&node.node, node.failure.as_ref()?))) else {
         return Ok(());
