@@ -120,7 +120,7 @@ impl CommandLine {
             Self::Single(single) => single.run(),
             Self::Command(command) => run(command),
             Self::Kubernetes(kubernetes) => run_client(kubernetes.execute(), || {}),
-            Self::Reload(reload) => run_client(reload.execute(), || {}),
+            Self::Reload(reload) => run_client(Box::pin(plan::reload_and_check_zones(reload)), || {}),
             Self::Top(top) => run_client(top.execute(), || {}),
             Self::RedisName(name) => name.run(),
         }

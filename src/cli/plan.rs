@@ -1,16 +1,19 @@
 //! `jumpgate plan`: computes what a change of nodes, zones or primaries would move, from one node's status. It changes nothing.
 
+mod shares;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::{ArgGroup, Args};
 use indicatif::BinaryBytes;
 use jumpgate_core::placement::{self, KeyPlaces, Layout, PlacementMap, Zones};
-use jumpgate_tools::{Output, printable};
+use jumpgate_tools::{Output, Reload, Tool as _, memory_limits_by_node, note, printable};
 use jumpgate_types::api::{ClusterStatus, Database, DatabaseStatus, FullStatus, NodeStatus, Role};
 use jumpgate_types::base::{Options, Slot, SlotSet, limits};
 use serde::Serialize;
 
+use self::shares::Shares;
 use super::{Failure, Target, serve};
 use crate::config::Config;
 
@@ -18,7 +21,8 @@ use crate::config::Config;
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("change").required(true).args(["add", "remove", "config"]), after_help = "\
 The nodes, their zones, the chosen primaries and the number of copies alone decide where a value belongs. So the result of a
-change can be computed before it is made. Sizes are estimated from the memory that the nodes' tables take.
+change can be computed before it is made. Sizes are estimated from the memory that the nodes' tables take. A warning
+names each running node whose present limit of memory is too low for its copies afterwards.
 A name that isn't in cluster.toml counts as a new
 node at its end. A node without a vote and without copies doesn't count as a member.
 
@@ -56,7 +60,10 @@ pub struct Plan {
 impl Plan {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let file = self.config.as_deref().map(serve::read).transpose()?;
-        let planned = self.planned(&self.target.client()?.full_status().await?, file.as_ref())?;
+        let client = self.target.client()?;
+        let answer = client.full_status().await?;
+        let mut planned = self.planned(&answer, file.as_ref())?;
+        planned.warnings = planned.shares.warnings(&memory_limits_by_node(&client, &answer.status).await);
         let mut output = Output::new();
         if self.json {
             output.line(serde_json::to_string_pretty(&planned).expect("a plan has a JSON form"))?;
@@ -76,8 +83,7 @@ impl Plan {
             return Err(Failure::Failed("the cluster is larger than this program knows any to be".to_owned()));
         }
         let mut names: Vec<String> = status.nodes.iter().map(|node| node.name.clone()).collect();
-        let slots = (0_u8..).map(Slot).zip(&status.nodes);
-        let before: SlotSet = slots.filter(|(_, node)| is_member(node)).map(|(slot, _)| slot).collect();
+        let before = members(status);
         let (replicas, layout) = (status.replicas.max(1), Arc::new(layout_in_force(answer, &names)));
         let old = PlacementMap::with_layout(partitions, before, replicas, &layout);
         if let Some(file) = file {
@@ -136,6 +142,44 @@ impl Plan {
         let others = zones.slots().without(slot).iter().filter_map(|other| Some((other, zones.of(other)?)));
         Ok(Layout { zones: others.chain([(slot, zone)]).collect(), ..layout.clone() })
     }
+}
+
+/// Runs `reload`, and then warns of each node that lacks the memory for the copies that the zones give it.
+pub(super) async fn reload_and_check_zones(reload: Reload) -> Result<(), Failure> {
+    let client = reload.target.client()?;
+    // Sizes can't be estimated well once copies move.
+    let before = client.full_status().await.ok();
+    let result = reload.execute().await;
+    let Some(before) = before else { return result };
+    let Ok(after) = client.full_status().await else { return result };
+    if let Some(shares) = shares_in_zones(&before, &after) {
+        for warning in shares.warnings(&memory_limits_by_node(&client, &after.status).await) {
+            note(&format!("WARNING: with these zones, {}", printable(&warning)));
+        }
+    }
+    result
+}
+
+/// What each node has to hold of the data in `before`, with the zones in `after`; `None` without zones or sizes.
+fn shares_in_zones(before: &FullStatus, after: &FullStatus) -> Option<Shares> {
+    let status = &after.status;
+    let partitions = u16::try_from(status.partitions.total).ok()?;
+    if !(1..=limits::PARTITIONS_MAX).contains(&usize::from(partitions)) || status.nodes.len() > limits::NODES_MAX {
+        return None;
+    }
+    let names: Vec<String> = status.nodes.iter().map(|node| node.name.clone()).collect();
+    let layout = Arc::new(layout_in_force(after, &names));
+    if layout.zones.is_empty() {
+        return None;
+    }
+    let map = PlacementMap::with_layout(partitions, members(status), status.replicas.max(1), &layout);
+    Some(Shares::of(&map, &partition_sizes(before, partitions)?, &names))
+}
+
+/// The slots of the nodes that hold copies, or will soon.
+fn members(status: &ClusterStatus) -> SlotSet {
+    let slots = (0_u8..).map(Slot).zip(&status.nodes);
+    slots.filter(|(_, node)| is_member(node)).map(|(slot, _)| slot).collect()
 }
 
 /// The layout in `answer`. `names` are the nodes' names by slot.
@@ -198,14 +242,7 @@ impl Change {
     fn planned(&self, answer: &FullStatus, names: &[String], action: &'static str, name: &str) -> Planned {
         let (plan, partitions) = (placement::Plan::between(&self.old, &self.new), self.old.partitions());
         let copy_bytes = estimated_copy_bytes(answer);
-        let sizes = copy_bytes.map(|bytes| {
-            let mut sizes = vec![bytes; usize::from(partitions)];
-            for (database, DatabaseStatus { bytes, .. }) in databases(answer) {
-                let size = &mut sizes[KeyPlaces::of_database(database, partitions).index()];
-                *size = size.saturating_add(*bytes);
-            }
-            sizes
-        });
+        let sizes = partition_sizes(answer, partitions);
         let moved_database = |(database, status): (Database, &DatabaseStatus)| {
             let [before, after] = [&self.old, &self.new].map(|map| {
                 let owners = map.owners(KeyPlaces::of_database(database, partitions));
@@ -238,6 +275,8 @@ impl Change {
             bytes_per_copy_estimated: copy_bytes,
             to: to.collect(),
             databases: databases(answer).filter_map(moved_database).collect(),
+            shares: sizes.as_ref().map(|sizes| Shares::of(&self.new, sizes, names)).unwrap_or_default(),
+            warnings: Vec::new(),
         }
     }
 }
@@ -247,12 +286,23 @@ fn databases(answer: &FullStatus) -> impl Iterator<Item = (Database, &DatabaseSt
     answer.databases.iter().filter_map(|status| Some((Database::new(status.db)?, status)))
 }
 
+/// The estimated size of one copy of each of the `partitions`; `None` if no node reports its memory.
+fn partition_sizes(answer: &FullStatus, partitions: u16) -> Option<Vec<u64>> {
+    let mut sizes = vec![estimated_copy_bytes(answer)?; usize::from(partitions)];
+    for (database, DatabaseStatus { bytes, .. }) in databases(answer) {
+        let size = &mut sizes[KeyPlaces::of_database(database, partitions).index()];
+        *size = size.saturating_add(*bytes);
+    }
+    Some(sizes)
+}
+
 /// The average size of one copy of a partition: the memory of the living nodes' tables without the databases, divided by
 /// their copies. None if no node reports it.
 fn estimated_copy_bytes(answer: &FullStatus) -> Option<u64> {
     let living = answer.status.nodes.iter().filter(|node| node.role != Role::Dead && !node.outside);
-    let telling =
-        living.filter_map(|node| Some((node.memory_bytes?, u64::from(node.in_sync) + u64::from(node.learning))));
+    // The copies that wait for a node's memory are empty.
+    let copies = |node: &NodeStatus| node.in_sync + if node.short_of_memory { 0 } else { node.learning };
+    let telling = living.filter_map(|node| Some((node.memory_bytes?, u64::from(copies(node)))));
     let (bytes, copies) = telling.fold((0_u64, 0_u64), |(bytes, copies), (its_bytes, its_copies)| {
         (bytes.saturating_add(its_bytes), copies + its_copies)
     });
@@ -285,6 +335,10 @@ struct Planned {
     to: Vec<Receiver>,
     /// The databases with keys that get other owners.
     databases: Vec<MovedDatabase>,
+    #[serde(skip)]
+    shares: Shares,
+    /// A sentence for each node that may lack the memory for its copies afterwards.
+    warnings: Vec<String>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -351,6 +405,9 @@ impl Planned {
             ),
             None => "sizes are unknown: no node says how much memory its tables take".to_owned(),
         };
+        for warning in &self.warnings {
+            text += &format!("\nWARNING: {}", printable(warning));
+        }
         text
     }
 }

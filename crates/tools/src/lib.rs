@@ -33,7 +33,7 @@
 //! | `other_spaces` | where the keys are, if a command finds none |
 //! | `operation`, `moving` | an operation's plan, question and report; waiting until copies have moved |
 //! | `pairs` | the part of `status` that shows how the nodes hear each other |
-//! | `memory_limits` | what `status` and `upgrade` say about each node's limit of memory |
+//! | `memory_limits` | what commands say about each node's limit of memory |
 //! | `memory_estimate` | how much memory a node accounts for a record |
 //! | `failure`, `output`, `signals` | exit codes; stdout and stderr; Ctrl-C |
 //! | `subprocess` | runs another program |
@@ -99,6 +99,7 @@ pub use kubernetes::Kubernetes;
 pub use list::List;
 pub use locate::Locate;
 pub use members::Members;
+pub use memory_limits::memory_limits_by_node;
 pub use operation::Operating;
 pub use output::{Output, note, one_line, printable};
 pub use recover::Recover;

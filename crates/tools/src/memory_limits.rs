@@ -1,5 +1,6 @@
-//! What `status` and `upgrade` say about the nodes' limits of memory. Only a node itself knows its limit, so each is asked.
+//! What commands say about the nodes' limits of memory. Only a node itself knows its limit, so each is asked.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -12,7 +13,7 @@ use super::output::printable;
 
 /// How long `status` waits for a node. Its advertised address may be out of reach from here.
 const STATUS_WAITS: Duration = Duration::from_millis(500);
-/// The plan of an upgrade is worth a longer wait.
+/// A plan is worth a longer wait.
 const PLAN_WAITS: Duration = Duration::from_secs(3);
 
 /// A line for each node whose limits don't fit. `client` has just got `status`.
@@ -33,6 +34,12 @@ pub(super) async fn upgrade_steps(client: &Client) -> Vec<String> {
         }
         Err(error) => vec![format!("WARNING: it isn't known whether a node would be full: {error}")],
     }
+}
+
+/// The limits of the living nodes in `status`, by name; `None` for a node that doesn't answer.
+pub async fn memory_limits_by_node(client: &Client, status: &ClusterStatus) -> BTreeMap<String, Option<MemoryLimits>> {
+    let nodes = of_each_node(client, status, PLAN_WAITS).await;
+    nodes.into_iter().map(|(node, limits)| (node.name.clone(), limits)).collect()
 }
 
 /// Only reaching level 4 changes the nodes' limits.

@@ -21,7 +21,8 @@ Edit cluster.toml on every server first: each node reads its own. SIGHUP and `sy
 These settings change at once: [limits] memory, when_full, evict_in_databases and connections; all of [database.N]; [redis] primary,
 patience and token_patience; [cluster] log_level, watch_config and zone_file; [[node]] zone. The report names the others, which need
 a restart. A node whose file has an error changes nothing. Zones and primaries change only if all running nodes agree on them. In both cases
-the exit code is 1. A value from CONFIG SET stays until the file changes that setting.
+the exit code is 1. Zones that don't fit into a node's memory are taken, with a warning. A value from CONFIG SET stays until the file changes
+that setting.
 
 Examples:
   jumpgate reload
@@ -30,8 +31,9 @@ pub struct Reload {
     /// Print the nodes' answers as JSON
     #[arg(long)]
     json: bool,
+    /// The cluster.
     #[command(flatten)]
-    target: Target,
+    pub target: Target,
 }
 
 impl Reload {
