@@ -141,6 +141,66 @@ def config_set_reaches_all_nodes_and_lasts_until_the_file_changes_it() -> None:
         check("a neighbour's policy", cluster.setting("maxmemory-policy", 1), ["noeviction"] * 3)
 
 
+def a_node_that_returns_with_too_low_a_limit_stops_no_writes() -> None:
+    with steered(has_faults=True) as cluster:
+        cluster.edit('memory = "100MiB"', 'memory = "8MiB"')
+        cluster.run("reload")
+        cluster.connect(1, 1).ask("CONFIG", "SET", "maxmemory", "100mb")
+        check("the refusals before", fill(cluster.connect(1, 1), range(20_000)), 0)
+
+        def located() -> dict:
+            return json.loads(cluster.run("locate", "any", "--db", 1, "--json").stdout)
+
+        primary, backup = (int(name[1:]) for name in located()["owners"])
+        cluster.kill(backup)
+        cluster.start(backup)
+        third = f"n{sum(NODES) - primary - backup}"
+        until("a stand-in's copy", lambda: third in located()["in_sync"])
+        client = cluster.connect(primary, 1)
+        until("a write", lambda: not client.ask("SET", "new", 1).error)
+        check("the refusals afterwards", fill(client, range(20_000, 35_000)), 0)
+        advice = f"copies that don't fit into the memory of n{backup} stay on other nodes"
+        until("the advice", lambda: advice in cluster.run("status").stdout)
+
+
+def a_raised_limit_holds_for_the_next_command() -> None:
+    with steered() as cluster:
+        admin = cluster.connect(1, 1)
+        fill(admin, range(3000))
+        admin.ask("CONFIG", "SET", "maxmemory", "2mb")
+        until("the nodes' reports", lambda: cluster.run("status").stdout.count("short of memory") == 2)
+        has("the refusal", admin.ask("SET", "new", 1).error, f"limit of {2 * MIB} bytes", "that of node n")
+        replies = admin.pipeline([("CONFIG", "SET", "maxmemory", "50mb"), ("SET", "new", 1)])
+        check("the replies", [reply.error or reply.value for reply in replies], [b"OK"] * 2)
+
+
+def a_node_that_falls_silent_does_not_fail_a_change_that_the_others_take() -> None:
+    with steered(has_faults=True) as cluster:
+        admin = cluster.connect(1, 2)
+        cluster.nodes[2].send_signal(signal.SIGSTOP)
+        reply = admin.ask("CONFIG", "SET", "maxmemory", "20mb")
+        check("the reply", reply.error or reply.value, b"OK")
+
+
+def zones_that_do_not_fit_are_taken_with_a_warning() -> None:
+    with steered() as cluster:
+        values = Connection(cluster.redis_port(1))
+        values.ask("AUTH", cluster.tokens["admin"])
+        check("the refusals", fill(values, range(8000)), 0)
+        until("the sizes", lambda: cluster.run("status").stdout.count(" MiB ") == 3)
+        # Alone in its zone, n3 gets a copy of everything.
+        for node, zone in zip(NODES, ("east", "east", "west"), strict=True):
+            cluster.edit(f'id = "n{node}"', f'id = "n{node}"\nzone = "{zone}"')
+        plan = ("plan", "--config", cluster.work / "cluster.toml")
+        check("a warning while all fits", "WARNING" in cluster.run(*plan).stdout, False)
+        cluster.connect(1, 1).ask("CONFIG", "SET", "maxmemory", "7mb")
+        for command, stream in ((plan, "stdout"), (("reload",), "stderr")):
+            done = cluster.run(*command)
+            text = getattr(done, stream)
+            has(f"the output of {command[0]}", text, "the share of n3 DOES NOT FIT", "its limit is 7.00 MiB")
+            check("the exit code and the warnings", (done.returncode, text.count("DOES NOT FIT")), (0, 1))
+
+
 def a_paused_node_gets_the_changes_that_it_has_missed() -> None:
     with steered(has_faults=True) as cluster:
         admin = cluster.connect(1, 2)
@@ -180,6 +240,10 @@ if __name__ == "__main__":
         a_watched_file_needs_no_order,
         patience_changes_for_open_connections,
         config_set_reaches_all_nodes_and_lasts_until_the_file_changes_it,
+        a_node_that_returns_with_too_low_a_limit_stops_no_writes,
+        a_raised_limit_holds_for_the_next_command,
+        a_node_that_falls_silent_does_not_fail_a_change_that_the_others_take,
+        zones_that_do_not_fit_are_taken_with_a_warning,
         a_paused_node_gets_the_changes_that_it_has_missed,
         the_last_change_stays_whichever_node_repeats_an_earlier_one,
     ):

@@ -803,14 +803,14 @@ impl<'a> Draft<'a> {
         let MemoryQuota { bytes, lent_bytes, overdraft_bytes, written_bytes, process_bytes, memory_bytes_max, .. } =
             self.environment.room;
         let StepState { before, denies_oom, may_overdraw, drains, pushes, .. } = self.step;
-        let full = || Err(api::Error::MemoryFull { bytes_max: memory_bytes_max }.into());
+        let full = |bytes_max| Err(api::Error::MemoryFull { bytes_max }.into());
         let growth = self.totals.growth();
         let draining_bytes = self.environment.room.draining_bytes.saturating_sub(before.added_bytes.max(0) as u64);
         let free_bytes = if drains { draining_bytes.min(DRAINING_BYTES) as i64 } else { 0 };
         if self.is_step_storing() && self.totals.changed_bytes as u64 > written_bytes
             || growth > before.growth().max(0) + free_bytes && growth as u64 > process_bytes && !self.has_hold()
         {
-            return full();
+            return full(0);
         }
         let bytes = if pushes { bytes } else { bytes.saturating_add(lent_bytes) };
         let room = if may_overdraw || drains { overdraft_bytes } else { bytes };
@@ -820,7 +820,7 @@ impl<'a> Draft<'a> {
             return Ok(None);
         }
         if added_bytes as u64 > room {
-            return full();
+            return full(memory_bytes_max);
         }
         Ok(Some(self.totals.added_bytes.max(0).unsigned_abs()))
     }

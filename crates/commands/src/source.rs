@@ -242,7 +242,7 @@ pub struct MemoryQuota {
     pub process_bytes: u64,
     /// Scripts that begin with a pop may each add a little beyond all these to record their jobs, up to this sum.
     pub draining_bytes: u64,
-    /// The node's limit, for the error.
+    /// The size of the limit that `bytes` comes from, for the error; 0 if that is the limit of another node or of a process.
     pub memory_bytes_max: u64,
 }
 

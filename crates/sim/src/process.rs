@@ -122,15 +122,20 @@ impl World {
     /// An operator changes the limits and rules of memory on all running nodes.
     pub fn change_memory_settings(&mut self, change: impl Fn(&mut MemorySettings)) {
         for slot in self.running() {
-            let process = &mut self.nodes[slot.index()];
-            let local = process.clock.show(self.now);
-            if let Some(node) = &mut process.node {
-                let mut settings = node.control().options().memory_settings();
-                change(&mut settings);
-                node.handle_memory_settings(local, &settings);
-            }
-            self.settle(slot);
+            self.change_memory_settings_of(slot, &change);
         }
+    }
+
+    /// An operator changes the limits and rules of memory on the node of `slot`, if it runs.
+    pub fn change_memory_settings_of(&mut self, slot: Slot, change: impl Fn(&mut MemorySettings)) {
+        let process = &mut self.nodes[slot.index()];
+        let local = process.clock.show(self.now);
+        if let Some(node) = &mut process.node {
+            let mut settings = node.control().options().memory_settings();
+            change(&mut settings);
+            node.handle_memory_settings(local, &settings);
+        }
+        self.settle(slot);
     }
 
     /// An operator writes `layout` into the file of `slot`, and the node reloads it if it runs.

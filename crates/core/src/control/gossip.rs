@@ -46,7 +46,7 @@ pub enum Fullness {
     Tight,
     /// It refuses writes that need room.
     Full,
-    /// It takes no copies at all.
+    /// It takes a copy only if that is needed, and its process has the room for it.
     Overfull,
 }
 

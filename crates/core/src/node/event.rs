@@ -511,12 +511,14 @@ const fn follows(fullness: Fullness, when_full: WhenFull) -> &'static str {
         }
         Fullness::Full if matches!(when_full, WhenFull::Evict) => "it evicts more than is written",
         Fullness::Overfull if matches!(when_full, WhenFull::Evict) => {
-            "it evicts more than is written, and accepts no copies"
+            "it evicts more than is written, and takes only needed copies that its process has room for"
         }
         Fullness::Crowded => "writes are refused at the limit",
         Fullness::Tight => "it accepts only the copies that writes need, so partitions may lack copies",
         Fullness::Full => "writes that need room here are refused",
-        Fullness::Overfull => "writes that need room here are refused, and it takes no copies at all",
+        Fullness::Overfull => {
+            "writes that need room here are refused, and it takes only needed copies that its process has room for"
+        }
     }
 }
 

@@ -142,7 +142,7 @@ pub struct Shortage {
     pub tight: SlotSet,
     /// They refuse writes that need room.
     pub full: SlotSet,
-    /// They take no copies at all.
+    /// They take a copy only if it is needed, and their processes report the room for it.
     pub overfull: SlotSet,
 }
 
@@ -164,6 +164,8 @@ pub(super) struct LoadWatch {
     /// How full the node is by its data, and by its resident size. It reports the higher one.
     by_data: Fullness,
     by_process: Fullness,
+    /// Whether the limit was changed since the last load.
+    has_new_limit: bool,
     /// Set while a node that evicts is full by its resident size.
     strain: Option<Strain>,
     fullness: FullnessReport,
@@ -204,7 +206,8 @@ impl LoadWatch {
         self.measure(now, load.filling.sent_bytes);
         let (evicts, bytes) = (when_full == WhenFull::Evict, load.memory_bytes);
         let before = self.by_data;
-        let fullness = fullness_of(bytes, bytes_max, before);
+        let has_new_limit = std::mem::take(&mut self.has_new_limit);
+        let fullness = fullness_of(bytes, bytes_max, if has_new_limit { Fullness::Ample } else { before });
         self.by_data = fullness;
         if let Some(strain) = &mut self.strain {
             strain.fullness = fullness_of(bytes, strain.bytes_max, strain.fullness);
@@ -218,6 +221,11 @@ impl LoadWatch {
             Ordering::Less => Some(ControlEvent::MemoryRelieved { fullness, bytes, bytes_max, when_full }),
             Ordering::Equal => None,
         }
+    }
+
+    /// Notes that the limit was changed. The node is then no longer full if it is below that, however little.
+    pub(super) const fn handle_new_limit(&mut self) {
+        self.has_new_limit = true;
     }
 
     /// Takes how full the node is by its resident size, and whether it `evicts` any keys.

@@ -27,6 +27,12 @@ impl DataLimit {
         Self { floor: options.memory_bytes_max_at(level), budget, elsewhere_bytes }
     }
 
+    /// A limit of `bytes`, without a budget.
+    #[cfg(test)]
+    pub(super) const fn fixed(bytes: u64) -> Self {
+        Self { floor: bytes, budget: 0, elsewhere_bytes: 0 }
+    }
+
     /// The same with a floor of at least `bytes`.
     pub(super) fn at_least(self, bytes: u64) -> Self {
         Self { floor: self.floor.max(bytes), ..self }
@@ -42,13 +48,13 @@ impl DataLimit {
         self.floor.max(self.budget)
     }
 
-    /// Up to which size the node takes copies that `min_copies` needs.
-    pub(super) fn with_needed_copies(self) -> u64 {
+    /// The most that writes which keep to the limit, and the copies of dead nodes, can put on a node like this one.
+    pub(super) fn with_copies_of_the_dead(self) -> u64 {
         share(self.floor, OVERFULL_PERCENT).max(share(self.budget, FITS_PERCENT))
     }
 
-    /// Up to which size a node that holds `held_bytes` takes other copies. Its own share must fit again after a restart, when
-    /// the cluster `has_all_nodes`. But the copies of other nodes must not be the reason why writes are refused.
+    /// Up to which size a node that holds `held_bytes` takes copies that `min_copies` doesn't need. Its own share must fit again
+    /// after a restart, when the cluster `has_all_nodes`. But the copies of other nodes must not be why writes are refused.
     pub(super) fn with_spare_copies(self, held_bytes: u64, has_all_nodes: bool) -> u64 {
         let percent = if has_all_nodes { FITS_PERCENT } else { TIGHT_PERCENT };
         // While all data is within the budget, each copy raises the limit by its own size.

@@ -20,7 +20,7 @@ use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, NodeId, Slot, SlotSet, limits};
 
 use super::load::Load;
-use super::memory_limit::DataLimit;
+use super::memory_limit::{DataLimit, share};
 use super::{ControlEvent, View};
 use crate::control::Fullness;
 
@@ -29,6 +29,11 @@ const STRAINED_PERCENT: u64 = 85;
 /// From this share of its real limit on, a node is overfull. The rest is for messages that are already on their way to
 /// it.
 const NO_ROOM_PERCENT: u64 = 92;
+/// No copy takes a process beyond this share of its real limit. Only the copy of data that fills another process gets this far.
+const COPIES_PERCENT_MAX: u64 = 96;
+/// Below that share, a node always takes a copy of up to this part of its real limit. Most partitions beside a large database
+/// are nearly empty.
+const TINY_COPY_PART: u64 = 4096;
 /// A node is less full again only this far below these shares, because its resident size keeps moving.
 const BACK_PERCENT: u64 = 3;
 /// The resident size of a copy, in percent of its accounted size.
@@ -104,6 +109,13 @@ impl Resident {
     /// One node's part of what is left below `percent` of the limit.
     const fn room_below(self, percent: u64) -> u64 {
         self.share(percent).saturating_sub(self.bytes) / self.nodes
+    }
+
+    /// The accounted size of the largest copy that fits below `percent` of the limit, in the place of `replaceable_bytes`.
+    /// Copies take `resident_percent` of their size.
+    const fn copy_bytes(self, percent: u64, resident_percent: u64, replaceable_bytes: u64) -> u64 {
+        let bytes = self.bytes.saturating_sub(replaceable_bytes / 100 * resident_percent);
+        Self { bytes, ..self }.room_below(percent) / resident_percent * 100
     }
 }
 
@@ -234,6 +246,16 @@ impl Rooms {
         self.of(slots).any(|room| room.is_strained.load(Ordering::Relaxed))
     }
 
+    /// Those of these nodes that are full by their resident size.
+    pub(super) fn strained(&self, slots: SlotSet) -> SlotSet {
+        slots.iter().filter(|slot| self.is_any_strained(SlotSet::EMPTY.with(*slot))).collect()
+    }
+
+    /// Those of these nodes that have reported some room for a needed copy.
+    pub(super) fn taking_needed_copies(&self, slots: SlotSet) -> SlotSet {
+        slots.iter().filter(|slot| (1..u64::MAX).contains(&self.copy_bytes_max(*slot, true))).collect()
+    }
+
     /// Whether one of these nodes couldn't keep a further long reply.
     pub(super) fn has_unread_replies(&self, slots: SlotSet) -> bool {
         self.of(slots).any(|room| room.has_unread_replies.load(Ordering::Relaxed))
@@ -288,7 +310,7 @@ impl Rooms {
         }
     }
 
-    /// The size of the largest copy that the node in `slot` takes. `is_needed` says whether `min_copies` needs it.
+    /// The size of the largest copy that the node in `slot` takes. One that `is_needed` may exceed its limit for data.
     pub(super) fn copy_bytes_max(&self, slot: Slot, is_needed: bool) -> u64 {
         let Some(room) = self.0.get(slot.index()) else { return u64::MAX };
         if is_needed { &room.needed_copy_bytes } else { &room.spare_copy_bytes }.load(Ordering::Relaxed)
@@ -337,6 +359,8 @@ pub(super) struct RoomWatch {
     /// This node's last report, and when it was sent.
     told: (RoomReport, Option<Instant>),
     heard: BTreeMap<NodeId, RoomReport>,
+    /// The most data that another node holds whose process is full.
+    strained_data_bytes: u64,
 }
 
 impl RoomWatch {
@@ -348,6 +372,7 @@ impl RoomWatch {
             logged: (Fullness::Ample, Instant::ZERO),
             told: (RoomReport::UNLIMITED, None),
             heard: BTreeMap::new(),
+            strained_data_bytes: 0,
         }
     }
 
@@ -403,6 +428,11 @@ impl RoomWatch {
         self.heard.retain(|node, _| is_registered(*node));
     }
 
+    /// Takes the most data that another node holds whose process is full; 0 if there is none.
+    pub(super) const fn handle_strained_data(&mut self, bytes: u64) {
+        self.strained_data_bytes = bytes;
+    }
+
     /// Makes the next report due at once. Call it when the set of nodes that are up changes.
     pub(super) const fn tell_again(&mut self) {
         self.told.1 = None;
@@ -415,26 +445,17 @@ impl RoomWatch {
             let empty = Resident { bytes: EMPTY_BYTES, ..resident };
             own.empty_bytes.store(empty.room_below(NO_ROOM_PERCENT), Ordering::Relaxed);
         }
-        let copy_bytes = |resident_percent, data_bytes_max: u64| {
-            // A learner's partial copy counts as free, because a new fill replaces it. Otherwise the remains of an
-            // aborted fill could keep the next fill out.
-            let replaceable = load.filling.replaceable_bytes;
-            let data_bytes = load.memory_bytes.saturating_sub(replaceable);
-            let process =
-                Resident { bytes: resident.bytes.saturating_sub(replaceable / 100 * RESIDENT_PERCENT), ..resident };
-            let by_data = data_bytes_max.saturating_sub(data_bytes);
-            by_data.min(process.room_below(resident_percent) / RESIDENT_PERCENT * 100)
-        };
+        // A learner's partial copy counts as free, because a new fill replaces it. Otherwise the remains of an aborted fill
+        // could keep the next fill out.
+        let replaceable_bytes = load.filling.replaceable_bytes;
+        let data_bytes = load.memory_bytes.saturating_sub(replaceable_bytes);
+        let by_limit = limit.with_spare_copies(load.memory_bytes, view.has_all_nodes()).saturating_sub(data_bytes);
+        let by_process = resident.copy_bytes(STRAINED_PERCENT - BACK_PERCENT, RESIDENT_PERCENT, replaceable_bytes);
         let report = RoomReport {
             number: told.number + 1,
             bytes: resident.room_below(NO_ROOM_PERCENT),
-            // A copy takes its memory for good, so it may only fill the process until that is full. The room above is
-            // for messages in transit.
-            needed_copy_bytes: copy_bytes(STRAINED_PERCENT, limit.with_needed_copies()),
-            spare_copy_bytes: copy_bytes(
-                STRAINED_PERCENT - BACK_PERCENT,
-                limit.with_spare_copies(load.memory_bytes, view.has_all_nodes()),
-            ),
+            needed_copy_bytes: self.needed_copy_bytes(resident, data_bytes, replaceable_bytes, limit),
+            spare_copy_bytes: by_limit.min(by_process),
             is_strained: self.fullness >= Fullness::Full,
             has_unread_replies: resident.has_unread_replies,
             unfit: load.filling.unfit,
@@ -445,6 +466,34 @@ impl RoomWatch {
             self.told = (report, Some(now));
             report
         })
+    }
+
+    /// The size of the largest copy that this process takes beside `data_bytes`, if that copy is needed. It replaces
+    /// `replaceable_bytes`.
+    fn needed_copy_bytes(&self, resident: Resident, data_bytes: u64, replaceable_bytes: u64, limit: DataLimit) -> u64 {
+        if resident.room_below(COPIES_PERCENT_MAX) == 0 {
+            return 0;
+        }
+        // A copy takes its memory for good, so it usually fills the process only until that is full. The room above is for
+        // messages in transit.
+        let usual = match self.fullness {
+            Fullness::Overfull => 0,
+            _ => resident.copy_bytes(STRAINED_PERCENT, RESIDENT_PERCENT, replaceable_bytes),
+        };
+        let (_, bytes_max) = resident.of_one_node();
+        let usual = usual.max(bytes_max / TINY_COPY_PART);
+        // But expiries may have filled another process until it was overfull, and a copy of that data takes as much.
+        let theirs = self.strained_data_bytes;
+        if theirs <= limit.with_copies_of_the_dead() || data_bytes >= share(theirs, 100 - BACK_PERCENT) {
+            return usual;
+        }
+        match share(bytes_max, NO_ROOM_PERCENT).saturating_sub(EMPTY_BYTES).saturating_mul(100) / theirs {
+            // That node has a larger container.
+            ..100 => usual,
+            percent => {
+                usual.max(resident.copy_bytes(COPIES_PERCENT_MAX, percent.min(RESIDENT_PERCENT), replaceable_bytes))
+            }
+        }
     }
 
     /// The nodes that lack the room for a copy or a pop, according to this node and to the nodes that are `up`.
@@ -473,6 +522,19 @@ mod tests {
         }
         let (full, overfull) = (Fullness::Full, Fullness::Overfull);
         assert_eq!(told, [(850, full), (920, overfull), (889, full), (819, Fullness::Ample)]);
+    }
+
+    #[test]
+    fn a_needed_copy_may_take_as_much_of_a_process_as_it_takes_of_an_equal_one() {
+        let taken_mib = |resident_mib: u64, own_mib: u64, theirs_mib: u64| {
+            let (mut watch, resident) = (RoomWatch::new(1), Resident::new(resident_mib << 20, 256 << 20, 1));
+            watch.handle_resident(Instant::ZERO, resident, false);
+            watch.handle_strained_data(theirs_mib << 20);
+            watch.needed_copy_bytes(resident, own_mib << 20, 0, DataLimit::fixed(83 << 20)) >> 20
+        };
+        assert_eq!(taken_mib(15, 0, 185), 192);
+        assert_eq!([0, 120, 400].map(|theirs_mib| taken_mib(15, 0, theirs_mib)), [162; 3], "up to 85 %");
+        assert_eq!([taken_mib(234, 185, 185), taken_mib(246, 0, 185)], [0, 0]);
     }
 
     #[test]

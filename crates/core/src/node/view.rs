@@ -250,14 +250,17 @@ impl View {
     }
 
     /// The nodes that get no more data of `partition`, because they are short of memory. The nodes in `needing_data`
-    /// still get it until they are overfull, and so do all nodes while none has to hold the copies of another.
+    /// still get it, and so do all nodes while none has to hold the copies of another. An overfull node gets it only if
+    /// it needs it and reports room in its process.
     #[must_use]
     pub fn shut_out(&self, partition: PartitionId) -> SlotSet {
         let Shortage { tight, overfull, .. } = self.shortage;
-        if tight.is_empty() || self.has_all_nodes() {
+        if tight.is_empty() {
             return overfull;
         }
-        tight.difference(self.needing_data(partition)).union(overfull)
+        let needing = self.needing_data(partition);
+        let overfull = overfull.difference(self.rooms.taking_needed_copies(needing));
+        if self.has_all_nodes() { overfull } else { tight.difference(needing).union(overfull) }
     }
 
     /// Whether all nodes are up and should hold data, so that each is filled only with its own share.

@@ -316,6 +316,13 @@ impl PeerCopy {
         !filling.waits
     }
 
+    /// Ends the learner's filling. The next one [waits](Self::waits_to_be_greeted) for a permit.
+    pub(super) fn await_permit(&mut self, attach: AttachId, previous: Position) {
+        self.attach_anew(attach, previous);
+        self.filling = Some(Filling { previous, waits: true, ..Filling::default() });
+        self.resend_at = Instant::FAR;
+    }
+
     /// Whether the copy is a learner that wasn't contacted yet, because it has no permit.
     pub(super) fn waits_to_be_greeted(&self) -> bool {
         self.stream == Stream::Greeting && self.waits_to_scan()

@@ -120,6 +120,8 @@ fn a_queue_at_its_limit_refuses_only_its_own_writes_and_drains() {
         let push = format!("RPUSH jobs {}", "j".repeat(1000));
         let pushed = (0..1000).take_while(|_| !is_refusal(&ask(&mut world, QUEUE, &push))).count();
         assert!((80..88).contains(&pushed), "{pushed}");
+        let refusal = ask(&mut world, QUEUE, &push);
+        assert!(matches!(refusal, Reply::Error(failure) if failure.detail.ends_with("(that of database 0)")));
         assert_eq!(put(&mut world, QUEUE, "more", 2000), Err(Error::MemoryFull { bytes_max: LIMIT }));
         assert_eq!(set(&mut world, SESSIONS, "a", 2000), Reply::OK);
         assert!(ask(&mut world, QUEUE, "LPOP jobs 2").bytes() > 2000);

@@ -833,3 +833,126 @@ fn a_full_node_that_was_late_gets_its_copies_back_and_loses_what_was_deleted() {
     assert!(world.run_until(PATIENCE, is_whole), "n2 still holds {} bytes", held(&world, N2));
     assert!(held(&world, N2) < memory / 2 && !world.is_broken(), "{:?}", world.complaints());
 }
+
+// ---- unequal limits, and data beyond them ---------------------------------------------------------------------------
+
+/// A cluster of one partition, whose processes have room for far more than their limit of 1 MiB.
+fn with_small_limit() -> World {
+    let process_bytes = vec![64 << 20; 3];
+    formed(WorldOptions { partitions: 1, process_bytes, memory_bytes: Some(1 << 20), ..WorldOptions::default() })
+}
+
+fn only_record(world: &World) -> PartitionRecord {
+    world.node(world.running()[0]).expect("it runs").view().table[0]
+}
+
+/// The reply to a `SET` of 10 KB, or the text of its error.
+fn set_value(world: &mut World, nth: usize) -> Result<Reply, String> {
+    let request = world.run_of(&"{jobs}".parse().expect("a key"), &format!("SET {{jobs}}{nth} {}", "v".repeat(10_000)));
+    match world.ask(only_record(world).primary.expect("it has one"), request) {
+        Some(Ok(Response::Run(answer))) => match &answer.replies[0] {
+            Reply::Error(failure) => Err(failure.to_string()),
+            reply => Ok(reply.clone()),
+        },
+        other => panic!("{other:?}"),
+    }
+}
+
+fn backup(world: &World) -> Slot {
+    let record = only_record(world);
+    record.in_sync.without(record.primary.expect("it has one")).lowest().expect("it has one")
+}
+
+/// Kills the backup, and starts it with the limit of its file once the third node has taken its place.
+fn restart_backup(world: &mut World) -> Slot {
+    let slot = backup(world);
+    world.kill(slot);
+    let is_replaced = |world: &World| only_record(world).in_sync.without(slot).len() == 2;
+    assert!(world.run_until(PATIENCE, is_replaced), "{:?}", only_record(world));
+    world.start(slot);
+    slot
+}
+
+#[test]
+fn a_copy_that_does_not_fit_a_restarted_node_stops_no_writes_and_has_no_time() {
+    let mut world = with_small_limit();
+    world.change_memory_settings(|settings| settings.memory_bytes_max = 32 << 20);
+    (0..400).for_each(|nth| assert_eq!(set_value(&mut world, nth), Ok(Reply::OK)));
+    let slot = restart_backup(&mut world);
+    // Until the primary hears of its limit, the node is filled like any other.
+    world.options.process_bytes.clear();
+    assert!(world.run_until(PATIENCE, |world| held(world, slot) > 0));
+    world.options.process_bytes = vec![64 << 20; 3];
+    for nth in 400..700 {
+        assert_eq!(set_value(&mut world, nth), Ok(Reply::OK), "write {nth}");
+        world.run(Duration::from_millis(10));
+    }
+    assert!(held(&world, slot) < 100_000, "{} bytes are held", held(&world, slot));
+    let status = world.node(N1).expect("it runs").control().status(world.now);
+    assert!(status.nodes[slot.index()].short_of_memory);
+    assert_eq!(status.healing.map(|healing| healing.seconds_left), Some(None));
+    world.change_memory_settings(|settings| settings.memory_bytes_max = 32 << 20);
+    let is_filled = world.run_until(2 * PATIENCE, |world| only_record(world).in_sync.contains(slot));
+    assert!(is_filled, "{} bytes are held", held(&world, slot));
+    assert!(!world.is_broken(), "{:?}", world.complaints());
+}
+
+#[test]
+fn data_beyond_the_limit_gets_all_its_copies_if_the_processes_have_the_room() {
+    let mut world = with_small_limit();
+    world.change_memory_settings(|settings| settings.memory_bytes_max = 32 << 20);
+    (0..230).for_each(|nth| assert_eq!(set_value(&mut world, nth), Ok(Reply::OK)));
+    world.change_memory_settings(|settings| settings.memory_bytes_max = 1 << 20);
+    let slot = restart_backup(&mut world);
+    assert!(world.run_until(PATIENCE, |world| only_record(world).in_sync.contains(slot)));
+    assert!(held(&world, slot) > 2 << 20 && !world.is_broken(), "{:?}", world.complaints());
+}
+
+#[test]
+fn a_refusal_names_the_limit_that_was_met_and_its_node() {
+    let refusal = |world: &mut World| (0..400).find_map(|nth| set_value(world, nth).err()).unwrap_or_default();
+    let mut world = with_small_limit();
+    let small = backup(&world);
+    let primary = only_record(&world).primary.expect("it has one");
+    let [small_name, primary_name] = [small, primary].map(|slot| format!("n{}", slot.0 + 1));
+    let own = format!("OOM the memory limit of 1048576 bytes is reached (that of node {primary_name} for its data)");
+    assert_eq!(refusal(&mut world), own);
+    world.change_memory_settings_of(primary, |settings| settings.memory_bytes_max = 32 << 20);
+    let other = "OOM a node with a copy has reached a memory limit";
+    world.run(Duration::from_secs(2));
+    let text = (0..400).find_map(|nth| {
+        world.run(Duration::from_millis(10));
+        set_value(&mut world, nth).err()
+    });
+    assert_eq!(text, Some(format!("{other} (that of node {small_name} for its data)")));
+    assert_eq!(world.ask(N1, put(0, 100)), Some(Err(Error::MemoryFull { bytes_max: 0 })));
+    world.change_memory_settings(|settings| settings.memory_bytes_max = 32 << 20);
+    world.options.process_bytes[small.index()] = held(&world, small);
+    world.run(Duration::from_secs(2));
+    let text = set_value(&mut world, 1000);
+    assert_eq!(text, Err(format!("{other} (that of the container or machine of node {small_name})")));
+}
+
+#[test]
+fn a_raised_limit_holds_for_the_next_write() {
+    // The smaller step ends within the margin by which a full node otherwise has to shrink.
+    for (bytes_max, is_redis) in [(8 << 20, true), (8 << 20, false), (1070 << 10, true)] {
+        let mut world = with_small_limit();
+        world.change_memory_settings(|settings| settings.memory_bytes_max = 2 << 20);
+        let primary = only_record(&world).primary.expect("it has one");
+        let mut count = 0;
+        while held(&world, primary) < 1 << 20 {
+            assert_eq!(set_value(&mut world, count), Ok(Reply::OK));
+            count += 1;
+        }
+        world.change_memory_settings(|settings| settings.memory_bytes_max = 1 << 20);
+        world.run(Duration::from_secs(2));
+        assert!(set_value(&mut world, 1000).is_err());
+        world.change_memory_settings(|settings| settings.memory_bytes_max = bytes_max);
+        if is_redis {
+            assert_eq!(set_value(&mut world, 1000), Ok(Reply::OK), "with {bytes_max}");
+        } else {
+            assert!(is_done(&mut world, put(0, 100)));
+        }
+    }
+}

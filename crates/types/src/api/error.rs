@@ -64,9 +64,9 @@ pub enum Error {
         copies_min: u8,
     },
     /// A node that holds a copy has reached its memory limit.
-    #[error("the memory limit of {bytes_max} bytes is reached")]
+    #[error("{}", limit_reached(*.bytes_max))]
     MemoryFull {
-        /// The limit.
+        /// The limit of the database or of its primary; 0 if another limit was met, whose size the primary doesn't know.
         bytes_max: u64,
     },
     /// The deadline passed before the operation began.
@@ -164,6 +164,13 @@ impl Cause {
             Self::MemoryInUse | Self::AnswerTooLong => Error::Busy(detail),
             Self::AboveLevel => Error::BadRequest(detail),
         }
+    }
+}
+
+fn limit_reached(bytes_max: u64) -> String {
+    match bytes_max {
+        0 => "a node with a copy has reached a memory limit".to_owned(),
+        _ => format!("the memory limit of {bytes_max} bytes is reached"),
     }
 }
 

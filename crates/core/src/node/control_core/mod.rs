@@ -48,6 +48,7 @@ use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, Error};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{
     ClusterId, Generation, InSyncChange, Incarnation, Instant, Level, MemorySettings, NodeId, Options, Rng, Slot,
+    SlotSet,
 };
 use jumpgate_types::codec::datagram::{self, Datagram};
 use jumpgate_types::codec::{CodecError, Envelope, Keyring, NameHash};
@@ -291,6 +292,7 @@ impl ControlCore {
     /// Takes other limits and rules of memory. The next [`Self::handle_load`] judges by them.
     pub fn handle_memory_settings(&mut self, settings: &MemorySettings) {
         self.options = self.options.with_memory_settings(settings);
+        self.load.handle_new_limit();
     }
 
     /// Notes the load of this node's tables, for the status of all nodes.
@@ -308,19 +310,24 @@ impl ControlCore {
         self.outputs
             .extend(self.room.handle_resident(now, resident, self.options.evicts_any()).map(ControlOutput::Event));
         self.load.handle_process(self.room.fullness(), self.options.evicts_any());
+        let strained = self.view.rooms.strained(self.view.up.without(self.me.slot));
+        self.room.handle_strained_data(self.most_data_bytes(strained));
         self.advance(now);
     }
 
     /// The memory that this node's data leaves to its clients; `None` before the first [`Self::handle_resident`].
     #[must_use]
     pub fn spare_memory(&self) -> Option<SpareMemory> {
-        let others =
-            self.gossip().into_iter().flat_map(|gossip| self.view.up.iter().filter_map(|slot| gossip.entry(slot)));
+        self.room.spare(&self.view, self.load.load().memory_bytes, self.most_data_bytes(self.view.up))
+    }
+
+    /// The most data that one of the nodes in `slots` has reported.
+    fn most_data_bytes(&self, slots: SlotSet) -> u64 {
+        let others = self.gossip().into_iter().flat_map(|gossip| slots.iter().filter_map(|slot| gossip.entry(slot)));
         // The data of a process that has ended is counted with the nodes that have taken it over.
         let current =
             others.filter(|(it, _)| self.view.registered(it.slot) == Some(NodeId::new(it.slot, it.incarnation)));
-        let most_kib = current.map(|(entry, _)| entry.memory_kib).max().unwrap_or_default();
-        self.room.spare(&self.view, self.load.load().memory_bytes, u64::from(most_kib) << 10)
+        u64::from(current.map(|(entry, _)| entry.memory_kib).max().unwrap_or_default()) << 10
     }
 
     /// Whether this node is full by its resident size.

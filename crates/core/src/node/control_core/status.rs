@@ -133,7 +133,12 @@ impl ControlCore {
             healing.bytes_per_second += bytes(report.kib_per_second);
         }
         let rate = healing.bytes_per_second;
-        healing.seconds_left = (rate > 0).then(|| healing.left_bytes.div_ceil(rate));
+        let unfit = self.room.unfit(view.up);
+        let waits_for_memory = (0..)
+            .map(PartitionId)
+            .zip(view.table.iter())
+            .any(|(partition, record)| !record.learners.intersection(view.shut_out(partition).union(unfit)).is_empty());
+        healing.seconds_left = (rate > 0 && !waits_for_memory).then(|| healing.left_bytes.div_ceil(rate));
         (partitions > 0).then_some(healing)
     }
 

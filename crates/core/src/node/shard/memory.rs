@@ -18,14 +18,14 @@ use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{Change, Consistency, Error, Key, KeySpace, Operation, Response, UPLOADS};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{Blob, Instant, Options, PartitionId, Slot, SlotSet};
-use jumpgate_types::redis::{Attempt, ErrorCode, Reply, Run, RunReplies};
+use jumpgate_types::redis::{Attempt, Reply, Run, RunReplies};
 
 use super::ShardCore;
 use super::context::Context;
 use super::eviction::{Payment, Progress, STEPS_BY_WRITE_MAX};
 use super::in_flight::{Work, keys_of};
 use super::pace::UNPACED_BYTES_MAX;
-use crate::node::load::{FITS_PERCENT, Shortage};
+use crate::node::load::{BACK_PERCENT, FITS_PERCENT, Shortage, TIGHT_PERCENT};
 use crate::replica::{Reads, Replica};
 use crate::store::{LastUse, RECORD_OVERHEAD_BYTES};
 
@@ -133,7 +133,7 @@ impl ShardCore {
         Memory { context: &self.context, node_bytes: self.node_bytes(), bytes_max: self.context.memory_bytes_max() }
     }
 
-    const fn node_bytes(&self) -> u64 {
+    pub(super) const fn node_bytes(&self) -> u64 {
         self.memory_bytes() + self.context.other_shards_bytes
     }
 
@@ -154,6 +154,9 @@ impl ShardCore {
         let bytes = stored_bytes(operation);
         if bytes == 0 {
             return self.admit_deadlines(now, index, work);
+        }
+        if self.awaits_reports(now, index) {
+            return Admission::Soon;
         }
         let bytes = bytes as u64;
         let holders = self.replicas[index].holders();
@@ -180,6 +183,24 @@ impl ShardCore {
             }
             false => Admission::Now,
         })
+    }
+
+    /// Whether a write that adds to the partition at `index` should wait, because this node has room under a limit that was just
+    /// raised, and a holder's last report would still refuse the write or evict for it. If so, a retry is scheduled.
+    #[inline]
+    pub(super) fn awaits_reports(&mut self, now: Instant, index: usize) -> bool {
+        if !self.pace.may_have_old_reports(now) {
+            return false;
+        }
+        let (memory, replica) = (self.memory(), &self.replicas[index]);
+        let would_refuse = memory.node_bytes < memory.bytes_max && !memory.too_full_for(replica, 0, 100).is_empty();
+        let would_evict = self.context.evicts_any
+            && memory.node_bytes < memory.share(TIGHT_PERCENT - BACK_PERCENT)
+            && memory.is_any_holder_short(replica);
+        if would_refuse || would_evict {
+            self.pace.await_reports();
+        }
+        would_refuse || would_evict
     }
 
     /// Like [`Self::admit`], for a write that stores no value. A full node lets values expire, but their deadlines need room in
@@ -214,7 +235,7 @@ impl ShardCore {
         } else if bytes <= with_margin(rooms.write_bytes_max(receiver)) {
             Ok((self.at_pace(now, receiver, bytes, |_| Admission::Now) == Admission::Now).then_some(bytes))
         } else if is_first && rooms.is_any_strained(receiver) {
-            Err(Error::MemoryFull { bytes_max: self.context.memory_bytes_max() })
+            Err(Error::MemoryFull { bytes_max: 0 })
         } else {
             Err(Cause::MemoryInUse.error())
         }
@@ -239,7 +260,7 @@ impl ShardCore {
         admission
     }
 
-    /// The limit that has refused `operation`: that of its database if the operation doesn't fit there, and else the node's.
+    /// The [size of the limit](MemoryQuota::memory_bytes_max) that has refused `operation`.
     pub(super) fn limit_in_the_way(&self, index: usize, operation: &Operation) -> u64 {
         self.within_room(index, self.data_quota(index, space_of(operation), true)).memory_bytes_max
     }
@@ -257,11 +278,7 @@ impl ShardCore {
             process_bytes: if is_enforced(Rule::AllGrowthNeedsRoom) { most } else { u64::MAX },
             // Clients may fill a process for a moment, and queues drain meanwhile. But data that has filled it must not grow.
             draining_bytes: if most > 0 || quota.overdraft_bytes > 0 { quota.draining_bytes } else { 0 },
-            memory_bytes_max: if most <= quota.bytes {
-                self.context.memory_bytes_max()
-            } else {
-                quota.memory_bytes_max
-            },
+            memory_bytes_max: if most <= quota.bytes { 0 } else { quota.memory_bytes_max },
         }
     }
 
@@ -278,18 +295,13 @@ impl ShardCore {
         }
     }
 
-    /// Whether `run` was refused with these `replies` by the room of a process, and not by a limit for data. That room
-    /// often comes back, because a process keeps freed memory for a moment.
-    #[inline]
-    pub(super) fn lacked_only_room(&self, index: usize, run: &Run, replies: &[Reply], is_full: bool) -> bool {
-        let is_room_short = || {
-            let most = self.context.view.rooms.write_bytes_max(self.replicas[index].holders());
-            let data_bytes = self.data_quota_for(index, run, is_full).bytes;
-            // An overwrite needs room for all that it carries, however little it adds.
-            most < data_bytes || data_bytes > 0 && with_margin(most) < run.bytes() as u64
-        };
-        replies.iter().any(|reply| matches!(reply, Reply::Error(failure) if failure.code == ErrorCode::OutOfMemory))
-            && forbids(Rule::RunsAwaitFreedMemory, is_room_short())
+    /// Whether `run`, which was refused, lacks the room of a process, and is within the limits for data. That room often
+    /// comes back, because a process keeps freed memory for a moment.
+    pub(super) fn lacks_only_room(&self, index: usize, run: &Run, is_full: bool) -> bool {
+        let most = self.context.view.rooms.write_bytes_max(self.replicas[index].holders());
+        let data_bytes = self.data_quota_for(index, run, is_full).bytes;
+        // An overwrite needs room for all that it carries, however little it adds.
+        most < data_bytes || data_bytes > 0 && with_margin(most) < run.bytes() as u64
     }
 
     /// How much a run may add to `space` in the partition at `index`, by the limits for data. If `is_full`, nothing can be
@@ -316,13 +328,15 @@ impl ShardCore {
         }
         let is_strained = self.context.view.rooms.is_any_strained(holders);
         let free = |percent| memory.share(percent).saturating_sub(memory.node_bytes);
-        let bytes = if !is_strained && memory.too_full_for(replica, 0, 100).is_empty() { free(100) } else { 0 };
+        let too_full = memory.too_full_for(replica, 0, 100);
+        let bytes = if !is_strained && too_full.is_empty() { free(100) } else { 0 };
+        let is_own_limit = !is_strained && (too_full.is_empty() || too_full.contains(self.context.view.me.slot));
         let overdraft_bytes = free(FITS_PERCENT);
         MemoryQuota {
             bytes,
             lent_bytes: self.holds.lent_bytes(index, &self.replicas).min(overdraft_bytes - bytes),
             overdraft_bytes,
-            memory_bytes_max,
+            memory_bytes_max: if is_own_limit { memory_bytes_max } else { 0 },
             ..MemoryQuota::ANY
         }
     }

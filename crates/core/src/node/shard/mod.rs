@@ -54,6 +54,8 @@
 //! | `publications` | [`Publications`] | sends and receives what Redis clients publish |
 //! | `rings` | [`Rings`] | limits the recent effects that all replicas keep together |
 //! | `memory` | | admits, delays or refuses a write by the memory limit |
+//! | `memory_refusals` | | names the limit that has refused a write |
+//! | `learner_room` | | which learners have the memory for their copies |
 //! | `database_memory` | [`DatabaseEvictions`] | keeps a database within a limit of its own |
 //! | `sizes` | [`Sizes`] | the sizes of partitions that other nodes hold, for the node's memory limit |
 //! | `pace` | [`Pace`] | slows down writes and fills for processes with little room |
@@ -77,10 +79,12 @@ mod holds;
 mod in_flight;
 mod journal;
 mod kept_copies;
+mod learner_room;
 mod listings;
 mod local_reads;
 mod long_runs;
 mod memory;
+mod memory_refusals;
 mod outbox;
 mod pace;
 mod partitions;
@@ -510,7 +514,11 @@ impl ShardCore {
 
     /// Takes other limits and rules of memory. Nothing is deleted but what the new rules evict.
     pub fn handle_memory_settings(&mut self, now: Instant, settings: &MemorySettings) {
+        let bytes_max = self.context.memory_bytes_max();
         self.context.set_memory_settings(settings);
+        if self.context.memory_bytes_max() > bytes_max {
+            self.pace.note_raised_limit(now);
+        }
         self.cursors.set_memory_bytes(self.context.own_memory_bytes());
         self.sizes.set_memory_bytes(self.context.own_memory_bytes());
         if let Some(options) = self.replica_options().filter(|_| is_enforced(Rule::ReplicasTakeNewRules)) {
@@ -651,7 +659,7 @@ impl ShardCore {
                 filling.left_bytes += left_bytes;
             }
             filling.shut_out += replica.shut_out() as u32;
-            filling.unfit = filling.unfit.union(pace::unfit_learners(replica, &self.context.view));
+            filling.unfit = filling.unfit.union(self.learner_room(replica).unfit);
             let status = replica.status();
             if status.role == replica::ReplicaRole::Learner {
                 filling.replaceable_bytes = filling.replaceable_bytes.max(status.bytes as u64);

@@ -76,6 +76,8 @@ const ROOM_WAIT_MAX: Duration = Duration::from_secs(2);
 const CRAMPED_FOR: Duration = Duration::from_secs(2);
 /// How often a shard checks again whether a learner has room for a whole copy.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// After a limit was raised, all nodes have measured and told how full they are within this time.
+const REPORTS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The bytes that a shard hasn't counted against the pace yet, and when its delayed writes and fills are tried again.
 #[derive(Debug)]
@@ -89,6 +91,8 @@ pub(super) struct Pace {
     refunds: Vec<Refund>,
     /// See [`Pace::cramped`], and until when that holds.
     cramped: (SlotSet, Instant),
+    /// Until then, a node's report that it is short of memory may be from before its limit was raised.
+    reports_at: Instant,
 }
 
 /// What a request will give back to the pace for the node in `slot`, once it is answered.
@@ -110,6 +114,7 @@ impl Pace {
             tight_reply_at: Instant::ZERO,
             refunds: Vec::new(),
             cramped: (SlotSet::EMPTY, Instant::FAR),
+            reports_at: Instant::ZERO,
         }
     }
 
@@ -128,6 +133,21 @@ impl Pace {
         if take_if_due(&mut self.cramped.1, now) {
             self.cramped.0 = SlotSet::EMPTY;
         }
+    }
+
+    /// Notes that this node's limit for data was raised, and so probably those of the others.
+    pub(super) fn note_raised_limit(&mut self, now: Instant) {
+        self.reports_at = now + REPORTS_WITHIN;
+    }
+
+    /// Whether the nodes' reports may be older than their limits.
+    pub(super) fn may_have_old_reports(&self, now: Instant) -> bool {
+        now < self.reports_at
+    }
+
+    /// Schedules a retry for a write that waits for new reports. Those bring a new view, unless they say the same.
+    pub(super) fn await_reports(&mut self) {
+        self.writes_at = self.writes_at.min(self.reports_at);
     }
 
     /// Whether the writes that wait for the pace should be retried now. A write that is still too early sets a new time.
@@ -260,13 +280,14 @@ impl Pace {
         self.refunds.len() < before && self.writes_at != Instant::FAR
     }
 
-    /// The learners that `replica` may not send a chunk now. If there are any, a new check is scheduled.
-    pub(super) fn learners_without_room(&mut self, now: Instant, replica: &Replica, view: &View) -> SlotSet {
+    /// The learners that `replica` may not send a chunk now, because they are `unfit` or the pace forbids it. If there are
+    /// any, a new check is scheduled.
+    pub(super) fn waiting_learners(&mut self, now: Instant, replica: &Replica, unfit: SlotSet, view: &View) -> SlotSet {
         let learners = if replica.is_primary() { replica.record().learners } else { SlotSet::EMPTY };
         if learners.is_empty() {
             return learners;
         }
-        let mut without_room = unfit_learners(replica, view);
+        let mut without_room = unfit;
         let mut look_at = if without_room.is_empty() { Instant::FAR } else { now + LOOK_EVERY };
         for slot in learners.iter() {
             if let Some(at) = paced_at(now, SlotSet::EMPTY.with(slot), AHEAD, view) {
@@ -316,15 +337,6 @@ pub(super) fn is_late_for_its_reply(begun: Instant, work: &Work, view: &View) ->
     bytes > MODEST_BYTES_MAX
         && begun + LONG_REPLY_NEEDS >= work.deadline
         && bytes > view.rooms.write_bytes_max(askers(work, view)) / DROPPED_PART
-}
-
-/// The learners that have nothing of `replica`'s partition yet, and no room for all of it.
-pub(super) fn unfit_learners(replica: &Replica, view: &View) -> SlotSet {
-    let needing = view.needing_data(replica.partition());
-    let bytes = replica.table().bytes() as u64;
-    let is_unfit =
-        |slot: &Slot| forbids(Rule::CopiesMustFit, bytes > view.rooms.copy_bytes_max(*slot, needing.contains(*slot)));
-    replica.unscanned_learners().iter().filter(is_unfit).collect()
 }
 
 /// Whether a write that moves `bytes` on `nodes` needs a [`TIGHT_SLOT`].

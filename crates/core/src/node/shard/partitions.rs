@@ -10,6 +10,7 @@ use jumpgate_types::api::{Error, Key};
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{DatabaseLimits, Instant, PartitionId, PartitionRecord, Seq, Slot, SlotSet};
 
+use super::learner_room::LearnerRoom;
 use super::{EXPIRED_AT_ONCE, HOLD_WORK_MAX, ShardCore, ShardOutput};
 use crate::node::View;
 use crate::node::message::{PeerMessage, ShardMessage};
@@ -69,9 +70,12 @@ impl ShardCore {
         self.replicas.count_use(index);
         // `act` may give the replica the view's record.
         let has_learners = |record: &PartitionRecord| !record.learners.is_empty();
+        let mut to_empty = SlotSet::EMPTY;
         if has_learners(self.replicas[index].record()) || self.context.view.record(partition).is_some_and(has_learners)
         {
-            self.renew_scan_permit(now, partition);
+            let room = self.learner_room(&self.replicas[index]);
+            self.renew_scan_permit(now, index, room);
+            to_empty = room.to_empty;
         }
         let replica = &mut self.replicas[index];
         replica.set_level(self.context.view.level);
@@ -79,6 +83,9 @@ impl ShardCore {
         let reply_bytes = replica.waiting_reply_bytes();
         let changes = replica.change(|replica| {
             act(replica, &mut out);
+            if !to_empty.is_empty() {
+                replica.empty_learners(now, to_empty, &mut out);
+            }
             if let Some(since) = replica.primary_since().filter(|_| !self.unresponsive.is_empty()) {
                 let unresponsive = self.unresponsive.known(now, since, |slot| self.context.view.registered(slot));
                 if !unresponsive.is_empty() {
@@ -97,11 +104,9 @@ impl ShardCore {
         self.replicas.return_buffer(out);
     }
 
-    fn renew_scan_permit(&mut self, now: Instant, partition: PartitionId) {
-        let index = self.replicas.index_of(partition);
+    fn renew_scan_permit(&mut self, now: Instant, index: usize, room: LearnerRoom) {
         let replica = &mut self.replicas[index];
-        let without_room = self.pace.learners_without_room(now, replica, &self.context.view);
-        let shut_out = self.context.view.shut_out(partition).union(without_room);
+        let shut_out = room.shut_out.union(self.pace.waiting_learners(now, replica, room.unfit, &self.context.view));
         replica.set_scan_permit(ScanPermit { shut_out, ..self.scans.permit(now, index, replica.scans_under_way()) });
     }
 

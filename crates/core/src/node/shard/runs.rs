@@ -35,6 +35,7 @@ use super::cursors::Cursors;
 use super::field_expiry::removes_fields;
 use super::in_flight::{Work, blocking_step};
 use super::memory::Admission;
+use super::memory_refusals::has_refusal;
 use super::outbox::Outbox;
 use super::pace;
 use super::turn_time::{CLOCK_FACTOR, COMMAND_TIME_MAX, Overruns, SHORT_SCRIPT_TIME, with_keys};
@@ -548,10 +549,15 @@ impl ShardCore {
         let is_held_back = !is_withheld
             && (pace::is_late_for_its_reply(reads.clock.now, &work, &self.context.view)
                 || self.pace.must_hold_back(now, &work, &self.replicas[index], &self.context));
-        if self.lacked_only_room(index, run, &outcome.replies, is_full) {
-            work.room_wait = pace::next_room_wait(now, reads.clock.now, &work);
+        let is_refused = has_refusal(&outcome.replies);
+        if is_refused {
+            self.name_memory_limit(index, run, is_full, &mut outcome.replies);
+            if forbids(Rule::RunsAwaitFreedMemory, self.lacks_only_room(index, run, is_full)) {
+                work.room_wait = pace::next_room_wait(now, reads.clock.now, &work);
+            }
         }
-        let admission = match self.pace.is_paused(now, &work) || is_withheld || is_held_back {
+        let awaits_reports = (is_refused || outcome.added_bytes > 0) && self.awaits_reports(now, index);
+        let admission = match self.pace.is_paused(now, &work) || is_withheld || is_held_back || awaits_reports {
             true => Admission::Soon,
             false => self.admit_run(now, index, &work, reads, outcome, is_full),
         };

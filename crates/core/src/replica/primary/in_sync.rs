@@ -7,7 +7,7 @@ use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{Instant, Level, PartitionRecord, Slot, SlotSet};
 
 use super::{Primary, PrimaryState};
-use crate::replica::peer_copies::{Filling, PeerCopy, ScanPermit, ScanWaits, StreamContext};
+use crate::replica::peer_copies::{PeerCopy, ScanPermit, ScanWaits, StreamContext};
 use crate::replica::{Output, Replica};
 
 impl Primary {
@@ -119,11 +119,36 @@ impl Replica {
         members.filter(|member| member.waits_to_scan() && shut_out.contains(member.node.slot)).count()
     }
 
-    /// The learners that have got nothing of the table yet.
-    pub(crate) fn unscanned_learners(&self) -> SlotSet {
-        let members = self.primary.iter().flat_map(|primary| &primary.members);
-        let is_unscanned = |filling: &Filling| !filling.done && filling.window.acked_bytes() == 0;
-        members.filter(|(_, member)| member.filling.as_ref().is_some_and(is_unscanned)).map(|(slot, _)| *slot).collect()
+    /// The learners that lack a part of the table, each with the bytes that it has.
+    pub(crate) fn unfinished_learners(&self) -> impl Iterator<Item = (Slot, u64)> + '_ {
+        self.primary.iter().flat_map(|primary| &primary.members).filter_map(|(slot, member)| {
+            let filling = member.filling.as_ref().filter(|filling| !filling.done)?;
+            Some((*slot, filling.window.acked_bytes()))
+        })
+    }
+
+    /// Lets the unfinished learners in `slots` drop what they have, unless writes need them. They then wait for a permit
+    /// like new ones, and get no effects meanwhile.
+    pub(crate) fn empty_learners(&mut self, now: Instant, slots: SlotSet, out: &mut Vec<Output>) {
+        let Some(PrimaryState { primary, context, record, applied, version_max, .. }) = self.primary_state(now) else {
+            return;
+        };
+        let slots = slots.difference(record.counting);
+        for place in 0..primary.members.len() {
+            let (slot, member) = &primary.members[place];
+            let is_unfinished = member.filling.as_ref().is_some_and(|filling| !filling.done);
+            if !slots.contains(*slot) || !is_unfinished || member.waits_to_be_greeted() {
+                continue;
+            }
+            // A learner drops its data when a filling begins. That filling is ended at once, so its answers are ignored.
+            let emptying = primary.next_attach();
+            let waiting = primary.next_attach();
+            let (_, member) = &mut primary.members[place];
+            member.attach_anew(emptying, applied);
+            member.greet(context, record.change, version_max, out);
+            member.await_permit(waiting, applied);
+        }
+        self.release_retained();
     }
 
     /// The nodes that must store new writes: in-sync copies, and learners that get all new effects.

@@ -7,12 +7,27 @@ pub(super) fn explain(status: &ClusterStatus) -> Option<String> {
     let short = status.nodes.iter().filter(|node| node.short_of_memory);
     let names: Vec<&str> = short.map(|node| node.name.as_str()).collect();
     let count = status.partitions.reduced;
-    (count > 0 && !names.is_empty()).then(|| {
+    if count == 0 {
+        return explain_waiting_moves(status);
+    }
+    (!names.is_empty()).then(|| {
         let partitions = if count == 1 { "1 partition is".to_owned() } else { format!("{count} partitions are") };
         format!(
             "{partitions} short of copies, and copies that don't fit into the memory of {} aren't made: delete data, or add \
              memory or nodes",
             names.join(", ")
+        )
+    })
+}
+
+/// A line for a cluster that has enough copies, but not on the nodes that should hold them.
+fn explain_waiting_moves(status: &ClusterStatus) -> Option<String> {
+    let waiting = status.nodes.iter().filter(|node| node.short_of_memory && node.learning > 0);
+    let names = Vec::from_iter(waiting.map(|node| node.name.as_str())).join(", ");
+    let has_no_end = status.healing.as_ref().is_some_and(|healing| healing.seconds_left.is_none());
+    (has_no_end && !names.is_empty()).then(|| {
+        format!(
+            "copies that don't fit into the memory of {names} stay on other nodes: raise the limit there, or delete data"
         )
     })
 }
