@@ -40,14 +40,17 @@ impl AtomicFile {
         &self.file
     }
 
-    /// Gives the temporary file the owner and the permissions of the file that it replaces.
+    /// Gives the temporary file the permissions of the file that it replaces, and its owner as far as this process may.
     pub fn take_after(&self, replaced: &Metadata) -> io::Result<()> {
         #[cfg(unix)]
         {
             use std::os::unix::fs::{MetadataExt as _, fchown};
-            // Only root may change the owner. Others may still give it to a group of theirs.
-            let _ = fchown(&self.file, None, Some(replaced.gid()));
-            let _ = fchown(&self.file, Some(replaced.uid()), None);
+            let own = self.file.metadata()?;
+            if (own.uid() != replaced.uid() || own.gid() != replaced.gid()) && may_try_chown() {
+                // Only root may change the owner. Others may still give it to a group of theirs.
+                let _ = fchown(&self.file, None, Some(replaced.gid()));
+                let _ = fchown(&self.file, Some(replaced.uid()), None);
+            }
         }
         self.file.set_permissions(replaced.permissions())
     }
@@ -116,6 +119,17 @@ impl Drop for AtomicFile {
         // If it was renamed, there is nothing to delete.
         let _ = fs::remove_file(&self.written);
     }
+}
+
+/// Whether `fchown` is safe to call. A filter of system calls may kill a process for it, as in Debian's
+/// `redis-server.service`, and can't be asked beforehand. Whoever leaves a filtered process the capability for that
+/// call allows the call.
+#[cfg(unix)]
+fn may_try_chown() -> bool {
+    const CAP_CHOWN: u64 = 1;
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let field = |name| u64::from_str_radix(status.lines().find_map(|line| line.strip_prefix(name))?.trim(), 16).ok();
+    field("Seccomp:").unwrap_or(0) == 0 || field("CapEff:").unwrap_or(0) & CAP_CHOWN != 0
 }
 
 /// A file in `folder` without a name, which goes with the process.
