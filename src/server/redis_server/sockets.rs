@@ -52,7 +52,8 @@ impl RedisSockets {
     }
 }
 
-/// Listens at `port` of each address. As in Redis, one with `-` before it may be missing, and so may all of IPv6.
+/// Listens at `port` of each address. One that this machine lacks is left out, as long as there is another: silently if
+/// it has `-` before it, as in Redis, and otherwise with a warning.
 fn listen_on_all(conf: &RedisConf, port: u16) -> Result<Vec<TcpListener>, BindError> {
     if port == 0 || conf.binds_nothing {
         return Ok(Vec::new());
@@ -60,14 +61,17 @@ fn listen_on_all(conf: &RedisConf, port: u16) -> Result<Vec<TcpListener>, BindEr
     let default = ["*", "-::*"].map(str::to_owned);
     let named = if conf.bind.is_empty() { &default[..] } else { &conf.bind };
     let mut wanted = Vec::new();
+    let mut missing = Vec::new();
     for word in named {
         let host = match word.trim_start_matches('-') {
             "*" => "0.0.0.0",
             "::*" => "::",
             host => host,
         };
-        let at = resolve(host, port).map_err(|error| cannot(Address { host: host.to_owned(), port }, error))?;
-        wanted.push((at, word.starts_with('-')));
+        match resolve(host, port) {
+            Ok(at) => wanted.push((at, word.starts_with('-'))),
+            Err(error) => missing.push(cannot(Address { host: host.to_owned(), port }, error)),
+        }
     }
     // A wildcard includes the other addresses of its family, and can't be bound beside them.
     wanted.sort_by_key(|(at, _)| (at.is_ipv6(), !at.ip().is_unspecified()));
@@ -78,13 +82,22 @@ fn listen_on_all(conf: &RedisConf, port: u16) -> Result<Vec<TcpListener>, BindEr
             Ok(listener) => listeners.push(listener),
             Err(error) => match Errno::from_io_error(&error) {
                 Some(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT) if is_optional => {}
-                // Many containers lack `::1`, and release 0.5.0 has started there.
-                Some(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT) if at.is_ipv6() => note(&cannot(at, error).to_string()),
+                // Many containers lack all of IPv6. A Unix socket is enough there.
+                Some(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT) if at.is_ipv6() => warn_of(&cannot(at, error)),
+                Some(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT) => missing.push(cannot(at, error)),
                 _ => return Err(cannot(at, error)),
             },
         }
     }
+    if listeners.is_empty() && !missing.is_empty() {
+        return Err(missing.remove(0));
+    }
+    missing.iter().for_each(warn_of);
     Ok(listeners)
+}
+
+fn warn_of(missing: &BindError) {
+    note(&format!("warning: bind: {} is left out: {}", missing.address, missing.source));
 }
 
 /// As in Redis, a name stands for its address of IPv4.
