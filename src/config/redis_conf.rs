@@ -35,6 +35,9 @@ const IGNORED: &str = "acl-pubsub-default acllog-max-len active- activedefrag ac
     stop-writes-on-bgsave-error stream- syslog- tcp- timeout tls- tracking-table-max-keys zset- \
     gopher-enabled import-mode key-load-delay mptcp rdma- slot-migration- unixsocketgroup use-exit-on-panic vset- watchdog-period";
 
+/// The settings with an effect that may lose their value like the ignored ones. Release 0.5.0 has ignored them.
+const DISPENSABLE: [&str; 4] = ["daemonize", "logfile", "pidfile", "supervised"];
+
 /// The settings that take a list of words. All others take one, but for `user` and `rename-command`.
 const LISTS: &str = "bind client-output-buffer-limit latency-tracking-info-percentiles oom-score-adj-values rdma-bind save \
     shutdown-on-sigint shutdown-on-sigterm";
@@ -92,6 +95,8 @@ pub struct RedisConf {
     pub log_level: Option<&'static str>,
     /// The names of the settings that have no effect, each once.
     pub ignored: Vec<String>,
+    /// The names of the settings that are left out because they have no value.
+    pub(crate) without_value: Vec<String>,
     /// `save`
     pub(crate) save_points: Option<SavePoints>,
     /// `shutdown-on-sigint` and `shutdown-on-sigterm`: whether these signals save. `None` leaves it to the other settings.
@@ -138,8 +143,11 @@ impl RedisConf {
             let is_taken = words.len() == 1
                 && !["save", "sentinel"].iter().any(|name| name.eq_ignore_ascii_case(line))
                 && !after.is_empty();
-            let count =
+            let mut count =
                 after.iter().enumerate().take_while(|(nth, it)| *nth == 0 && is_taken || !it.starts_with("--")).count();
+            if is_taken && has_lost_value(&words[0].to_ascii_lowercase(), &after[..count]) {
+                count = 0;
+            }
             words.extend_from_slice(&after[..count]);
             conf.take(&words, read_file, 0).map_err(|why| format!("--{why}"))?;
             rest = &after[count..];
@@ -197,6 +205,10 @@ impl RedisConf {
             Some((_, why)) => return Err(format!("{name}: {why}")),
             None => {}
         }
+        if values.is_empty() && may_lack_value(&name) {
+            self.without_value.push(name);
+            return Ok(());
+        }
         let result = match (name.as_str(), &values[..]) {
             (name, values) if swallows_option(name, values) => {
                 Err("it has another setting among its values, as if a variable were not set".to_owned())
@@ -214,15 +226,11 @@ impl RedisConf {
             (name, values) if is_list(name) => self.take_list(name, values).map_err(str::to_owned),
             (name, values) => self.take_value(name, values).map_err(str::to_owned),
         };
-        let is_ignorable = |known: &str| known == name || known.ends_with('-') && name.starts_with(known);
-        // A word that doesn't look like a name may be a password.
-        let letters = name.trim_end_matches("-ipv4").trim_end_matches("-ipv6");
-        let is_shown =
-            name.len() <= 64 && letters.bytes().all(|byte| byte.is_ascii_lowercase() || b"-_".contains(&byte));
+        let is_shown = looks_like_name(&name);
         match result.map_err(|why| if is_shown { format!("{name}: {why}") } else { why })? {
             true => {}
             false if !is_shown => return Err("this is no setting of Redis".to_owned()),
-            false if !IGNORED.split(' ').any(is_ignorable) => {
+            false if !is_ignorable(&name) => {
                 return Err(format!("{name}: this is no setting of Redis"));
             }
             false if values.len() != 1 && !is_list(&name) => return Err(format!("{name}: {ONE_VALUE}")),
@@ -326,6 +334,40 @@ impl RedisConf {
     }
 }
 
+/// A word that doesn't look like a name may be a password.
+fn looks_like_name(word: &str) -> bool {
+    let letters = word.trim_end_matches("-ipv4").trim_end_matches("-ipv6");
+    word.len() <= 64 && letters.bytes().all(|byte| byte.is_ascii_lowercase() || b"-_".contains(&byte))
+}
+
+fn is_ignorable(name: &str) -> bool {
+    IGNORED.split(' ').any(|known| known == name || known.ends_with('-') && name.starts_with(known))
+}
+
+/// Whether the server can do without the setting `name` if an empty variable has left that no value.
+fn may_lack_value(name: &str) -> bool {
+    looks_like_name(name) && (is_ignorable(name) && name != "tls-port" || DISPENSABLE.contains(&name))
+}
+
+/// Whether the option `name` has no value, so that `values` are the next option. What Redis would take as its one value
+/// stays that, unless it names a password.
+fn has_lost_value(name: &str, values: &[String]) -> bool {
+    let values: Vec<&str> = values.iter().map(String::as_str).collect();
+    let next = values.first().and_then(|first| first.strip_prefix("--")?.split([' ', '=']).next());
+    may_lack_value(name)
+        && next.is_some_and(|next| is_setting(&next.to_ascii_lowercase()))
+        && (values.len() > 1 || swallows_option(name, &values))
+}
+
+/// Whether Redis has a setting with this name.
+fn is_setting(name: &str) -> bool {
+    name == "include"
+        || is_ignorable(name)
+        || is_list(name)
+        || REFUSED.iter().any(|(names, _)| names.split(' ').any(|refused| refused == name))
+        || RedisConf::default().take_value(name, &[]) != Ok(false)
+}
+
 fn is_list(name: &str) -> bool {
     LISTS.split(' ').any(|list| list == name)
 }
@@ -399,9 +441,11 @@ mod tests {
             ("a.conf", "rename-command FLUSHAL Secret1", "rename-command: there is no such command"),
             ("a.conf", "hz 10 requirepass Secret1", "hz: it needs exactly one"),
             ("a.conf --requirepass _", "requirepass Secret1", "an empty one follows"),
-            ("--databases --requirepass Secret1", "", "--databases: it has another setting"),
-            ("--logfile --requirepass=Secret1", "", "--logfile: it has another setting"),
-            ("--client-output-buffer-limit --aclfile a", "", "it has another setting"),
+            ("--dbfilename --requirepass Secret1", "", "--dbfilename: it has another setting"),
+            ("--masterauth --requirepass", "", "--requirepass: it needs exactly one value"),
+            ("--masterauth --Secret1 more", "", "--masterauth: it needs exactly one value"),
+            ("--logfile --requirepass=Secret1", "", "this is no setting"),
+            ("--client-output-buffer-limit --aclfile a", "", "--aclfile: jumpgate has tokens"),
             ("--tls-port 1 --tls-cert-file a --tls-key-file b", "", "tls-auth-clients no"),
             ("--tls-port 1 --tls-auth-clients no --tls-protocols TLSv1.3", "", "remove tls-protocols"),
             ("a.conf", "include a.conf", "doesn't include itself"),

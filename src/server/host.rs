@@ -174,6 +174,10 @@ async fn end_and_write(keeper: Arc<Keeper>, engine: &Arc<Engine>) -> Result<bool
     let Some(offer) = engine.end().await else { return Ok(false) };
     let closing = Arc::clone(&keeper);
     let (is_journaled, mut data) = (blocking(move || closing.close_journal()).await, Unwritten::new(offer));
+    if is_journaled && keeper.would_crowd_out_journal(engine.kept_bytes()) {
+        info!("room is short, so no kept file is written: the journal has all that this node has committed");
+        return Ok(true);
+    }
     for tries in 0_u64.. {
         let (writing, engine) = (Arc::clone(&keeper), Arc::clone(engine));
         let is_written;

@@ -204,6 +204,9 @@ fn drive(mut journal: Journal, mut disk: JournalFolder, mut engine: &Engine, clo
         if link.wants_rewrite.swap(false, Ordering::Relaxed) {
             journal.handle_rewrite();
         }
+        if link.has_waiter.swap(false, Ordering::Relaxed) {
+            journal.handle_waiter();
+        }
         let briefing = link.briefing.load_full();
         let (unix_ms, now) = clocks(engine);
         let due = journal.step(now, unix_ms, &briefing, &mut engine, &mut disk);

@@ -35,6 +35,8 @@ use crate::runtime::{ControlInput, Engine, unix_ms};
 
 /// The buffer size for reading and writing the file.
 const BUFFER_BYTES: usize = 1 << 20;
+/// The room that a journal may need beyond its copies of the data.
+pub(super) const JOURNAL_SLACK_BYTES: u64 = 32 << 20;
 
 /// The suffix of an empty file that exists while a process without a journal runs. If a start finds it, the last
 /// process was killed.
@@ -65,6 +67,8 @@ pub(super) struct Keeper {
     fallback: Option<PathBuf>,
     journaler: Option<Journaler>,
     foreign: ForeignFiles,
+    /// Whether the cluster has no other node.
+    is_alone: bool,
     /// See [`private_files::open`].
     is_trusted: bool,
     /// The most memory that the node's tables may take.
@@ -142,6 +146,7 @@ impl Keeper {
             fallback: None,
             journaler: Journaler::of(config, slot),
             foreign: ForeignFiles::of(config, slot),
+            is_alone: config.nodes.len() == 1,
             is_trusted: config.cluster.trust_folders,
             memory_bytes_max: MemoryPlan::find(config, 1).most_data_bytes(),
             is_writing: AtomicBool::new(false),
@@ -410,6 +415,16 @@ impl Keeper {
     pub(super) fn close(&self) {
         self.close_journal();
         let _ = fs::remove_file(self.with_end(RUNNING));
+    }
+
+    /// Whether a file of `bytes` would take the room that the next process needs, at a node whose journal can stand in
+    /// for it.
+    pub(super) fn would_crowd_out_journal(&self, bytes: u64) -> bool {
+        let is_beside_journal =
+            self.journaler.as_ref().is_some_and(|journaler| journaler.paths.folder == self.folder());
+        // The next start writes a new journal before it deletes the old one and this file, and may save meanwhile.
+        let is_short = Space::of(self.folder()).free.is_some_and(|free| free < 3 * bytes + JOURNAL_SLACK_BYTES);
+        self.is_alone && is_beside_journal && is_short
     }
 
     /// Whether a file of `bytes` can be written. Logs why not.

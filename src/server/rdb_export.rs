@@ -35,6 +35,7 @@ pub(super) struct Exporter {
     options: GatewayOptions,
     /// The export keeps one database at a time in a temporary file. That lies in the first of these that can be written.
     folders: Vec<PathBuf>,
+    is_for_saves: bool,
     turn: Mutex<()>,
     runtime: Handle,
 }
@@ -42,17 +43,27 @@ pub(super) struct Exporter {
 impl Exporter {
     /// For `server`, whose gateway has these `options`. It prefers `folder` for its temporary file.
     pub(super) fn new(config: &Config, server: &Server, options: &GatewayOptions, folder: Option<&Path>) -> Arc<Self> {
+        Arc::new(Self::unshared(config, server, options, folder))
+    }
+
+    /// Like [`Self::new`], for the saves in `folder`. They don't name their cluster, so that none passes for an export.
+    pub(super) fn for_saves(config: &Config, server: &Server, options: &GatewayOptions, folder: &Path) -> Arc<Self> {
+        Arc::new(Self { is_for_saves: true, ..Self::unshared(config, server, options, Some(folder)) })
+    }
+
+    fn unshared(config: &Config, server: &Server, options: &GatewayOptions, folder: Option<&Path>) -> Self {
         let slot = server.engine.options().me.slot;
         let keep = config.kept_file(slot).and_then(|file| Some(file.parent()?.to_owned()));
         let folders = [folder.map(Path::to_owned), config.journal_folder(slot), Some(std::env::temp_dir()), keep];
-        Arc::new(Self {
+        Self {
             core: server.core(),
             options: options.clone(),
             // The last one is there even in a container whose files are read-only.
             folders: folders.into_iter().flatten().chain(["/dev/shm".into()]).collect(),
+            is_for_saves: false,
             turn: Mutex::default(),
             runtime: Handle::current(),
-        })
+        }
     }
 
     async fn send_file(&self, pieces: &mpsc::Sender<RdbPiece>) -> io::Result<()> {
@@ -64,6 +75,7 @@ impl Exporter {
         let (mut messages, stderr) = pipe()?;
         let mut command = subcommand::command("export")?;
         command.args(["--format", "rdb"]).env("TMPDIR", folder).stdout(stdout).stderr(stderr);
+        command.args(self.is_for_saves.then_some("--unnamed"));
         command.env("MIMALLOC_PURGE_DELAY", "0");
         let passing = async {
             loop {

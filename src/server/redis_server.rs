@@ -11,9 +11,14 @@
 //! | `saves` | decides when to save |
 //! | `folder` | chooses the file to load, and puts a save in place |
 //! | `data_file`, `known_files` | one of Redis' files; the list of those that belong to the journal |
+//! | `history`, `journal_files` | where the journal stood at each save; how far it goes now |
+//! | `earlier_journal` | saves the data of a journal that the settings have turned off |
 
 mod data_file;
+mod earlier_journal;
 mod folder;
+mod history;
+mod journal_files;
 mod known_files;
 mod launch;
 mod saves;
@@ -23,17 +28,18 @@ use std::io;
 use std::net::TcpListener;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use jumpgate_commands::renames::Renames;
-use jumpgate_gateway::service::Core as _;
 use jumpgate_gateway::{GatewayOptions, ProcessOptions};
+use jumpgate_tools::note;
 use jumpgate_types::base::Slot;
 use tokio::signal::unix::SignalKind;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tracing::{Level, warn};
 
 use self::data_file::DataFile;
+use self::earlier_journal::EarlierJournal;
 pub(crate) use self::folder::RedisFolder;
 use self::folder::Source;
 use self::launch::Launch;
@@ -52,9 +58,6 @@ use crate::config::redis_conf::RedisConf;
 use crate::logging::{self, Lines};
 use crate::runtime::EventSink;
 
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// How long the journal may take to have the loaded data without a warning.
-const SYNC_PATIENCE: Duration = Duration::from_secs(30);
 /// Redis loads this much before it first answers `LOADING`. So the launchers of small servers don't expect that answer.
 const SILENT_LOAD_BYTES: u64 = 2 << 20;
 /// How long clients wait for the node to be ready. A node that waits for its operator has to answer then.
@@ -73,10 +76,24 @@ pub(crate) struct RedisServer {
     pub(crate) log_format: LogFormat,
 }
 
+/// What a start has found in its folder.
+enum Found<'a> {
+    Source(Source<'a>),
+    /// The source is chosen once this journal's data is saved.
+    EarlierJournal(Box<EarlierJournal>),
+}
+
 /// Runs the only node of `config` until SIGINT, SIGTERM or `SHUTDOWN`. No other thread may run yet.
 pub(crate) fn redis_server(config: &Config, sockets: RedisSockets, redis: RedisServer) -> Result<(), ServerError> {
-    // These two may refuse the start, which a daemon could no longer tell its launcher.
-    let source = redis.folder.prepare()?;
+    for name in &redis.conf.without_value {
+        note(&format!("warning: {name} is left out, because it has no value, as if a variable were not set"));
+    }
+    // The folder and the sockets may refuse the start, which a daemon could no longer tell its launcher.
+    let mut notes = Vec::new();
+    let found = match EarlierJournal::find(&redis.folder, &redis.conf, config, &mut notes)? {
+        Some(journal) => Found::EarlierJournal(Box::new(journal)),
+        None => Found::Source(redis.folder.prepare(config, &mut notes)?),
+    };
     let sockets = sockets.complete(config)?;
     let launch = Launch::begin(&redis.conf, &redis.folder.path, config.redis_socket(Slot(0)));
     let launch = launch.map_err(ServerError::system("going into the background"))?;
@@ -85,7 +102,8 @@ pub(crate) fn redis_server(config: &Config, sockets: RedisSockets, redis: RedisS
     hangup::survive()?;
     let (out, _printed) = Lines::to_stdout();
     open_files::raise();
-    let result = workers::run(workers::count(config, 1), redis.run(config, sockets, source, &launch, out));
+    notes.iter().for_each(|line| out.print(&redis.log_format.printed(line)));
+    let result = workers::run(workers::count(config, 1), redis.run(config, sockets, found, &launch, out));
     // A launcher starts the next server when the file with the process ID is gone, so the folder's lock goes first.
     drop(redis);
     drop(launch);
@@ -97,12 +115,19 @@ impl RedisServer {
         &self,
         config: &Config,
         mut sockets: Sockets,
-        source: Source<'_>,
+        found: Found<'_>,
         launch: &Launch,
         out: Lines,
     ) -> Result<(), ServerError> {
         let signal = stop_signal().map_err(ServerError::system("waiting for signals"))?;
         let print = |line: &str| out.print(&self.log_format.printed(line));
+        let source = match found {
+            Found::Source(source) => source,
+            Found::EarlierJournal(journal) => {
+                print(&Box::pin(journal.retire()).await?);
+                self.folder.prepare(config, &mut Vec::new())?
+            }
+        };
         let mut clients = std::mem::take(&mut sockets.clients);
         clients.gateway.take_if(|_| !self.has_http);
         let introduction = self.introduction(config, &clients);
@@ -131,7 +156,7 @@ impl RedisServer {
                 .map(let_in)
                 .transpose()?;
             tokio::select! {
-                loaded = self.load(file, &server, &gateway, &memory) => loaded?,
+                loaded = self.load(file, &server, &gateway, &memory, &saves) => loaded?,
                 // The next start loads the file again.
                 _ = &mut told_to_stop => return Ok(()),
             }
@@ -146,7 +171,7 @@ impl RedisServer {
         if let (Source::Journal, Some(journal), true) = (&source, &self.folder.journal, self.folder.rdb.path.exists()) {
             let (rdb, journal) = (self.folder.rdb.path.display(), journal.display());
             print(&format!(
-                "{rdb} isn't read, because the journal is newer. To go back to that save, move {journal} away"
+                "{rdb} isn't read, because the server continues with its journal. To go back to that file, move {journal} away"
             ));
         }
         saves.on_loaded(matches!(source, Source::Journal));
@@ -178,11 +203,11 @@ impl RedisServer {
         }
         gateway.drain_timeout = DRAIN_TIMEOUT;
         // Saves have their own, so that they don't wait for a slow `redis-cli --rdb`.
-        let exporter = || Exporter::new(config, server, gateway, Some(&self.folder.path));
+        let exporter = Exporter::for_saves(config, server, gateway, &self.folder.path);
         let points = self.conf.save_points.clone().unwrap_or_default();
-        let saves = Arc::new(Saves::new(Arc::clone(&self.folder), exporter(), Arc::clone(&server.engine), points));
+        let saves = Arc::new(Saves::new(Arc::clone(&self.folder), exporter, Arc::clone(&server.engine), points));
         let mut process = ProcessOptions::default();
-        process.exporter = Some(exporter());
+        process.exporter = Some(Exporter::new(config, server, gateway, Some(&self.folder.path)));
         process.redis_server = Some(Arc::<Saves>::clone(&saves));
         process.renames = Arc::new(self.conf.renames.clone());
         process.is_protected = self.is_protected;
@@ -198,6 +223,7 @@ impl RedisServer {
         server: &Server,
         gateway: &GatewayOptions,
         memory: &MemoryPlan,
+        saves: &Saves,
     ) -> Result<(), ServerError> {
         dev::until_ready(std::slice::from_ref(server)).await;
         // Redis loads its files whatever `maxmemory` says, too.
@@ -217,8 +243,8 @@ impl RedisServer {
             )));
         }
         server.engine.set_loading_bytes(0);
-        until_journal_is_synced(server).await;
-        self.folder.note_loaded().map_err(ServerError::system("noting that Redis' files are loaded"))
+        let stretch = saves.until_load_is_journaled().await;
+        self.folder.note_loaded(file, stretch).map_err(ServerError::system("noting that Redis' files are loaded"))
     }
 
     /// Sends the clients away and saves, if the stop has `asked` for that, or the settings do.
@@ -269,21 +295,5 @@ impl RedisServer {
             env!("CARGO_PKG_VERSION"),
             places.join(" and ")
         )
-    }
-}
-
-/// Waits until the journal, if there is one, has all writes so far.
-async fn until_journal_is_synced(server: &Server) {
-    let (loaded_at, mut has_warned) = (Instant::now(), false);
-    loop {
-        // In this order, so that the writes seem no older than they are.
-        let (age, journal) = (loaded_at.elapsed(), server.engine.journal());
-        if server.keeper.is_none() || journal.behind_ms.first().is_some_and(|ms| Duration::from_millis(*ms) <= age) {
-            return;
-        }
-        if age > SYNC_PATIENCE && !std::mem::replace(&mut has_warned, true) {
-            warn!("clients get in once the journal has the loaded keys, and it doesn't have them yet");
-        }
-        sleep(LOOK_EVERY).await;
     }
 }

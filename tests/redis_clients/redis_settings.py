@@ -106,6 +106,25 @@ def the_addresses_are_those_of_redis(folder: Folder) -> None:
         check(f"the answers with bind {bind}", *answers)
 
 
+def an_option_without_its_value_or_a_missing_address_is_a_warning(folder: Folder) -> None:
+    password = ("--requirepass", "s3cret")
+    file = folder.links / "redis.conf"
+    file.write_text("masterauth\nrequirepass s3cret")
+    port = ("--port", folder.port)
+    for arguments, named in (
+        ([*port, *password, "--masterauth"], "masterauth"),
+        (["--masterauth", *password], "masterauth"),
+        (["--logfile", "--appendonly", "yes", *password], "logfile"),
+        ([file], "masterauth"),
+        (["--bind", "127.0.0.1", "203.0.113.7", *password], "bind: 203.0.113.7"),
+    ):
+        server = folder.start(*arguments, says=f"warning: {named}")
+        expect([folder.cli("ping")[1][:6], folder.cli("-a", "s3cret", "ping")[1]], ["NOAUTH", "PONG"])
+        kill(server)
+    for arguments in ([*port, "--masterauth", "--requirepass"], ["--bind", "203.0.113.7", "--unixsocket", "socket"]):
+        expect(folder.start(*arguments, says="").wait(PATIENCE) != 0, True)
+
+
 def protected_mode_keeps_other_machines_out(folder: Folder) -> None:
     # In a network of its own, the machine can have an address that isn't one of loopback.
     if subprocess.run(["unshare", "--net", "ip", "link"], capture_output=True, check=False).returncode != 0:
@@ -205,6 +224,7 @@ if __name__ == "__main__":
     run_all(
         settings_are_read_as_by_redis,
         the_addresses_are_those_of_redis,
+        an_option_without_its_value_or_a_missing_address_is_a_warning,
         protected_mode_keeps_other_machines_out,
         servers_that_start_together_all_run,
         a_daemon_returns_and_ends_on_shutdown,

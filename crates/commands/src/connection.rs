@@ -137,7 +137,7 @@ fn parse_bgsave(args: Args<'_>) -> Result<ConnectionCommand, Failure> {
     if args.count() > 2 || args.count() == 2 && args.upper(1).as_slice() != b"SCHEDULE" {
         return Err(Failure::syntax());
     }
-    local(LocalCommand::Persistence(PersistenceCommand::BgSave))
+    local(LocalCommand::Persistence(PersistenceCommand::BgSave { may_wait: args.count() == 2 }))
 }
 
 /// Only the two forms that `redis-cli --rdb` sends are known.

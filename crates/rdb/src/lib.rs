@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `file` | [`read`]: a whole file; [`read_start`]: one that commands may follow |
 //! | [`commands`], [`manifest`] | those commands; the list of the parts of an append-only file |
+//! | `author` | [`Author`]: whether a file is an export of jumpgate, and of which cluster |
 //! | [`payload`] | one value with its checksum, in both directions |
 //! | `scanner` | reads numbers and strings, and keeps the checksum |
 //! | `packed` | listpacks, ziplists and sets of integers |
@@ -20,6 +21,7 @@
 //! | `streams` | entries, groups and pending entries |
 //! | `writer` | [`FileWriter`], and values in the forms that all servers since Redis 7 read |
 
+mod author;
 pub mod commands;
 mod file;
 pub mod manifest;
@@ -34,6 +36,7 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
+pub use author::Author;
 pub use file::{Summary, begins, read, read_start};
 use jumpgate_types::api::CollectionKind;
 use jumpgate_types::api::members::Member;

@@ -9,6 +9,7 @@ use jumpgate_types::api::stream_members::{ConsumerMember, GroupMember, PendingMe
 use jumpgate_types::api::{CollectionKind, StreamId};
 use jumpgate_types::base::Blob;
 
+use crate::author::CLUSTER_FIELD;
 use crate::file::{DATABASE, END, EXPIRY_MS, FIELD, FUNCTION};
 use crate::scanner::CRC;
 use crate::streams::HAS_FIELDS_OF_BLOCK;
@@ -65,6 +66,15 @@ impl FileWriter {
         string((unix_ms / 1000).to_string().as_bytes(), out);
         checksum.update(&out[start..]);
         Self { checksum, database: None }
+    }
+
+    /// Names the cluster whose data follows, as the file's [`Author`](crate::Author). Call it before anything is added.
+    pub fn name_cluster(&mut self, id: &str, out: &mut Vec<u8>) {
+        let start = out.len();
+        out.push(FIELD);
+        string(CLUSTER_FIELD, out);
+        string(id.as_bytes(), out);
+        self.checksum.update(&out[start..]);
     }
 
     /// Adds a key. A server refuses a file that has one twice.

@@ -97,6 +97,9 @@ pub struct Export {
     /// Write an RDB file with only the databases, and give it no end if anything is missing: for a node's own saves
     #[arg(long, hide = true)]
     standalone: bool,
+    /// Don't name the cluster in an RDB file: a node tells its own saves from exports by that
+    #[arg(long, hide = true)]
+    unnamed: bool,
     /// The cluster.
     #[command(flatten)]
     pub target: Target,
@@ -173,11 +176,15 @@ impl Export {
         if self.format == Format::Rdb && (self.standalone || rdb::may_read_snapshots(&client).await?) {
             return rdb::export_snapshots(self, client, sink, check_library).await;
         }
+        let rdb = match self.format {
+            Format::Rdb => Some(RdbExport::new(self.db.is_none(), false, rdb::cluster_id(&client).await?)),
+            _ => None,
+        };
         let mut exporter = Exporter {
             client,
             as_text: self.text,
             commands: (self.format == Format::Redis).then(Commands::default),
-            rdb: (self.format == Format::Rdb).then(|| RdbExport::new(self.db.is_none(), false)),
+            rdb,
             files_left_out: 0,
             started: Instant::now(),
             bar: spinner(matches!(sink, Sink::Stdout(_))),

@@ -8,7 +8,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use jumpgate_core::journal::{Briefing, Copies, DiskReport, Shards};
 use jumpgate_core::node::ControlCore;
 use jumpgate_types::api::JournalStatus;
-use jumpgate_types::base::{Instant, ShardId};
+use jumpgate_types::base::{ClusterId, Instant, PartitionId, Seq, ShardId};
 
 use super::Engine;
 
@@ -19,6 +19,7 @@ pub(crate) struct JournalLink {
     pub(crate) report: ArcSwap<DiskReport>,
     pub(crate) thread: ArcSwapOption<Thread>,
     pub(crate) wants_rewrite: AtomicBool,
+    pub(crate) has_waiter: AtomicBool,
     status: ArcSwap<(Instant, JournalStatus)>,
 }
 
@@ -31,6 +32,12 @@ impl JournalLink {
         self.wants_rewrite.store(true, Ordering::Relaxed);
     }
 
+    /// Asks for the next checkpoint now.
+    pub(crate) fn ask_for_checkpoint(&self) {
+        self.has_waiter.store(true, Ordering::Relaxed);
+        self.wake();
+    }
+
     pub(super) fn status(&self, now: Instant) -> JournalStatus {
         let (at, status) = &**self.status.load();
         status.clone().aged(now.since(*at).as_millis() as u64 + 1)
@@ -40,6 +47,16 @@ impl JournalLink {
 impl Engine {
     pub(crate) const fn journal_link(&self) -> &JournalLink {
         &self.journal
+    }
+
+    /// The cluster, and the last effect of this node's copy of each partition; zero without one.
+    pub(crate) fn last_effects(&self) -> (ClusterId, Vec<Seq>) {
+        let view = self.view.load_full();
+        let last = |partition: PartitionId| {
+            self.with_shard(self.shard_with(partition), |state, _| state.shard.replica(partition)?.last_held())
+        };
+        let partitions = (0..view.table.len() as u16).map(PartitionId);
+        (view.cluster, partitions.map(|partition| last(partition).map_or(Seq::ZERO, |last| last.seq)).collect())
     }
 
     /// Gives the journal's report to the control core, and publishes the core's briefing. The shards must have the

@@ -5,10 +5,11 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use blake3::{Hash, Hasher};
-use jumpgate_rdb::manifest;
+use jumpgate_rdb::{Author, manifest};
 use jumpgate_tools::AtomicFile;
 
 use crate::server::private_files::{sync_folder, unless_missing};
@@ -68,6 +69,17 @@ impl DataFile {
         bytes_of(self.parts())
     }
 
+    /// The room that its replacement frees. Of a part with several names, that is its share.
+    pub(super) fn own_bytes(&self) -> u64 {
+        self.parts().iter().flat_map(|part| part.metadata()).map(|part| part.len() / part.nlink().max(1)).sum()
+    }
+
+    pub(super) fn author(&self) -> Author {
+        let mut start = Vec::new();
+        _ = File::open(&self.path).and_then(|file| file.take(Author::START_BYTES).read_to_end(&mut start));
+        Author::of(&start)
+    }
+
     /// The hash of what can be read of its data; `None` if it doesn't exist.
     pub(super) fn hash(&self) -> Option<Hash> {
         let parts = self.parts();
@@ -122,8 +134,9 @@ impl DataFile {
         folder.ancestors().take(2).try_for_each(sync_folder)
     }
 
-    /// Replaces its data by a copy of the file `rdb`. A hard link would let a `cp` onto one of them change both.
-    pub(super) fn replace(&self, rdb: &Path) -> io::Result<()> {
+    /// Replaces its data by a copy of the file `rdb`. A hard link would let a `cp` onto one of them change both, so a
+    /// part is one only if the disk `lacks_room`.
+    pub(super) fn replace(&self, rdb: &Path, lacks_room: bool) -> io::Result<()> {
         let Some((prefix, manifest)) = self.prefix.as_ref().zip(self.manifest()) else {
             return write_atomically(&self.path, File::open(rdb)?);
         };
@@ -137,10 +150,14 @@ impl DataFile {
         let listed = self.parts();
         earlier.retain(|path| *path != manifest && (number_of(path).is_some() || listed.contains(path)));
         let base = format!("{prefix}.{number}.base.rdb");
-        let mut copy = AtomicFile::beside(&self.path.join(&base), 0o600)?;
-        copy.take_after(&rdb.metadata()?)?;
-        io::copy(&mut File::open(rdb)?, &mut copy)?;
-        copy.rename()?;
+        if lacks_room && fs::hard_link(rdb, self.path.join(&base)).is_ok() {
+            sync_folder(&self.path)?;
+        } else {
+            let mut copy = AtomicFile::beside(&self.path.join(&base), 0o600)?;
+            copy.take_after(&rdb.metadata()?)?;
+            io::copy(&mut File::open(rdb)?, &mut copy)?;
+            copy.rename()?;
+        }
         let is_plain = base.bytes().all(|byte| byte.is_ascii_graphic() && !br#""'\"#.contains(&byte));
         let word = if is_plain { base } else { format!("\"{}\"", base.as_bytes().escape_ascii()) };
         write_atomically(&manifest, format!("{NOTICE}file {word} seq {number} type b\n").as_bytes())?;

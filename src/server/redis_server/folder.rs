@@ -3,6 +3,8 @@
 //! The journal has the data, and Redis' files are copies of it. A file that [is not known](KnownFiles) may have other data, so
 //! the operator has to choose. The list is `jumpgate.loading` until the journal has all of the first load, and then
 //! `jumpgate.loaded`. A save lists its file before it puts that in place, so a kill never leaves an unknown one.
+//!
+//! A known file may still be newer than the journal, if that has failed or was put back. The [`History`] shows it.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -10,31 +12,37 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use blake3::Hasher;
+use blake3::{Hash, Hasher};
 use indicatif::HumanBytes;
+use jumpgate_core::journal::Reach;
+use jumpgate_rdb::Author;
 use jumpgate_tools::AtomicFile;
 
-use super::data_file::{DataFile, bytes_of, delete_unfinished, entries, name_of, write_atomically};
+use super::data_file::{DataFile, bytes_of, delete_unfinished, entries, write_atomically};
+use super::history::{History, Stretch, Verdict, last_run};
+use super::journal_files::{self, has_files, own_files};
 use super::known_files::{KnownFiles, Origin};
+use crate::config::Config;
 use crate::config::redis_conf::RedisConf;
 use crate::server::ServerError;
+use crate::server::keep::JOURNAL_SLACK_BYTES;
 use crate::server::keep_space::Space;
 use crate::server::private_files::{self, unless_missing};
 
 const JOURNAL: &str = "jumpgate";
 const LOADING: &str = "jumpgate.loading";
 const LOADED: &str = "jumpgate.loaded";
+const HISTORY: &str = "jumpgate.saves";
 /// A file in the journal of a load. A journal that the operator has put back after a failed load lacks it.
 const PARTIAL: &str = "partial";
 /// The folder for the files that a save replaces, unless the server has written them.
 const ORIGINALS: &str = "before-jumpgate";
 /// The files of a copied volume get their times one after the other.
 const COPY_TIME_MAX: Duration = Duration::from_secs(5);
-/// While it is rewritten, a journal takes so many times its data, and so many bytes more.
+/// While it is rewritten, a journal takes so many times its data.
 const JOURNAL_FACTOR: u64 = 3;
-const JOURNAL_SLACK_BYTES: u64 = 32 << 20;
 
 /// The folder of the setting `dir`.
 pub(crate) struct RedisFolder {
@@ -46,6 +54,8 @@ pub(crate) struct RedisFolder {
     /// The folder for the journal; `None` if the data is only in memory.
     pub(crate) journal: Option<PathBuf>,
     known: Mutex<KnownFiles>,
+    /// It is locked only while `known` is.
+    history: Mutex<History>,
     /// The lock that keeps a second process from deleting the journal of a load.
     _lock: Option<File>,
 }
@@ -57,14 +67,25 @@ pub(super) enum Source<'a> {
     File(&'a DataFile),
 }
 
+/// A complete file that is to become Redis' files.
+pub(super) struct Save {
+    pub(super) rdb: AtomicFile,
+    /// It has read the file.
+    pub(super) hasher: Hasher,
+    pub(super) stretch: Stretch,
+    /// Whether the append-only file is written, whatever the settings say.
+    pub(super) is_rewrite: bool,
+    /// The size of the node's tables.
+    pub(super) data_bytes: u64,
+}
+
 impl RedisFolder {
     /// Opens the folder at `path`. The journal is in `own_journal` if the operator has named one.
     pub(crate) fn open(path: PathBuf, conf: &RedisConf, own_journal: Option<PathBuf>) -> Result<Self, ServerError> {
         let lock = fs::read_dir(&path).and_then(|_| File::open(&path)).map_err(|error| cannot(&path, &error))?;
         let aof_name = conf.aof_name.as_deref().unwrap_or("appendonly.aof");
-        // Redis loads its file even if it saves none. So a journal from earlier settings is used, too.
         let is_persistent = conf.is_append_only || !conf.never_saves;
-        let journal = own_journal.or(Some(path.join(JOURNAL)).filter(|journal| is_persistent || has_files(journal)));
+        let journal = own_journal.or_else(|| is_persistent.then(|| path.join(JOURNAL)));
         if journal.is_some() && matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
             return Err(cannot(&path, &io::Error::other("another server keeps its data there")));
         }
@@ -73,11 +94,17 @@ impl RedisFolder {
             aof: DataFile::in_parts(path.join(conf.aof_folder_name.as_deref().unwrap_or("appendonlydir")), aof_name),
             aof_of_redis_6: DataFile::single(path.join(aof_name)),
             is_append_only: conf.is_append_only.into(),
-            known: Mutex::new(KnownFiles::parse(&fs::read_to_string(path.join(LOADED)).unwrap_or_default())),
+            known: Mutex::default(),
+            history: Mutex::default(),
             _lock: journal.as_ref().map(|_| lock),
             journal,
             path,
         })
+    }
+
+    /// Where the journal is unless the operator has named a folder.
+    pub(super) fn usual_journal(&self) -> PathBuf {
+        self.path.join(JOURNAL)
     }
 
     pub(super) fn is_append_only(&self) -> bool {
@@ -104,49 +131,111 @@ impl RedisFolder {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Prepares the folder for a start.
-    pub(super) fn prepare(&self) -> Result<Source<'_>, ServerError> {
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Prepares the folder for a start. Adds lines for the operator to `notes`.
+    pub(super) fn prepare(&self, config: &Config, notes: &mut Vec<String>) -> Result<Source<'_>, ServerError> {
+        let source = self.choose_source(config, notes)?;
+        let Some(journal) = &self.journal else { return Ok(source) };
+        let mut known = self.known();
+        match source {
+            Source::Journal => {}
+            Source::File(_) => private_files::create(&journal.join(PARTIAL))
+                .and_then(|_| private_files::sync_folder(journal))
+                .and_then(|()| self.write_list(LOADING, &known))
+                .map_err(|error| cannot(&self.path, &error))?,
+            Source::Nothing => {
+                // The new journal has nothing of the files that were listed for an earlier one.
+                *known = KnownFiles::default();
+                _ = fs::remove_file(self.path.join(LOADED));
+            }
+        }
+        Ok(source)
+    }
+
+    /// Decides where a start gets its data from, and sets a journal aside that is older than a file.
+    pub(super) fn choose_source(&self, config: &Config, notes: &mut Vec<String>) -> Result<Source<'_>, ServerError> {
         let cannot = |error| cannot(&self.path, &error);
+        let mut known = self.known();
+        let mut history = self.history();
+        let listed = KnownFiles::parse(&fs::read_to_string(self.path.join(LOADED)).unwrap_or_default());
+        *known = listed.clone();
+        *history = History::read(&self.path.join(HISTORY));
         let Some(journal) = &self.journal else {
             return self.first_start(self.files().into_iter().find(|file| !file.parts().is_empty()), false);
         };
         self.delete_leftovers(journal).map_err(cannot)?;
-        let mut known = self.known();
-        let listed = known.clone();
-        let mut present = Vec::new();
+        let present: Vec<_> = self.files().into_iter().filter_map(|file| Some((file, file.hash()?))).collect();
         let mut unknown = Vec::new();
-        for (file, hash) in self.files().into_iter().filter_map(|file| Some((file, file.hash()?))) {
+        for &(file, hash) in &present {
             let origin = listed.origin(&file.name(), hash);
-            let is_of_0_5_0 =
-                listed.has_only_name(&file.name()) && changed_at(&file.path) <= changed_at(journal) + COPY_TIME_MAX;
+            let is_of_0_5_0 = listed.has_only_name(&file.name()) && has_come_before_end(file, journal);
             known.replace(&file.name(), origin.unwrap_or(Origin::Found), hash);
-            present.push(file);
-            unknown.extend((origin.is_none() && !is_of_0_5_0).then_some(file));
+            unknown.extend((origin.is_none() && !is_of_0_5_0).then_some((file, hash)));
         }
-        if has_files(journal) {
-            if !unknown.is_empty() {
-                return Err(two_choices(&unknown, journal));
+        if !has_files(journal) {
+            // The server prefers an unknown file: such a file stops a start until the operator moves the journal away.
+            return self.first_start(unknown.first().or(present.first()).map(|(file, _)| *file), !unknown.is_empty());
+        }
+
+        // The head of a kept file mostly spares a pass over the journal.
+        let kept = journal_files::reach_of_kept(config);
+        let has_stopped = kept.is_some();
+        let reach = match kept.filter(|kept| history.is_all_in(kept)) {
+            Some(kept) => kept,
+            None => journal_files::reach_of_journal(journal, config).map_err(cannot)?,
+        };
+        for (file, hash) in unknown.extract_if(.., |(file, _)| is_own_export(file, journal, &reach, &history)) {
+            if matches!(file.author(), Author::Cluster(_)) {
+                known.replace(&file.name(), Origin::Saved, hash);
             }
-            if *known != listed {
-                // The journal has the data, even if the disk is full.
-                _ = self.write_list(LOADED, &known);
-            }
-            return Ok(Source::Journal);
         }
-        // The server prefers an unknown file: such a file stops a start until the operator moves the journal away.
-        let chosen = unknown.first().or(present.first()).copied();
-        let source = self.first_start(chosen, !unknown.is_empty())?;
-        if chosen.is_some() {
-            private_files::create(&journal.join(PARTIAL))
-                .and_then(|_| private_files::sync_folder(journal))
-                .map_err(cannot)?;
-            self.write_list(LOADING, &known).map_err(cannot)?;
-        } else {
-            // The new journal has nothing of the files that were listed for an earlier one.
-            *known = KnownFiles::default();
-            _ = fs::remove_file(self.path.join(LOADED));
+        if !unknown.is_empty() {
+            let why = "is not the file that this server last saved or loaded. Redis may have run here, or a backup was put back; \
+                and each server needs a dir of its own";
+            return Err(two_choices(&unknown, why, journal));
         }
-        Ok(source)
+
+        let mut newer = with_verdict(&present, Verdict::FileIsNewer, &history, &reach);
+        let mut doubtful = with_verdict(&present, Verdict::Unknown, &history, &reach);
+        // Nothing but an operator puts the files of an earlier stop back.
+        if has_stopped || !doubtful.is_empty() || journal_files::has_kept_file_outside(journal, config) {
+            doubtful.append(&mut newer);
+        }
+        if !doubtful.is_empty() {
+            return Err(two_choices(&doubtful, &doubt(&reach), journal));
+        }
+        // Of two files with one content, the append-only file may have a notice.
+        if let Some(&(file, _)) = newer.iter().max_by_key(|(file, hash)| (history.rank(*hash), **file == self.rdb)) {
+            let source = self.first_start(Some(file), true)?;
+            let aside = journal_files::set_aside(journal).map_err(cannot)?;
+            notes.push(format!(
+                "{} is newer than the journal, which ends before that save. The journal is set aside in {}, and only that has the \
+                 keys of the main key space",
+                file.path.display(),
+                aside.display()
+            ));
+            return Ok(source);
+        }
+
+        if !has_stopped {
+            let unrecorded = present.into_iter().filter(|(_, hash)| history.rank(*hash).is_none());
+            unrecorded.for_each(|(file, hash)| protect_if_late(file, hash, &reach, &mut known, notes));
+        }
+        // The operator has moved these files away. If they return, the journal must not pass for their successor.
+        known.retain(|hash| history.judge(hash, &reach).is_none_or(|verdict| verdict == Verdict::JournalHasAll));
+        let recorded = history.clone();
+        history.note_start(&reach);
+        // The journal has the data, even if the disk is full.
+        if *known != listed {
+            _ = self.write_list(LOADED, &known);
+        }
+        if !history.has_same_records(&recorded) {
+            _ = self.write_history(&history);
+        }
+        Ok(Source::Journal)
     }
 
     /// Refuses a start without the journal if the manifest says that writes would be missing, unless another file `is_new`.
@@ -178,32 +267,52 @@ impl RedisFolder {
         Ok(())
     }
 
-    /// Notes that the journal has all of the loaded file.
-    pub(super) fn note_loaded(&self) -> io::Result<()> {
+    /// Notes that the journal has all of the `loaded` file at the end of `stretch`.
+    pub(super) fn note_loaded(&self, loaded: &DataFile, stretch: Stretch) -> io::Result<()> {
         let Some(journal) = &self.journal else { return Ok(()) };
+        let known = self.known();
+        let mut history = self.history();
+        // The files that were passed over are older than all of this run.
+        let beginning = Stretch { run: stretch.run.clone(), ..Stretch::default() };
+        let others = self.files().into_iter().filter(|file| *file != loaded).map(|file| (file, beginning.clone()));
+        for (file, stretch) in others.chain([(loaded, stretch)]) {
+            if let Some(hash) = known.last_hash(&file.name()) {
+                history.add(hash, stretch, |hash| known.has(hash));
+            }
+        }
+        self.write_history(&history)?;
         fs::rename(self.path.join(LOADING), self.path.join(LOADED))?;
         private_files::sync_folder(&self.path)?;
         fs::remove_file(journal.join(PARTIAL))
     }
 
-    /// Makes the complete file `rdb`, which `hasher` has read, the content of each file that Redis may start from. The node
-    /// has `data_bytes`.
-    pub(super) fn put_in_place(&self, rdb: AtomicFile, hasher: &Hasher, data_bytes: u64) -> io::Result<()> {
+    /// Makes the file of `save` the content of each file that Redis may start from.
+    pub(super) fn put_in_place(&self, save: Save) -> io::Result<()> {
+        let Save { rdb, hasher, stretch, is_rewrite, data_bytes } = save;
         let hash = hasher.finalize();
         let mut known = self.known();
         let mut files = vec![&self.rdb];
-        if self.is_append_only() || self.aof.has_notice() {
+        if is_rewrite || self.is_append_only() || self.aof.has_notice() {
             self.aof.set_notice(true)?;
             files.push(&self.aof);
             files.extend(Some(&self.aof_of_redis_6).filter(|file| file.path.exists()));
         }
         let identify = |file: &&DataFile| {
-            file.hash().map(|hash| (known.origin(&file.name(), hash).unwrap_or(Origin::Found), hash))
+            let is_export = file.author() == Author::Cluster(stretch.run.clone());
+            let unlisted = if is_export { Origin::Saved } else { Origin::Found };
+            file.hash().map(|hash| (known.origin(&file.name(), hash).unwrap_or(unlisted), hash))
         };
         let present: Vec<_> = files.iter().map(identify).collect();
         let replaced = files.iter().zip(&present).filter(|(_, present)| matches!(present, Some((Origin::Saved, _))));
-        let copied_bytes = hasher.count() * (files.len() as u64 - 1);
-        self.check_room(data_bytes, copied_bytes, replaced.map(|(file, _)| file.bytes()).sum())?;
+        let freed_bytes = replaced.map(|(file, _)| file.own_bytes()).sum();
+        let lacking = |copies: usize| self.lacking_room(data_bytes, hasher.count() * copies as u64, freed_bytes);
+        let lacks_room_for_copies = lacking(files.len() - 1) > 0;
+        // The journal is what keeps the writes, and none come after the last save.
+        let lacking_bytes = lacking(files.len().saturating_sub(2));
+        if lacking_bytes > 0 && !stretch.is_last {
+            let lacking = HumanBytes(lacking_bytes);
+            return Err(io::Error::other(format!("it would take the journal's room; the disk needs {lacking} more")));
+        }
         for (file, present) in files.iter().zip(present) {
             if let Some((origin, present)) = present {
                 if origin == Origin::Found {
@@ -213,27 +322,28 @@ impl RedisFolder {
             }
             known.add(&file.name(), Origin::Saved, hash);
         }
+        let mut history = self.history();
+        history.add(hash, stretch, |hash| known.has(hash));
+        self.write_history(&history)?;
         self.write_list(LOADED, &known)?;
         rdb.rename()?;
-        files[1..].iter().try_for_each(|file| file.replace(&self.rdb.path))?;
+        files[1..].iter().try_for_each(|file| file.replace(&self.rdb.path, lacks_room_for_copies))?;
         files.iter().for_each(|file| known.replace(&file.name(), Origin::Saved, hash));
         self.write_list(LOADED, &known)?;
         if files.len() > 1 && !self.is_append_only() { self.aof.set_notice(false) } else { Ok(()) }
     }
 
-    /// Refuses a save that would leave the journal of `data_bytes` too little room. The journal is what keeps the writes.
-    fn check_room(&self, data_bytes: u64, added_bytes: u64, freed_bytes: u64) -> io::Result<()> {
+    /// How many bytes the journal of `data_bytes` would lack for its rewrites after a save.
+    fn lacking_room(&self, data_bytes: u64, added_bytes: u64, freed_bytes: u64) -> u64 {
         let disk_of = |path: &Path| path.metadata().ok().map(|found| found.dev());
         let journal = self.journal.as_ref().filter(|journal| disk_of(journal) == disk_of(&self.path));
-        let Some((journal, free)) = journal.zip(Space::of(&self.path).free) else { return Ok(()) };
+        let Some((journal, free)) = journal.zip(Space::of(&self.path).free) else { return 0 };
         let growth = (JOURNAL_FACTOR * data_bytes + JOURNAL_SLACK_BYTES).saturating_sub(bytes_of(own_files(journal)));
-        match (growth + added_bytes).saturating_sub(free + freed_bytes) {
-            0 => Ok(()),
-            lacking => Err(io::Error::other(format!(
-                "it would take the journal's room; the disk needs {} more",
-                HumanBytes(lacking)
-            ))),
-        }
+        (growth + added_bytes).saturating_sub(free + freed_bytes)
+    }
+
+    fn write_history(&self, history: &History) -> io::Result<()> {
+        write_atomically(&self.path.join(HISTORY), &history.to_json()[..])
     }
 
     fn write_list(&self, name: &str, known: &KnownFiles) -> io::Result<()> {
@@ -245,32 +355,69 @@ fn cannot(folder: &Path, error: &io::Error) -> ServerError {
     ServerError::Refused(format!("dir {}: {}", folder.display(), private_files::with_cure(error, folder)))
 }
 
-fn two_choices(unknown: &[&DataFile], journal: &Path) -> ServerError {
-    let paths: Vec<String> = unknown.iter().map(|file| file.path.display().to_string()).collect();
+fn with_verdict<'a>(
+    files: &[(&'a DataFile, Hash)],
+    verdict: Verdict,
+    history: &History,
+    reach: &Reach,
+) -> Vec<(&'a DataFile, Hash)> {
+    files.iter().copied().filter(|(_, hash)| history.judge(*hash, reach) == Some(verdict)).collect()
+}
+
+/// Why a known file isn't known to be in the journal that ends at `reach`.
+fn doubt(reach: &Reach) -> String {
+    let why = match &reach.flaw {
+        Some(flaw) => format!("A file of the journal can't be read whole: {flaw}"),
+        None => "The save was made with another journal, or later than this one ends".to_owned(),
+    };
+    format!("may have writes that the journal lacks. {why}")
+}
+
+/// Lets no save overwrite `file` if the journal that ends at `reach` may lack its last writes. This is for files
+/// without a record: exports, and the saves of release 0.6.0.
+fn protect_if_late(file: &DataFile, hash: Hash, reach: &Reach, known: &mut KnownFiles, notes: &mut Vec<String>) {
+    let checkpoint = UNIX_EPOCH + Duration::from_millis(reach.checkpoint_unix_ms.unwrap_or(0));
+    if known.origin(&file.name(), hash) == Some(Origin::Saved) && changed_at(&file.path) >= checkpoint {
+        known.replace(&file.name(), Origin::Found, hash);
+        notes.push(format!(
+            "{} was written after the journal's last checkpoint. If the power has failed, it may have writes that the \
+             journal lacks, so the next save keeps it in {ORIGINALS}",
+            file.path.display()
+        ));
+    }
+}
+
+/// Refuses a start because of `files`. `why` follows the name of the first.
+fn two_choices(files: &[(&DataFile, Hash)], why: &str, journal: &Path) -> ServerError {
+    let paths: Vec<String> = files.iter().map(|(file, _)| file.path.display().to_string()).collect();
     ServerError::Refused(format!(
-        "{first} is not the file that this server last saved or loaded. Redis may have run here, or a backup was put back; and \
-         each server needs a dir of its own. To start with the file's data, move the journal {journal} away. To start with the \
-         journal's data, move {all} away",
+        "{first} {why}. To start with the file's data, move the journal {journal} away. To start with the journal's data, move \
+         {all} away",
         first = paths[0],
         journal = journal.display(),
         all = paths.join(" and "),
     ))
 }
 
-/// The node's files in `journal`. An operator's own folder may have others.
-fn own_files(journal: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    entries(journal).into_iter().filter(|path| name_of(path).starts_with("n1."))
+/// Whether `file` is an export from the last run of the journal, which ends at `reach`. One of an earlier run, or in
+/// the place of that run's last save, is a backup that was put back.
+fn is_own_export(file: &DataFile, journal: &Path, reach: &Reach, history: &History) -> bool {
+    let Some(run) = last_run(reach).filter(|run| !history.has_last_save_of(run)) else { return false };
+    match file.author() {
+        Author::Cluster(exported) => exported == run,
+        Author::UnknownCluster => has_come_before_end(file, journal),
+        _ => false,
+    }
 }
 
-/// A folder that can't be read may have files, and the node will refuse it.
-fn has_files(journal: &Path) -> bool {
-    own_files(journal).next().is_some()
-        || fs::read_dir(journal).is_err_and(|error| error.kind() != io::ErrorKind::NotFound)
+/// Whether `file` was there by the time that the journal's last process ended.
+fn has_come_before_end(file: &DataFile, journal: &Path) -> bool {
+    changed_at(&file.path) <= changed_at(journal) + COPY_TIME_MAX
 }
 
 /// When `path`, or a file in it, was last changed.
 fn changed_at(path: &Path) -> SystemTime {
     let times =
         entries(path).into_iter().chain([path.to_owned()]).filter_map(|path| path.metadata().ok()?.modified().ok());
-    times.max().unwrap_or(SystemTime::UNIX_EPOCH)
+    times.max().unwrap_or(UNIX_EPOCH)
 }

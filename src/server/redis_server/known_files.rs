@@ -57,6 +57,21 @@ impl KnownFiles {
         self.0.iter().any(|(_, content)| content.is_some())
     }
 
+    /// The latest content of `name`.
+    pub(super) fn last_hash(&self, name: &str) -> Option<Hash> {
+        self.0.iter().rev().filter(|(known, _)| known == name).find_map(|(_, content)| Some(content.as_ref()?.1))
+    }
+
+    /// Whether any name is listed with this content.
+    pub(super) fn has(&self, hash: Hash) -> bool {
+        self.0.iter().any(|(_, content)| content.is_some_and(|(_, known)| known == hash))
+    }
+
+    /// Forgets the contents that aren't `wanted`.
+    pub(super) fn retain(&mut self, wanted: impl Fn(Hash) -> bool) {
+        self.0.retain(|(_, content)| content.is_none_or(|(_, hash)| wanted(hash)));
+    }
+
     /// Adds a content of `name`, beside those that are known.
     pub(super) fn add(&mut self, name: &str, origin: Origin, hash: Hash) {
         self.0.push((name.to_owned(), Some((origin, hash))));

@@ -1,4 +1,7 @@
 //! When `redis-server` saves: on a command, at the times of the setting `save`, and at its end.
+//!
+//! A start reads the journal. So a save puts its file in place only when the journal has the same writes on the disk,
+//! or has failed.
 
 use std::io::{self, Write as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,10 +13,13 @@ use jumpgate_gateway::{RdbExporter as _, RdbPiece, RedisProcess, SaveStatus};
 use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
 use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tracing::{error, warn};
 
 use super::data_file::begin_file;
-use super::folder::RedisFolder;
+use super::folder::{RedisFolder, Save};
+use super::history::Stretch;
 use crate::config::redis_conf::SavePoints;
 use crate::runtime::Engine;
 use crate::server::rdb_export::Exporter;
@@ -22,6 +28,10 @@ use crate::server::rdb_export::Exporter;
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The least pause after a save that has failed, as in Redis.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
+/// How often a wait for the journal asks it for a checkpoint.
+const ASK_EVERY: Duration = Duration::from_millis(10);
+/// How long the journal may take to have the loaded data without a warning, and how long a save waits for it.
+const JOURNAL_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The saves of one server. They run one after the other.
 pub(super) struct Saves {
@@ -39,8 +49,24 @@ pub(super) struct Saves {
     pub(super) shutdown: SetOnce<Shutdown>,
 }
 
+/// What has asked for a save.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cause {
+    /// `SAVE`
+    Command,
+    /// `BGSAVE`, or the setting `save`.
+    Background,
+    /// `BGREWRITEAOF`, or a change of `appendonly`.
+    Rewrite,
+    /// The end of the server.
+    Stop,
+}
+
 struct State {
     status: SaveStatus,
+    /// The save that runs, and those that haven't begun.
+    begun: Option<Cause>,
+    waiting: Vec<Cause>,
     points: SavePoints,
     saved_at: Instant,
     /// [`Engine::changes`] when the last save began, or the load ended.
@@ -63,7 +89,15 @@ impl Saves {
             exporter,
             engine,
             runtime: Handle::current(),
-            state: Mutex::new(State { status, points, saved_at: Instant::now(), saved_changes: 0, is_behind: false }),
+            state: Mutex::new(State {
+                status,
+                begun: None,
+                waiting: Vec::new(),
+                points,
+                saved_at: Instant::now(),
+                saved_changes: 0,
+                is_behind: false,
+            }),
             turn: tokio::sync::Mutex::default(),
             loading: CancellationToken::new(),
             running: CancellationToken::new(),
@@ -86,16 +120,16 @@ impl Saves {
     /// Saves whenever the setting `save` asks for it.
     pub(super) async fn save_when_due(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            sleep(LOOK_EVERY).await;
             let SaveStatus { changes, under_way, .. } = self.save_status();
             let is_due = {
                 let state = self.state();
                 under_way == 0 && state.points.is_due(state.saved_at.elapsed(), changes)
             };
             let begun = Instant::now();
-            if is_due && Arc::clone(&self).save().await.is_err() {
+            if is_due && Arc::clone(&self).begin(Cause::Background).await.is_err() {
                 // Attempts that keep failing take no more than a tenth of the time.
-                tokio::time::sleep(AGAIN_AFTER.max(begun.elapsed() * 9)).await;
+                sleep(AGAIN_AFTER.max(begun.elapsed() * 9)).await;
             }
         }
     }
@@ -113,15 +147,81 @@ impl Saves {
         let status = self.save_status();
         let is_saved_by_shutdown = self.shutdown.get().is_some_and(|asked| !asked.is_forced) && status.count > 0;
         if !is_saved_by_shutdown || status.changes > 0 || status.under_way > 0 || status.has_failed {
-            self.write(&CancellationToken::new()).await?;
+            let _turn = self.turn.lock().await;
+            self.write(Cause::Stop, &CancellationToken::new()).await?;
         }
         if self.folder.is_append_only() { self.folder.aof.set_notice(false) } else { Ok(()) }
     }
 
-    /// Makes a file and puts it in place, unless `wanted` is cancelled before it is complete.
-    async fn write(&self, wanted: &CancellationToken) -> io::Result<()> {
-        let _turn = self.turn.lock().await;
+    /// Waits until the journal, if there is one, has the keys that were just loaded. Returns where it stands.
+    pub(super) async fn until_load_is_journaled(&self) -> Stretch {
+        let (run, effects) = self.last_effects();
+        let loaded_at = Instant::now();
+        if timeout(JOURNAL_PATIENCE, self.until_journaled(loaded_at)).await.is_err() {
+            warn!("clients get in once the journal has the loaded keys, and it doesn't have them yet");
+            self.until_journaled(loaded_at).await;
+        }
+        Stretch { run, before: effects.clone(), after: effects, is_last: false }
+    }
+
+    /// Waits until the journal, if there is one, has all writes from before `moment` on the disk.
+    async fn until_journaled(&self, moment: Instant) {
+        while self.folder.journal.is_some() {
+            // In this order, so that the writes seem no older than they are.
+            let age = moment.elapsed();
+            if self.engine.journal().behind_ms.first().is_some_and(|ms| Duration::from_millis(*ms) <= age) {
+                return;
+            }
+            self.engine.journal_link().ask_for_checkpoint();
+            sleep(ASK_EVERY).await;
+        }
+    }
+
+    /// Waits until the journal has failed, or has had its time.
+    async fn until_journal_is_given_up(&self) {
+        let begun = Instant::now();
+        while self.engine.journal_link().report.load().trouble.is_none() && begun.elapsed() < JOURNAL_PATIENCE {
+            sleep(ASK_EVERY).await;
+        }
+    }
+
+    /// The run, and the last effect of each partition.
+    fn last_effects(&self) -> (String, Vec<u64>) {
+        let (cluster, effects) = self.engine.last_effects();
+        (cluster.to_string(), effects.iter().map(|seq| seq.0).collect())
+    }
+
+    /// Begins a save, after those that are under way. It goes on if the future is dropped.
+    fn begin(self: Arc<Self>, cause: Cause) -> BoxFuture<'static, Result<(), String>> {
+        self.state().waiting.push(cause);
+        let task = self.runtime.clone().spawn(async move {
+            let _turn = self.turn.lock().await;
+            self.state().on_begun(cause);
+            let written = self.write(cause, &self.running).await;
+            let written = written.map_err(|error| format!("{} is not saved: {error}", self.folder.rdb.path.display()));
+            self.state().on_ended(written.is_ok());
+            if let Err(why) = &written
+                && !self.running.is_cancelled()
+            {
+                error!("{why}");
+            }
+            written
+        });
+        Box::pin(async { task.await.map_err(|error| error.to_string())? })
+    }
+
+    fn begin_unless_one_waits(self: Arc<Self>, cause: Cause) {
+        let waits = self.state().waiting.contains(&cause);
+        if !waits {
+            drop(self.begin(cause));
+        }
+    }
+
+    /// Makes a file and puts it in place, unless `wanted` is cancelled before that. The caller has the turn.
+    async fn write(&self, cause: Cause, wanted: &CancellationToken) -> io::Result<()> {
+        let stops = || io::Error::other("the server stops");
         let changes = self.engine.changes();
+        let (run, before) = self.last_effects();
         let mut file = begin_file(&self.folder.rdb.path)?;
         let mut hasher = blake3::Hasher::new();
         let mut pieces = Arc::clone(&self.exporter).export();
@@ -132,12 +232,20 @@ impl Saves {
                     file = spawn_blocking(move || file.write_all(&bytes).map(|()| file)).await??;
                 }
                 Some(RdbPiece::End(result)) => break result.map_err(io::Error::other)?,
-                None => return Err(io::Error::other("the server stops")),
+                None => return Err(stops()),
             }
+        }
+        let stretch = Stretch { run, before, after: self.last_effects().1, is_last: cause == Cause::Stop };
+        tokio::select! {
+            () = self.until_journaled(Instant::now()) => {}
+            // The stretch shows the next start that the file is newer.
+            () = self.until_journal_is_given_up() => {}
+            () = wanted.cancelled() => return Err(stops()),
         }
         let folder = Arc::clone(&self.folder);
         let data_bytes = self.engine.usage().memory_bytes;
-        spawn_blocking(move || folder.put_in_place(file, &hasher, data_bytes)).await??;
+        let save = Save { rdb: file, hasher, stretch, is_rewrite: cause == Cause::Rewrite, data_bytes };
+        spawn_blocking(move || folder.put_in_place(save)).await??;
         let mut state = self.state();
         state.saved_changes = changes;
         state.is_behind = false;
@@ -145,34 +253,44 @@ impl Saves {
     }
 }
 
+impl State {
+    fn on_begun(&mut self, cause: Cause) {
+        let place = self.waiting.iter().position(|waiting| *waiting == cause).expect("each save waits first");
+        self.begun = Some(self.waiting.remove(place));
+    }
+
+    fn on_ended(&mut self, is_saved: bool) {
+        self.begun = None;
+        self.status.has_failed = !is_saved;
+        if is_saved {
+            self.saved_at = Instant::now();
+            self.status.count += 1;
+            // The client of a waiting `BGSAVE` would take this file for its own, although that lacks its last writes.
+            if !self.waiting.contains(&Cause::Background) {
+                self.status.saved_at_s = unix_seconds();
+            }
+        }
+    }
+}
+
 impl RedisProcess for Saves {
     fn save(self: Arc<Self>) -> BoxFuture<'static, Result<(), String>> {
-        self.state().status.under_way += 1;
-        let task = self.runtime.clone().spawn(async move {
-            let written = self.write(&self.running).await;
-            let written = written.map_err(|error| format!("{} is not saved: {error}", self.folder.rdb.path.display()));
-            let mut state = self.state();
-            state.status.under_way -= 1;
-            state.status.has_failed = written.is_err();
-            match &written {
-                Ok(()) => {
-                    state.saved_at = Instant::now();
-                    state.status.saved_at_s = unix_seconds();
-                    state.status.count += 1;
-                }
-                Err(_) if self.running.is_cancelled() => {}
-                Err(why) => tracing::error!("{why}"),
-            }
-            written
-        });
-        Box::pin(async { task.await.map_err(|error| error.to_string())? })
+        self.begin(Cause::Command)
+    }
+
+    fn save_in_background(self: Arc<Self>) {
+        self.begin_unless_one_waits(Cause::Background);
+    }
+
+    fn rewrite_in_background(self: Arc<Self>) {
+        self.begin_unless_one_waits(Cause::Rewrite);
     }
 
     fn shut_down(self: Arc<Self>, shutdown: Shutdown) -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async move {
             // Once the clients are gone, it is too late to go on after a save that has failed.
             if self.saves_at_end(shutdown.saves) && !shutdown.is_forced {
-                Arc::clone(&self).save().await?;
+                Arc::clone(&self).begin(Cause::Stop).await?;
             }
             _ = self.shutdown.set(shutdown);
             Ok(())
@@ -183,6 +301,12 @@ impl RedisProcess for Saves {
         let changes = self.engine.changes();
         let mut state = self.state();
         state.status.changes = changes.abs_diff(state.saved_changes).max(state.is_behind.into());
+        let causes: Vec<Cause> = state.begun.iter().chain(&state.waiting).copied().collect();
+        state.status.under_way = causes.len();
+        state.status.is_saving_in_background = causes.first() == Some(&Cause::Background);
+        state.status.is_rewriting = causes.first() == Some(&Cause::Rewrite);
+        state.status.has_plain_save = causes.iter().any(|cause| *cause != Cause::Rewrite);
+        state.status.has_waiting_rewrite = causes.iter().skip(1).any(|cause| *cause == Cause::Rewrite);
         state.status.is_append_only = self.folder.is_append_only();
         state.status
     }
@@ -207,7 +331,7 @@ impl RedisProcess for Saves {
             let folder = Arc::clone(&self.folder);
             let set = spawn_blocking(move || folder.set_append_only(is_append_only)).await;
             set.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string())?;
-            drop(self.save());
+            self.rewrite_in_background();
             Ok(())
         })
     }

@@ -470,11 +470,22 @@ fn a_backup_of_0_6_0_is_restored_before_and_after_an_upgrade_is_finished() {
 
 #[test]
 fn redis_server_continues_in_the_folders_of_0_6_0_and_replaces_their_saves() {
-    for name in ["redis-server-killed", "redis-server-stopped"] {
+    // After a kill, only a save's time shows whether the journal has all of it.
+    for (name, is_save_old, kept_files) in
+        [("redis-server-killed", true, 1), ("redis-server-killed", false, 3), ("redis-server-stopped", false, 1)]
+    {
         let folder = left_by("0.6.0", name, ".");
         for inner in ["jumpgate", "appendonlydir", "before-jumpgate"] {
             let copy = left_by("0.6.0", &format!("{name}/{inner}"), ".");
             std::fs::rename(copy.folder(), folder.file(inner)).expect("both are on one disk");
+        }
+        if is_save_old {
+            let parts = std::fs::read_dir(folder.file("appendonlydir")).expect("it was copied").flatten();
+            for path in parts.map(|part| part.path()).chain(["appendonlydir", "dump.rdb"].map(|name| folder.file(name)))
+            {
+                let file = std::fs::File::open(path).expect("it is ours");
+                file.set_modified(std::time::UNIX_EPOCH).expect("it is ours");
+            }
         }
         let ports = PortBlock::claim();
         let port = ports.first() + 1;
@@ -483,6 +494,6 @@ fn redis_server_continues_in_the_folders_of_0_6_0_and_replaces_their_saves() {
         assert_eq!(ask(&["GET", "followed"]), Reply::text("4"), "{name}");
         ask(&["SAVE"]);
         let set_aside = std::fs::read_dir(folder.file("before-jumpgate")).expect("it was copied");
-        assert_eq!(set_aside.count(), 1, "in {name}, only the dump of Redis is foreign");
+        assert_eq!(set_aside.count(), kept_files, "in {name}: the dump of Redis, and saves that may be newer");
     }
 }

@@ -90,7 +90,10 @@ pub enum PersistenceCommand {
     /// `LASTSAVE`
     LastSave,
     /// `BGSAVE`
-    BgSave,
+    BgSave {
+        /// `SCHEDULE`: the save may wait for a rewrite.
+        may_wait: bool,
+    },
     /// `BGREWRITEAOF`
     BgRewriteAof,
     /// `WAITAOF`

@@ -35,6 +35,7 @@
 //! | `replay` | the second pass, which builds the tables |
 //! | `search` | a node's best copy of one partition; loading it while the node runs |
 //! | `load` | [`load`]: a node's best copy of each partition, from its journal and its kept file |
+//! | `reach` | [`Reach`]: how far a node's files go, without loading them |
 //! | `report` | [`JournalReport`]: what a node tells the first leader about those copies |
 //! | `currency` | `Judge`: whether a copy is current, and how it ranks |
 //! | `plan` | [`choose`]: whose copies a cluster is founded with, and up to when they are complete |
@@ -52,6 +53,7 @@ mod file;
 mod load;
 mod plan;
 mod promise_file;
+mod reach;
 mod replay;
 mod report;
 mod revival;
@@ -71,6 +73,7 @@ pub use file::{FORMAT, Flaw};
 pub use load::{Files, Loaded, Survivor, has_recorded_cluster, load, load_survivor};
 pub use plan::{Cost, LOST_MS_MAX, Outcome, Witnesses, choose};
 pub(crate) use plan::{VERSION_LEAP_MICROS, readable_copies};
+pub use reach::Reach;
 pub use report::{Evidence, Holdings, JournalReport, LoadedCopy, Moment, Provenance, RecordedState, Spare};
 pub(crate) use revival::{Candidates, Choice, Verdict, describe_revivals};
 pub use writer::{Journal, JournalOptions};

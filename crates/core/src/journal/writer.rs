@@ -328,6 +328,11 @@ impl Journal {
         self.wants_rewrite = true;
     }
 
+    /// Makes the next checkpoint due at once, because somebody waits for it.
+    pub const fn handle_waiter(&mut self) {
+        self.checkpoint_at = Instant::ZERO;
+    }
+
     /// Does what is due, and returns when to call it again. Also call it a few milliseconds after a shard has queued
     /// changes.
     pub fn step(

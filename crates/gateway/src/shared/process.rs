@@ -58,6 +58,12 @@ pub trait RedisProcess: Send + Sync {
     /// Saves the data, after any save that is under way. The save goes on if the future is dropped.
     fn save(self: Arc<Self>) -> BoxFuture<'static, Result<(), String>>;
 
+    /// `BGSAVE`: begins a save, unless such a one waits already and so will have all writes up to now.
+    fn save_in_background(self: Arc<Self>);
+
+    /// `BGREWRITEAOF`: like [`Self::save_in_background`], and the save also writes the append-only file.
+    fn rewrite_in_background(self: Arc<Self>);
+
     /// Begins to stop the process, unless the data has to be saved and can't be.
     fn shut_down(self: Arc<Self>, shutdown: Shutdown) -> BoxFuture<'static, Result<(), String>>;
 
@@ -83,6 +89,14 @@ pub trait RedisProcess: Send + Sync {
 pub struct SaveStatus {
     /// The number of saves that run or wait.
     pub under_way: usize,
+    /// Whether the first of them is one of `BGSAVE`, or of the setting `save`.
+    pub is_saving_in_background: bool,
+    /// Whether the first of them is a rewrite.
+    pub is_rewriting: bool,
+    /// Whether any of them is no rewrite.
+    pub has_plain_save: bool,
+    /// Whether a rewrite waits behind the first.
+    pub has_waiting_rewrite: bool,
     /// The number of saves that have succeeded.
     pub count: u64,
     /// When the last of them has ended, or else when the process has started, in seconds since 1970.

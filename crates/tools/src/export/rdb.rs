@@ -4,6 +4,7 @@
 //! partition, so for a token that reaches only some keys the file is made from listings, like other exports.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::time::Instant;
 
 use indicatif::BinaryBytes;
@@ -56,6 +57,15 @@ pub(super) async fn may_read_snapshots(client: &Client) -> Result<bool, Failure>
     }
 }
 
+/// The id of the client's cluster; `None` if the node doesn't tell it.
+pub(super) async fn cluster_id(client: &Client) -> Result<Option<String>, Failure> {
+    match client.status().await {
+        Ok(status) => Ok(Some(status.cluster_id).filter(|id| !id.is_empty())),
+        Err(error) if error.is_unreachable() => Err(error.into()),
+        Err(_) => Ok(None),
+    }
+}
+
 pub(super) async fn export_snapshots(
     export: Export,
     client: Client,
@@ -64,9 +74,9 @@ pub(super) async fn export_snapshots(
 ) -> Result<(), Failure> {
     let started = Instant::now();
     let folder = sink.folder().unwrap_or_else(std::env::temp_dir);
-    let spool = unnamed_file(&folder).map_err(|error| cannot_write(&folder, &error))?;
+    let spool_file = unnamed_file(&folder).map_err(|error| cannot_write(&folder, &error))?;
     let head = Head { cluster: String::new(), began_at_ms: unix_ms() };
-    let mut spool = BackupFile::create(&spool, head).map_err(|error| cannot_write(&folder, &error))?;
+    let mut spool = BackupFile::create(&spool_file, head).map_err(|error| cannot_write(&folder, &error))?;
     let selection = Selection { space: export.db.map(KeySpace::Database), prefix: export.prefix.into_bytes() };
     // `None` for all partitions.
     let mut wanted: Option<BTreeSet<u16>> = None;
@@ -74,7 +84,8 @@ pub(super) async fn export_snapshots(
         wanted.get_or_insert_default().insert(client.locate(&any_key_of(database)).await?.partition);
     }
     let is_wanted = |key: &Key| selection.has(key) && !(export.standalone && key.space() == KeySpace::Main);
-    let mut rdb = RdbExport::new(wanted.is_none(), export.standalone);
+    let cluster = if export.unnamed { None } else { cluster_id(&client).await? };
+    let mut rdb = RdbExport::new(wanted.is_none(), export.standalone, cluster);
     let mut fetcher = Fetcher::new(&client, &folder);
     if export.db.is_none() && selection.prefix.is_empty() {
         for (name, code) in libraries(&client).await? {
@@ -90,7 +101,13 @@ pub(super) async fn export_snapshots(
         let whole = fetcher
             .fetch(partition, &mut spool, |file, snapshot| file.records(snapshot, &mut |_| {}).map(|()| snapshot));
         if let Some(snapshot) = whole.await? {
-            let read = spool.entries(snapshot, &is_wanted, &mut |entry| rdb.add(&mut sink, entry));
+            let read = spool.entries(snapshot, &is_wanted, &mut |entry| {
+                let written = rdb.bytes;
+                rdb.add(&mut sink, entry);
+                if rdb.bytes > written {
+                    free_read_part(&spool_file);
+                }
+            });
             read.map_err(|flaw| unreadable(&folder, &flaw)).and(rdb.written.clone())?;
             spool.discard(snapshot);
         }
@@ -103,15 +120,32 @@ pub(super) async fn export_snapshots(
     }
 }
 
+/// Gives the disk the room of all before the position of `spool`. Keys come from a snapshot's last reading, so the
+/// snapshot shrinks as the export grows.
+fn free_read_part(spool: &File) {
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::fs::{FallocateFlags, fallocate, tell};
+        // Some file systems can't do it.
+        _ = tell(spool)
+            .and_then(|read| fallocate(spool, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, read));
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = spool;
+}
+
 fn any_key_of(database: Database) -> Key {
     Key::in_space(KeySpace::Database(database), b"0").expect("it is short")
 }
 
 impl RdbExport {
-    pub(super) fn new(has_all_spaces: bool, is_for_redis_6: bool) -> Self {
+    pub(super) fn new(has_all_spaces: bool, is_for_redis_6: bool, cluster: Option<String>) -> Self {
         let mut unwritten = Vec::new();
         let begin = if is_for_redis_6 { FileWriter::begin_for_redis_6 } else { FileWriter::begin };
-        let writer = begin(unix_ms(), &mut unwritten);
+        let mut writer = begin(unix_ms(), &mut unwritten);
+        if let Some(id) = cluster {
+            writer.name_cluster(&id, &mut unwritten);
+        }
         let names = has_all_spaces.then(SharedNames::default);
         Self {
             writer,

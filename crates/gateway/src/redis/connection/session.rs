@@ -666,9 +666,9 @@ fn allowed(grant: &Grant, command: &Command) -> Result<(), Denied> {
             })
         }
         _ if flushes_scripts(command) => grant.may(Role::Write),
-        Command::Local(LocalCommand::Persistence(PersistenceCommand::BgSave | PersistenceCommand::BgRewriteAof)) => {
-            grant.may(Role::Admin)
-        }
+        Command::Local(LocalCommand::Persistence(
+            PersistenceCommand::BgSave { .. } | PersistenceCommand::BgRewriteAof,
+        )) => grant.may(Role::Admin),
         Command::Local(LocalCommand::Process(_)) => grant.may(Role::Admin),
         // These show the commands of all tokens, or end their connections.
         Command::Local(LocalCommand::Slowlog(_)) | Command::Session(SessionCommand::Monitor) => grant.may(Role::Admin),

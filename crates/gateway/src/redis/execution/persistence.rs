@@ -9,9 +9,10 @@ use jumpgate_types::redis::{Failure, Reply};
 
 use crate::shared::Shared;
 use crate::shared::clock::micros_now;
-use crate::shared::process::SaveStatus;
+use crate::shared::process::{RedisProcess, SaveStatus};
 
 const SAVING: &str = "Background saving started";
+const REWRITING: &str = "Background append only file rewriting started";
 const NO_JOURNAL: &str =
     "nothing is on disk; `[cluster] journal` turns the journal on, and `jumpgate export` saves keys in a file";
 
@@ -24,24 +25,33 @@ pub(super) fn answer(shared: &Shared, command: PersistenceCommand) -> Result<Rep
         (PersistenceCommand::LastSave, Some(server)) => Ok(Reply::number(server.save_status().saved_at_s)),
         (PersistenceCommand::LastSave, None) if status.nodes.is_empty() => Err(no_journal()),
         (PersistenceCommand::LastSave, None) => Ok(Reply::number(last_save(&status))),
-        // The end of the earlier save would move `LASTSAVE`, although its file lacks the client's last writes.
-        (PersistenceCommand::BgSave, Some(server)) if server.save_status().under_way > 0 => {
-            Err(Failure::generic("Background save already in progress"))
+        (PersistenceCommand::BgSave { may_wait }, Some(server)) => save_in_background(server, may_wait),
+        (PersistenceCommand::BgSave { .. }, None) => rewrite(SAVING),
+        (PersistenceCommand::BgRewriteAof, Some(server)) => {
+            let waits = server.save_status().under_way > 0;
+            Arc::clone(server).rewrite_in_background();
+            shared.core.rewrite_journal();
+            Ok(Reply::status(if waits { "Background append only file rewriting scheduled" } else { REWRITING }))
         }
-        (PersistenceCommand::BgSave, Some(server)) => {
-            drop(Arc::clone(server).save());
-            Ok(Reply::status(SAVING))
-        }
-        (PersistenceCommand::BgSave, None) => rewrite(SAVING),
-        (PersistenceCommand::BgRewriteAof, server) => {
-            // A second save is one that waits, and so will have the client's last writes.
-            let needs_save = |saves: SaveStatus| saves.is_append_only && saves.under_way < 2;
-            if let Some(server) = server.as_ref().filter(|server| needs_save(server.save_status())) {
-                drop(Arc::clone(server).save());
-            }
-            rewrite("Background append only file rewriting started")
-        }
+        (PersistenceCommand::BgRewriteAof, None) => rewrite(REWRITING),
     }
+}
+
+/// `BGSAVE` at `redis-server`. Libraries compare the texts.
+fn save_in_background(server: &Arc<dyn RedisProcess>, may_wait: bool) -> Result<Reply, Failure> {
+    let saves = server.save_status();
+    if saves.is_saving_in_background {
+        return Err(Failure::generic("Background save already in progress"));
+    }
+    // Without `appendonly`, release 0.6.0 has taken the command during a rewrite.
+    if saves.is_rewriting && saves.is_append_only && !may_wait {
+        return Err(Failure::generic(
+            "Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in order to schedule a BGSAVE \
+             whenever possible.",
+        ));
+    }
+    Arc::clone(server).save_in_background();
+    Ok(Reply::status(if saves.is_rewriting { "Background saving scheduled" } else { SAVING }))
 }
 
 fn no_journal() -> Failure {
@@ -81,19 +91,19 @@ pub(super) fn fields(shared: &Shared, name: &str) -> Vec<(&'static str, String)>
     let is_rewriting = own.is_some_and(|own| own.is_rewriting);
     let mut fields = vec![
         ("async_loading", flag(false)),
-        ("rdb_bgsave_in_progress", flag(saves.map_or(is_rewriting, |saves| saves.under_way > 0))),
+        ("rdb_bgsave_in_progress", flag(saves.map_or(is_rewriting, |saves| saves.has_plain_save))),
         ("aof_enabled", flag(saves.map_or(own.is_some(), |saves| saves.is_append_only))),
-        ("aof_rewrite_in_progress", flag(is_rewriting || aof_saves.under_way > 0)),
+        ("aof_rewrite_in_progress", flag(saves.map_or(is_rewriting, |saves| saves.is_rewriting))),
     ];
     let of_journal = own.map(|own| (own.trouble.is_some(), last_save(&status)));
     if let Some((has_failed, saved_at_s)) = saves.map(|saves| (saves.has_failed, saves.saved_at_s)).or(of_journal) {
         fields.extend([("rdb_last_bgsave_status", health(has_failed)), ("rdb_last_save_time", saved_at_s.to_string())]);
     }
-    if let Some(SaveStatus { changes, count, .. }) = saves {
+    if let Some(SaveStatus { changes, count, has_waiting_rewrite, .. }) = saves {
         fields.extend([
             ("rdb_changes_since_last_save", changes.to_string()),
             ("rdb_saves", count.to_string()),
-            ("aof_rewrite_scheduled", flag(false)),
+            ("aof_rewrite_scheduled", flag(has_waiting_rewrite)),
         ]);
     }
     if let Some(NodeJournal { bytes, trouble, .. }) = own {
