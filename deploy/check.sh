@@ -10,6 +10,7 @@
 # | kubernetes.yaml, and what the chart renders | kubernetes-validate, with the schemas of Kubernetes | PyPI |
 # | the resources of the chart's pods, and its check of settings | tests/kubernetes/rendered.py | it uses the YAML library of kubernetes-validate |
 # | the cluster.toml in it | jumpgate on the path, or JUMPGATE=path | cargo build |
+# | the chart's labeller | tests/kubernetes/labeller.py, with mocks | it is left out without the right to a mount namespace |
 # | alerts.yaml | promtool, which also runs alerts.test.yaml | Debian's package prometheus |
 # | the example in docs/operating/proxies.md | nginx -t | Debian's package nginx |
 # | the units of systemd | systemd-analyze verify | systemd |
@@ -209,6 +210,16 @@ if [ -n "$program" ]; then
     good "the cluster.toml in kubernetes.yaml, by jumpgate" configuration "$work/cluster.toml"
 else
     missing "the cluster.toml in kubernetes.yaml, because jumpgate isn't there"
+fi
+
+if [ -n "$program" ]; then
+    status=0
+    python3 -B tests/kubernetes/labeller.py "$program" >"$work/said" 2>&1 || status=$?
+    case $status in
+        0) echo "good: the labeller, by tests/kubernetes/labeller.py" ;;
+        3) echo "left out: the labeller, because this machine allows no mount namespace" ;;
+        *) echo "WRONG: the labeller" && cat "$work/said" && failed=1 ;;
+    esac
 fi
 
 # Some of what it finds it only says, so that it must say nothing. The program needn't be installed here.
