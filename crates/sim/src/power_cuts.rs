@@ -39,7 +39,7 @@ const SEEDS_FOR_AN_UPGRADE: u64 = 3;
 /// In one of this many seeds the nodes object to a promise.
 const SEEDS_WITHOUT_PROMISE: u64 = 4;
 /// The levels of the earlier releases with journals.
-const EARLIER: [Level; 2] = [Level::FOURTH, Level::FIFTH];
+const EARLIER: [Level; 3] = [Level::FOURTH, Level::FIFTH, Level::SIXTH];
 /// The longest pause between two writes.
 const WRITE_EVERY: Duration = Duration::from_millis(60);
 
@@ -67,7 +67,7 @@ impl PowerCuts {
         options.restarts_need_all |= seed.is_multiple_of(SEEDS_WITHOUT_PROMISE);
         let mut upgrade = Rng::new(seed ^ 0x07_9ade);
         let is_upgraded = upgrade.below(SEEDS_FOR_AN_UPGRADE) == 0 && options.releases.is_empty();
-        let earlier = EARLIER[(seed / SEEDS_WITHOUT_PROMISE % 2) as usize];
+        let earlier = EARLIER[(seed / SEEDS_WITHOUT_PROMISE) as usize % EARLIER.len()];
         if is_upgraded {
             options.releases = vec![earlier; 1 + upgrade.below(options.nodes as u64) as usize];
         }
