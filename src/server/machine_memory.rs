@@ -4,9 +4,10 @@
 //! `/proc/self/cgroup` names the group, and `/proc/self/mountinfo` tells where its files are. A container usually has its
 //! own group mounted as the top. Cgroups v1 tell the limits above that too; v2 hides them.
 
-use std::fs;
 use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
 
+use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 
 /// Cgroups v1 write "no limit" as a number near 2^63.
@@ -44,15 +45,16 @@ pub(crate) enum CgroupVersion {
 }
 
 impl MemoryLimit {
-    /// The limit of this process; `None` if `/proc` tells nothing.
+    /// The limit of this process; `None` if `/proc` tells nothing, or if descriptors or memory are too short to read it.
     pub(crate) fn find() -> Option<Self> {
+        let enforced = Self::find_below(Path::new("/")).ok()?;
         let ulimit = getrlimit(Resource::Rss).current.map(|bytes| Self { bytes, origin: LimitOrigin::Ulimit });
-        Self::find_enforced().into_iter().chain(ulimit).min_by_key(|limit| limit.bytes)
+        enforced.into_iter().chain(ulimit).min_by_key(|limit| limit.bytes)
     }
 
     /// Like [`Self::find`], but ignores `ulimit -m`.
     pub(crate) fn find_enforced() -> Option<Self> {
-        Self::find_below(Path::new("/"))
+        Self::find_below(Path::new("/")).ok()?
     }
 
     /// The cgroup that sets this limit, if any.
@@ -60,18 +62,17 @@ impl MemoryLimit {
         if let LimitOrigin::Cgroup(cgroup) = &self.origin { Some(cgroup) } else { None }
     }
 
-    fn find_below(root: &Path) -> Option<Self> {
-        let read = |name| fs::read(root.join(name)).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-        let [machine, groups, mounts] =
-            ["proc/meminfo", "proc/self/cgroup", "proc/self/mountinfo"].map(|name| read(name).unwrap_or_default());
-        let machine =
-            number_after(&machine, "MemTotal:").map(|kib| Self { bytes: kib << 10, origin: LimitOrigin::Machine });
-        let groups = own_and_parents(root, &groups, &mounts).into_iter();
-        let groups =
-            groups.filter_map(|group| Some(Self { bytes: group.limit_bytes()?, origin: LimitOrigin::Cgroup(group) }));
+    pub(super) fn find_below(root: &Path) -> io::Result<Option<Self>> {
+        let machine = number_after(&read_setting(&root.join("proc/meminfo"))?, "MemTotal:");
+        let mut limits = Vec::from_iter(machine.map(|kib| Self { bytes: kib << 10, origin: LimitOrigin::Machine }));
+        let groups = read_setting(&root.join("proc/self/cgroup"))?;
+        let mounts = read_setting(&root.join("proc/self/mountinfo"))?;
         // Among equal limits the outermost group is chosen, because it is charged the most and so reaches the limit
         // first.
-        machine.into_iter().chain(groups.rev()).min_by_key(|limit| limit.bytes)
+        for group in own_and_parents(root, &groups, &mounts).into_iter().rev() {
+            limits.extend(group.limit_bytes()?.map(|bytes| Self { bytes, origin: LimitOrigin::Cgroup(group) }));
+        }
+        Ok(limits.into_iter().min_by_key(|limit| limit.bytes))
     }
 }
 
@@ -84,16 +85,21 @@ impl Cgroup {
         })
     }
 
-    pub(super) fn limit_bytes(&self) -> Option<u64> {
+    /// `None` if the group sets no limit, which cgroups v2 write as `max`.
+    fn limit_bytes(&self) -> io::Result<Option<u64>> {
+        let read = |name| read_setting(&self.folder.join(name));
+        let number = |name| read(name).map(|text| text.trim().parse::<u64>().ok());
         let limits = match self.version {
+            // Only the machine's top group has this file. It has no limit, and its statistics are slow to read.
+            CgroupVersion::V1 if self.folder.join("release_agent").exists() => [None, None],
             CgroupVersion::V1 => {
-                let with_parents = number_after(&self.read("memory.stat"), "hierarchical_memory_limit");
-                [self.number("memory.limit_in_bytes"), with_parents]
+                let with_parents = number_after(&read("memory.stat")?, "hierarchical_memory_limit");
+                [number("memory.limit_in_bytes")?, with_parents]
             }
             // Above `memory.high` the kernel slows a process down so much that its peers declare it down.
-            CgroupVersion::V2 => [self.number("memory.max"), self.number("memory.high")],
+            CgroupVersion::V2 => [number("memory.max")?, number("memory.high")?],
         };
-        limits.into_iter().flatten().min().filter(|bytes| *bytes < UNLIMITED_FROM)
+        Ok(limits.into_iter().flatten().min().filter(|bytes| *bytes < UNLIMITED_FROM))
     }
 
     fn number(&self, name: &str) -> Option<u64> {
@@ -103,6 +109,21 @@ impl Cgroup {
     pub(super) fn read(&self, name: &str) -> String {
         fs::read_to_string(self.folder.join(name)).unwrap_or_default()
     }
+}
+
+/// The text of a file of the kernel. It is empty if this process can never read the file, so that it sets no limit.
+fn read_setting(path: &Path) -> io::Result<String> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        Err(error) if is_shortage(&error) => Err(error),
+        Err(_) => Ok(String::new()),
+    }
+}
+
+/// Whether a read has failed only for the moment, for lack of descriptors or memory.
+fn is_shortage(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::OutOfMemory
+        || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 /// The group of the process, then its parents as far as they are mounted.
@@ -188,7 +209,7 @@ mod tests {
             fs::create_dir_all(path.parent().expect("a parent")).expect("a folder");
             fs::write(path, text).expect("a file");
         }
-        let found = MemoryLimit::find_below(root.folder()).expect("a limit");
+        let found = MemoryLimit::find_below(root.folder()).expect("it is read").expect("a limit");
         let name = |group: &Cgroup| group.folder.strip_prefix(&top).expect("a group").display().to_string();
         (found.bytes / MIB, found.cgroup().map(name))
     }
@@ -236,6 +257,12 @@ mod tests {
     fn files_that_make_no_sense_set_no_limit() {
         assert_eq!(limit("nonsense", "1 2 - cgroup2\n - \n", &[]), (8192, None));
         assert_eq!(limit("0::/\n", V2, &[("memory.max", "-1\n")]), (8192, None));
-        assert_eq!(MemoryLimit::find_below(Scratch::new().folder()), None);
+        assert_eq!(MemoryLimit::find_below(Scratch::new().folder()).ok(), Some(None));
+    }
+
+    #[test]
+    fn only_a_shortage_leaves_the_limit_unknown() {
+        let errors = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::NOENT, Errno::ACCESS];
+        assert_eq!(errors.map(|errno| is_shortage(&errno.into())), [true, true, true, false, false]);
     }
 }
