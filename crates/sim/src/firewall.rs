@@ -7,6 +7,8 @@
 
 use jumpgate_types::base::Slot;
 
+use crate::World;
+
 /// A plane between nodes. Each has one port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plane {
@@ -90,6 +92,19 @@ impl Passage {
             _ => Self::Open,
         };
         rules.iter().filter(|rule| rule.plane == plane).map(effect).max().unwrap_or(Self::Open)
+    }
+}
+
+impl World {
+    /// A firewall answers a packet on the stream `from` one node `to` another with a reset. What is under way is lost, and only
+    /// the sender learns of it.
+    pub fn reject_stream(&mut self, from: Slot, to: Slot) {
+        self.network.break_connection(from, to);
+        let local = self.clock(from);
+        if let Some(node) = &mut self.nodes[from.index()].node {
+            node.handle_broken_stream(local, to);
+            self.settle(from);
+        }
     }
 }
 

@@ -263,3 +263,30 @@ fn a_long_queue_behind_a_script_is_begun_in_parts() {
     assert_eq!(batches_begun_at_once(), 3);
     assert_eq!(with_broken(Rule::HoldsAreBounded, batches_begun_at_once), 12);
 }
+
+/// A reset also loses what the primary says about the reset before it. The asking node sees none of them.
+#[test]
+fn a_long_answer_that_is_lost_in_several_resets_is_asked_for_again_at_once() {
+    let mut world = formed(3, 1);
+    let job = "j".repeat(limits::LONG_BYTES / 5);
+    (0..6).for_each(|_| _ = pipeline(&mut world, [command(&format!("RPUSH a {job}"))]));
+    world.network.delay_min = Duration::from_millis(2);
+    let (primary, copies) = world.copies_of(&key()).expect("it has a primary");
+    let gateway = world.running().into_iter().find(|slot| *slot != primary && !copies.contains(slot));
+    let gateway = gateway.expect("two of three nodes have a copy");
+    let ask = |world: &mut World, attempt, resets| {
+        let pop = request(attempt, 100, 0, command("LPOP a 6"));
+        let Some((shard, Submitted::Later(id))) = world.submit(gateway, pop) else { panic!("it is forwarded") };
+        for _ in 0..resets {
+            world.run(Duration::from_millis(1));
+            world.reject_stream(primary, gateway);
+        }
+        world.run(Duration::from_millis(300));
+        world.take_answer(gateway, shard, id).unwrap_or_else(|| panic!("the attempt {attempt:?} still waits"))
+    };
+    for attempt in [Attempt::First, Attempt::Repeat] {
+        assert!(matches!(ask(&mut world, attempt, 200), Err(Error::OutcomeUnknown(_))), "{attempt:?}");
+    }
+    let Ok(Response::Run(answer)) = ask(&mut world, Attempt::Repeat, 0) else { panic!("the reply is stored") };
+    assert!(matches!(&answer.replies[0], Reply::List(jobs) if jobs.len() == 6));
+}

@@ -17,8 +17,8 @@ use crate::node::View;
 use crate::node::message::{AnswerMessage, NodeMessage, PeerMessage};
 use crate::store::Garbage;
 
-/// The outbox remembers this many of the last extended runs.
-const EXTENDED_MAX: usize = 256;
+/// The outbox remembers this many of the last runs whose answers may be long.
+const WATCHED_MAX: usize = 256;
 
 /// Where the parts of a shard put their replies and messages. Outputs leave in the order in which they were added.
 #[derive(Debug)]
@@ -28,8 +28,8 @@ pub(super) struct Outbox {
     outputs: VecDeque<ShardOutput>,
     /// Each unsent answer with its receiver and the end of the receiver's wait, the oldest first.
     unsent: VecDeque<(NodeId, PeerMessage, Instant)>,
-    /// The origins of repeatable runs for which another node waits longer than usual.
-    extended: VecDeque<Origin>,
+    /// The origins of runs that another node should repeat if the connection for their answers breaks, the newest first.
+    watched: VecDeque<Origin>,
     /// Ids rise in steps of the number of shards, so that an id tells which shard has issued it.
     next_id: u64,
     shards: u16,
@@ -41,7 +41,7 @@ impl Outbox {
             me: options.me,
             outputs: VecDeque::new(),
             unsent: VecDeque::new(),
-            extended: VecDeque::new(),
+            watched: VecDeque::new(),
             next_id: u64::from(id.0),
             shards: options.shards,
         }
@@ -158,22 +158,29 @@ impl Outbox {
             Origin::Client(id) => self.push(ShardOutput::Extended(id)),
             Origin::Peer { node, id, until } => self.answer_until(until, node, id, AnswerMessage::Extended),
         }
+        self.watch_answer(work);
+    }
+
+    /// Includes `work` in [`Self::doubt_answers`], if another node has sent it and may repeat it.
+    pub(super) fn watch_answer(&mut self, work: &Work) {
         if matches!(work.origin, Origin::Peer { .. }) && work.is_repeatable() && !work.has_script() {
-            self.extended.truncate(EXTENDED_MAX - 1);
-            self.extended.push_front(work.origin);
+            self.watched.truncate(WATCHED_MAX - 1);
+            self.watched.push_front(work.origin);
         }
     }
 
-    /// Has the node in `slot` repeat its extended runs, because the connection with their answers has broken. That node
-    /// may have seen a plain end, and would wait for the whole extension. It ignores this for answered runs.
-    pub(super) fn doubt_extended(&mut self, now: Instant, slot: Slot) {
-        for origin in std::mem::take(&mut self.extended) {
-            match origin {
-                Origin::Peer { until, .. } if until <= now => {}
-                Origin::Peer { node, .. } if node.slot == slot => {
-                    self.reply(origin, Err(Error::OutcomeUnknown("the connection for its answer broke".to_owned())));
-                }
-                _ => self.extended.push_back(origin),
+    /// Has the node in `slot` repeat its watched runs, because the connection with their answers has broken. That node may have
+    /// seen a plain end or nothing at all, and would wait for the whole extension. It ignores this for answered runs.
+    ///
+    /// The runs stay watched, because the notice can be lost like the answer:
+    /// 1. A firewall resets the connection at a large packet, and only this node learns of it.
+    /// 2. The notice takes the next connection, together with the rest of the long answer.
+    /// 3. The firewall resets that one too.
+    pub(super) fn doubt_answers(&mut self, now: Instant, slot: Slot) {
+        self.watched.retain(|origin| matches!(origin, Origin::Peer { until, .. } if now < *until));
+        for origin in self.watched.clone() {
+            if matches!(origin, Origin::Peer { node, .. } if node.slot == slot) {
+                self.reply(origin, Err(Error::OutcomeUnknown("the connection for its answer broke".to_owned())));
             }
         }
     }

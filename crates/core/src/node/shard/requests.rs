@@ -186,6 +186,10 @@ impl ShardCore {
 
     /// Registers `work` as a write that waits for its commit. Returns the id under which the replica will answer.
     pub(super) fn begin_writing(&mut self, now: Instant, work: &Work, amplified_bytes: u32) -> RequestId {
+        // A repeat may get a long stored reply, without an extension.
+        if work.is_repeat() {
+            self.outbox.watch_answer(work);
+        }
         let id = self.outbox.id_for(work.origin);
         self.note_in_flight(
             now,
@@ -416,7 +420,7 @@ impl ShardCore {
         }
         let is_lost = |to: NodeId, work: &Work| to.slot == slot && work.is_repeatable();
         self.reroute(now, is_lost, "may have got it when the connection broke");
-        self.outbox.doubt_extended(now, slot);
+        self.outbox.doubt_answers(now, slot);
         let waiting = self.replicas.iter().filter(|replica| replica.awaits_long_ack(slot));
         for partition in waiting.map(replica::Replica::partition).collect::<Vec<_>>() {
             self.with_replica(now, partition, |replica, _| replica.resend_soon(now, slot));
