@@ -470,6 +470,12 @@ impl Keeper {
                     HumanBytes(bytes),
                     begun.elapsed()
                 );
+                if place != self.file {
+                    warn!(
+                        "{} is in memory, because the disk takes no file: don't reboot this machine",
+                        place.display()
+                    );
+                }
                 true
             }
             Err(error) => {

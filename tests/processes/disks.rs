@@ -142,6 +142,12 @@ fn a_stop_with_full_disks_keeps_the_data_in_memory_where_the_next_start_finds_it
         stored.extend(late);
         nodes.iter().for_each(|node| disks.cluster.process(*node).signal("TERM"));
         assert_eq!(nodes.map(|node| disks.cluster.wait(node).code()), [Some(0); 3]);
+        let files = fs::read_dir(memory.file("n1")).expect("the folder is there").flatten();
+        let names = Vec::from_iter(files.map(|file| file.file_name()));
+        assert!(
+            names.iter().all(|name| name == "n1.kept" || name == "n1.kept.moved"),
+            "old files take memory: {names:?}"
+        );
         disks.set("full", stays_full);
         nodes.iter().for_each(|node| disks.cluster.spawn(*node));
         disks.cluster.wait_until_whole();

@@ -77,6 +77,11 @@ impl ControlCore {
         self.advance(now);
     }
 
+    /// Whether this process will write a kept file in a moment.
+    pub(super) fn is_about_to_keep(&self) -> bool {
+        self.departure.as_ref().is_some_and(|departure| matches!(departure.step, Step::Settling(_)))
+    }
+
     pub(super) fn advance_departure(&mut self, now: Instant) {
         let Some(mut departure) = self.departure.take_if(|departure| now >= departure.looks_at) else { return };
         let waited = now.since(departure.since);

@@ -678,6 +678,9 @@ impl ControlCore {
         let informed = informed(member, &self.view, since);
         if !self.keeper.are_files_needed(&self.view, informed, self.journals.disk.has_replaced_inherited) {
             self.keeper.release_files(&mut self.actions);
+        } else if self.is_about_to_keep() && self.journals.disk.trouble.is_some() {
+            // This journal won't replace the kept file, and the next kept file needs its room.
+            self.keeper.maybe_delete_kept_file(&self.view, informed, &mut self.actions);
         }
     }
 
@@ -876,6 +879,14 @@ impl Keeper {
         } else {
             actions.extend(self.file.map(HostAction::Delete));
             self.forget_files(Fate::Delete);
+        }
+    }
+
+    /// Deletes only the kept file, if a node without a journal would. The journal's earlier files stay.
+    fn maybe_delete_kept_file(&mut self, view: &View, informed: SlotSet, actions: &mut VecDeque<HostAction>) {
+        let are_suspect = self.journal.as_ref().is_some_and(|journal| journal.are_suspect);
+        if !are_suspect && !self.are_files_needed(view, informed, true) {
+            actions.extend(self.file.take().map(HostAction::Delete));
         }
     }
 
