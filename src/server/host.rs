@@ -143,7 +143,9 @@ async fn drive_set_aside(keeper: Arc<Keeper>, engine: Arc<Engine>) {
 async fn keep_and_reload(keeper: Arc<Keeper>, engine: &Arc<Engine>, name: &str) {
     // If there is no room for the file, reloading would lose the data, so the node keeps running.
     if keeper.has_room(engine.load().memory_bytes) {
-        info!("most nodes have ended and kept their data: {name} keeps its own, and founds the next cluster with them");
+        info!(
+            "the cluster can't resume without the kept files of other nodes: {name} writes its own, for the next founding"
+        );
         let _ = end_and_write(Arc::clone(&keeper), engine).await;
         reload(keeper, engine, None).await;
     }

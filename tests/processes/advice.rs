@@ -88,8 +88,8 @@ fn a_node_that_is_not_let_in_refuses_requests_before_their_deadline() {
     cluster.put(0, &key, b"value");
     cluster.kill(&[1, 2]);
     (1..3).for_each(|node| cluster.spawn(node));
-    for request in [format!("GET /v1/kv/{key}"), format!("DELETE /v1/kv/{key}"), "GET /v1/kv".to_owned()] {
-        let answer = until("it listens", || cluster.http(1).ask(&request, b"").ok());
+    for request in [&format!("GET /v1/kv/{key}"), &format!("DELETE /v1/kv/{key}"), "GET /v1/kv"] {
+        let answer = until("it listens", || cluster.http(1).ask(request, b"").ok());
         let problem = answer.json().to_string();
         assert!(answer.status == 503 && problem.contains("no leader has let this node in"), "{request}: {problem}");
     }
@@ -104,11 +104,11 @@ fn a_planned_stop_is_no_failure_in_the_log_and_a_restarted_node_logs_no_history(
     cluster.stop(2);
     cluster.spawn(2);
     cluster.wait_until_whole();
-    assert_eq!(logged(&cluster, 0, "n3 has handed over its partitions, and stops").len(), 1);
+    assert_eq!(logged(&cluster, 0, "n3 was told to stop, and other nodes have its partitions").len(), 1);
     cluster.stop(0);
     cluster.spawn(0);
     cluster.wait_until_whole();
-    for history in ["new and empty", "n3 has handed over", "n3 is down", "n3 is up"] {
+    for history in ["new and empty", "n3 was told to stop", "n3 is down", "n3 is up"] {
         assert_eq!(logged(&cluster, 0, history), [""; 0]);
     }
 }

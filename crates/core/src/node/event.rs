@@ -97,7 +97,7 @@ pub enum ControlEvent {
         /// The node.
         node: NodeId,
     },
-    /// A stopping node was declared down after it had handed over its partitions.
+    /// A stopping node was declared down, and other nodes have all its data.
     NodeStopped {
         /// The node.
         node: NodeId,
@@ -342,7 +342,9 @@ impl ControlEvent {
             }
             Self::NodeReturned { node } => format!("{} answers; proposing that it is up", name(node)),
             Self::NodeDown { node } => format!("{} is down: its partitions go to their backups", name(node)),
-            Self::NodeStopped { node } => format!("{} has handed over its partitions, and stops", name(node)),
+            Self::NodeStopped { node } => {
+                format!("{} was told to stop, and other nodes have its partitions", name(node))
+            }
             Self::NodeUp { node } => format!("{} is up as incarnation {}", name(node), node.incarnation),
             Self::Admitted { node } => format!("{} joins as incarnation {}", name(node), node.incarnation),
             Self::Demoted { node, silent_for } => {

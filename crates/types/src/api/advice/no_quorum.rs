@@ -67,7 +67,7 @@ pub fn without_quorum(status: &ClusterStatus, journal: &JournalStatus) -> Option
     let if_not = if is_half {
         let start = if silent.is_empty() { "" } else { "if they have ended, start them: " };
         lines.push(format!("{start}the survivors go on by themselves within seconds if they have every partition"));
-        "otherwise"
+        "otherwise an operator has to decide"
     } else if may_return {
         "if they have ended, starting them isn't enough"
     } else {
