@@ -84,11 +84,9 @@ impl NodeSteering {
 
     /// Plans the memory again whenever the limit of the process changes.
     pub(super) async fn follow_process_limit(self: Arc<Self>) {
-        // One failed read of the cgroup's files would look like a container without a limit.
-        let mut twice = Debounce::new();
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
-            if let Some(limit) = twice.confirm(blocking(MemoryLimit::find).await).flatten() {
+            if let Some(limit) = blocking(MemoryLimit::find).await {
                 let steering = Arc::clone(&self);
                 blocking(move || steering.take_process_limit(limit)).await;
             }
