@@ -292,3 +292,32 @@ fn a_node_loads_a_journal_full_of_deleted_values_within_its_limit() {
     let peak_mib = mib(&cluster, "VmHWM:") - mib(&cluster, "RssFile:");
     assert!(peak_mib < LIMIT_MIB * 3 / 4, "100 MiB of values took {peak_mib} MiB");
 }
+
+/// Around this size the answer passes the primary, but takes the room that a backup would need to keep it.
+#[tokio::test]
+#[ignore = "takes long: run with --include-ignored"]
+async fn a_reply_of_a_fifth_of_the_container_comes_or_is_refused_for_good() {
+    let mut cluster = Cluster::prepare(3, |config| {
+        add_redis(config);
+        let timing = &mut config.timing;
+        [timing.election, timing.lease, timing.down] = [3000, 2800, 2900].map(|ms| Some(Duration::from_millis(ms)));
+    });
+    for node in 0..3 {
+        cluster.start_by(node, Start::with_memory(256));
+        cluster.spawn(node);
+    }
+    cluster.wait_until_whole();
+    let (mut writer, job) = (connect(&cluster).await, vec![b'j'; 100_000]);
+    let push = [vec![&b"RPUSH"[..], b"jobs"], vec![&job[..]; 10]].concat();
+    for megabytes in [50, 3, 3] {
+        for _ in 0..megabytes {
+            assert!(insist(&mut writer, &push).await.starts_with(':'));
+        }
+        for node in 0..3 {
+            let mut reader = Resp::connect((Ipv4Addr::LOCALHOST, cluster.redis_port(node)).into()).await;
+            let answer = reader.ask("LRANGE jobs 0 -1").await;
+            let is_final = answer.starts_with("!ERR ") && answer.ends_with("ask for less at once");
+            assert!(answer.starts_with('[') || is_final, "n{}: {answer}", node + 1);
+        }
+    }
+}

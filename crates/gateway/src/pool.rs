@@ -30,6 +30,8 @@ use tokio::time::Instant;
 
 /// The upper limit of [`Pool::small_bytes`], however large the pool.
 const SMALL_BYTES_MAX: usize = 2 << 20;
+/// A pool is idle while its charges take no more than its fixed size divided by this: the small commands of many clients.
+const IDLE_DIVISOR: usize = 16;
 /// At least this many small charges fit into the fifth of the pool that is left to them.
 const SMALL_CHARGES_MIN: usize = 32;
 /// Connections are many if they take more than this part of the fixed size.
@@ -61,6 +63,8 @@ pub struct Pool {
     used_for: [AtomicUsize; 4],
     /// The part of `used` held by charges that wait to grow.
     waiting: AtomicUsize,
+    /// The part of `used` held by each [`ArrivedMessage`].
+    arrived: AtomicUsize,
     /// Whether the process is near the memory limit of its container or machine.
     is_short: AtomicBool,
     /// When [`Self::is_short`] last changed.
@@ -87,6 +91,18 @@ pub(crate) struct RightOfWay(pub(crate) Charge);
 impl Drop for RightOfWay {
     fn drop(&mut self) {
         self.0.pool.has_given_way.store(false, Ordering::Release);
+    }
+}
+
+/// The charge for a long message from another node, while that is handled.
+#[derive(Debug)]
+pub struct ArrivedMessage(Charge);
+
+impl Drop for ArrivedMessage {
+    fn drop(&mut self) {
+        let bytes = self.0.bytes;
+        self.0.set(0);
+        self.0.pool.arrived.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
 
@@ -144,6 +160,7 @@ impl Pool {
             used: AtomicUsize::new(0),
             used_for: Default::default(),
             waiting: AtomicUsize::new(0),
+            arrived: AtomicUsize::new(0),
             is_short: AtomicBool::new(false),
             short_changed_at: Mutex::new(Instant::now()),
             refusals: AtomicUsize::new(0),
@@ -336,6 +353,22 @@ impl Pool {
             added => added?,
         }
         Ok(charge)
+    }
+
+    /// A charge for a long message of `bytes`, which can't be refused any more.
+    #[must_use]
+    pub fn charge_arrived(self: &Arc<Self>, bytes: usize) -> ArrivedMessage {
+        self.arrived.fetch_add(bytes, Ordering::Relaxed);
+        let mut charge = self.charge(Purpose::Request);
+        charge.set(bytes);
+        ArrivedMessage(charge)
+    }
+
+    /// Whether so little is charged beside `own_bytes` that a wait for other clients would free next to nothing. Connections
+    /// don't count, nor do arrived messages: the caller's own answer may still be one.
+    pub(crate) fn is_idle_beside(&self, own_bytes: usize) -> bool {
+        let ignored = self.used_bytes_for(Purpose::Connection) + self.arrived.load(Ordering::Relaxed) + own_bytes;
+        self.used_bytes().saturating_sub(ignored) <= self.bytes_max / IDLE_DIVISOR
     }
 
     /// Whether a new charge of `bytes` would be granted now.

@@ -140,8 +140,7 @@ impl Incoming {
         let whole = self.reassembler.add(fragment)?;
         self.arriving.iter_mut().for_each(|charge| charge.set(self.reassembler.bytes()));
         let Some(whole) = whole else { return Ok(()) };
-        let mut charge = sink.pool().map(|pool| pool.charge(Purpose::Request));
-        charge.iter_mut().for_each(|charge| charge.set(whole.payload.len()));
+        let charge = sink.pool().map(|pool| pool.charge_arrived(whole.payload.len()));
         let permits = whole.payload.len().div_ceil(self.permit_bytes).min(DECODING_PERMITS);
         let permit = DECODING.acquire_many(permits as u32).await;
         let sink = Arc::clone(sink);

@@ -8,7 +8,7 @@ use arc_swap::Guard;
 use jumpgate_core::node::message::{AnswerMessage, NodeMessage, PeerMessage};
 use jumpgate_core::node::{Destination, ShardOutput, Turn, View};
 use jumpgate_gateway::pool::Charge;
-use jumpgate_gateway::service::{FeedItem, LongAnswer};
+use jumpgate_gateway::service::{FeedItem, LongAnswer, ReceiverRoom};
 use jumpgate_types::base::{InSyncChange, Instant, NodeId, RequestId, ShardId};
 use jumpgate_types::codec::Envelope;
 use smallvec::SmallVec;
@@ -277,9 +277,19 @@ impl Engine {
         let earlier = state.unsent.remove(&(to, *id)).map(|(charge, _)| charge);
         let admit = || {
             let charge = long.charge_for_peer(&self.pool)?;
-            let has_room = |bytes, is_one_value| view.rooms.admit_answer(self.now(), to.slot, bytes, is_one_value);
-            let may_have_room = |bytes, is_one_value| view.rooms.may_admit_answer_later(to.slot, bytes, is_one_value);
-            long.check_receiver(response, has_room, may_have_room).map(|()| charge)
+            let room = |bytes| {
+                let is_one_value = long.is_one_value(response);
+                if view.rooms.admit_answer(self.now(), to.slot, bytes, is_one_value) {
+                    ReceiverRoom::Enough
+                } else if view.rooms.has_room_for_answer(to.slot, bytes, is_one_value) {
+                    ReceiverRoom::AfterOthers
+                } else if view.rooms.may_admit_answer_later(to.slot, bytes, is_one_value) {
+                    ReceiverRoom::TooLittleNow
+                } else {
+                    ReceiverRoom::TooLittleAtRest
+                }
+            };
+            long.check_receiver(room).map(|()| charge)
         };
         match earlier.map_or_else(admit, Ok) {
             Ok(charge) => Some((*id, charge)),

@@ -294,6 +294,12 @@ impl Rooms {
                 && room.answered_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_turn).is_ok()
     }
 
+    /// Whether such an answer is [admitted](Self::admit_answer) once it has its turn.
+    #[must_use]
+    pub fn has_room_for_answer(&self, slot: Slot, bytes: usize, is_one_value: bool) -> bool {
+        bytes as u64 <= answer_bytes_max(self.bytes(slot), is_one_value)
+    }
+
     /// Whether such an answer would be [admitted](Self::admit_answer) if the node in `slot` had its room at rest.
     #[must_use]
     pub fn may_admit_answer_later(&self, slot: Slot, bytes: usize, is_one_value: bool) -> bool {

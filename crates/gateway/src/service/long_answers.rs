@@ -24,6 +24,19 @@ pub struct LongAnswer {
     pub(crate) is_of_write: bool,
 }
 
+/// The room that a node has for a long answer, by its reports.
+#[derive(Clone, Copy, Debug)]
+pub enum ReceiverRoom {
+    /// The answer may be sent now.
+    Enough,
+    /// The answer fits, but another one has just been sent.
+    AfterOthers,
+    /// The answer doesn't fit, but would have fitted lately.
+    TooLittleNow,
+    /// The answer wouldn't have fitted lately either.
+    TooLittleAtRest,
+}
+
 impl LongAnswer {
     /// `None` for a short answer, and for a page of a listing, whose memory is reserved beforehand.
     #[inline]
@@ -50,7 +63,7 @@ impl LongAnswer {
                 charge.set(self.bytes);
                 Ok(charge)
             }
-            result => result.map_err(|refusal| self.error(refusal)),
+            result => result.map_err(|refusal| self.error_at_receiver(refusal)),
         }
     }
 
@@ -61,28 +74,32 @@ impl LongAnswer {
     /// The error to answer instead, if the pool has no room.
     pub fn charge_for_peer(self, pool: &Arc<Pool>) -> Result<Charge, Error> {
         let bytes = if self.is_of_write { 0 } else { 2 * self.bytes };
-        pool.reserve_passage(bytes).map_err(|refusal| self.error(refusal))
+        pool.reserve_passage(bytes).map_err(|refusal| match refusal {
+            Refusal::InUse { .. } if !self.is_of_write && pool.is_idle_beside(0) => Cause::AnswerTooLong.error(),
+            _ => self.error(refusal),
+        })
     }
 
-    /// Asks whether the node that would get this `response` `has_room` for it, or `may_have_room` later, by its size and by whether
-    /// most of it is one value. For a write, its primary has asked before.
+    /// Whether most of `response`, which is this answer, is one value.
+    #[must_use]
+    pub fn is_one_value(self, response: &Response) -> bool {
+        let is_most = |reply: &Reply| matches!(reply, Reply::Text(text) if text.len() > self.bytes / 2);
+        if let Response::Run(run) = response { run.replies.iter().any(is_most) } else { true }
+    }
+
+    /// Asks for the `room` that the receiving node has for so many bytes. For a write, its primary has asked before.
     ///
     /// # Errors
-    /// The error to answer instead, if that node has no room.
-    pub fn check_receiver(
-        self,
-        response: &Response,
-        has_room: impl FnOnce(usize, bool) -> bool,
-        may_have_room: impl FnOnce(usize, bool) -> bool,
-    ) -> Result<(), Error> {
-        let is_most = |reply: &Reply| matches!(reply, Reply::Text(text) if text.len() > self.bytes / 2);
-        let is_one_value = if let Response::Run(run) = response { run.replies.iter().any(is_most) } else { true };
-        if self.is_of_write || has_room(self.bytes, is_one_value) {
-            Ok(())
-        } else if may_have_room(self.bytes, is_one_value) {
-            Err(self.error(Refusal::InUse { bytes: self.bytes }))
-        } else {
-            Err(Cause::AnswerTooLong.error())
+    /// The error to answer instead, if that node can't take the answer now.
+    pub fn check_receiver(self, room: impl FnOnce(usize) -> ReceiverRoom) -> Result<(), Error> {
+        if self.is_of_write {
+            return Ok(());
+        }
+        match room(self.bytes) {
+            ReceiverRoom::Enough => Ok(()),
+            ReceiverRoom::AfterOthers => Err(self.error(Refusal::InUse { bytes: self.bytes })),
+            ReceiverRoom::TooLittleNow => Err(Cause::ReceiverLacksRoom.error()),
+            ReceiverRoom::TooLittleAtRest => Err(Cause::AnswerTooLong.error()),
         }
     }
 
@@ -91,9 +108,17 @@ impl LongAnswer {
         self.is_of_write && (self.bytes <= pool.small_bytes() || pool.counted_bytes() + self.bytes <= pool.size())
     }
 
+    /// Like [`Self::error`], at a node that has received the answer.
+    pub(crate) fn error_at_receiver(self, refusal: Refusal) -> Error {
+        match refusal {
+            Refusal::InUse { .. } if !self.is_of_write => Cause::ReceiverLacksRoom.error(),
+            _ => self.error(refusal),
+        }
+    }
+
     /// The error that replaces a refused answer. A gateway repeats its request after these errors, except for a read
     /// that can never fit.
-    pub(crate) fn error(self, refusal: Refusal) -> Error {
+    fn error(self, refusal: Refusal) -> Error {
         match refusal {
             _ if self.is_of_write => Error::OutcomeUnknown(format!("it was executed, but {IN_USE}")),
             Refusal::InUse { .. } => Error::Busy(IN_USE.to_owned()),

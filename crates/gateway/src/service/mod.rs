@@ -30,8 +30,8 @@ use jumpgate_types::api::{
 };
 use jumpgate_types::base::{Blob, FollowerMode, KeyHash, Level, NodeId, PartitionId, Seq, Slot, SlotSet, StringSink};
 use jumpgate_types::redis::{TopicCount, TopicKind};
-pub use long_answers::LongAnswer;
 pub(crate) use long_answers::SHORT_BYTES_MAX;
+pub use long_answers::{LongAnswer, ReceiverRoom};
 pub use subscribers::{FeedEnd, FeedItem, FeedSender, FeedSubscription};
 
 /// A boxed future that can be sent between threads.

@@ -24,14 +24,23 @@ pub enum Cause {
     MemoryInUse,
     /// The request needs a higher level than the cluster has, as far as the refusing node knows.
     AboveLevel,
-    /// The asking node hasn't had the room for the answer to this read lately, so a long wait is of no use. Releases before 0.6.0
-    /// don't know this cause.
+    /// A node on its way hasn't had the room for the answer to this read lately, or has none although it is idle. So a long wait
+    /// is of no use. Releases before 0.6.0 don't know this cause.
     AnswerTooLong,
+    /// The asking node has no room for the answer to this read. Only that node knows whether other clients take the room. Releases
+    /// before 0.7.0 don't know this cause.
+    ReceiverLacksRoom,
 }
 
 impl Cause {
-    const ALL: [Self; 5] =
-        [Self::TurnExpired, Self::KeptBusy, Self::MemoryInUse, Self::AboveLevel, Self::AnswerTooLong];
+    const ALL: [Self; 6] = [
+        Self::TurnExpired,
+        Self::KeptBusy,
+        Self::MemoryInUse,
+        Self::AboveLevel,
+        Self::AnswerTooLong,
+        Self::ReceiverLacksRoom,
+    ];
 
     /// The frozen text that stands for this cause in an error's detail.
     pub(super) const fn code(self) -> &'static str {
@@ -41,6 +50,7 @@ impl Cause {
             Self::MemoryInUse => "the memory for large commands is in use",
             Self::AboveLevel => "this works only after the cluster's upgrade is finished (jumpgate upgrade --finish)",
             Self::AnswerTooLong => "the reply needs more memory than the client's node has left; ask for less at once",
+            Self::ReceiverLacksRoom => "the client's node has no room for the reply at the moment",
         }
     }
 
@@ -52,7 +62,8 @@ impl Cause {
             Self::KeptBusy => "scripts or long commands have kept ",
             Self::MemoryInUse => "the memory for large commands is in use",
             Self::AboveLevel => "this works only after the cluster's upgrade is finished (jumpgate upgrade --finish)",
-            Self::AnswerTooLong => "the reply needs more memory than the client's node has left; ask for less at once",
+            Self::AnswerTooLong => "the reply needs more memory than a node on its way has left; ask for less at once",
+            Self::ReceiverLacksRoom => "the client's node has no room for the reply at the moment",
         }
     }
 
@@ -128,10 +139,11 @@ mod tests {
     use crate::redis::{ErrorCode, Failure, Reply};
 
     /// A line has a type, its bytes in hexadecimal, and the cause. Release 0.1.0 has none of these errors.
-    const RECORDED: [&str; 3] = [
+    const RECORDED: [&str; 4] = [
         include_str!("../../../../tests/upgrades/0.2.0/causes.txt"),
         include_str!("../../../../tests/upgrades/0.3.0/causes.txt"),
         include_str!("../../../../tests/upgrades/0.4.0/causes.txt"),
+        include_str!("../../../../tests/upgrades/0.6.0/causes.txt"),
     ];
 
     /// The bytes and the cause of each recorded value of this type.
@@ -163,7 +175,7 @@ mod tests {
     }
 
     fn released_causes() -> impl Iterator<Item = Cause> {
-        Cause::ALL.into_iter().filter(|cause| *cause != Cause::AnswerTooLong)
+        Cause::ALL.into_iter().filter(|cause| *cause != Cause::ReceiverLacksRoom)
     }
 
     #[test]

@@ -161,7 +161,7 @@ impl Cause {
         let detail = self.code().to_owned();
         match self {
             Self::TurnExpired | Self::KeptBusy => Error::DeadlineBefore(detail),
-            Self::MemoryInUse | Self::AnswerTooLong => Error::Busy(detail),
+            Self::MemoryInUse | Self::AnswerTooLong | Self::ReceiverLacksRoom => Error::Busy(detail),
             Self::AboveLevel => Error::BadRequest(detail),
         }
     }

@@ -1,7 +1,9 @@
 //! Charges the pool for replies that have arrived from primaries, until their connection has written them.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{Error, Response};
 use jumpgate_types::redis::Reply;
 use tokio::time::Instant;
@@ -9,6 +11,10 @@ use tokio::time::Instant;
 use super::command_charge::{FREE_BYTES, own_bytes};
 use crate::pool::{Charge, PAUSE, Pool, Purpose, Refusal};
 use crate::service::{LongAnswer, SHORT_BYTES_MAX};
+
+/// A read that finds no room in an idle pool is repeated for this long, because freed memory returns only after a moment. With a
+/// last pause and attempt, its client has the error within two seconds.
+const IDLE_REFUSALS_FOR: Duration = Duration::from_millis(750);
 
 /// The replies of one pipeline or blocking command. See [`LongAnswer`].
 #[derive(Debug, Default)]
@@ -18,6 +24,8 @@ pub(crate) struct UnreadReplies {
     charge: Option<Charge>,
     /// The first answer that was dropped since the last wait.
     dropped: Option<LongAnswer>,
+    /// Since when answers have lacked room although the pool was idle.
+    refused_idle_since: Option<Instant>,
 }
 
 impl UnreadReplies {
@@ -45,7 +53,31 @@ impl UnreadReplies {
         {
             answer = Err(error);
         }
-        answer
+        if answer.is_ok() {
+            self.refused_idle_since = None;
+        }
+        answer.map_err(|error| self.judge_refusal(pool, error))
+    }
+
+    /// Turns the `error` of a read whose answer lacks room into a final one, if no other client has taken that room for a while.
+    #[cold]
+    fn judge_refusal(&mut self, pool: &Pool, error: Error) -> Error {
+        if !matches!(Cause::of(&error), Some(Cause::ReceiverLacksRoom | Cause::AnswerTooLong)) {
+            return error;
+        }
+        // Replies that have arrived count as those of others, because they leave in time.
+        let reserved_bytes = self.charge.as_ref().map_or(0, Charge::bytes).saturating_sub(self.bytes);
+        if !pool.is_idle_beside(reserved_bytes) {
+            self.refused_idle_since = None;
+            return error;
+        }
+        if self.refused_idle_since.get_or_insert_with(Instant::now).elapsed() < IDLE_REFUSALS_FOR {
+            // After this error the lane pauses, and doesn't give up yet.
+            return Cause::MemoryInUse.error();
+        }
+        self.refused_idle_since = None;
+        self.dropped = None;
+        Error::BadRequest(Cause::AnswerTooLong.message().to_owned())
     }
 
     fn admit_long(
@@ -69,7 +101,11 @@ impl UnreadReplies {
                 Err(refusal) => {
                     let may_fit = long.bytes <= pool.charge_bytes_max(Purpose::Request);
                     self.dropped = self.dropped.or(may_fit.then_some(long));
-                    return Err(long.error(if may_fit { Refusal::InUse { bytes: total } } else { refusal }));
+                    return Err(long.error_at_receiver(if may_fit {
+                        Refusal::InUse { bytes: total }
+                    } else {
+                        refusal
+                    }));
                 }
             }
         }
@@ -149,6 +185,25 @@ mod tests {
     use super::*;
 
     const MIB: usize = 1 << 20;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_read_that_lacks_room_in_an_idle_pool_is_refused_for_good() {
+        let is_final_after = async |cause: Cause, others_mib: usize| {
+            let (pool, mut unread) = (Pool::new(40 * MIB), UnreadReplies::default());
+            let mut others = pool.charge(Purpose::Unread);
+            others.set(others_mib * MIB);
+            let _own_answer = pool.charge_arrived(30 * MIB);
+            let mut is_final = || matches!(unread.admit(&pool, Err(cause.error()), false), Err(Error::BadRequest(_)));
+            assert!(!is_final(), "freed memory may return");
+            tokio::time::sleep(IDLE_REFUSALS_FOR).await;
+            is_final()
+        };
+        for cause in [Cause::ReceiverLacksRoom, Cause::AnswerTooLong] {
+            assert!(is_final_after(cause, 1).await, "{cause:?}");
+            assert!(!is_final_after(cause, 10).await, "{cause:?}");
+        }
+        assert!(!is_final_after(Cause::MemoryInUse, 0).await, "the primary may be busy");
+    }
 
     #[test]
     fn a_reply_in_parts_grows_as_far_as_a_whole_one_if_the_process_has_room_for_its_copy() {
