@@ -14,7 +14,7 @@ use crate::service::{LongAnswer, SHORT_BYTES_MAX};
 
 /// A read that finds no room in an idle pool is repeated for this long, because freed memory returns only after a moment. With a
 /// last pause and attempt, its client has the error within two seconds.
-const IDLE_REFUSALS_FOR: Duration = Duration::from_millis(750);
+const IDLE_REFUSALS_FOR: Duration = Duration::from_millis(1200);
 
 /// The replies of one pipeline or blocking command. See [`LongAnswer`].
 #[derive(Debug, Default)]
@@ -62,7 +62,8 @@ impl UnreadReplies {
     /// Turns the `error` of a read whose answer lacks room into a final one, if no other client has taken that room for a while.
     #[cold]
     fn judge_refusal(&mut self, pool: &Pool, error: Error) -> Error {
-        if !matches!(Cause::of(&error), Some(Cause::ReceiverLacksRoom | Cause::AnswerTooLong)) {
+        let cause = Cause::of(&error);
+        if !matches!(cause, Some(Cause::ReceiverLacksRoom | Cause::AnswerTooLong)) {
             return error;
         }
         // Replies that have arrived count as those of others, because they leave in time.
@@ -72,8 +73,8 @@ impl UnreadReplies {
             return error;
         }
         if self.refused_idle_since.get_or_insert_with(Instant::now).elapsed() < IDLE_REFUSALS_FOR {
-            // After this error the lane pauses, and doesn't give up yet.
-            return Cause::MemoryInUse.error();
+            // After `AnswerTooLong` the lane could give up first, with an error that invites a repeat.
+            return if cause == Some(Cause::AnswerTooLong) { Cause::MemoryInUse.error() } else { error };
         }
         self.refused_idle_since = None;
         self.dropped = None;
@@ -133,6 +134,8 @@ impl UnreadReplies {
         self.settle();
         let Some((dropped, charge)) = self.dropped.take().zip(self.charge.as_mut()) else { return };
         let (bytes, begun) = (self.bytes + dropped.bytes, Instant::now());
+        let idle_ends = self.refused_idle_since.map(|since| since + IDLE_REFUSALS_FOR);
+        let deadline = deadline.into_iter().chain(idle_ends).min();
         let exceeds_at = deadline.filter(|_| dropped.is_of_write).map(|at| begun + (at - begun) / 2);
         while grow(charge, bytes).is_err() && deadline.is_none_or(|at| Instant::now() + PAUSE < at) {
             if exceeds_at.is_some_and(|at| at <= Instant::now()) && charge.pool().may_exceed(dropped.bytes) {
