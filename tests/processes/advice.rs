@@ -93,6 +93,9 @@ fn a_node_that_is_not_let_in_refuses_requests_before_their_deadline() {
         let problem = answer.json().to_string();
         assert!(answer.status == 503 && problem.contains("no leader has let this node in"), "{request}: {problem}");
     }
+    // The gateway would repeat the requests of a file for the whole minute, which is longer than a test's client waits.
+    let answer = cluster.http(1).ask("GET /v1/files/report?timeout=60s", b"").expect("an answer");
+    assert_eq!(answer.status, 503);
     let urls = [1, 2, 0].map(|node| format!("http://127.0.0.1:{}", cluster.port(node))).join(",");
     let output = program(&["get", &key]).env("JUMPGATE_URL", urls).output().expect("it starts");
     assert_eq!(String::from_utf8_lossy(&output.stdout).trim_end(), "value");

@@ -300,6 +300,10 @@ impl Core for Engine {
         alive && is_member && counts && !view.stopping.contains(view.me.slot)
     }
 
+    fn is_left_out(&self) -> bool {
+        self.view.load().is_left_out
+    }
+
     fn is_degraded(&self) -> bool {
         self.view.load().is_degraded(self.now())
     }
@@ -316,6 +320,9 @@ impl Core for Engine {
 
     fn subscribe(&self) -> BoxFuture<'_, Result<FeedSubscription, Error>> {
         Box::pin(async move {
+            if let Some(error) = self.view.load().refusal_if_left_out() {
+                return Err(error);
+            }
             // The feed also ends under this lock. So a new client either finds the feed active or starts it.
             let viewer = self.with_shard(FEED_SHARD, |state, now| {
                 if self.viewers.fetch_add(1, Ordering::AcqRel) == 0 {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use jumpgate_requests::blocking::Faults;
 use jumpgate_requests::lane::Place;
-use jumpgate_types::api::{HashSlotMap, Key, Location, PartitionMap, PartitionState, Prospect};
+use jumpgate_types::api::{Error, HashSlotMap, Key, Location, PartitionMap, PartitionState, Prospect};
 use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{
     ClusterId, Epoch, Generation, Instant, KeyHash, Level, LogIndex, NodeId, Options, PartitionId, PartitionRecord,
@@ -209,6 +209,13 @@ impl View {
     #[must_use]
     pub fn is_degraded(&self, now: Instant) -> bool {
         self.settings.is_some() && self.degraded_from.is_some_and(|from| now >= from)
+    }
+
+    /// The error for every request, while the cluster doesn't let this process in.
+    #[must_use]
+    pub fn refusal_if_left_out(&self) -> Option<Error> {
+        let detail = "no leader has let this node in: ask another node, and see `jumpgate status`";
+        self.is_left_out.then(|| Error::NoQuorum(detail.to_owned()))
     }
 
     /// Whether this node leads.

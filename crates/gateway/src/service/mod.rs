@@ -235,6 +235,11 @@ pub trait Core: Send + Sync + 'static {
         false
     }
 
+    /// Whether this process hears a cluster that doesn't let it in. It refuses requests, and repeating them is of no use.
+    fn is_left_out(&self) -> bool {
+        false
+    }
+
     /// The level of the cluster, as far as this node knows. Clients can store only what nodes of this level understand.
     fn level(&self) -> Level {
         Level::FIRST

@@ -120,6 +120,7 @@ impl SentWrite {
             match attempts.on_answer(&operation, &answer, base::Instant::ZERO + begun.elapsed()) {
                 Decision::Accept => return answer,
                 Decision::Unknown(error) => return Err(*error),
+                Decision::Repeat(_) if core.is_left_out() => return attempts.take_unknown().map_or(answer, Err),
                 Decision::Repeat(pause) => tokio::time::sleep(pause).await,
             }
             if let Some(Err(error)) = arrival.map(|arrival| arrival.check(core)) {

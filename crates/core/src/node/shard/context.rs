@@ -115,12 +115,6 @@ impl Context {
         Error::Unavailable { partition, detail }
     }
 
-    /// The error for every request at a process that its cluster doesn't let in.
-    pub(super) fn left_out(&self) -> Option<Error> {
-        let detail = "no leader has let this node in: ask another node, and see `jumpgate status`";
-        self.view.is_left_out.then(|| Error::NoQuorum(detail.to_owned()))
-    }
-
     /// The error for a partition without a copy in memory. Clients try again while a journal may still bring it back.
     pub(super) fn no_copy(&self, partition: PartitionId) -> Error {
         if !self.view.awaited.contains(partition) {

@@ -95,7 +95,7 @@ impl Listings {
         let Some(gather) = self.gathers.get_mut(&id) else { return };
         gather.ask_again_at = now + ASK_AGAIN_AFTER;
         let Some(settings) = context.view.settings else {
-            if let Some(error) = context.left_out() {
+            if let Some(error) = context.view.refusal_if_left_out() {
                 self.fail(id, error, outbox);
             }
             return;

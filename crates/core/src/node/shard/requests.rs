@@ -43,7 +43,7 @@ impl ShardCore {
         }
         let key = work.request.operation.key().expect("a listing is gathered, not routed");
         let Some(partition) = self.context.view.partition_of(key.as_bytes()) else {
-            return match self.context.left_out() {
+            return match self.context.view.refusal_if_left_out() {
                 Some(error) => self.outbox.reply(work.origin, Err(error)),
                 None => self.wait(work),
             };
