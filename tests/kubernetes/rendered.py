@@ -96,6 +96,10 @@ def an_upgrade_fails_with_a_setting_from_which_no_node_starts() -> None:
         all_files,
         unnamed,
         f"{named},settings.JUMPGATE_CLUSTER_KEEP=/own",
+        # Only the nodes can have these files.
+        f"{volume},extraVolumes[0].persistentVolumeClaim.claimName=held,settings.JUMPGATE_SECURITY_TOKENS_FILE=/own/a",
+        "podAnnotations.inject=yes,settings.JUMPGATE_SECURITY_TOKENS_FILE=/injected/tokens",
+        "podLabels.inject=yes,extraEnv[0].name=JUMPGATE_SECURITY_TOKENS_FILE,extraEnv[0].value=/injected/tokens",
     ):
         ended = run_first_hook(values)
         assert ended.returncode == 0, (values, ended.stderr)
@@ -105,6 +109,8 @@ def an_upgrade_fails_with_a_setting_from_which_no_node_starts() -> None:
         ("settings.JUMPGATE_LIMITS_THREADS=many", "JUMPGATE_LIMITS_THREADS"),
         ("settings.JUMPGATE_REDIS_REPLICA=6380", "6380"),
         ("extraEnv[0].name=JUMPGATE_LOG_FORMAT,extraEnv[0].value=xml", "JUMPGATE_LOG_FORMAT"),
+        ("settings.JUMPGATE_SECURITY_TOKENS_FILE=/misspelt/tokens", "misspelt"),
+        ("podAnnotations.inject=yes,settings.JUMPGATE_LIMITS_THREADS=many", "JUMPGATE_LIMITS_THREADS"),
         ("auth.tokens={app write no-hash}", "tokens"),
     ):
         ended = run_first_hook(values)

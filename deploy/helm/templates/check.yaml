@@ -10,23 +10,53 @@ upgrade is about to make, so one Secret stands in for the chart's volumes. Nothi
 {{- if not .Values.auth.existingSecret }}
 {{- $tokens = concat $tokens .Values.auth.tokens }}
 {{- end }}
-{{- $files := dict "cluster.toml" (include "jumpgate.configuration" (list . .Values.settings)) "secret" (sha256sum $name) "tokens" (join "\n" $tokens) "zone" "" }}
-{{- if .Values.tls.enabled }}
-{{- $authority := genCA "stand-in authority" 3650 }}
-{{- $made := genSignedCert "stand-in" nil nil 3650 $authority }}
-{{- $_ := merge $files (dict "tls.crt" $made.Cert "tls.key" $made.Key "ca.crt" $authority.Cert) }}
+{{- $folders := list "/etc/jumpgate" "/run/jumpgate" }}
+{{- range $folder, $isThere := dict "/run/auth" .Values.auth.enabled "/run/tls" .Values.tls.enabled "/run/client-tls" (include "jumpgate.asksForCertificates" .) "/run/zone" (.Values.zones).enabled }}
+{{- if $isThere }}
+{{- $folders = append $folders $folder }}
+{{- end }}
 {{- end }}
 
-{{- /* Of the user's volumes it gets only those that a setting names. */}}
-{{- $values := values (.Values.settings | default dict) }}
+{{- /*
+Settings stay unchecked if they name a file that only the nodes can have: one on a claim, which a node may hold, or one that a
+webhook may inject because of the pods' annotations or labels.
+*/}}
+{{- $claims := list }}
+{{- range .Values.extraVolumes }}
+{{- if .persistentVolumeClaim }}
+{{- $claims = append $claims .name }}
+{{- end }}
+{{- end }}
+{{- $unseen := list }}
+{{- if or .Values.podAnnotations .Values.podLabels }}
+{{- $unseen = list "^/" }}
+{{- end }}
+{{- range .Values.extraVolumeMounts }}
+{{- if has .name $claims }}
+{{- $unseen = append $unseen (print "^" (regexQuoteMeta .mountPath)) }}
+{{- end }}
+{{- end }}
+{{- $checked := set (omit . "Values") "Values" (deepCopy .Values) }}
+{{- $values := list }}
+{{- range $setting, $value := .Values.settings }}
+{{- if and $unseen (regexMatch (join "|" $unseen) (toString $value)) }}
+{{- $_ := unset $checked.Values.settings $setting }}
+{{- else }}
+{{- $values = append $values $value }}
+{{- end }}
+{{- end }}
 {{- $variables := list }}
 {{- range deepCopy (.Values.extraEnv | default list) }}
+{{- if not (and $unseen (regexMatch (join "|" $unseen) (toString .value))) }}
 {{- $values = append $values (.value | default "") }}
 {{- range pick (.valueFrom | default dict) "secretKeyRef" "configMapKeyRef" }}
 {{- $_ := set . "optional" true }}
 {{- end }}
 {{- $variables = append $variables . }}
 {{- end }}
+{{- end }}
+
+{{- /* Of the user's volumes it gets only those that a checked setting names. */}}
 {{- $mounts := list }}
 {{- $mounted := list }}
 {{- range $mount := .Values.extraVolumeMounts }}
@@ -35,11 +65,11 @@ upgrade is about to make, so one Secret stands in for the chart's volumes. Nothi
 {{- $mounted = append $mounted $mount.name }}
 {{- end }}
 {{- end }}
-{{- $folders := list "/etc/jumpgate" "/run/jumpgate" }}
-{{- range $folder, $isThere := dict "/run/auth" .Values.auth.enabled "/run/tls" .Values.tls.enabled "/run/client-tls" (include "jumpgate.asksForCertificates" .) "/run/zone" (.Values.zones).enabled }}
-{{- if $isThere }}
-{{- $folders = append $folders $folder }}
-{{- end }}
+{{- $files := dict "cluster.toml" (include "jumpgate.configuration" (list $checked $checked.Values.settings)) "secret" (sha256sum $name) "tokens" (join "\n" $tokens) "zone" "" }}
+{{- if .Values.tls.enabled }}
+{{- $authority := genCA "stand-in authority" 3650 }}
+{{- $made := genSignedCert "stand-in" nil nil 3650 $authority }}
+{{- $_ := merge $files (dict "tls.crt" $made.Cert "tls.key" $made.Key "ca.crt" $authority.Cert) }}
 {{- end }}
 apiVersion: v1
 kind: Secret
@@ -72,7 +102,7 @@ spec:
           image: {{ .Values.image }}
           args: [check, --config, /etc/jumpgate/cluster.toml, --node, {{ .Release.Name }}-0]
           env:
-            {{- include "jumpgate.variables" . | nindent 12 }}
+            {{- include "jumpgate.variables" $checked | nindent 12 }}
             {{- range $variables }}
             - {{ toJson . }}
             {{- end }}
