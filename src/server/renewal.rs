@@ -52,7 +52,7 @@ pub(super) async fn run(certificate: impl Renewable, counters: Arc<Counters>, sh
             Err(error) => {
                 let message = error.to_string();
                 if last_warning.is_new(&message) {
-                    warn!("{message}; this node keeps its previous certificate until that expires");
+                    warn!("{message}; this node keeps its previous certificate and authorities");
                 }
             }
         }

@@ -37,7 +37,9 @@ impl ClientCertificate {
             Err(rustls::Error::InconsistentKeys(_)) => {
                 Err(BadCertificate::Key("it is not the key of the certificate".to_owned()))
             }
-            Err(error @ rustls::Error::InvalidCertificate(_)) => Err(BadCertificate::Certificate(error.to_string())),
+            Err(error @ rustls::Error::InvalidCertificate(_)) => {
+                Err(BadCertificate::Certificate(format!("it has to be of X.509 version 3 ({error})")))
+            }
             Err(error) => Err(BadCertificate::Key(error.to_string())),
         }
     }

@@ -110,6 +110,7 @@ impl TlsIdentity {
             rustls::Error::InconsistentKeys(_) => {
                 invalid(TlsFile::Key, "it is not the key of the certificate; put both there together")
             }
+            rustls::Error::InvalidCertificate(_) => invalid(TlsFile::Certificate, format!("it can't be read; it has to be of X.509 version 3, for which `openssl x509 -req` needs -extfile ({error})")),
             error => invalid(TlsFile::Key, format!("it can't be used with the certificate: {error}")),
         })?;
         let chain = own.cert.clone();
