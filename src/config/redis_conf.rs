@@ -205,7 +205,8 @@ impl RedisConf {
             Some((_, why)) => return Err(format!("{name}: {why}")),
             None => {}
         }
-        if values.is_empty() && may_lack_value(&name) {
+        let is_empty_choice = values == [""] && ["daemonize", "supervised"].contains(&name.as_str());
+        if values.is_empty() && may_lack_value(&name) || is_empty_choice {
             self.without_value.push(name);
             return Ok(());
         }

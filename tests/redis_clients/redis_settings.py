@@ -115,7 +115,10 @@ def an_option_without_its_value_or_a_missing_address_is_a_warning(folder: Folder
         ([*port, *password, "--masterauth"], "masterauth"),
         (["--masterauth", *password], "masterauth"),
         (["--logfile", "--appendonly", "yes", *password], "logfile"),
+        (["--daemonize", "", *password], "daemonize"),
+        (["--supervised", "", *password], "supervised"),
         ([file], "masterauth"),
+        (["--bind", "127.0.0.1", "fe80::1", *password], "bind: [fe80::1]"),
         (["--bind", "127.0.0.1", "203.0.113.7", *password], "bind: 203.0.113.7"),
     ):
         server = folder.start(*arguments, says=f"warning: {named}")

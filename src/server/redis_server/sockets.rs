@@ -82,8 +82,11 @@ fn listen_on_all(conf: &RedisConf, port: u16) -> Result<Vec<TcpListener>, BindEr
             Ok(listener) => listeners.push(listener),
             Err(error) => match Errno::from_io_error(&error) {
                 Some(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT) if is_optional => {}
-                // Many containers lack all of IPv6. A Unix socket is enough there.
-                Some(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT) if at.is_ipv6() => warn_of(&cannot(at, error)),
+                // Many containers lack all of IPv6. A Unix socket is enough there. A link-local address
+                // without an interface of this machine is invalid.
+                Some(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT | Errno::INVAL | Errno::NODEV) if at.is_ipv6() => {
+                    warn_of(&cannot(at, error))
+                }
                 Some(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT) => missing.push(cannot(at, error)),
                 _ => return Err(cannot(at, error)),
             },
