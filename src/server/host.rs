@@ -194,8 +194,9 @@ async fn end_and_write(keeper: Arc<Keeper>, engine: &Arc<Engine>) -> Result<bool
             break;
         } else if tries.is_multiple_of(WARN_EVERY.as_secs()) {
             warn!(
-                "this node doesn't end yet, because its data is on no disk. Make room in its folder: it tries again every \
-                 second. A second SIGTERM or SIGINT ends it at once, and loses that data"
+                "this node doesn't end yet, because it can't write its kept file, and no journal has its last writes. Make room in \
+                 its folder: it tries again every second. A second SIGTERM or SIGINT ends it at once, and loses what no other \
+                 file has"
             );
         }
         tokio::time::sleep(WRITES_AGAIN_EVERY).await;

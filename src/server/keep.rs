@@ -49,7 +49,7 @@ pub(super) fn tell_unwritten(keeper: Option<&Arc<Keeper>>) -> bool {
     let writing = keeper.filter(|keeper| keeper.is_writing.load(Ordering::Relaxed));
     if let Some(keeper) = writing {
         warn!(
-            "{} got a second signal and ends at once: its data is lost, because the file isn't complete",
+            "{} got a second signal and ends at once: the file isn't complete, so its data is lost unless another file has it",
             keeper.node
         );
     }

@@ -90,9 +90,10 @@ pub(crate) fn redis_server(config: &Config, sockets: RedisSockets, redis: RedisS
     }
     // The folder and the sockets may refuse the start, which a daemon could no longer tell its launcher.
     let mut notes = Vec::new();
-    let found = match EarlierJournal::find(&redis.folder, &redis.conf, config, &mut notes)? {
+    let folder = Arc::clone(&redis.folder);
+    let found = match EarlierJournal::find(&folder, &redis.conf, config, &mut notes)? {
         Some(journal) => Found::EarlierJournal(Box::new(journal)),
-        None => Found::Source(redis.folder.prepare(config, &mut notes)?),
+        None => Found::Source(folder.prepare(config, &mut notes)?),
     };
     let sockets = sockets.complete(config)?;
     let launch = Launch::begin(&redis.conf, &redis.folder.path, config.redis_socket(Slot(0)));
@@ -105,14 +106,14 @@ pub(crate) fn redis_server(config: &Config, sockets: RedisSockets, redis: RedisS
     notes.iter().for_each(|line| out.print(&redis.log_format.printed(line)));
     let result = workers::run(workers::count(config, 1), redis.run(config, sockets, found, &launch, out));
     // A launcher starts the next server when the file with the process ID is gone, so the folder's lock goes first.
-    drop(redis);
+    drop(folder);
     drop(launch);
     result
 }
 
 impl RedisServer {
     async fn run(
-        &self,
+        mut self,
         config: &Config,
         mut sockets: Sockets,
         found: Found<'_>,
@@ -120,14 +121,24 @@ impl RedisServer {
         out: Lines,
     ) -> Result<(), ServerError> {
         let signal = stop_signal().map_err(ServerError::system("waiting for signals"))?;
-        let print = |line: &str| out.print(&self.log_format.printed(line));
+        let log_format = self.log_format;
+        let print = |line: &str| out.print(&log_format.printed(line));
+        let mut config = config.clone();
         let source = match found {
             Found::Source(source) => source,
             Found::EarlierJournal(journal) => {
-                print(&Box::pin(journal.retire()).await?);
-                self.folder.prepare(config, &mut Vec::new())?
+                match Box::pin(journal.retire()).await {
+                    Ok(line) => print(&line),
+                    Err(line) => {
+                        warn!("{line}");
+                        self.folder = journal.folder;
+                        config = journal.config;
+                    }
+                }
+                self.folder.prepare(&config, &mut Vec::new())?
             }
         };
+        let config = &config;
         let mut clients = std::mem::take(&mut sockets.clients);
         clients.gateway.take_if(|_| !self.has_http);
         let introduction = self.introduction(config, &clients);
@@ -180,7 +191,7 @@ impl RedisServer {
             dev::until_ready(std::slice::from_ref(&server)).await;
             print(&introduction);
             launch.notify("STATUS=Ready to accept connections\nREADY=1\n");
-            Arc::clone(&saves).save_when_due().await;
+            tokio::join!(Arc::clone(&saves).save_when_due(), saves.watch_folder());
         };
         let asked = tokio::select! {
             asked = told_to_stop => asked,

@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use blake3::{Hash, Hasher};
 use jumpgate_rdb::{Author, manifest};
@@ -15,6 +16,7 @@ use jumpgate_tools::AtomicFile;
 use crate::server::private_files::{sync_folder, unless_missing};
 
 const NOTICE: &str = "jumpgate has later writes in its journal. Start it and stop it cleanly, or delete this line to load its last save.\n";
+const UNIX_SECONDS_DIGITS: usize = 10;
 
 /// A file that Redis loads, whether it exists or not.
 #[derive(Debug, PartialEq, Eq)]
@@ -74,10 +76,27 @@ impl DataFile {
         self.parts().iter().flat_map(|part| part.metadata()).map(|part| part.len() / part.nlink().max(1)).sum()
     }
 
-    pub(super) fn author(&self) -> Author {
+    fn start(&self) -> Vec<u8> {
         let mut start = Vec::new();
         _ = File::open(&self.path).and_then(|file| file.take(Author::START_BYTES).read_to_end(&mut start));
-        Author::of(&start)
+        start
+    }
+
+    pub(super) fn author(&self) -> Author {
+        Author::of(&self.start())
+    }
+
+    /// When an export began: its first field, `ctime`, is the first long number in the file.
+    pub(super) fn exported_unix_s(&self) -> Option<u64> {
+        let start = self.start();
+        let digits = start.split(|byte| !byte.is_ascii_digit()).find(|digits| digits.len() >= UNIX_SECONDS_DIGITS)?;
+        str::from_utf8(digits).ok()?.parse().ok()
+    }
+
+    /// When it came to its place, at the latest. Unlike the time of its content, `mv` and `cp -p` don't keep this one.
+    pub(super) fn arrived_at(&self) -> SystemTime {
+        let Ok(found) = self.path.metadata() else { return UNIX_EPOCH };
+        UNIX_EPOCH + Duration::new(found.ctime().try_into().unwrap_or(0), found.ctime_nsec().try_into().unwrap_or(0))
     }
 
     /// The hash of what can be read of its data; `None` if it doesn't exist.

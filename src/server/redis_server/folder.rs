@@ -20,8 +20,8 @@ use jumpgate_core::journal::Reach;
 use jumpgate_rdb::Author;
 use jumpgate_tools::AtomicFile;
 
-use super::data_file::{DataFile, bytes_of, delete_unfinished, entries, write_atomically};
-use super::history::{History, Stretch, Verdict, last_run};
+use super::data_file::{DataFile, bytes_of, delete_unfinished, entries, name_of, write_atomically};
+use super::history::{History, Stretch, Successor, Verdict, last_run};
 use super::journal_files::{self, has_files, own_files};
 use super::known_files::{KnownFiles, Origin};
 use crate::config::Config;
@@ -39,6 +39,8 @@ const HISTORY: &str = "jumpgate.saves";
 const PARTIAL: &str = "partial";
 /// The folder for the files that a save replaces, unless the server has written them.
 const ORIGINALS: &str = "before-jumpgate";
+/// The folder in there for the last export that a save has replaced. A job may bring a new one before each save.
+const LAST_EXPORT: &str = "last-export";
 /// The files of a copied volume get their times one after the other.
 const COPY_TIME_MAX: Duration = Duration::from_secs(5);
 /// While it is rewritten, a journal takes so many times its data.
@@ -140,6 +142,9 @@ impl RedisFolder {
         let source = self.choose_source(config, notes)?;
         let Some(journal) = &self.journal else { return Ok(source) };
         let mut known = self.known();
+        if !matches!(source, Source::Journal) {
+            journal_files::delete_marks(journal);
+        }
         match source {
             Source::Journal => {}
             Source::File(_) => private_files::create(&journal.join(PARTIAL))
@@ -148,6 +153,8 @@ impl RedisFolder {
                 .map_err(|error| cannot(&self.path, &error))?,
             Source::Nothing => {
                 // The new journal has nothing of the files that were listed for an earlier one.
+                *self.history() = History::default();
+                _ = fs::remove_file(self.path.join(HISTORY));
                 *known = KnownFiles::default();
                 _ = fs::remove_file(self.path.join(LOADED));
             }
@@ -167,6 +174,7 @@ impl RedisFolder {
             return self.first_start(self.files().into_iter().find(|file| !file.parts().is_empty()), false);
         };
         self.delete_leftovers(journal).map_err(cannot)?;
+        self.take_journal_back(journal, &history, notes).map_err(cannot)?;
         let present: Vec<_> = self.files().into_iter().filter_map(|file| Some((file, file.hash()?))).collect();
         let mut unknown = Vec::new();
         for &(file, hash) in &present {
@@ -177,7 +185,15 @@ impl RedisFolder {
         }
         if !has_files(journal) {
             // The server prefers an unknown file: such a file stops a start until the operator moves the journal away.
-            return self.first_start(unknown.first().or(present.first()).map(|(file, _)| *file), !unknown.is_empty());
+            let new = unknown.first().or_else(|| present.iter().find(|(file, _)| is_successor(file, &history)));
+            let Some(&(chosen, content)) = new.or_else(|| self.latest(&present, &history)) else {
+                return self.first_start(None, false);
+            };
+            // The new journal gets nothing of the other files, so no save may overwrite them.
+            for (file, hash) in present.iter().filter(|(_, hash)| *hash != content) {
+                known.replace(&file.name(), Origin::Found, *hash);
+            }
+            return self.first_start(Some(chosen), new.is_some());
         }
 
         // The head of a kept file mostly spares a pass over the journal.
@@ -187,10 +203,14 @@ impl RedisFolder {
             Some(kept) => kept,
             None => journal_files::reach_of_journal(journal, config).map_err(cannot)?,
         };
-        for (file, hash) in unknown.extract_if(.., |(file, _)| is_own_export(file, journal, &reach, &history)) {
-            if matches!(file.author(), Author::Cluster(_)) {
-                known.replace(&file.name(), Origin::Saved, hash);
-            }
+        let replaced_save = |file: &DataFile| history.stretch(listed.last_hash(&file.name())?);
+        for (file, _) in
+            unknown.extract_if(.., |(file, _)| is_export_of_job(file, replaced_save(file), journal, &reach, config))
+        {
+            notes.push(format!(
+                "{} is an export. It may have keys that the journal lacks, so the next save keeps it in {ORIGINALS}",
+                file.path.display()
+            ));
         }
         if !unknown.is_empty() {
             let why = "is not the file that this server last saved or loaded. Redis may have run here, or a backup was put back; \
@@ -210,7 +230,7 @@ impl RedisFolder {
         // Of two files with one content, the append-only file may have a notice.
         if let Some(&(file, _)) = newer.iter().max_by_key(|(file, hash)| (history.rank(*hash), **file == self.rdb)) {
             let source = self.first_start(Some(file), true)?;
-            let aside = journal_files::set_aside(journal).map_err(cannot)?;
+            let aside = self.set_aside(journal, file, &mut history).map_err(cannot)?;
             notes.push(format!(
                 "{} is newer than the journal, which ends before that save. The journal is set aside in {}, and only that has the \
                  keys of the main key space",
@@ -229,13 +249,78 @@ impl RedisFolder {
         let recorded = history.clone();
         history.note_start(&reach);
         // The journal has the data, even if the disk is full.
-        if *known != listed {
-            _ = self.write_list(LOADED, &known);
+        if *known == listed || self.write_list(LOADED, &known).is_ok() {
+            journal_files::delete_marks(journal);
         }
         if !history.has_same_records(&recorded) {
             _ = self.write_history(&history);
         }
         Ok(Source::Journal)
+    }
+
+    /// Of the `present` files the one that Redis would load, unless a later save has written only the RDB file.
+    fn latest<'a, 'b>(
+        &self,
+        present: &'a [(&'b DataFile, Hash)],
+        history: &History,
+    ) -> Option<&'a (&'b DataFile, Hash)> {
+        let usual = present.first()?;
+        let later =
+            present.iter().find(|(file, hash)| **file == self.rdb && history.rank(*hash) > history.rank(usual.1));
+        later.or(Some(usual))
+    }
+
+    /// Sets `journal` aside, because `file` has its databases. Returns where it is now.
+    fn set_aside(&self, journal: &Path, file: &DataFile, history: &mut History) -> io::Result<PathBuf> {
+        let aside = journal_files::next_aside(journal);
+        history.successor = Some(Successor { file: file.name(), aside: name_of(&aside) });
+        // The file has the data, even if the disk is full.
+        _ = self.write_history(history);
+        journal_files::move_files(journal, &aside).map(|()| aside)
+    }
+
+    /// Sets `journal` aside, because the RDB file has its databases. Returns where it is now.
+    pub(super) fn retire(&self, journal: &Path) -> io::Result<PathBuf> {
+        let _no_save = self.known();
+        self.set_aside(journal, &self.rdb, &mut self.history())
+    }
+
+    /// Whether the last stop has left all databases of `journal` in Redis' files. The source has been chosen.
+    pub(super) fn has_all_of(&self, journal: &Path, config: &Config) -> bool {
+        let known = self.known();
+        let history = self.history();
+        let save = known.last_hash(&self.rdb.name()).and_then(|hash| history.stretch(hash));
+        let Some(save) = save.filter(|save| save.is_last) else { return false };
+        let reach =
+            journal_files::reach_of_kept(config).or_else(|| journal_files::reach_of_journal(journal, config).ok());
+        self.rdb.path.exists() && !self.aof.has_notice() && reach.is_some_and(|reach| save.has_all_of(&reach))
+    }
+
+    /// Takes back a journal that was set aside for a file that this server doesn't read.
+    fn take_journal_back(&self, journal: &Path, history: &History, notes: &mut Vec<String>) -> io::Result<()> {
+        let Some(Successor { file, aside }) = &history.successor else { return Ok(()) };
+        let aside = journal.join(aside);
+        if has_files(journal) || !has_files(&aside) || self.files().iter().any(|own| is_successor(own, history)) {
+            return Ok(());
+        }
+        journal_files::move_files(&aside, journal)?;
+        _ = fs::remove_dir(&aside);
+        notes.push(format!(
+            "the journal is taken back from {}, where a server with the file {file} has put it",
+            aside.display()
+        ));
+        Ok(())
+    }
+
+    /// Notes that `run` uses the journal, and that the RDB file was there meanwhile. The next start tells a job's export
+    /// from a backup by that.
+    pub(super) fn note_running(&self, run: &str) {
+        let Some(journal) = &self.journal else { return };
+        let mark = journal_files::mark_of_run(journal, run);
+        if !mark.exists() || changed_at(&mark) < self.rdb.arrived_at() {
+            _ = fs::remove_file(&mark);
+            _ = private_files::create(&mark);
+        }
     }
 
     /// Refuses a start without the journal if the manifest says that writes would be missing, unless another file `is_new`.
@@ -283,7 +368,8 @@ impl RedisFolder {
         self.write_history(&history)?;
         fs::rename(self.path.join(LOADING), self.path.join(LOADED))?;
         private_files::sync_folder(&self.path)?;
-        fs::remove_file(journal.join(PARTIAL))
+        fs::remove_file(journal.join(PARTIAL))?;
+        if history.successor.take().is_some() { self.write_history(&history) } else { Ok(()) }
     }
 
     /// Makes the file of `save` the content of each file that Redis may start from.
@@ -297,14 +383,17 @@ impl RedisFolder {
             files.push(&self.aof);
             files.extend(Some(&self.aof_of_redis_6).filter(|file| file.path.exists()));
         }
-        let identify = |file: &&DataFile| {
-            let is_export = file.author() == Author::Cluster(stretch.run.clone());
-            let unlisted = if is_export { Origin::Saved } else { Origin::Found };
-            file.hash().map(|hash| (known.origin(&file.name(), hash).unwrap_or(unlisted), hash))
-        };
+        let identify = |file: &&DataFile| file.hash().map(|hash| (known.origin(&file.name(), hash), hash));
         let present: Vec<_> = files.iter().map(identify).collect();
-        let replaced = files.iter().zip(&present).filter(|(_, present)| matches!(present, Some((Origin::Saved, _))));
-        let freed_bytes = replaced.map(|(file, _)| file.own_bytes()).sum();
+        let replaced =
+            files.iter().zip(&present).filter(|(_, present)| matches!(present, Some((Some(Origin::Saved), _))));
+        let mut freed_bytes = replaced.map(|(file, _)| file.own_bytes()).sum();
+        let last_export = self.path.join(ORIGINALS).join(LAST_EXPORT);
+        let replaces_export =
+            matches!(present[0], Some((None, _))) && self.rdb.author() == Author::Cluster(stretch.run.clone());
+        if replaces_export {
+            freed_bytes += bytes_of(entries(&last_export));
+        }
         let lacking = |copies: usize| self.lacking_room(data_bytes, hasher.count() * copies as u64, freed_bytes);
         let lacks_room_for_copies = lacking(files.len() - 1) > 0;
         // The journal is what keeps the writes, and none come after the last save.
@@ -315,10 +404,13 @@ impl RedisFolder {
         }
         for (file, present) in files.iter().zip(present) {
             if let Some((origin, present)) = present {
-                if origin == Origin::Found {
+                if replaces_export && **file == self.rdb {
+                    fs::remove_dir_all(&last_export).or_else(unless_missing)?;
+                    file.keep_in(&last_export)?;
+                } else if origin != Some(Origin::Saved) {
                     file.keep_in(&self.path.join(ORIGINALS))?;
                 }
-                known.replace(&file.name(), origin, present);
+                known.replace(&file.name(), origin.unwrap_or(Origin::Found), present);
             }
             known.add(&file.name(), Origin::Saved, hash);
         }
@@ -374,7 +466,7 @@ fn doubt(reach: &Reach) -> String {
 }
 
 /// Lets no save overwrite `file` if the journal that ends at `reach` may lack its last writes. This is for files
-/// without a record: exports, and the saves of release 0.6.0.
+/// without a record: the saves of release 0.6.0.
 fn protect_if_late(file: &DataFile, hash: Hash, reach: &Reach, known: &mut KnownFiles, notes: &mut Vec<String>) {
     let checkpoint = UNIX_EPOCH + Duration::from_millis(reach.checkpoint_unix_ms.unwrap_or(0));
     if known.origin(&file.name(), hash) == Some(Origin::Saved) && changed_at(&file.path) >= checkpoint {
@@ -399,15 +491,45 @@ fn two_choices(files: &[(&DataFile, Hash)], why: &str, journal: &Path) -> Server
     ))
 }
 
-/// Whether `file` is an export from the last run of the journal, which ends at `reach`. One of an earlier run, or in
-/// the place of that run's last save, is a backup that was put back.
-fn is_own_export(file: &DataFile, journal: &Path, reach: &Reach, history: &History) -> bool {
-    let Some(run) = last_run(reach).filter(|run| !history.has_last_save_of(run)) else { return false };
-    match file.author() {
-        Author::Cluster(exported) => exported == run,
-        Author::UnknownCluster => has_come_before_end(file, journal),
-        _ => false,
+fn is_successor(file: &DataFile, history: &History) -> bool {
+    history.successor.as_ref().is_some_and(|successor| successor.file == file.name())
+}
+
+/// Whether `file` is an export of the journal that ends at `reach`, and no backup that was put back. It has taken the
+/// place of the save `replaced`.
+fn is_export_of_job(
+    file: &DataFile,
+    replaced: Option<&Stretch>,
+    journal: &Path,
+    reach: &Reach,
+    config: &Config,
+) -> bool {
+    let last_run = last_run(reach);
+    if replaced.is_some_and(|save| save.is_last && Some(&save.run) == last_run.as_ref())
+        && !has_run_since(journal, reach)
+    {
+        return false;
     }
+    let exported = match file.author() {
+        Author::Cluster(run) => run,
+        Author::UnknownCluster => return has_come_before_end(file, journal),
+        _ => return false,
+    };
+    let is_of_last_run =
+        last_run.as_ref() == Some(&exported) || journal_files::marked_runs(journal).contains(&exported);
+    if file.arrived_at() <= changed_at(journal) {
+        // The head of a kept file names no earlier runs.
+        let is_ancestor = |whole: Reach| whole.lineage.iter().any(|run| run.to_string() == exported);
+        return is_of_last_run || journal_files::reach_of_journal(journal, config).is_ok_and(is_ancestor);
+    }
+    // It may have come just before a kill, or the volume was copied. Then it is the latest copy of the data.
+    is_of_last_run && replaced.is_none_or(|save| file.exported_unix_s() >= Some(save.began_unix_s))
+}
+
+/// Whether a run has used `journal` without getting into the files, which end at `reach`.
+fn has_run_since(journal: &Path, reach: &Reach) -> bool {
+    let last_run = last_run(reach);
+    journal_files::marked_runs(journal).iter().any(|run| Some(run) != last_run.as_ref())
 }
 
 /// Whether `file` was there by the time that the journal's last process ended.

@@ -25,6 +25,17 @@ pub(super) struct Stretch {
     pub(super) after: Vec<u64>,
     /// Whether the server has stopped with this save.
     pub(super) is_last: bool,
+    /// When the save began. It is compared only with exports, which have nothing but their time.
+    pub(super) began_unix_s: u64,
+}
+
+/// A file that has taken the place of the journal, until a new journal has loaded it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Successor {
+    /// The names of the file, and of the folder in which the journal is set aside.
+    pub(super) file: String,
+    pub(super) aside: String,
 }
 
 /// What is known about one content of Redis' files.
@@ -55,6 +66,7 @@ pub(super) enum Verdict {
 #[serde(default)]
 pub(super) struct History {
     records: Vec<Record>,
+    pub(super) successor: Option<Successor>,
     /// The run whose journal this process has loaded.
     #[serde(skip)]
     loaded_run: Option<String>,
@@ -99,14 +111,15 @@ impl History {
         hashes.all(|hash| self.judge(hash, reach) == Some(Verdict::JournalHasAll))
     }
 
-    /// Whether `run` has ended with a save.
-    pub(super) fn has_last_save_of(&self, run: &str) -> bool {
-        self.records.last().is_some_and(|record| record.stretch.is_last && record.stretch.run == run)
+    /// When the content `hash` was last saved or loaded.
+    pub(super) fn stretch(&self, hash: Hash) -> Option<&Stretch> {
+        self.rank(hash).map(|rank| &self.records[rank].stretch)
     }
 
     /// Notes that this process continues with the files that end at `reach`.
     pub(super) fn note_start(&mut self, reach: &Reach) {
         self.loaded_run = last_run(reach);
+        self.successor = None;
         for record in &mut self.records {
             if record.judge(reach) == Verdict::JournalHasAll && self.loaded_run.as_ref() != Some(&record.stretch.run) {
                 record.later_run.clone_from(&self.loaded_run);
@@ -115,13 +128,25 @@ impl History {
     }
 
     pub(super) fn has_same_records(&self, other: &Self) -> bool {
-        self.records == other.records
+        self.records == other.records && self.successor == other.successor
+    }
+}
+
+impl Stretch {
+    /// Whether its file has all that is in the files that end at `reach`.
+    pub(super) fn has_all_of(&self, reach: &Reach) -> bool {
+        last_run(reach).as_ref() == Some(&self.run) && self.begins_after(reach)
+    }
+
+    fn begins_after(&self, reach: &Reach) -> bool {
+        let is_before = |(partition, last): (usize, &Seq)| last.0 <= self.before.get(partition).map_or(0, |seq| *seq);
+        reach.flaw.is_none() && reach.last.iter().enumerate().all(is_before)
     }
 }
 
 impl Record {
     fn judge(&self, reach: &Reach) -> Verdict {
-        let Stretch { run, before, after, .. } = &self.stretch;
+        let Stretch { run, after, .. } = &self.stretch;
         let last_run = last_run(reach);
         let is_same_run = last_run.as_ref() == Some(run);
         let descends_from = |run: &String| reach.lineage.iter().any(|cluster| cluster.to_string() == *run);
@@ -133,9 +158,7 @@ impl Record {
         }
         // A journal that has failed from the start on still ends in the run before, or has recorded none.
         let is_same_journal = is_same_run || last_run.is_none() || last_run == self.loaded_run;
-        let ends_before =
-            (0..reach.last.len()).all(|partition| last(partition) <= before.get(partition).map_or(0, |seq| *seq));
-        if is_same_journal && ends_before && reach.flaw.is_none() { Verdict::FileIsNewer } else { Verdict::Unknown }
+        if is_same_journal && self.stretch.begins_after(reach) { Verdict::FileIsNewer } else { Verdict::Unknown }
     }
 }
 

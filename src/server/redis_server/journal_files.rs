@@ -14,6 +14,8 @@ use crate::server::journal_folder::{JournalFolder, JournalPaths};
 use crate::server::kept_folder::{self, with_end};
 use crate::server::private_files;
 
+const RUN_MARK: &str = "run.";
+
 /// The node's files in `journal`. An operator's own folder may have others.
 pub(super) fn own_files(journal: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     entries(journal).into_iter().filter(|path| name_of(path).starts_with("n1."))
@@ -53,13 +55,32 @@ fn kept_places(config: &Config) -> impl Iterator<Item = PathBuf> {
     kept_folder::fallback_file(config, Slot(0)).into_iter().chain(kept_folder::kept_file(config, Slot(0)))
 }
 
-/// Moves the node's files into a new folder in `journal`, which no start reads. Returns that folder.
-pub(super) fn set_aside(journal: &Path) -> io::Result<PathBuf> {
+/// A folder in `journal` that doesn't exist yet, and that no start reads.
+pub(super) fn next_aside(journal: &Path) -> PathBuf {
     let mut folders = (1_u64..).map(|number| journal.join(format!("aside.{number}")));
-    let aside = folders.find(|folder| fs::symlink_metadata(folder).is_err()).expect("the numbers don't end");
-    fs::create_dir(&aside)?;
-    own_files(journal).try_for_each(|file| fs::rename(&file, aside.join(name_of(&file))))?;
-    private_files::sync_folder(&aside)?;
-    private_files::sync_folder(journal)?;
-    Ok(aside)
+    folders.find(|folder| fs::symlink_metadata(folder).is_err()).expect("the numbers don't end")
+}
+
+/// Moves the node's files into the folder `to`.
+pub(super) fn move_files(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir_all(to)?;
+    own_files(from).try_for_each(|file| fs::rename(&file, to.join(name_of(&file))))?;
+    private_files::sync_folder(to)?;
+    private_files::sync_folder(from)
+}
+
+/// The empty file that shows that `run` has used `journal`. Even a full disk takes it, while the journal records nothing.
+pub(super) fn mark_of_run(journal: &Path, run: &str) -> PathBuf {
+    journal.join(format!("{RUN_MARK}{run}"))
+}
+
+/// The runs that have such a file.
+pub(super) fn marked_runs(journal: &Path) -> Vec<String> {
+    entries(journal).iter().filter_map(|path| Some(name_of(path).strip_prefix(RUN_MARK)?.to_owned())).collect()
+}
+
+pub(super) fn delete_marks(journal: &Path) {
+    for run in marked_runs(journal) {
+        _ = fs::remove_file(mark_of_run(journal, &run));
+    }
 }

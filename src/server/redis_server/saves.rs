@@ -24,7 +24,7 @@ use crate::config::redis_conf::SavePoints;
 use crate::runtime::Engine;
 use crate::server::rdb_export::Exporter;
 
-/// How often the setting `save` is checked.
+/// How often the setting `save` and the RDB file are checked.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The least pause after a save that has failed, as in Redis.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
@@ -111,10 +111,21 @@ impl Saves {
 
     /// Notes that the node has all its data, and whether that came from the journal.
     pub(super) fn on_loaded(&self, is_of_journal: bool) {
+        self.folder.note_running(&self.last_effects().0);
         let mut state = self.state();
         state.saved_changes = self.engine.changes();
         state.is_behind = is_of_journal;
         self.loading.cancel();
+    }
+
+    /// Lets the folder note each file that a job brings while the server runs.
+    pub(super) async fn watch_folder(&self) {
+        while self.folder.journal.is_some() {
+            let folder = Arc::clone(&self.folder);
+            let (run, _) = self.last_effects();
+            _ = spawn_blocking(move || folder.note_running(&run)).await;
+            sleep(LOOK_EVERY).await;
+        }
     }
 
     /// Saves whenever the setting `save` asks for it.
@@ -161,7 +172,7 @@ impl Saves {
             warn!("clients get in once the journal has the loaded keys, and it doesn't have them yet");
             self.until_journaled(loaded_at).await;
         }
-        Stretch { run, before: effects.clone(), after: effects, is_last: false }
+        Stretch { run, before: effects.clone(), after: effects, ..Stretch::default() }
     }
 
     /// Waits until the journal, if there is one, has all writes from before `moment` on the disk.
@@ -221,6 +232,7 @@ impl Saves {
     async fn write(&self, cause: Cause, wanted: &CancellationToken) -> io::Result<()> {
         let stops = || io::Error::other("the server stops");
         let changes = self.engine.changes();
+        let began_unix_s = unix_seconds();
         let (run, before) = self.last_effects();
         let mut file = begin_file(&self.folder.rdb.path)?;
         let mut hasher = blake3::Hasher::new();
@@ -235,7 +247,8 @@ impl Saves {
                 None => return Err(stops()),
             }
         }
-        let stretch = Stretch { run, before, after: self.last_effects().1, is_last: cause == Cause::Stop };
+        let stretch =
+            Stretch { run, before, after: self.last_effects().1, is_last: cause == Cause::Stop, began_unix_s };
         tokio::select! {
             () = self.until_journaled(Instant::now()) => {}
             // The stretch shows the next start that the file is newer.
