@@ -71,7 +71,6 @@ start redis_names.py
 start redis_saves.py
 start redis_settings.py
 start redis_volume.py
-start ../power_cuts/saves.py
 start client_certificates.py
 start laravel.py
 start clients.py "$work"
