@@ -35,6 +35,13 @@ impl Author {
             None => Self::Other,
         }
     }
+
+    /// When jumpgate began to write the file that begins with `start`, in Unix seconds. `None` for a file of Redis.
+    #[must_use]
+    pub fn began_unix_s(start: &[u8]) -> Option<u64> {
+        let (_, mut fields) = start.split_first_chunk::<9>()?;
+        str::from_utf8(take_field(&mut fields, b"ctime")?).ok()?.parse().ok()
+    }
 }
 
 /// Takes the next field if it has this `name`, and returns its value. Both are so short that one byte has their length.

@@ -16,7 +16,6 @@ use jumpgate_tools::AtomicFile;
 use crate::server::private_files::{sync_folder, unless_missing};
 
 const NOTICE: &str = "jumpgate has later writes in its journal. Start it and stop it cleanly, or delete this line to load its last save.\n";
-const UNIX_SECONDS_DIGITS: usize = 10;
 
 /// A file that Redis loads, whether it exists or not.
 #[derive(Debug, PartialEq, Eq)]
@@ -86,11 +85,9 @@ impl DataFile {
         Author::of(&self.start())
     }
 
-    /// When an export began: its first field, `ctime`, is the first long number in the file.
+    /// When an export began.
     pub(super) fn exported_unix_s(&self) -> Option<u64> {
-        let start = self.start();
-        let digits = start.split(|byte| !byte.is_ascii_digit()).find(|digits| digits.len() >= UNIX_SECONDS_DIGITS)?;
-        str::from_utf8(digits).ok()?.parse().ok()
+        Author::began_unix_s(&self.start())
     }
 
     /// When it came to its place, at the latest. Unlike the time of its content, `mv` and `cp -p` don't keep this one.
