@@ -92,6 +92,7 @@ pub use overlaps::Overlaps;
 pub use planned_stop::KeptFile;
 pub use power_cuts::PowerCuts;
 pub use redis::{command, script};
+pub use resident::Footprint;
 pub use restarts::Restarts;
 pub use scenario::{Outcome, Scenario, check_data, check_linearizability, is_whole, misplaced};
 pub use viewers::Viewer;

@@ -11,6 +11,31 @@ const MEASURED_EVERY: Duration = Duration::from_millis(50);
 /// How long the allocator keeps what was freed.
 const FREED_AFTER: Duration = Duration::from_secs(1);
 
+/// What a process takes beside its data.
+#[derive(Clone, Copy, Debug)]
+pub struct Footprint {
+    /// The size of a process without data.
+    pub empty_bytes: u64,
+    /// The resident size of data, in percent of its accounted size.
+    pub data_percent: u64,
+    /// The buffers that a process needs while its data grows.
+    pub buffer_bytes: u64,
+}
+
+impl Default for Footprint {
+    /// The allocator adds a quarter.
+    fn default() -> Self {
+        Self { empty_bytes: 0, data_percent: 125, buffer_bytes: 0 }
+    }
+}
+
+impl Footprint {
+    fn in_use(self, node: &Node) -> u64 {
+        let ring_bytes: u64 = node.shards().iter().map(ShardCore::ring_bytes).sum();
+        self.empty_bytes + (node.load().memory_bytes + ring_bytes) * self.data_percent / 100
+    }
+}
+
 /// The pages of one process.
 #[derive(Debug, Default)]
 pub(super) struct Pages {
@@ -18,18 +43,22 @@ pub(super) struct Pages {
     /// When all of them were last in use.
     used_at: Instant,
     measured_at: Instant,
+    /// The size of the data then.
+    data_bytes: u64,
 }
 
 impl Pages {
     /// Tells `node` its resident size, if that is due.
-    pub(super) fn measure(&mut self, now: Instant, node: &mut Node, bytes_max: u64) {
+    pub(super) fn measure(&mut self, now: Instant, node: &mut Node, bytes_max: u64, footprint: Footprint) {
         if now.since(self.measured_at) < MEASURED_EVERY {
             return;
         }
-        if in_use(node) >= self.bytes || now.since(self.used_at) >= FREED_AFTER {
-            (self.bytes, self.used_at) = (in_use(node), now);
+        let data_bytes = node.load().memory_bytes;
+        let bytes = footprint.in_use(node) + if data_bytes > self.data_bytes { footprint.buffer_bytes } else { 0 };
+        if bytes >= self.bytes || now.since(self.used_at) >= FREED_AFTER {
+            (self.bytes, self.used_at) = (bytes, now);
         }
-        self.measured_at = now;
+        (self.measured_at, self.data_bytes) = (now, data_bytes);
         node.handle_resident(now, Resident::new(self.bytes, bytes_max, 1));
     }
 }
@@ -39,12 +68,7 @@ impl World {
     /// kernel would kill it.
     #[must_use]
     pub fn resident_percent(&self, slot: Slot) -> u64 {
-        self.node(slot).map_or(0, in_use) * 100 / self.options.process_bytes[slot.index()]
+        let bytes = self.node(slot).map_or(0, |node| self.options.footprint.in_use(node));
+        bytes * 100 / self.options.process_bytes[slot.index()]
     }
-}
-
-/// The allocator adds a quarter.
-fn in_use(node: &Node) -> u64 {
-    let ring_bytes: u64 = node.shards().iter().map(ShardCore::ring_bytes).sum();
-    (node.load().memory_bytes + ring_bytes) / 4 * 5
 }

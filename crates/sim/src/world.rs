@@ -27,6 +27,7 @@ use super::network::{Network, Packet};
 use super::planned_stop::DelayedTask;
 use super::process::{Clock, Process, all_living};
 use super::redis::{RedisClients, Turns};
+use super::resident::Footprint;
 use super::trace::Trace;
 use super::viewers::Viewer;
 
@@ -84,6 +85,8 @@ pub struct WorldOptions {
     pub memory_budget_bytes: u64,
     /// The real limit of the process in each slot; empty if nodes don't watch their resident size.
     pub process_bytes: Vec<u64>,
+    /// How the resident size of a process follows from its data.
+    pub footprint: Footprint,
     /// Whether nodes evict values when they run short of memory.
     pub evicts: bool,
     /// Which keys of databases they evict.
@@ -126,6 +129,7 @@ impl Default for WorldOptions {
             memory_budget_bytes: 0,
             databases: DatabaseLimits::NONE,
             process_bytes: Vec::new(),
+            footprint: Footprint::default(),
             evicts: false,
             evict_in_databases: EvictInDatabases::default(),
             releases: Vec::new(),
@@ -617,7 +621,7 @@ impl World {
                     node.handle_load(local, node.load());
                 }
                 if let Some(bytes_max) = self.options.process_bytes.get(slot.index()) {
-                    process.pages.measure(local, node, *bytes_max);
+                    process.pages.measure(local, node, *bytes_max, self.options.footprint);
                 }
                 node.defragment(DEFRAGMENTED_AT_ONCE);
                 node.handle_timeout(local);

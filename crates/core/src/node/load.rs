@@ -32,6 +32,8 @@ pub(super) const FITS_PERCENT: u64 = 110;
 pub(super) const BACK_PERCENT: u64 = 5;
 /// The interval for measuring how fast learners are filled. The rate is smoothed.
 const MEASURED_EVERY: Duration = Duration::from_secs(1);
+/// After so many intervals in which nothing was sent, the rate is zero. Smoothing alone would take half a minute.
+const STALLED_AFTER: u32 = 2;
 
 /// How much a node, or one of its shards, holds, and what its checks have found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -174,6 +176,8 @@ pub(super) struct LoadWatch {
     /// When the rate was last measured, and the bytes sent by then.
     measured: Option<(Instant, u64)>,
     bytes_per_second: u64,
+    /// For how many intervals nothing has been sent.
+    idle_intervals: u32,
 }
 
 /// A cache whose process is full takes the data that it had at that moment as its limit. So it goes on evicting and writing, but
@@ -276,6 +280,10 @@ impl LoadWatch {
         // When sending begins, take the first sample as it is: averaging it with zero would halve it.
         let is_first = self.bytes_per_second == 0;
         self.bytes_per_second = if is_first { sample } else { self.bytes_per_second / 2 + sample / 2 };
+        self.idle_intervals = if sample == 0 { self.idle_intervals.saturating_add(1) } else { 0 };
+        if self.idle_intervals >= STALLED_AFTER {
+            self.bytes_per_second = 0;
+        }
         self.measured = Some((now, sent_bytes));
     }
 

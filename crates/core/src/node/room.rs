@@ -29,7 +29,7 @@ const STRAINED_PERCENT: u64 = 85;
 /// From this share of its real limit on, a node is overfull. The rest is for messages that are already on their way to
 /// it.
 const NO_ROOM_PERCENT: u64 = 92;
-/// No copy takes a process beyond this share of its real limit. Only the copy of data that fills another process gets this far.
+/// No copy takes a process beyond this share of its real limit. Only the copy of data beyond all limits gets this far.
 const COPIES_PERCENT_MAX: u64 = 96;
 /// Below that share, a node always takes a copy of up to this part of its real limit. Most partitions beside a large database
 /// are nearly empty.
@@ -38,6 +38,8 @@ const TINY_COPY_PART: u64 = 4096;
 const BACK_PERCENT: u64 = 3;
 /// The resident size of a copy, in percent of its accounted size.
 const RESIDENT_PERCENT: u64 = 125;
+/// The least that data is expected to take, in the same measure. Small keys with an expiry take about 97 %.
+const RESIDENT_PERCENT_MIN: u64 = 90;
 /// The resident size of a process without data and clients.
 const EMPTY_BYTES: u64 = 12 << 20;
 /// After the death of one of three nodes, a survivor holds this much of what it held, in percent.
@@ -109,6 +111,11 @@ impl Resident {
     /// One node's part of what is left below `percent` of the limit.
     const fn room_below(self, percent: u64) -> u64 {
         self.share(percent).saturating_sub(self.bytes) / self.nodes
+    }
+
+    /// One node's part of the room that the process would have without data and clients.
+    const fn room_when_empty(self) -> u64 {
+        Self { bytes: EMPTY_BYTES, ..self }.room_below(NO_ROOM_PERCENT)
     }
 
     /// The accounted size of the largest copy that fits below `percent` of the limit, in the place of `replaceable_bytes`.
@@ -365,8 +372,8 @@ pub(super) struct RoomWatch {
     /// This node's last report, and when it was sent.
     told: (RoomReport, Option<Instant>),
     heard: BTreeMap<NodeId, RoomReport>,
-    /// The most data that another node holds whose process is full.
-    strained_data_bytes: u64,
+    /// The most data that another node holds whose container seems to be no larger than this node's.
+    peer_data_bytes: u64,
 }
 
 impl RoomWatch {
@@ -378,7 +385,7 @@ impl RoomWatch {
             logged: (Fullness::Ample, Instant::ZERO),
             told: (RoomReport::UNLIMITED, None),
             heard: BTreeMap::new(),
-            strained_data_bytes: 0,
+            peer_data_bytes: 0,
         }
     }
 
@@ -434,9 +441,14 @@ impl RoomWatch {
         self.heard.retain(|node, _| is_registered(*node));
     }
 
-    /// Takes the most data that another node holds whose process is full; 0 if there is none.
-    pub(super) const fn handle_strained_data(&mut self, bytes: u64) {
-        self.strained_data_bytes = bytes;
+    /// Takes how much data each of the other nodes holds.
+    pub(super) fn handle_peer_data(&mut self, peers: impl Iterator<Item = (Slot, u64)>) {
+        let Some(resident) = self.resident else { return };
+        // No node tells the size of its container. But it is larger than this one if its data and its room wouldn't fit here.
+        let fitting = peers.filter(|(slot, bytes)| {
+            share(*bytes, RESIDENT_PERCENT_MIN).saturating_add(self.rooms.bytes(*slot)) <= resident.room_when_empty()
+        });
+        self.peer_data_bytes = fitting.map(|(_, bytes)| bytes).max().unwrap_or_default();
     }
 
     /// Makes the next report due at once. Call it when the set of nodes that are up changes.
@@ -448,8 +460,7 @@ impl RoomWatch {
     pub(super) fn update(&mut self, now: Instant, view: &View, load: &Load, limit: DataLimit) -> Option<RoomReport> {
         let (resident, (told, told_at)) = (self.resident?, self.told);
         if let Some(own) = self.rooms.0.get(view.me.slot.index()) {
-            let empty = Resident { bytes: EMPTY_BYTES, ..resident };
-            own.empty_bytes.store(empty.room_below(NO_ROOM_PERCENT), Ordering::Relaxed);
+            own.empty_bytes.store(resident.room_when_empty(), Ordering::Relaxed);
         }
         // A learner's partial copy counts as free, because a new fill replaces it. Otherwise the remains of an aborted fill
         // could keep the next fill out.
@@ -488,18 +499,14 @@ impl RoomWatch {
         };
         let (_, bytes_max) = resident.of_one_node();
         let usual = usual.max(bytes_max / TINY_COPY_PART);
-        // But expiries may have filled another process until it was overfull, and a copy of that data takes as much.
-        let theirs = self.strained_data_bytes;
+        // But expiries may have taken another node far beyond its limit. What fits into its process also fits into this one.
+        let theirs = self.peer_data_bytes;
         if theirs <= limit.with_copies_of_the_dead() || data_bytes >= share(theirs, 100 - BACK_PERCENT) {
             return usual;
         }
-        match share(bytes_max, NO_ROOM_PERCENT).saturating_sub(EMPTY_BYTES).saturating_mul(100) / theirs {
-            // That node has a larger container.
-            ..100 => usual,
-            percent => {
-                usual.max(resident.copy_bytes(COPIES_PERCENT_MAX, percent.min(RESIDENT_PERCENT), replaceable_bytes))
-            }
-        }
+        let percent = resident.room_when_empty().saturating_mul(100) / theirs;
+        let percent = percent.clamp(RESIDENT_PERCENT_MIN, RESIDENT_PERCENT);
+        usual.max(resident.copy_bytes(COPIES_PERCENT_MAX, percent, replaceable_bytes))
     }
 
     /// The nodes that lack the room for a copy or a pop, according to this node and to the nodes that are `up`.
@@ -532,13 +539,16 @@ mod tests {
 
     #[test]
     fn a_needed_copy_may_take_as_much_of_a_process_as_it_takes_of_an_equal_one() {
-        let taken_mib = |resident_mib: u64, own_mib: u64, theirs_mib: u64| {
+        let beside_room = |resident_mib: u64, own_mib: u64, theirs_mib: u64, their_room_mib: u64| {
             let (mut watch, resident) = (RoomWatch::new(1), Resident::new(resident_mib << 20, 256 << 20, 1));
             watch.handle_resident(Instant::ZERO, resident, false);
-            watch.handle_strained_data(theirs_mib << 20);
+            watch.rooms.set(Slot(0), &RoomReport { bytes: their_room_mib << 20, ..RoomReport::UNLIMITED });
+            watch.handle_peer_data([(Slot(0), theirs_mib << 20)].into_iter());
             watch.needed_copy_bytes(resident, own_mib << 20, 0, DataLimit::fixed(83 << 20)) >> 20
         };
-        assert_eq!(taken_mib(15, 0, 185), 192);
+        let taken_mib = |resident_mib, own_mib, theirs_mib| beside_room(resident_mib, own_mib, theirs_mib, 0);
+        assert_eq!([185, 229].map(|theirs_mib| taken_mib(15, 0, theirs_mib)), [192, 237]);
+        assert_eq!([50, 250].map(|room_mib| beside_room(15, 0, 175, room_mib)), [184, 162], "the second is larger");
         assert_eq!([0, 120, 400].map(|theirs_mib| taken_mib(15, 0, theirs_mib)), [162; 3], "up to 85 %");
         assert_eq!([taken_mib(234, 185, 185), taken_mib(246, 0, 185)], [0, 0]);
     }

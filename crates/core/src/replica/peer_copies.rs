@@ -110,6 +110,8 @@ pub(super) struct Filling {
     pub resends: u32,
     /// Whether the next chunk, or the whole filling, waits for a permit.
     pub waits: bool,
+    /// Whether the learner had to drop the part that it had, and hasn't begun again.
+    pub was_emptied: bool,
     /// Whether the next chunk needs no new permit: the first message had one, or the chunk is sent again.
     pub has_permit: bool,
     /// When the scan read its last record. Dedup entries that are newer reach the learner only with their effects.
@@ -319,7 +321,7 @@ impl PeerCopy {
     /// Ends the learner's filling. The next one [waits](Self::waits_to_be_greeted) for a permit.
     pub(super) fn await_permit(&mut self, attach: AttachId, previous: Position) {
         self.attach_anew(attach, previous);
-        self.filling = Some(Filling { previous, waits: true, ..Filling::default() });
+        self.filling = Some(Filling { previous, waits: true, was_emptied: true, ..Filling::default() });
         self.resend_at = Instant::FAR;
     }
 

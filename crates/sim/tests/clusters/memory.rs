@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jumpgate_core::node::Submitted;
 use jumpgate_core::replica::Replica;
-use jumpgate_sim::{Cut, World, WorldOptions, is_whole};
+use jumpgate_sim::{Cut, Footprint, World, WorldOptions, is_whole};
 use jumpgate_types::api::{
     Change, Consistency, Error, Fingerprint, Idempotency, IdempotencyKey, Key, Operation, Precondition, PutMode,
     Request, Response, Returns,
@@ -906,6 +906,109 @@ fn data_beyond_the_limit_gets_all_its_copies_if_the_processes_have_the_room() {
     let slot = restart_backup(&mut world);
     assert!(world.run_until(PATIENCE, |world| only_record(world).in_sync.contains(slot)));
     assert!(held(&world, slot) > 2 << 20 && !world.is_broken(), "{:?}", world.complaints());
+}
+
+/// A cluster with 8 MB of data, which its nodes have taken under a limit of 32 MiB.
+fn with_raised_limit() -> World {
+    let mut world = with_small_limit();
+    world.change_memory_settings(|settings| settings.memory_bytes_max = 32 << 20);
+    (0..800).for_each(|nth| assert_eq!(set_value(&mut world, nth), Ok(Reply::OK)));
+    world
+}
+
+/// A cluster whose data is far beyond its limit, and fills equal processes to `percent`. Small keys with an expiry take a little
+/// less than is counted for them.
+fn with_filled_processes(percent: u64, buffer_percent: u64) -> World {
+    let mut world = with_raised_limit();
+    world.change_memory_settings(|settings| settings.memory_bytes_max = 1 << 20);
+    let (empty_bytes, data_percent) = (12 << 20, 96);
+    let bytes_max = (empty_bytes * 100 + held(&world, backup(&world)) * data_percent) / percent;
+    world.options.footprint = Footprint { empty_bytes, data_percent, buffer_bytes: bytes_max / 100 * buffer_percent };
+    world.options.process_bytes = vec![bytes_max; 3];
+    world.run(Duration::from_secs(3));
+    world
+}
+
+/// Runs until the node in `slot` is in sync, or for a minute. Returns how often it has dropped its partial copy.
+fn count_emptyings(world: &mut World, slot: Slot) -> usize {
+    let mut count = 0;
+    for _ in 0..1200 {
+        let before = held(world, slot);
+        world.run(Duration::from_millis(50));
+        count += usize::from(held(world, slot) < before / 2);
+        assert!(world.resident_percent(slot) < 100);
+        if only_record(world).in_sync.contains(slot) {
+            break;
+        }
+    }
+    assert!(!world.is_broken(), "{:?}", world.complaints());
+    count
+}
+
+#[test]
+fn data_that_fits_a_process_is_copied_to_an_equal_one() {
+    for percent in [80, 88, 92] {
+        let mut world = with_filled_processes(percent, 0);
+        let slot = restart_backup(&mut world);
+        assert_eq!(count_emptyings(&mut world, slot), 0, "at {percent} %");
+        assert!(only_record(&world).in_sync.contains(slot), "at {percent} %");
+    }
+}
+
+#[test]
+fn a_copy_that_fits_only_without_its_buffers_waits_for_them_and_keeps_what_it_has() {
+    let mut world = with_filled_processes(89, 8);
+    let slot = restart_backup(&mut world);
+    assert_eq!(count_emptyings(&mut world, slot), 0);
+    assert!(only_record(&world).in_sync.contains(slot), "{} bytes are held", held(&world, slot));
+}
+
+#[test]
+fn a_copy_that_took_more_than_expected_does_not_begin_again_until_there_is_more_room() {
+    let mut world = with_raised_limit();
+    world.options.footprint.data_percent = 138;
+    let small = backup(&world);
+    let bytes_max = held(&world, small) * 125 / 80;
+    assert_eq!(restart_backup(&mut world), small);
+    world.options.process_bytes[small.index()] = bytes_max;
+    world.change_memory_settings(|settings| settings.memory_bytes_max = 32 << 20);
+    assert_eq!(count_emptyings(&mut world, small), 1);
+    world.options.process_bytes[small.index()] = 2 * bytes_max;
+    assert_eq!(count_emptyings(&mut world, small), 0);
+    assert!(only_record(&world).in_sync.contains(small));
+}
+
+#[test]
+fn a_copy_does_not_move_from_a_node_with_room_to_one_whose_limit_it_exceeds() {
+    let mut world = with_raised_limit();
+    let owners = only_record(&world).in_sync;
+    let first = restart_backup(&mut world);
+    world.run(Duration::from_secs(2));
+    let second = owners.without(first).lowest().expect("there are two");
+    let roomy = only_record(&world).in_sync.without(second).lowest().expect("there are two");
+    world.kill(second);
+    assert!(world.run_until(PATIENCE, |world| only_record(world).in_sync.contains(first)), "that copy is needed");
+    world.start(second);
+    assert_eq!(count_emptyings(&mut world, second), 0);
+    assert!(only_record(&world).in_sync.contains(roomy) && held(&world, second) < 1 << 20, "{:?}", only_record(&world));
+    world.change_memory_settings(|settings| settings.memory_bytes_max = 32 << 20);
+    assert!(world.run_until(4 * PATIENCE, |world| only_record(world).in_sync == owners));
+}
+
+#[test]
+fn a_copy_that_has_stalled_has_no_rate() {
+    let mut world = with_raised_limit();
+    let slot = restart_backup(&mut world);
+    world.change_memory_settings(|settings| settings.memory_bytes_max = 32 << 20);
+    assert!(world.run_until(PATIENCE, |world| held(world, slot) > 2 << 20));
+    let rate = |world: &World| {
+        let status = world.node(N1).expect("it runs").control().status(world.now);
+        status.healing.expect("a copy is missing").bytes_per_second
+    };
+    assert!(rate(&world) > 0);
+    world.change_memory_settings_of(slot, |settings| settings.memory_bytes_max = 1 << 20);
+    world.run(Duration::from_secs(6));
+    assert_eq!(rate(&world), 0);
 }
 
 #[test]

@@ -310,8 +310,9 @@ impl ControlCore {
         self.outputs
             .extend(self.room.handle_resident(now, resident, self.options.evicts_any()).map(ControlOutput::Event));
         self.load.handle_process(self.room.fullness(), self.options.evicts_any());
-        let strained = self.view.rooms.strained(self.view.up.without(self.me.slot));
-        self.room.handle_strained_data(self.most_data_bytes(strained));
+        let others = self.view.up.without(self.me.slot);
+        let sizes = Vec::from_iter(others.iter().map(|slot| (slot, self.most_data_bytes(SlotSet::EMPTY.with(slot)))));
+        self.room.handle_peer_data(sizes.into_iter());
         self.advance(now);
     }
 

@@ -119,11 +119,12 @@ impl Replica {
         members.filter(|member| member.waits_to_scan() && shut_out.contains(member.node.slot)).count()
     }
 
-    /// The learners that lack a part of the table, each with the bytes that it has.
-    pub(crate) fn unfinished_learners(&self) -> impl Iterator<Item = (Slot, u64)> + '_ {
+    /// The learners that lack a part of the table, each with the bytes that it has, and whether it waits after it
+    /// was [emptied](Self::empty_learners).
+    pub(crate) fn unfinished_learners(&self) -> impl Iterator<Item = (Slot, u64, bool)> + '_ {
         self.primary.iter().flat_map(|primary| &primary.members).filter_map(|(slot, member)| {
             let filling = member.filling.as_ref().filter(|filling| !filling.done)?;
-            Some((*slot, filling.window.acked_bytes()))
+            Some((*slot, filling.window.acked_bytes(), filling.was_emptied && member.waits_to_be_greeted()))
         })
     }
 
