@@ -225,6 +225,11 @@ impl Steering for NodeSteering {
         match state.overridden_by(values) {
             Ok(running) => {
                 let memory = state.memory.replanned(&running);
+                let settings = memory.settings(&running);
+                if settings == self.engine.memory_settings() {
+                    // The limits of other nodes may rise, so the shards must not trust their last reports.
+                    self.engine.set_memory_settings(&settings);
+                }
                 self.apply(&mut state, running, memory)
             }
             Err(why) => {

@@ -39,7 +39,7 @@ const BACK_PERCENT: u64 = 3;
 /// The resident size of a copy, in percent of its accounted size.
 const RESIDENT_PERCENT: u64 = 125;
 /// The least that data is expected to take, in the same measure. Small keys with an expiry take about 97 %.
-const RESIDENT_PERCENT_MIN: u64 = 90;
+const RESIDENT_PERCENT_MIN: u64 = 93;
 /// The resident size of a process without data and clients.
 const EMPTY_BYTES: u64 = 12 << 20;
 /// After the death of one of three nodes, a survivor holds this much of what it held, in percent.
@@ -445,8 +445,9 @@ impl RoomWatch {
     pub(super) fn handle_peer_data(&mut self, peers: impl Iterator<Item = (Slot, u64)>) {
         let Some(resident) = self.resident else { return };
         // No node tells the size of its container. But it is larger than this one if its data and its room wouldn't fit here.
+        let bytes_max = resident.share(NO_ROOM_PERCENT) / resident.nodes;
         let fitting = peers.filter(|(slot, bytes)| {
-            share(*bytes, RESIDENT_PERCENT_MIN).saturating_add(self.rooms.bytes(*slot)) <= resident.room_when_empty()
+            share(*bytes, RESIDENT_PERCENT_MIN).saturating_add(self.rooms.bytes(*slot)) <= bytes_max
         });
         self.peer_data_bytes = fitting.map(|(_, bytes)| bytes).max().unwrap_or_default();
     }

@@ -918,10 +918,10 @@ fn with_raised_limit() -> World {
 
 /// A cluster whose data is far beyond its limit, and fills equal processes to `percent`. Small keys with an expiry take a little
 /// less than is counted for them.
-fn with_filled_processes(percent: u64, buffer_percent: u64) -> World {
+fn with_filled_processes(percent: u64, empty_bytes: u64, buffer_percent: u64) -> World {
     let mut world = with_raised_limit();
     world.change_memory_settings(|settings| settings.memory_bytes_max = 1 << 20);
-    let (empty_bytes, data_percent) = (12 << 20, 96);
+    let data_percent = 96;
     let bytes_max = (empty_bytes * 100 + held(&world, backup(&world)) * data_percent) / percent;
     world.options.footprint = Footprint { empty_bytes, data_percent, buffer_bytes: bytes_max / 100 * buffer_percent };
     world.options.process_bytes = vec![bytes_max; 3];
@@ -947,8 +947,8 @@ fn count_emptyings(world: &mut World, slot: Slot) -> usize {
 
 #[test]
 fn data_that_fits_a_process_is_copied_to_an_equal_one() {
-    for percent in [80, 88, 92] {
-        let mut world = with_filled_processes(percent, 0);
+    for (percent, empty_bytes) in [(80, 12 << 20), (88, 10 << 20), (92, 12 << 20)] {
+        let mut world = with_filled_processes(percent, empty_bytes, 0);
         let slot = restart_backup(&mut world);
         assert_eq!(count_emptyings(&mut world, slot), 0, "at {percent} %");
         assert!(only_record(&world).in_sync.contains(slot), "at {percent} %");
@@ -957,7 +957,7 @@ fn data_that_fits_a_process_is_copied_to_an_equal_one() {
 
 #[test]
 fn a_copy_that_fits_only_without_its_buffers_waits_for_them_and_keeps_what_it_has() {
-    let mut world = with_filled_processes(89, 8);
+    let mut world = with_filled_processes(89, 12 << 20, 8);
     let slot = restart_backup(&mut world);
     assert_eq!(count_emptyings(&mut world, slot), 0);
     assert!(only_record(&world).in_sync.contains(slot), "{} bytes are held", held(&world, slot));
@@ -992,6 +992,7 @@ fn a_copy_does_not_move_from_a_node_with_room_to_one_whose_limit_it_exceeds() {
     assert_eq!(count_emptyings(&mut world, second), 0);
     assert!(only_record(&world).in_sync.contains(roomy) && held(&world, second) < 1 << 20, "{:?}", only_record(&world));
     world.change_memory_settings(|settings| settings.memory_bytes_max = 32 << 20);
+    assert_eq!(set_value(&mut world, 800), Ok(Reply::OK), "also if the primary had this limit already");
     assert!(world.run_until(4 * PATIENCE, |world| only_record(world).in_sync == owners));
 }
 

@@ -515,8 +515,10 @@ impl ShardCore {
     /// Takes other limits and rules of memory. Nothing is deleted but what the new rules evict.
     pub fn handle_memory_settings(&mut self, now: Instant, settings: &MemorySettings) {
         let bytes_max = self.context.memory_bytes_max();
+        // Settings that this node has already are meant for the others, which may have restarted with lower ones.
+        let is_repeat = *settings == self.context.options.memory_settings();
         self.context.set_memory_settings(settings);
-        if self.context.memory_bytes_max() > bytes_max {
+        if is_repeat || self.context.memory_bytes_max() > bytes_max {
             self.pace.note_raised_limit(now);
         }
         self.cursors.set_memory_bytes(self.context.own_memory_bytes());

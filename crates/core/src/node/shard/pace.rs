@@ -135,7 +135,7 @@ impl Pace {
         }
     }
 
-    /// Notes that this node's limit for data was raised, and so probably those of the others.
+    /// Notes that the limits for data of the other nodes were probably raised.
     pub(super) fn note_raised_limit(&mut self, now: Instant) {
         self.reports_at = now + REPORTS_WITHIN;
     }
