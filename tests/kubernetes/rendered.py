@@ -96,13 +96,16 @@ def an_upgrade_fails_with_a_setting_from_which_no_node_starts() -> None:
         all_files,
         unnamed,
         f"{named},settings.JUMPGATE_CLUSTER_KEEP=/own",
-        # Only the nodes can have these files.
+    ):
+        ended = run_first_hook(values)
+        assert ended.returncode == 0, (values, ended.stderr)
+    # Only the nodes can have these files, so a check would fail.
+    for values in (
         f"{volume},extraVolumes[0].persistentVolumeClaim.claimName=held,settings.JUMPGATE_SECURITY_TOKENS_FILE=/own/a",
         "podAnnotations.inject=yes,settings.JUMPGATE_SECURITY_TOKENS_FILE=/injected/tokens",
         "podLabels.inject=yes,extraEnv[0].name=JUMPGATE_SECURITY_TOKENS_FILE,extraEnv[0].value=/injected/tokens",
     ):
-        ended = run_first_hook(values)
-        assert ended.returncode == 0, (values, ended.stderr)
+        assert "store-check" not in [document["metadata"]["name"] for document in render(values)], values
     for values, words in (
         ("settings.JUMPGATE_DATABASE_0_MEMORY=much", "memory"),
         ("settings.JUMPGATE_LIMITS_WHEN_FULL=evicted", "when_full"),
