@@ -5,7 +5,7 @@ use crate::file::FIELD;
 /// The field with the id of the exported cluster. Redis skips the fields that it doesn't know.
 pub(crate) const CLUSTER_FIELD: &[u8] = b"jumpgate-cluster";
 
-/// Who has written an RDB file.
+/// The program that has written an RDB file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Author {

@@ -122,8 +122,8 @@ impl Drop for AtomicFile {
 }
 
 /// Whether `fchown` is safe to call. A filter of system calls may kill a process for it, as in Debian's
-/// `redis-server.service`, and can't be asked beforehand. Whoever leaves a filtered process the capability for that
-/// call allows the call.
+/// `redis-server.service`, and can't be asked beforehand. A unit that leaves its process the capability for that
+/// call is taken to allow the call.
 #[cfg(unix)]
 fn may_try_chown() -> bool {
     const CAP_CHOWN: u64 = 1;

@@ -97,7 +97,7 @@ fn check(config: &Config, table: &Table<'_>) -> Result<(), ConfigError> {
     if security.tls_client_authority.is_some() && security.tls_cert.is_none() {
         return Err(table.error("tls_client_authority", "needs tls_cert and tls_key beside it"));
     }
-    // An operator who has written "required" relies on it.
+    // Without an authority, "required" would silently let every client in.
     let is_chosen = table.optional("tls_client_certificate", |_| Ok(()))?.is_some();
     if is_chosen && security.tls_client_authority.is_none() {
         return Err(table.error("tls_client_certificate", "needs tls_client_authority beside it"));

@@ -328,7 +328,7 @@ impl Journal {
         self.wants_rewrite = true;
     }
 
-    /// Makes the next checkpoint due at once, because somebody waits for it.
+    /// Makes the next checkpoint due at once, because a save waits for it.
     pub const fn handle_waiter(&mut self) {
         self.checkpoint_at = Instant::ZERO;
     }

@@ -21,7 +21,7 @@ use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
 use tokio::time::Instant;
 
-/// How often each kind of refusal is logged. Anyone who reaches the port can cause one.
+/// How often each kind of refusal is logged. Any client that reaches the port can cause one.
 const LOGGED_EVERY: Duration = Duration::from_secs(60);
 
 /// Which certificates of clients a gateway accepts.
