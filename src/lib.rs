@@ -36,8 +36,8 @@
 //!   sends all current values. After a reconnect, a change may come twice.
 //! - No client request makes a node panic or allocate without a limit.
 //!
-//! No read or write waits for a disk. A restarted node is empty, and the others fill it. If all nodes stop, the data is
-//! gone, unless one of these settings names a folder:
+//! By default, no read or write waits for a disk. A restarted node is empty, and the others fill it. If all nodes stop,
+//! the data is gone, unless one of these settings names a folder:
 //! - With `[cluster] keep`, nodes save their data when all of them are stopped in an orderly way.
 //! - With `[cluster] journal`, nodes also append their writes to a journal in the background. If all nodes die at once,
 //!   the cluster restarts from the journals, and loses only the last writes, which had not reached a disk: a second

@@ -15,15 +15,16 @@ pub mod control {
         HeldBackReport, LeaseGrant, LeaseGranter, LeaseHolder, LeaseRequest, NodeEntry, NodeKind,
         PeerReport as PeerWord, PeerReport, Recovery, Roster, Settings,
     };
-    pub use jumpgate_core::founding::{Announcement, Bootstrap, BootstrapOutput};
+    pub use jumpgate_core::recovery::founding::{Announcement, Bootstrap, BootstrapOutput};
 }
 
 /// What was released of [`jumpgate_core::keep`].
 pub mod keep {
     pub use jumpgate_core::keep::{
-        Choice, FORMAT, FORMAT_WITH_LEVEL, FileName, Folder, Holders, KeptData as Word, KeptData, KeptError, Offer,
-        Plan, Reader, Report, Storage, Writer,
+        FORMAT, FORMAT_WITH_LEVEL, FileName, Folder, Holders, KeptData as Word, KeptData, KeptError, Offer, Reader,
+        Report, Storage, Writer,
     };
+    pub use jumpgate_core::recovery::copies::{Choice, Plan};
 }
 
 /// What was released of [`jumpgate_core::node`].

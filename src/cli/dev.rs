@@ -5,7 +5,7 @@ use jumpgate_tools::Output;
 
 use super::Failure;
 use super::serve::{environment, parse};
-use crate::config::{Config, Ports};
+use crate::config::{Config, Place, Ports};
 use crate::server::{self, LogFormat, ServerError};
 
 /// The most nodes. More would measure the machine rather than the cluster.
@@ -86,7 +86,13 @@ pub(super) fn with_variables(mut config: Config) -> Result<Config, ServerError> 
             }
         }
     }
-    parse("the defaults", &config.to_toml()).map_err(|error| ServerError::Refused(error.to_string()))
+    parse("the defaults", &config.to_toml()).map_err(|mut error| {
+        // The user has never seen this text, so its lines are of no use.
+        if !matches!(error.place, Place::Variable { .. }) {
+            error.place = Place::Argument;
+        }
+        ServerError::Refused(error.to_string())
+    })
 }
 
 /// The configuration of a cluster on loopback. `dev` itself uses any free ports for pulse and stream. A configuration

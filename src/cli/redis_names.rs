@@ -24,7 +24,7 @@ Runs one node of jumpgate in the place of a Redis server.
 Usage: redis-server [FILE] [--SETTING VALUE]...
 
 It takes these settings of Redis, from a redis.conf or as options: port, bind, protected-mode, requirepass, unixsocket,
-unixsocketperm, tls-port, rename-command, dir, appendonly, save, maxmemory, maxmemory-policy, maxclients, daemonize, supervised,
+unixsocketperm, tls-port, rename-command, dir, appendonly, appendfsync, save, maxmemory, maxmemory-policy, maxclients, daemonize, supervised,
 pidfile, logfile, loglevel, include, and the names of Redis' files. It names the others that it ignores, and refuses those that
 protect data or keep clients out. JUMPGATE_<TABLE>_<KEY> changes a setting of jumpgate's own.
 
@@ -127,6 +127,13 @@ fn serve(mut conf: RedisConf) -> Result<(), Failure> {
     let folder = Arc::new(RedisFolder::open(path, &conf, config.journal_folder(Slot(0)))?);
     config.cluster.journal.clone_from(&folder.journal);
     let config = with_variables(config)?;
+    if conf.is_append_only && conf.is_fsync_always && config.cluster.accept_loss_up_to.is_some() {
+        return Err(Failure::Usage(
+            "appendfsync always can't be used beside JUMPGATE_CLUSTER_ACCEPT_LOSS_UP_TO, which may lose synced writes; \
+             remove one of them"
+                .to_owned(),
+        ));
+    }
     let log_format = variable("JUMPGATE_LOG_FORMAT")
         .map_or(Ok(LogFormat::Text), |name| name.parse())
         .map_err(|why| Failure::Usage(format!("JUMPGATE_LOG_FORMAT: {why}")))?;
@@ -151,6 +158,7 @@ fn configuration(conf: &RedisConf, folder: &Path, sockets: &RedisSockets) -> Res
     config.gateway.socket = conf.socket.as_ref().map(|path| folder.join(path));
     config.gateway.socket_mode = conf.socket_mode;
     config.gateway.server_name = "redis";
+    config.gateway.keyspace_events.clone_from(&conf.keyspace_events);
     config.limits.connections = conf.connections.unwrap_or(config.limits.connections).min(1_000_000);
     if conf.memory_bytes > 0 {
         config.limits.memory_bytes = conf.memory_bytes.max(1 << 20);

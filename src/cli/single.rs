@@ -55,6 +55,7 @@ impl Single {
         }
         // A configuration needs ports for the planes. The node replaces them with free ones.
         let mut config = Config::loopback("single", &[Ports { pulse: 1, stream: 1, gateway: self.http_port }]);
+        config.gateway.redis_over_http = true;
         let node = &mut config.nodes[0];
         node.bind_gateway = at(self.http_port);
         node.redis_standalone = Some(at(self.redis_port.unwrap_or(REDIS_PORT)));

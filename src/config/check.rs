@@ -104,6 +104,11 @@ fn doubts(config: &Config) -> Vec<Warning> {
     if config.gateway.ftp.is_none() && config.gateway.ftp_passive_ports.is_some() {
         warnings.push("[gateway] ftp_passive_ports changes nothing without ftp");
     }
+    if !config.gateway.origins.is_empty() && config.security.tokens_file.is_none() {
+        warnings.push(
+            "every page of [gateway] origins can read and change all data; set [security] tokens_file unless that is intended",
+        );
+    }
     let mut warnings: Vec<Warning> = warnings.into_iter().map(|text| Warning(text.to_owned())).collect();
     warnings.extend(config.zones().iter().filter(|zone| !zone.can_be_lost()).map(|zone| Warning(zone.to_string())));
     let unspoken = |node: &&NodeConfig| match node.advertise.split_once("://") {

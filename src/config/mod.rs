@@ -28,6 +28,7 @@
 //! | `certificates` | names and files of nodes' certificates |
 //! | `values`, `show` | durations, sizes and addresses as people write them: read, and printed |
 //! | `changes` | the settings that change while a node runs, and the differences between two configurations |
+//! | `overrides` | the values of `CONFIG SET`, and which of them are in force |
 //! | `write` | from [`Config`] to commented text |
 //! | `error` | [`ConfigError`], [`Place`], [`Warning`] |
 //!
@@ -40,6 +41,7 @@ mod changes;
 mod check;
 mod error;
 mod layout;
+mod overrides;
 mod read;
 #[doc(hidden)]
 pub mod redis_conf;
@@ -52,9 +54,9 @@ mod write;
 
 use std::path::PathBuf;
 
-pub(crate) use changes::OverrideOrder;
 pub use error::{ConfigError, Place, Warning};
 use jumpgate_types::base::{Slot, limits};
+pub(crate) use overrides::Overrides;
 pub use tables::cluster::{ClusterConfig, Replicas};
 pub use tables::database::DatabaseConfig;
 pub use tables::gateway::GatewayConfig;

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use jumpgate_commands::number::size_in_bytes;
 use jumpgate_commands::renames::Renames;
 use jumpgate_commands::table;
+use jumpgate_gateway::EventFlags;
 use jumpgate_types::api::EvictionPolicy;
 use jumpgate_types::base::text::{self, NotText};
 use jumpgate_types::redis::unquoted_words;
@@ -84,7 +85,7 @@ pub struct RedisConf {
     /// Whether `save` is empty.
     pub never_saves: bool,
     /// Whether `appendfsync` is `always`.
-    syncs_always: bool,
+    pub(crate) is_fsync_always: bool,
     /// `maxmemory`; 0 for no limit.
     pub memory_bytes: u64,
     /// `maxmemory-policy`: whether it evicts keys without an expiry, too. `None` for `noeviction`.
@@ -103,6 +104,8 @@ pub struct RedisConf {
     pub(crate) signals_save: [Option<bool>; 2],
     /// `rename-command`
     pub(crate) renames: Renames,
+    /// `notify-keyspace-events`
+    pub(crate) keyspace_events: Option<String>,
     /// `daemonize`
     pub(crate) is_daemon: bool,
     /// `supervised`: whether systemd is told when the server is ready.
@@ -151,9 +154,6 @@ impl RedisConf {
             words.extend_from_slice(&after[..count]);
             conf.take(&words, read_file, 0).map_err(|why| format!("--{why}"))?;
             rest = &after[count..];
-        }
-        if conf.is_append_only && conf.syncs_always {
-            return Err("appendfsync always: no write waits for a disk here, so a power cut loses a second or two; everysec accepts that".to_owned());
         }
         if conf.names_password && conf.password.is_none() {
             return Err(
@@ -313,7 +313,9 @@ impl RedisConf {
             "appenddirname" => self.aof_folder_name = filled()?,
             "appendfilename" => self.aof_name = filled()?,
             "appendonly" => self.is_append_only = is_yes()?,
-            "appendfsync" => self.syncs_always = choice(&["always", "everysec", "no"], "write everysec or no")? == 0,
+            "appendfsync" => {
+                self.is_fsync_always = choice(&["always", "everysec", "no"], "write always, everysec or no")? == 0
+            }
             "maxmemory" => self.memory_bytes = size_in_bytes(one()?).ok_or("write a size such as 512mb")?,
             "maxmemory-policy" => {
                 let policy = EvictionPolicy::of_redis(one()?).ok_or("write noeviction, allkeys-lru or volatile-lru")?;
@@ -322,6 +324,11 @@ impl RedisConf {
             "maxclients" => {
                 self.connections = Some(one()?.parse().ok().filter(|count| *count > 0).ok_or("write a number above 0")?)
             }
+            "notify-keyspace-events" => match EventFlags::parse(one()?) {
+                Some(flags) => self.keyspace_events = Some(flags.to_string()),
+                // Later versions of Redis have more letters.
+                None => return Ok(false),
+            },
             "loglevel" => {
                 let nth = choice(
                     &["debug", "verbose", "notice", "warning", "nothing"],
@@ -419,6 +426,14 @@ mod tests {
     }
 
     #[test]
+    fn events_are_taken_unless_they_have_letters_of_a_later_redis() {
+        for (letters, taken) in [("Ex", Some("xE")), ("_", Some("")), ("KEo", None)] {
+            let conf = read(&format!("--notify-keyspace-events {letters}"), b"").expect("it is sound");
+            assert_eq!((conf.keyspace_events.as_deref(), conf.ignored.is_empty()), (taken, taken.is_some()));
+        }
+    }
+
+    #[test]
     fn a_password_may_look_like_an_option_or_be_empty() {
         let password = |arguments| read(arguments, b"").map(|conf| conf.password);
         assert_eq!(password("--requirepass --x --port 1"), Ok(Some("--x".to_owned())));
@@ -431,7 +446,6 @@ mod tests {
             ("--requirepass", "", "--requirepass: it needs exactly one value"),
             ("--requirpass Secret1", "", "--requirpass: this is no setting"),
             ("--requirepass=Secret1", "", "this is no setting"),
-            ("--appendonly yes --appendfsync always", "", "appendfsync always"),
             ("--replicaof a 1", "", "--replicaof: one node"),
             ("--port 0", "", "nothing to listen on"),
             ("a.conf", "\nuser default on >Secret1", "a.conf:2: user: jumpgate has tokens"),

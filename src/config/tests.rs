@@ -72,6 +72,20 @@ fn nodes_alone_make_a_configuration_with_the_documented_defaults() {
 }
 
 #[test]
+fn origins_are_kept_as_browsers_write_them() {
+    let read = |list: &str| parse(&format!("[gateway]\norigins = {list}\n{NODES}"));
+    let list = "['HTTPS://App.example.org:443/', 'http://[::1]:3000', 'http://[::1]', 'capacitor://localhost']";
+    let (config, warnings) = read(list).expect("origins");
+    let expected = ["https://app.example.org", "http://[::1]:3000", "http://[::1]", "capacitor://localhost"];
+    assert_eq!(config.gateway.origins, expected);
+    assert!(warnings.iter().any(|warning| warning.to_string().contains("tokens_file")), "{warnings:?}");
+    for wrong in ["*", "null", "a.example.org", "https://*.example.org", "http://a/app", "http://a:x", "file://a"] {
+        let error = read(&format!("['{wrong}']")).expect_err(wrong).to_string();
+        assert!(error.contains("is not an origin"), "{error}");
+    }
+}
+
+#[test]
 fn every_setting_is_read() {
     let text = r#"
         [cluster]
@@ -183,7 +197,7 @@ fn each_mistake_has_its_message() {
         ("cluster = 1", "1: [cluster]: has to be a table"),
         (
             "[cluster]\nreplica = 2",
-            "2: [cluster] replica: there is no such setting; did you mean replicas? allowed are name, replicas, min_copies, partitions, keep, journal, restart_quorum, accept_loss_up_to, trust_folders, zone_file, sync_interval, replace_after, demote_after, log_level, watch_config",
+            "2: [cluster] replica: there is no such setting; did you mean replicas? allowed are name, replicas, min_copies, partitions, keep, journal, sync, restart_quorum, accept_loss_up_to, trust_folders, zone_file, sync_interval, replace_after, demote_after, log_level, watch_config",
         ),
         (
             "[cluster]\nname = ''",
@@ -348,6 +362,24 @@ fn each_mistake_has_its_message() {
     for (text, message) in table {
         let error = parse(&format!("{text}\n{NODES}")).expect_err(text);
         assert_eq!(error.to_string(), format!("cluster.toml:{message}"), "for {text}");
+    }
+}
+
+#[test]
+fn sync_always_holds_for_the_cluster_or_a_database_and_is_refused_where_it_can_t_be_kept() {
+    let synced = |text: &str| match parse(&format!("{text}\n{NODES}")) {
+        Ok((config, _)) => config.synced_spaces().to_string(),
+        Err(error) => error.to_string(),
+    };
+    assert_eq!(synced("[cluster]\njournal = 'j'"), "");
+    assert_eq!(synced("[cluster]\njournal = 'j'\nsync = 'always'"), "all keys");
+    assert_eq!(synced("[cluster]\njournal = 'j'\n[database.2]\nsync = 'always'"), "database 2");
+    let but_one = synced("[cluster]\njournal = 'j'\nsync = 'always'\n[database.0]\nsync = 'everysec'");
+    assert!(but_one.starts_with("the main key space, database 1,"), "{but_one}");
+    for setting in ["sync = 'always'", "[database.2]\nsync = 'always'"] {
+        assert!(synced(&format!("[cluster]\n{setting}")).contains("needs a journal"));
+        let with_loss = synced(&format!("[cluster]\njournal = 'j'\naccept_loss_up_to = '3s'\n{setting}"));
+        assert!(with_loss.contains("beside [cluster] accept_loss_up_to"), "{with_loss}");
     }
 }
 

@@ -184,6 +184,36 @@ pub(super) fn hosts(raw: &Raw<'_>) -> Result<Vec<String>, String> {
     })
 }
 
+/// The origins of web pages, as browsers write them.
+pub(super) fn origins(raw: &Raw<'_>) -> Result<Vec<String>, String> {
+    let example = r#"such as "https://app.example.org" or "http://localhost:3000""#;
+    if matches!(raw, Raw::Text(text) if ["", "[]"].contains(&text.trim())) {
+        return Ok(Vec::new());
+    }
+    let texts = raw.as_list().ok_or_else(|| format!("{raw} is not a list of origins, {example}"))?;
+    let refusal =
+        |text: &str| format!("{text:?} is not an origin; name each one, without a path or wildcards, {example}");
+    texts.into_iter().map(|text| origin(text).ok_or_else(|| refusal(text))).collect()
+}
+
+/// `scheme://host[:port]` in lower case, without a default port. Apps have schemes of their own, such as `capacitor`.
+fn origin(text: &str) -> Option<String> {
+    let text = text.strip_suffix('/').unwrap_or(text).to_ascii_lowercase();
+    let (scheme, authority) = text.split_once("://")?;
+    let (host, port) = match authority.rsplit_once(':') {
+        Some((host, port)) if !authority.ends_with(']') => (host, Some(port.parse::<u16>().ok()?)),
+        _ => (authority, None),
+    };
+    let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    if !is_host(scheme) || scheme == "file" || !bracketed.map_or_else(|| is_host(host), is_ipv6) {
+        return None;
+    }
+    Some(match (scheme, port) {
+        ("http", Some(80)) | ("https", Some(443)) | (_, None) => format!("{scheme}://{host}"),
+        (_, Some(port)) => format!("{scheme}://{host}:{port}"),
+    })
+}
+
 pub(super) fn path(raw: &Raw<'_>) -> Result<PathBuf, String> {
     match raw {
         Raw::Text(text) if text.contains("-----BEGIN ") => {

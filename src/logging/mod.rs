@@ -109,13 +109,16 @@ pub(crate) fn filter(level: Level) -> (EnvFilter, Option<String>) {
     }
 }
 
-/// `RUST_LOG` may name modules as releases 0.1.0 and 0.2.0 did.
+/// `RUST_LOG` may name modules as earlier releases did.
 fn with_todays_targets(directives: &str) -> String {
-    const MOVED: [(&str, &str); 7] = [
+    const MOVED: [(&str, &str); 10] = [
         ("jumpgate::adapters::", "jumpgate::"),
         ("jumpgate::telemetry", "jumpgate::logging"),
         ("jumpgate::client", "jumpgate_client::client"),
         ("jumpgate::server::files", "jumpgate::server::credential_files"),
+        ("jumpgate::server::journal", "jumpgate::server::persistence::journal"),
+        ("jumpgate::server::keep", "jumpgate::server::persistence::node_files"),
+        ("jumpgate::server::kept_folder", "jumpgate::server::persistence::kept_folder"),
         ("jumpgate::server::openness", "jumpgate::server::access_notice"),
         ("jumpgate::server::printed", "jumpgate::server::stdout"),
         ("jumpgate::server::waiting", "jumpgate::server::startup_warnings"),
@@ -153,6 +156,12 @@ mod tests {
         assert_eq!(with_todays_targets(directives), today);
         assert_eq!(with_todays_targets("jumpgate::gateway::tls=off"), "jumpgate_gateway::shared::tls=off");
         assert_eq!(with_todays_targets("jumpgate::server::openness=off"), "jumpgate::server::access_notice=off");
+        for (released, today) in
+            [("keep", "node_files"), ("journal_folder", "journal_folder"), ("kept_folder", "kept_folder")]
+        {
+            let translated = with_todays_targets(&format!("jumpgate::server::{released}=off"));
+            assert_eq!(translated, format!("jumpgate::server::persistence::{today}=off"));
+        }
         let adapters = "jumpgate=warn,jumpgate::net=info,jumpgate::runtime=info,jumpgate::logging=info";
         assert_eq!(with_todays_targets("jumpgate::=warn,jumpgate::adapters=info"), adapters);
         assert!(module_path!().starts_with(&with_todays_targets("jumpgate::adapters::telemetry")));

@@ -46,6 +46,10 @@ pub enum ControlInput {
     Layout(Layout),
     /// A request for the layout in force.
     LayoutStatus(oneshot::Sender<Option<LayoutStatus>>),
+    /// A client has begun to wait for the disks.
+    SyncWanted,
+    /// The journal has synced a checkpoint for which clients may wait.
+    Checkpoint,
 }
 
 /// The control core's counters.

@@ -9,10 +9,12 @@
 //! | `questions` | operators' questions for all nodes |
 //! | `tasks` | the loop for timers and gathered writes, and reports of progress |
 //! | `defragment` | the task that moves the data out of sparse pages |
-//! | `turns` | the threads for scripts |
+//! | `shard_lua` | the interpreter for short scripts, which run under a shard's lock |
+//! | `turns` | the threads for long scripts and commands |
 //! | `turn_memory` | the memory that those threads charge to the pool |
 //! | `turn_clock` | the time limit of a script |
 //! | `journal` | the interface between the shards and the journal's thread |
+//! | `sync_waits` | the callers that wait until writes are on disks |
 //! | `kept` | copies that outlive the process |
 
 mod defragment;
@@ -23,6 +25,8 @@ mod outputs;
 mod questions;
 mod requests;
 mod shard;
+mod shard_lua;
+mod sync_waits;
 mod tasks;
 mod turn_clock;
 mod turn_memory;
@@ -40,16 +44,18 @@ use jumpgate_core::placement::Layout;
 use jumpgate_gateway::pool::Pool;
 use jumpgate_gateway::service::{Deliveries, FeedSender};
 use jumpgate_gateway::telemetry::metrics::Rejections;
-use jumpgate_types::api::{AdminReport, Error, KeptStatus};
+use jumpgate_types::api::{AdminReport, Error, KeptStatus, RivalCluster};
 use jumpgate_types::base::{Instant, MemorySettings, Options, PartitionId, ShardId, Slot};
 use jumpgate_types::codec::Envelope;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 pub(crate) use self::defragment::ReplayDefragmenter;
 use self::defragment::Usage;
+pub(crate) use self::journal::JournalAlarm;
 use self::journal::JournalLink;
 use self::questions::Questions;
 use self::shard::LockedShard;
+use self::sync_waits::SyncWaits;
 use self::turns::Turns;
 use super::clock::Clock;
 use super::control_input::{ControlCounts, ControlInput};
@@ -90,6 +96,8 @@ pub struct Engine {
     options: Arc<Options>,
     /// The same, with the [`MemorySettings`] in force.
     current_options: ArcSwap<Options>,
+    /// While the limits are [suspended](MemorySettings::suspended), the memory of the process; otherwise 0.
+    suspended_within_bytes: AtomicU64,
     /// The gateways' URLs for clients, by slot.
     advertised: Vec<Arc<str>>,
     clock: Clock,
@@ -127,7 +135,10 @@ pub struct Engine {
     usage: watch::Sender<Usage>,
     /// The control core's latest status of the kept data.
     kept: ArcSwap<KeptStatus>,
+    /// The clusters that claim these nodes, if the control core knows of more than one.
+    rivals: ArcSwap<Vec<RivalCluster>>,
     journal: JournalLink,
+    sync_waits: Arc<SyncWaits>,
     questions: Questions,
 }
 
@@ -170,6 +181,7 @@ impl Engine {
             pulse_at: AtomicU64::new(clock.now().0),
             workers_at: AtomicU64::new(0),
             transport,
+            sync_waits: SyncWaits::new(control.clone()),
             control,
             feed_live: watch::channel(false).0,
             viewers: Arc::new(AtomicUsize::new(0)),
@@ -184,10 +196,12 @@ impl Engine {
             resident_gauge: OnceLock::new(),
             usage: watch::Sender::default(),
             kept: ArcSwap::default(),
+            rivals: ArcSwap::default(),
             journal: JournalLink::default(),
             questions: Questions::default(),
             clock,
             current_options: ArcSwap::new(Arc::clone(&options)),
+            suspended_within_bytes: AtomicU64::new(0),
             options,
         })
     }
@@ -242,9 +256,31 @@ impl Engine {
     /// must not overlap.
     pub(crate) fn set_memory_settings(&self, settings: &MemorySettings) {
         self.current_options.store(Arc::new(self.options.with_memory_settings(settings)));
+        let settings = self.memory_settings_of_cores();
         for shard in (0..self.options.shards).map(ShardId) {
-            self.with_shard(shard, |state, now| state.shard.handle_memory_settings(now, settings));
+            self.with_shard(shard, |state, now| state.shard.handle_memory_settings(now, &settings));
         }
+    }
+
+    /// [Suspends](MemorySettings::suspended) the limits of a process with `process_bytes`, until this is called with 0.
+    /// Calls must not overlap with those of [`Self::set_memory_settings`].
+    pub(crate) fn suspend_memory_limits(&self, process_bytes: u64) {
+        self.suspended_within_bytes.store(process_bytes, Ordering::SeqCst);
+        self.set_memory_settings(&self.memory_settings());
+    }
+
+    /// The limits and rules that the cores act on.
+    pub(super) fn memory_settings_of_cores(&self) -> MemorySettings {
+        // This is read first, or the end of a suspension could be paired with the limits from before an override.
+        match self.suspended_within_bytes.load(Ordering::SeqCst) {
+            0 => self.memory_settings(),
+            process_bytes => self.memory_settings().suspended(process_bytes),
+        }
+    }
+
+    /// Whether this process is a member of its cluster.
+    pub(crate) fn is_registered(&self) -> bool {
+        self.view.load().registered(self.options.me.slot) == Some(self.options.me)
     }
 
     /// Raises the limit for data to at least `bytes`, until this is called with 0. The node must know its cluster.
@@ -254,7 +290,10 @@ impl Engine {
 
     /// Sets the names by which scripts call commands, once.
     pub(crate) fn set_renames(&self, renames: Arc<Renames>) {
-        self.renames.get_or_init(|| renames);
+        let renames = self.renames.get_or_init(|| renames);
+        for locked in &self.shards {
+            locked.lock().shard.set_renames(Arc::clone(renames));
+        }
     }
 
     pub(crate) fn options(&self) -> &Options {
@@ -339,6 +378,18 @@ impl Engine {
 
     pub(super) fn handle_kept_status(&self, status: KeptStatus) {
         self.kept.store(Arc::new(status));
+    }
+
+    pub(super) fn handle_rivals(&self, rivals: &[RivalCluster]) {
+        if **self.rivals.load() != rivals {
+            self.rivals.store(Arc::new(rivals.to_vec()));
+        }
+    }
+
+    /// Whether this node has no keys, in a cluster that was forced beside another one. Load balancers should avoid it,
+    /// because it would deny every key of the other cluster.
+    pub(super) fn is_empty_rival(&self) -> bool {
+        self.rivals.load().first().is_some_and(|own| own.is_forced) && self.load().keys == 0
     }
 
     /// Queues `message`, or drops it and returns false.

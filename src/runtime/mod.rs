@@ -49,6 +49,6 @@ pub use clock::Clock;
 pub(crate) use clock::unix_ms;
 pub use control_input::{ControlCounts, ControlInput};
 pub use engine::{Engine, EventSink, Host};
-pub(crate) use engine::{ReplayDefragmenter, ResidentGauge};
+pub(crate) use engine::{JournalAlarm, ReplayDefragmenter, ResidentGauge};
 pub use pulse::PulseThread;
 pub use transport::{PulseTransport, StreamTransport};

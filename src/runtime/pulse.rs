@@ -128,7 +128,7 @@ impl<L: PulseTransport> Pulse<L> {
             let is_founded = self.core.view().settings.is_some();
             if now >= load_at || is_founded != was_founded {
                 (load_at, was_founded) = (now + LOAD_EVERY, is_founded);
-                let settings = self.engine.memory_settings();
+                let settings = self.engine.memory_settings_of_cores();
                 if settings != self.core.options().memory_settings() {
                     self.core.handle_memory_settings(&settings);
                 }
@@ -144,9 +144,12 @@ impl<L: PulseTransport> Pulse<L> {
                     }
                 }
                 self.engine.handle_kept_status(self.core.kept_status(now));
+                self.engine.handle_rivals(self.core.rivals());
                 self.carry();
                 if !self.is_halted {
+                    self.engine.report_disk(&mut self.core);
                     self.engine.brief_journal(&mut self.core, now);
+                    self.engine.publish_journal_status(&self.core, now);
                 }
             }
             let due = self.core.poll_timeout().min(load_at + LOAD_LATE_BY);
@@ -177,7 +180,38 @@ impl<L: PulseTransport> Pulse<L> {
                 self.on_input(input);
             }
             self.carry();
+            while self.drive_sync_rounds() {}
         }
+    }
+
+    /// Serves the clients that wait for the disks, without the delay of a timer. Returns whether they have got news, and
+    /// the next round may be due.
+    fn drive_sync_rounds(&mut self) -> bool {
+        if !self.core.has_sync_round()
+            && let Some(since) = self.engine.sync_waits().take_wanted()
+        {
+            self.core.handle_sync_waiter(self.engine.now(), since);
+            self.carry();
+        }
+        if !self.core.has_sync_work() {
+            return false;
+        }
+        let now = self.engine.now();
+        if self.core.poll_timeout() <= now {
+            self.core.handle_timeout(now);
+            self.carry();
+        }
+        if self.is_halted {
+            return false;
+        }
+        if self.core.take_news_for_journal() {
+            self.engine.brief_journal(&mut self.core, now);
+        }
+        let has_news = self.core.take_news_for_clients();
+        if has_news {
+            self.engine.sync_waits().publish(now, self.core.confirmations(now));
+        }
+        has_news
     }
 
     fn on_datagrams(&mut self, length: usize, buffer: &mut [u8]) {
@@ -195,6 +229,10 @@ impl<L: PulseTransport> Pulse<L> {
             ControlInput::Proposals(changes) => self.core.handle_proposals(now, changes),
             ControlInput::Keyring(keyring) => self.core.handle_keyring(keyring),
             ControlInput::Status(reply) => {
+                // An older status of the journals could fail to await a copy that this status counts as full.
+                if !self.is_halted {
+                    self.engine.publish_journal_status(&self.core, now);
+                }
                 let _ = reply.send(self.core.status(now));
             }
             ControlInput::Counts(reply) => {
@@ -227,7 +265,11 @@ impl<L: PulseTransport> Pulse<L> {
             ControlInput::LayoutStatus(reply) => {
                 let _ = reply.send(self.core.layout_status(now));
             }
-            ControlInput::Stop => {}
+            ControlInput::Checkpoint => {
+                self.engine.report_disk(&mut self.core);
+                self.core.handle_timeout(now);
+            }
+            ControlInput::Stop | ControlInput::SyncWanted => {}
         }
     }
 

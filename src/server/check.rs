@@ -3,8 +3,8 @@
 
 use jumpgate_types::base::Slot;
 
-use super::keep::Keeper;
 use super::memory_plan::MemoryPlan;
+use super::persistence::NodeFiles;
 use super::{
     ServerError, access_notice, certificates, ftp, gateway_tls, refuse_open_network, secrets, tokens, zone_file,
 };
@@ -18,7 +18,7 @@ pub(crate) fn obstacles(config: &Config, slot: Slot, insecure: bool) -> Vec<Serv
         tokens::load_at_start(config).map(drop),
         gateway_tls::check(config, slot),
         certificates::check(config, slot),
-        Keeper::check(config, slot),
+        NodeFiles::check(config, slot, MemoryPlan::find(config, 1).most_data_bytes()),
         ftp::check(config),
         zone_file::layout(config, slot).map(drop).map_err(ServerError::Refused),
         refuse_shared_ports(config, slot),

@@ -10,7 +10,7 @@ use tracing::Level;
 use super::memory_plan::MemoryPlan;
 use super::stdout::{LeaderLines, introduction};
 use super::{
-    LogFormat, Server, ServerError, Sockets, hangup, keep, open_files, options, stop_signal, until_signalled_beside,
+    LogFormat, Server, ServerError, Sockets, hangup, open_files, options, stop_signal, until_signalled_beside,
     until_told_again, workers,
 };
 use crate::config::{Address, Config, Ports};
@@ -89,6 +89,7 @@ pub fn dev(
     let mut sockets = (1..=nodes).map(bind).collect::<Result<Vec<Sockets>, BindError>>()?;
     let ports = sockets.iter().map(Sockets::ports).collect::<Result<Vec<Ports>, ServerError>>()?;
     let mut config = Config::loopback(DEV_NAME, &ports);
+    config.gateway.redis_over_http = true;
     if ftp {
         add_ftp(&mut config, port);
     }
@@ -155,11 +156,12 @@ fn run(config: &Config, sockets: Vec<Sockets>, format: LogFormat) -> Result<(), 
 pub(super) async fn stop(servers: Vec<Server>, config: &Config) -> Result<(), ServerError> {
     // A node writes its kept file only in `leave`. Without that file, the next start would mistake this stop for a
     // crash.
-    let leaving = servers.iter().zip(&config.nodes).filter(|(server, _)| server.keeper.is_some());
+    let leaving = servers.iter().zip(&config.nodes).filter(|(server, _)| server.files.is_some());
     let left = tokio::select! {
         left = futures_util::future::join_all(leaving.map(|(server, node)| server.leave(&node.id))) => left,
         Ok(()) = until_told_again() => {
-            let unwritten = servers.iter().filter(|server| keep::tell_unwritten(server.keeper.as_ref())).count();
+            let files = servers.iter().flat_map(|server| &server.files);
+            let unwritten = files.filter(|files| files.warn_if_writing()).count();
             return if unwritten > 0 { Err(ServerError::Unwritten) } else { Ok(()) };
         }
     };

@@ -23,6 +23,7 @@ pub(super) fn gateway_options(config: &Config, slot: Slot) -> GatewayOptions {
         redis_patience: config.gateway.patience.clone(),
         script_time: config.gateway.script_time,
         redis_own_slots_only: config.gateway.own_slots_only,
+        redis_one_server: config.gateway.one_server,
         redis_server_name: config.gateway.server_name,
         redis_reads_without_quorum: config.gateway.reads_without_quorum,
         redis_standalone_reads_without_quorum: config.gateway.standalone_reads_without_quorum,
@@ -47,6 +48,7 @@ pub(super) fn gateway_options(config: &Config, slot: Slot) -> GatewayOptions {
         slow_request: config.gateway.slow_request,
         idle_timeout: config.gateway.idle_timeout,
         at_most_once_lists: config.gateway.at_most_once_lists.clone(),
+        origins: config.gateway.origins.clone(),
         hosts: names.chain(config.gateway.hosts.iter().cloned()).collect(),
         ..GatewayOptions::default()
     }

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{error, info, warn};
 
-use super::keep::{Keeper, Unwritten};
+use super::persistence::{NodeFiles, Unwritten};
 use super::{Server, ServerError, hand_over};
 use crate::runtime::{ControlInput, Engine, EventSink, Host};
 
@@ -32,15 +32,15 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 /// The [`Host`] of a node. It renames files at once, and queues the orders that take time.
 struct Orders {
-    keeper: Option<Arc<Keeper>>,
+    files: Option<Arc<NodeFiles>>,
     queue: mpsc::Sender<HostAction>,
 }
 
 impl Host for Orders {
     fn carry_out(&self, action: HostAction) -> bool {
-        match (action, &self.keeper) {
-            (HostAction::MarkUsed, Some(keeper)) => return keeper.mark_used(),
-            (HostAction::SetAside { file, why }, Some(keeper)) => keeper.set_aside(file, why),
+        match (action, &self.files) {
+            (HostAction::MarkUsed, Some(files)) => return files.mark_used(),
+            (HostAction::SetAside { file, why }, Some(files)) => files.set_aside(file, why),
             (action, _) => {
                 if let Err(refused) = self.queue.try_send(action) {
                     error!("{:?} is not carried out: too much is waiting, or the node ends", refused.into_inner());
@@ -52,18 +52,18 @@ impl Host for Orders {
 
     fn delete_set_aside(&self, dry_run: bool) -> Result<AdminReport, Error> {
         let none = || Error::Conflict("this node has no folder for kept data: [cluster] keep isn't set".to_owned());
-        self.keeper.as_ref().ok_or_else(none)?.delete_set_aside(dry_run)
+        self.files.as_ref().ok_or_else(none)?.delete_set_aside(dry_run)
     }
 }
 
 /// Loads a starting node's kept file or journal, and tells the control core what was found.
 pub(super) fn load_at_start(
-    keeper: Option<&Keeper>,
+    files: Option<&NodeFiles>,
     engine: &Arc<Engine>,
     core: &mut ControlCore,
 ) -> Result<(), ServerError> {
-    match keeper
-        .map(|keeper| keeper.load(engine, None))
+    match files
+        .map(|files| files.load(engine, None))
         .transpose()
         .map_err(ServerError::system("starting the journal"))?
     {
@@ -75,8 +75,8 @@ pub(super) fn load_at_start(
 }
 
 /// Wraps `events`, and warns if this process founds an empty cluster after the node's previous process was killed.
-pub(super) fn warn_of_empty_start(keeper: Option<&Keeper>, events: EventSink) -> EventSink {
-    let Some(journal) = keeper.and_then(Keeper::note_start) else { return events };
+pub(super) fn warn_of_empty_start(files: Option<&NodeFiles>, events: EventSink) -> EventSink {
+    let Some(journal) = files.and_then(NodeFiles::note_start) else { return events };
     let is_founder = AtomicBool::new(false);
     Arc::new(move |event, options| {
         // A process that joins a running cluster also applies the entry that founded it.
@@ -95,29 +95,29 @@ pub(super) fn warn_of_empty_start(keeper: Option<&Keeper>, events: EventSink) ->
 /// Makes this process the host of the node `name`. The returned channel says when and how the node ends.
 pub(super) fn start(
     name: String,
-    keeper: Option<Arc<Keeper>>,
+    files: Option<Arc<NodeFiles>>,
     engine: &Arc<Engine>,
     shutdown: &CancellationToken,
     tasks: &TaskTracker,
 ) -> watch::Receiver<Option<Ending>> {
     let ((queue, mut orders), (ends, ending)) = (mpsc::channel(ORDERS_MAX), watch::channel(None));
-    engine.set_host(Arc::new(Orders { keeper: keeper.clone(), queue }));
-    if let Some(keeper) = keeper.clone() {
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(drive_set_aside(keeper, Arc::clone(engine))));
+    engine.set_host(Arc::new(Orders { files: files.clone(), queue }));
+    if let Some(files) = files.clone() {
+        tasks.spawn(shutdown.clone().run_until_cancelled_owned(drive_set_aside(files, Arc::clone(engine))));
     }
     let engine = Arc::clone(engine);
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(async move {
         let mut first_report = None;
         while let Some(order) = orders.recv().await {
-            match (order, keeper.clone()) {
+            match (order, files.clone()) {
                 (HostAction::Exit(ending), _) => _ = ends.send(Some(ending)),
                 (HostAction::ReportStay { is_copying }, _) => {
                     hand_over::tell_stay(&engine.last_copies(), &name, is_copying, &mut first_report);
                 }
-                (HostAction::Delete(file), Some(keeper)) => _ = blocking(move || keeper.delete(file)).await,
-                (HostAction::Reload, Some(keeper)) => reload(keeper, &engine, None).await,
-                (HostAction::OfferMemory, Some(keeper)) => offer_memory(keeper, &engine, &name).await,
-                (HostAction::KeepAndReload, Some(keeper)) => keep_and_reload(keeper, &engine, &name).await,
+                (HostAction::Delete(file), Some(files)) => _ = blocking(move || files.delete(file)).await,
+                (HostAction::Reload, Some(files)) => reload(files, &engine, None).await,
+                (HostAction::OfferMemory, Some(files)) => offer_memory(files, &engine, &name).await,
+                (HostAction::KeepAndReload, Some(files)) => keep_and_reload(files, &engine, &name).await,
                 _ => {}
             }
         }
@@ -126,12 +126,12 @@ pub(super) fn start(
 }
 
 /// Tells the core which kept files are set aside, and warns while they leave no room for a new one.
-async fn drive_set_aside(keeper: Arc<Keeper>, engine: Arc<Engine>) {
+async fn drive_set_aside(files: Arc<NodeFiles>, engine: Arc<Engine>) {
     let mut warned_at: Option<Instant> = None;
     loop {
-        let (keeper, bytes) = (Arc::clone(&keeper), engine.load().memory_bytes);
+        let (files, bytes) = (Arc::clone(&files), engine.load().memory_bytes);
         let may_warn = warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY);
-        let set_aside = blocking(move || keeper.measure_set_aside(bytes, may_warn)).await;
+        let set_aside = blocking(move || files.measure_set_aside(bytes, may_warn)).await;
         if may_warn && set_aside.leave_no_room {
             warned_at = Some(Instant::now());
         }
@@ -140,31 +140,31 @@ async fn drive_set_aside(keeper: Arc<Keeper>, engine: Arc<Engine>) {
     }
 }
 
-async fn keep_and_reload(keeper: Arc<Keeper>, engine: &Arc<Engine>, name: &str) {
+async fn keep_and_reload(files: Arc<NodeFiles>, engine: &Arc<Engine>, name: &str) {
     // If there is no room for the file, reloading would lose the data, so the node keeps running.
-    if keeper.has_room(engine.load().memory_bytes) {
+    if files.has_room(engine.load().memory_bytes) {
         info!(
             "the cluster can't resume without the kept files of other nodes: {name} writes its own, for the next founding"
         );
-        let _ = end_and_write(Arc::clone(&keeper), engine).await;
-        reload(keeper, engine, None).await;
+        let _ = end_and_write(Arc::clone(&files), engine).await;
+        reload(files, engine, None).await;
     }
 }
 
-async fn offer_memory(keeper: Arc<Keeper>, engine: &Arc<Engine>, name: &str) {
+async fn offer_memory(files: Arc<NodeFiles>, engine: &Arc<Engine>, name: &str) {
     info!("the cluster has lost its majority: {name} leaves it, and takes its copies to the next one");
     let survivor = engine.end().await.map(|offer| {
         let partitions = (0..offer.copies.len()).map(|number| PartitionId(number as u16));
         let copies = partitions.filter_map(|partition| Some((partition, engine.take_kept(partition)?))).collect();
         Survivor { offer, level: engine.level(), copies }
     });
-    reload(keeper, engine, survivor).await;
+    reload(files, engine, survivor).await;
 }
 
-async fn reload(keeper: Arc<Keeper>, engine: &Arc<Engine>, survivor: Option<Survivor>) {
+async fn reload(files: Arc<NodeFiles>, engine: &Arc<Engine>, survivor: Option<Survivor>) {
     let shards = Arc::clone(engine);
     let loaded = blocking(move || {
-        keeper.load(&shards, survivor).inspect_err(|error| error!("the files can't be loaded: {error}")).ok()
+        files.load(&shards, survivor).inspect_err(|error| error!("the files can't be loaded: {error}")).ok()
     });
     // If loading fails, the node stops. Without its files it would help to found an empty cluster.
     engine.submit_control(loaded.await.unwrap_or(ControlInput::Stop)).await;
@@ -172,25 +172,25 @@ async fn reload(keeper: Arc<Keeper>, engine: &Arc<Engine>, survivor: Option<Surv
 
 /// Ends the node and writes its file. Returns whether it had anything to write. If no disk takes its data, the node keeps
 /// that in memory and tries again, until a second signal ends it.
-async fn end_and_write(keeper: Arc<Keeper>, engine: &Arc<Engine>) -> Result<bool, ServerError> {
+async fn end_and_write(files: Arc<NodeFiles>, engine: &Arc<Engine>) -> Result<bool, ServerError> {
     let Some(offer) = engine.end().await else { return Ok(false) };
-    let closing = Arc::clone(&keeper);
+    let closing = Arc::clone(&files);
     let (is_journaled, mut data) = (blocking(move || closing.close_journal()).await, Unwritten::new(offer));
-    if is_journaled && keeper.would_crowd_out_journal(engine.kept_bytes()) {
+    if is_journaled && files.would_crowd_out_journal(engine.kept_bytes()) {
         info!("room is short, so no kept file is written: the journal has all that this node has committed");
         return Ok(true);
     }
     for tries in 0_u64.. {
-        let (writing, engine) = (Arc::clone(&keeper), Arc::clone(engine));
+        let (writing, engine) = (Arc::clone(&files), Arc::clone(engine));
         let is_written;
         (is_written, data) = blocking(move || (writing.write(&engine, &mut data), data)).await;
         if is_written {
             return Ok(true);
         } else if is_journaled {
-            keeper.give_up_writing();
+            files.give_up_writing();
             warn!("the journal has all that this node has committed, so the next start continues with that");
             return Ok(true);
-        } else if !data.is_whole() {
+        } else if !data.can_retry() {
             break;
         } else if tries.is_multiple_of(WARN_EVERY.as_secs()) {
             warn!(
@@ -245,17 +245,17 @@ impl Server {
 
     /// Why the node has stopped serving by itself.
     pub(super) fn failure(&self) -> ServerError {
-        let is_unmarked = self.keeper.as_ref().is_some_and(|keeper| keeper.is_unmarked());
+        let is_unmarked = self.files.as_ref().is_some_and(|files| files.is_unmarked());
         if is_unmarked { ServerError::Unmarked } else { ServerError::Broken }
     }
 
     /// Answers clients' last requests, then writes the kept file if a folder is configured. Returns whether the data
     /// was saved.
     async fn keep(&self) -> Result<bool, ServerError> {
-        let Some(keeper) = self.keeper.clone() else { return Ok(false) };
+        let Some(files) = self.files.clone() else { return Ok(false) };
         self.gateway_shutdown.cancel();
         self.gateway.close();
         let _ = tokio::time::timeout(ANSWERS_WITHIN, self.gateway.wait()).await;
-        end_and_write(keeper, &self.engine).await
+        end_and_write(files, &self.engine).await
     }
 }

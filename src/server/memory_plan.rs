@@ -12,8 +12,8 @@ use jumpgate_types::api::MemoryLimits;
 use jumpgate_types::base::{MemorySettings, Slot};
 use tracing::{info, warn};
 
-use super::kept_folder;
 use super::machine_memory::{LimitOrigin, MemoryLimit};
+use super::persistence::kept_folder;
 use crate::config::{Config, LimitsConfig, Memory};
 use crate::runtime::pool_loan::{POOL_BYTES_MAX, PROGRAM_BYTES};
 
@@ -150,7 +150,7 @@ impl MemoryPlan {
         let (data, pool) = (BinaryBytes(self.data_bytes), BinaryBytes(self.pool_bytes));
         info!("{node} takes {data} of memory for data ({why}) and {pool} for its clients: {}", self.origin());
         if let Some(budget) = self.budget_bytes.map(BinaryBytes) {
-            info!("{node} takes more for data as long as the whole cluster has less than {budget}, counted once");
+            info!("{node} takes more for data if it can: up to {budget}, less the data that only other nodes hold");
         }
         self.warn_of_misfit();
     }
@@ -237,7 +237,7 @@ mod tests {
 
     use super::*;
     use crate::config::Ports;
-    use crate::server::keep_space::lies_in_memory;
+    use crate::server::persistence::free_space::is_on_tmpfs;
 
     fn plan(setting: Memory, process_mib: u64, nodes: u64) -> MemoryPlan {
         let mut limits = LimitsConfig::default();
@@ -282,6 +282,23 @@ mod tests {
         MemoryPlan::of(&config, Some(MemoryLimit { bytes: mebibytes * MIB, origin: LimitOrigin::Ulimit }), 1)
     }
 
+    /// The shipped files set no `[limits] memory`. A node must still hold 2 GiB when an operator applies them to a
+    /// running cluster.
+    #[test]
+    fn the_shipped_limits_give_a_node_the_2_gib_of_earlier_releases() {
+        for (name, before, after) in [
+            ("docker-compose.yml", "mem_limit: ", "m"),
+            ("deploy/jumpgate.service", "MemoryMax=", "M"),
+            ("deploy/kubernetes.yaml", "limits: {memory: ", "Mi}"),
+        ] {
+            let text = std::fs::read_to_string(format!("{}/{name}", env!("CARGO_MANIFEST_DIR"))).expect(name);
+            let limit = text.lines().find_map(|line| line.trim().strip_prefix(before)).expect(name);
+            let mebibytes = limit.strip_suffix(after).and_then(|number| number.parse().ok()).expect(name);
+            let data_bytes = in_container(mebibytes, |_| {}).data_bytes;
+            assert!(data_bytes >= 2 << 30, "{name} gives a node {}", BinaryBytes(data_bytes));
+        }
+    }
+
     fn set_queue_and_cache(config: &mut Config, queue_mib: u64, cache_mib: u64) {
         config.cluster.databases[0].limit.memory_bytes = Some(queue_mib * MIB);
         config.cluster.databases[2].limit =
@@ -294,7 +311,7 @@ mod tests {
         assert!(has_budget(|_| {}));
         assert!(!has_budget(|config| config.limits.when_full = WhenFull::Evict));
         assert!(!has_budget(|config| config.cluster.databases[2].limit.when_full = Some(WhenFull::Evict)));
-        let is_tmpfs = lies_in_memory("/dev/shm".as_ref());
+        let is_tmpfs = is_on_tmpfs("/dev/shm".as_ref());
         assert_eq!(has_budget(|config| config.cluster.keep = Some("/dev/shm/none/yet".into())), !is_tmpfs);
     }
 

@@ -91,6 +91,7 @@ impl Numbers {
         let (counts, statuses) = tokio::time::timeout(CONTROL_TIMEOUT, asked).await.ok().unzip();
         let (status, zones) = statuses.unzip();
         let mut families = self.about(status.as_ref());
+        families.push(self.rivals());
         families.extend(self.gateway());
         families.extend(self.redis());
         families.extend(self.feed());
@@ -107,6 +108,25 @@ impl Numbers {
         families.push(self.certificates());
         families.extend(process::families());
         families
+    }
+
+    fn rivals(&self) -> Family {
+        let mut family = Family::gauge(
+            "jumpgate_rival_cluster",
+            "Another cluster on the same nodes, with data of its own; always 1.",
+        );
+        let clusters = self.engine.rivals();
+        let Some((own, rivals)) = clusters.split_first() else { return family };
+        for rival in rivals {
+            let labels = vec![
+                ("own", own.cluster_id.clone().into()),
+                ("own_nodes", own.nodes.join(",").into()),
+                ("rival", rival.cluster_id.clone().into()),
+                ("rival_nodes", rival.nodes.join(",").into()),
+            ];
+            family = family.with(labels, 1);
+        }
+        family
     }
 
     fn about(&self, status: Option<&ClusterStatus>) -> Vec<Family> {

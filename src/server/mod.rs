@@ -20,19 +20,19 @@
 //! | `workers`, `open_files` | the worker threads; the limit on open files |
 //! | `secrets`, `tokens` | the files of the nodes' secrets and the clients' tokens, and their reloading |
 //! | `certificates`, `gateway_tls`, `renewal` | the certificates for QUIC and for HTTPS, and their reloading |
-//! | `credential_files`, `private_files` | checks of file permissions |
+//! | `credential_files` | checks who may read the files with secrets |
+//! | `persistence` | the node's data on disk: its journal and its kept file |
 //! | `machine_memory`, `memory_plan`, `resident_size` | the process's memory limit, how a node divides it, and how much is in use |
 //! | `host`, `hand_over` | the control core's orders about files and the end of the process; an orderly stop |
 //! | `gateway_options` | the gateway's options, from the configuration |
 //! | `steering`, `config_file`, `hangup` | settings that change while the node runs; their file; SIGHUP |
+//! | `override_exchange` | asks the other nodes for the values of `CONFIG SET` |
 //! | `metrics` | `/metrics` |
 //! | `zone_file` | the file with the node's own zone |
 //! | `stdout`, `access_notice`, `startup_warnings` | what a starting node prints and logs |
 //! | `dev`, `check` | `jumpgate dev` and `single`; `jumpgate check` |
 //! | `redis_server` | the program under the name `redis-server` |
 //! | `subcommand`, `rdb_export` | the node's own imports and exports, each in a process of its own |
-//!
-//! The other files read and write the kept data and the journal.
 
 mod access_notice;
 mod certificates;
@@ -40,23 +40,18 @@ mod check;
 mod config_file;
 mod credential_files;
 mod dev;
-mod foreign_files;
 mod ftp;
 mod gateway_options;
 mod gateway_tls;
 mod hand_over;
 mod hangup;
 mod host;
-mod journal;
-mod journal_folder;
-mod keep;
-mod keep_space;
-mod kept_folder;
 mod machine_memory;
 mod memory_plan;
 mod metrics;
 mod open_files;
-mod private_files;
+mod override_exchange;
+mod persistence;
 mod rdb_export;
 mod redis_server;
 mod renewal;
@@ -68,6 +63,8 @@ mod stdout;
 mod steering;
 mod streams;
 mod subcommand;
+#[cfg(test)]
+mod tests;
 mod tokens;
 mod workers;
 mod zone_file;
@@ -86,13 +83,14 @@ use gateway_options::gateway_options;
 use jumpgate_core::node::{ControlCore, Ending};
 use jumpgate_gateway::pool::Pool;
 use jumpgate_gateway::service::Core;
-use jumpgate_gateway::{Gateway, GatewayOptions, Guard, ProcessOptions};
+use jumpgate_gateway::{Gateway, GatewayOptions, Guard, ProcessOptions, SyncedCore};
+use jumpgate_types::api::SyncedSpaces;
 use jumpgate_types::base::{self, Incarnation, NodeId, Options, Slot, limits};
 use jumpgate_types::codec::frame::Frame;
 use jumpgate_types::codec::{Keyring, NameHash};
-use keep::Keeper;
 use memory_plan::MemoryPlan;
 use metrics::Numbers;
+use persistence::{NodeFiles, journal_queue_bytes};
 use rdb_export::Exporter;
 pub(crate) use redis_server::{RedisFolder, RedisServer, RedisSockets, redis_server};
 use sockets::ClientSockets;
@@ -187,7 +185,7 @@ pub struct Server {
     gateway: TaskTracker,
     shutdown: CancellationToken,
     tasks: TaskTracker,
-    keeper: Option<Arc<Keeper>>,
+    files: Option<Arc<NodeFiles>>,
     steering: Arc<NodeSteering>,
     /// How the process ends, once the control core has decided that.
     ending: watch::Receiver<Option<Ending>>,
@@ -201,7 +199,11 @@ impl Server {
     /// If the configuration or the system prevents it.
     pub fn start(config: &Config, slot: Slot, sockets: Sockets, events: EventSink) -> Result<Self, ServerError> {
         let memory = MemoryPlan::find(config, 1);
-        memory.log(&config.nodes[slot.index()].id);
+        let (node, synced) = (&config.nodes[slot.index()].id, config.synced_spaces());
+        memory.log(node);
+        if synced != SyncedSpaces::NONE {
+            info!("{node} acknowledges writes to {synced} only once they are on disk (sync = \"always\")");
+        }
         Self::start_with(options(config, slot, &memory), config, &memory, sockets, events)
     }
 
@@ -259,10 +261,14 @@ impl Server {
         let clock = Clock::start();
         let inbox = PulseThread::inbox();
         let tally = Arc::new(metrics::Tally::default());
-        let keeper = Keeper::of(config, slot)?;
-        let events = host::warn_of_empty_start(keeper.as_deref(), tally.counting(events));
+        let files = NodeFiles::of(config, slot, MemoryPlan::find(config, 1).most_data_bytes())?;
+        let events = host::warn_of_empty_start(files.as_deref(), tally.counting(events));
         let engine =
             Engine::with_pool(options.clone(), clock, Arc::<PeerStreams>::clone(&links), inbox.0.clone(), events, pool);
+        if config.gateway.one_server {
+            // Until the other nodes have told their overrides, the file's limits may be far too low.
+            engine.suspend_memory_limits(memory.usable_bytes().max(1));
+        }
         links.report_to(&engine);
         if let Some(gauge) = memory.gauge() {
             engine.set_resident_gauge(gauge);
@@ -284,14 +290,16 @@ impl Server {
         core.handle_keyring(keyring);
         let zone = layout.zones.of(slot).map(str::to_owned);
         core.handle_layout(layout);
-        host::load_at_start(keeper.as_deref(), &engine, &mut core)?;
-        let ending = host::start(config.nodes[slot.index()].id.clone(), keeper.clone(), &engine, &shutdown, &tasks);
+        host::load_at_start(files.as_deref(), &engine, &mut core)?;
+        let ending = host::start(config.nodes[slot.index()].id.clone(), files.clone(), &engine, &shutdown, &tasks);
         let link = move || Ok(UdpLink { socket: PulseSocket::new(socket, pulse_counters)?, addresses });
         let pulse = PulseThread::start(core, Arc::clone(&engine), inbox, link)
             .map_err(ServerError::system("starting the pulse thread"))?;
 
         let steering = NodeSteering::new(config, slot, memory, zone, Arc::clone(&engine));
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(Arc::clone(&steering).follow_process_limit()));
+        let exchange = override_exchange::drive(Arc::clone(&steering), Arc::clone(&engine));
+        tasks.spawn(shutdown.clone().run_until_cancelled_owned(exchange));
         let pool = Some(Arc::clone(engine.pool()));
         let mut options = GatewayOptions { guard, tls, pool, ..gateway_options(config, slot) };
         options.metrics = {
@@ -313,7 +321,7 @@ impl Server {
                 gateway,
                 shutdown,
                 tasks,
-                keeper,
+                files,
                 steering,
                 ending,
             },
@@ -330,15 +338,19 @@ impl Server {
         sockets: ClientSockets,
     ) -> Result<(), ServerError> {
         process.steering = Some(Arc::<NodeSteering>::clone(&self.steering));
+        process.synced_spaces = config.synced_spaces();
+        process.redis_over_http = config.gateway.redis_over_http;
+        process.accepts_loss = config.cluster.accept_loss_up_to.is_some();
         let (listeners, ftp) = sockets.register().map_err(ServerError::system("watching the gateway's listeners"))?;
         if let Some(listener) = ftp {
-            ftp::start(listener, config, self.core(), options.clone(), self.gateway_shutdown.clone(), &self.gateway)?;
+            let core = SyncedCore::wrap(self.core(), &process, &self.gateway_shutdown);
+            ftp::start(listener, config, core, options.clone(), self.gateway_shutdown.clone(), &self.gateway)?;
         }
         self.gateway.spawn(Gateway::serve_in(process, listeners, self.core(), options, self.gateway_shutdown.clone()));
         Ok(())
     }
 
-    /// The node as gateways see it.
+    /// The node as gateways see it. Gateways apply the setting `sync`, so writes that are submitted here wait for no disk.
     #[must_use]
     pub fn core(&self) -> Arc<dyn Core> {
         Arc::<Engine>::clone(&self.engine)
@@ -366,7 +378,7 @@ impl Server {
     pub async fn stop(self) {
         self.close_gateway().await;
         self.pulse.stop().await;
-        host::blocking(move || self.keeper.iter().for_each(|keeper| keeper.close())).await;
+        host::blocking(move || self.files.iter().for_each(|files| files.close())).await;
         self.shutdown.cancel();
         self.tasks.close();
         self.tasks.wait().await;
@@ -440,7 +452,7 @@ pub(crate) fn serve_with_file(
             () = server.broken() => return Err(server.failure()),
         }
         info!("{} stops", node.id);
-        let (core, keeper) = (server.core(), server.keeper.clone());
+        let (core, files) = (server.core(), server.files.clone());
         let ends_in_order = async {
             let left = server.leave(&node.id).await;
             server.stop().await;
@@ -450,7 +462,7 @@ pub(crate) fn serve_with_file(
             left = ends_in_order => left?,
             told = until_told_again() => {
                 told.map_err(ServerError::system("waiting for signals"))?;
-                if keep::tell_unwritten(keeper.as_ref()) {
+                if files.as_deref().is_some_and(NodeFiles::warn_if_writing) {
                     return Err(ServerError::Unwritten);
                 }
                 hand_over::tell_cost(&*core, &node.id);
@@ -524,7 +536,7 @@ fn options(config: &Config, slot: Slot, memory: &MemoryPlan) -> Options {
         min_copies: config.cluster.min_copies,
         replicas_auto: config.cluster.replicas == Replicas::Auto,
         keeps: config.kept_file(slot).is_some(),
-        journal_queue_bytes: config.cluster.journal.as_ref().map(|_| journal::queue_bytes(memory.pool_bytes)),
+        journal_queue_bytes: config.cluster.journal.is_some().then(|| journal_queue_bytes(memory.pool_bytes)),
         restarts_need_all: config.cluster.restarts_need_all,
         accepted_loss_max: config.cluster.accept_loss_up_to,
         sync_interval: config.cluster.sync_interval,

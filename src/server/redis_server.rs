@@ -221,6 +221,9 @@ impl RedisServer {
         process.exporter = Some(Exporter::new(config, server, gateway, Some(&self.folder.path)));
         process.redis_server = Some(Arc::<Saves>::clone(&saves));
         process.renames = Arc::new(self.conf.renames.clone());
+        if self.conf.is_fsync_always {
+            process.is_fsync_always = Some(Arc::new(true.into()));
+        }
         process.is_protected = self.is_protected;
         process.loading = Some(saves.loading.clone());
         server.engine.set_renames(Arc::clone(&process.renames));

@@ -29,7 +29,9 @@ pub(super) async fn warn_until_ready(server: &Server, node: &NodeConfig) {
             return;
         }
         let status = server.engine.status().await;
-        let advice = without_quorum(&status, &JournalStatus::default());
+        // A node beside a rival waits for an operator, as the next warning says.
+        let has_rival = !server.engine.rivals().is_empty();
+        let advice = if has_rival { None } else { without_quorum(&status, &JournalStatus::default()) };
         let why = advice
             .map_or_else(|| "`jumpgate status` says what it waits for".to_owned(), |lines| lines.replace('\n', "; "));
         warn!("{name} can't serve yet: {why}");

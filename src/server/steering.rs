@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! SIGHUP, a changed file, `jumpgate reload` ─▶ the file's changes ─┐                  ┌─▶ the shards and the control core
-//! CONFIG SET ──────────────────────────────────────────────────────┼─▶ the running ───┼─▶ the gateway
+//! CONFIG SET, here or before this node's start ────────────────────┼─▶ the running ───┼─▶ the gateway
 //! another limit of the process ────────────────────────────────────┘   configuration  └─▶ the log
 //! ```
 
@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use jumpgate_gateway::{GatewayOptions, LiveSettings, Steering};
-use jumpgate_types::api::{MemoryOverride, NodeSettings, OverrideStamp, SettingChange};
+use jumpgate_types::api::{MemoryOverride, NodeSettings, Override, OverrideStamp, SettingChange, SettingValue};
 use jumpgate_types::base::Slot;
 use tokio::sync::Notify;
 use tracing::{info, warn};
@@ -22,7 +22,7 @@ use super::host::blocking;
 use super::machine_memory::MemoryLimit;
 use super::memory_plan::MemoryPlan;
 use super::{open_files, zone_file};
-use crate::config::{Config, OverrideOrder};
+use crate::config::{Config, Overrides};
 use crate::logging;
 use crate::runtime::{Engine, unix_ms};
 
@@ -46,7 +46,7 @@ struct State {
     configured: Config,
     running: Config,
     memory: MemoryPlan,
-    order: OverrideOrder,
+    overrides: Overrides,
     /// The zone that the node has last read for itself.
     zone: Option<String>,
     /// Why the last reload changed nothing, or what the environment kept it from changing.
@@ -69,17 +69,74 @@ impl NodeSteering {
             configured: config.clone(),
             running: config.clone(),
             memory: memory.clone(),
-            order: OverrideOrder::default(),
+            overrides: Overrides::default(),
             zone,
             file_warnings: Vec::new(),
         };
         let live = Arc::new(LiveSettings::new(&state.gateway_options(slot)));
+        if config.gateway.one_server {
+            live.set_awaits_overrides(true);
+        }
+        live.queue(SettingValue::KeyspaceEvents(config.gateway.keyspace_events.clone()));
         Arc::new(Self { slot, engine, live, file: Mutex::default(), state: Mutex::new(state) })
     }
 
     /// The most memory that the process may use now, if that is known.
     pub(super) fn process_bytes_max(&self) -> Option<u64> {
         lock(&self.state).memory.process_bytes_max()
+    }
+
+    pub(super) fn is_one_server(&self) -> bool {
+        lock(&self.state).running.gateway.one_server
+    }
+
+    /// Whether the node has started with `one_server`, and the others haven't told their overrides yet.
+    pub(super) fn awaits_overrides(&self) -> bool {
+        self.live.awaits_overrides()
+    }
+
+    /// Notes that the node has joined, so that the first answers are near.
+    pub(super) fn note_joining(&self) {
+        self.live.set_awaits_overrides(true);
+    }
+
+    /// Lets the node act on the limits that it knows by now.
+    pub(super) fn stop_awaiting_overrides(&self) {
+        let _state = lock(&self.state);
+        self.engine.suspend_memory_limits(0);
+        self.live.set_awaits_overrides(false);
+    }
+
+    /// Takes those of the other nodes' overrides that suit this node.
+    pub(super) fn adopt(&self, offered: Vec<Override>) {
+        let state = &mut *lock(&self.state);
+        let process_bytes = state.memory.process_bytes_max().unwrap_or(u64::MAX);
+        let adoption = state.overrides.adopt(&state.configured, offered, process_bytes);
+        let node = &self.engine.options().names[self.slot.index()];
+        let changes = |values: &[SettingValue]| state.running.changes_to(&state.running.with_values(values));
+        for change in changes(&adoption.for_other_files) {
+            info!(
+                "{node} doesn't take {change} from an earlier CONFIG SET, because its file has another value than the others'"
+            );
+        }
+        for change in changes(&adoption.too_large) {
+            warn!(
+                "{node} doesn't take {change} from an earlier CONFIG SET, because the new limit exceeds its process's memory"
+            );
+        }
+        if !adoption.taken.is_empty() {
+            self.take(state, adoption.taken);
+        }
+    }
+
+    /// Puts the `values` of overrides in force.
+    fn take(&self, state: &mut State, values: Vec<SettingValue>) -> NodeSettings {
+        let running = state.running.with_values(&values);
+        let memory = state.memory.replanned(&running);
+        for value in values.into_iter().filter(|value| !value.concerns_memory()) {
+            self.live.queue(value);
+        }
+        self.apply(state, running, memory)
     }
 
     /// Plans the memory again whenever the limit of the process changes.
@@ -190,13 +247,17 @@ impl Steering for NodeSteering {
         warnings.iter().for_each(|warning| warn!("{warning}"));
         let zone = layout.zones.of(self.slot).map(str::to_owned);
         self.engine.set_layout(layout);
-        let mut state = lock(&self.state);
+        let state = &mut *lock(&self.state);
         let mut running = state.running.clone();
         running.follow(&state.configured, &configured);
+        state.overrides.follow(&state.configured, &configured);
+        if state.configured.gateway.keyspace_events != configured.gateway.keyspace_events {
+            self.live.queue(SettingValue::KeyspaceEvents(configured.gateway.keyspace_events.clone()));
+        }
         state.configured = configured;
         state.file_warnings = warnings;
         let memory = state.memory.replanned(&running);
-        let mut report = self.apply(&mut state, running, memory);
+        let mut report = self.apply(state, running, memory);
         let earlier = std::mem::replace(&mut state.zone, zone.clone());
         if state.running.cluster.zone_file.is_some() && earlier != zone {
             let [from, to] = [earlier, zone].map(|zone| zone.map(|zone| format!("{zone:?}")));
@@ -212,30 +273,50 @@ impl Steering for NodeSteering {
     }
 
     fn next_stamp(&self) -> OverrideStamp {
-        lock(&self.state).order.next_stamp(unix_ms(), self.slot)
+        lock(&self.state).overrides.next_stamp(unix_ms(), self.slot)
     }
 
     fn check(&self, values: MemoryOverride) -> Result<(), String> {
-        let state = lock(&self.state);
-        state.running.with_override(&state.configured, values).map(drop)
+        lock(&self.state).configured.values_for(values).map(drop)
     }
 
     fn set(&self, values: MemoryOverride) -> NodeSettings {
-        let mut state = lock(&self.state);
-        match state.overridden_by(values) {
-            Ok(running) => {
-                let memory = state.memory.replanned(&running);
-                let settings = memory.settings(&running);
-                if settings == self.engine.memory_settings() {
+        let mut guard = lock(&self.state);
+        let state = &mut *guard;
+        match state.configured.values_for(values) {
+            Ok(asked) => {
+                let taken = state.overrides.admit(&state.configured, asked, values.stamp);
+                let before = self.engine.memory_settings();
+                let report = self.take(state, taken);
+                if before == self.engine.memory_settings() {
                     // The limits of other nodes may rise, so the shards must not trust their last reports.
-                    self.engine.set_memory_settings(&settings);
+                    self.engine.set_memory_settings(&before);
                 }
-                self.apply(&mut state, running, memory)
+                report
             }
             Err(why) => {
-                drop(state);
+                drop(guard);
                 self.refusal(why)
             }
+        }
+    }
+
+    fn set_values(&self, values: Vec<SettingValue>, stamp: OverrideStamp) -> NodeSettings {
+        let state = &mut *lock(&self.state);
+        let taken = state.overrides.admit(&state.configured, values, stamp);
+        self.take(state, taken)
+    }
+
+    fn overrides(&self) -> Vec<Override> {
+        lock(&self.state).overrides.offered()
+    }
+
+    fn has_memory_overrides(&self) -> bool {
+        let state = lock(&self.state);
+        if state.running.gateway.one_server {
+            self.awaits_overrides() || state.overrides.concern_memory()
+        } else {
+            !state.report().overridden.is_empty()
         }
     }
 }
@@ -244,13 +325,6 @@ impl State {
     fn gateway_options(&self, slot: Slot) -> GatewayOptions {
         let memory = Some(self.memory.limits(self.running.nodes[slot.index()].id.clone()));
         GatewayOptions { memory, ..gateway_options(&self.running, slot) }
-    }
-
-    /// The running configuration after `values`.
-    fn overridden_by(&mut self, values: MemoryOverride) -> Result<Config, String> {
-        // Values that are refused must not count as the latest.
-        self.running.with_override(&self.configured, values)?;
-        self.running.with_override(&self.configured, self.order.admit(&self.configured, values))
     }
 
     fn report(&self) -> NodeSettings {

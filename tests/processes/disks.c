@@ -6,6 +6,9 @@
  *   share           new files get mode 666
  *   no-folder-sync  syncing a folder fails with EINVAL
  *   slow            a sync takes 1.5 s
+ *   too-slow        a sync takes 4 s
+ *   hung            a sync doesn't return
+ *   throttled       a write takes a second for each MB
  *   yesterday       the time of day is a day behind
  */
 #define _GNU_SOURCE
@@ -52,6 +55,7 @@ int open64(const char *path, int flags, ...) {
 }
 
 ssize_t write(int fd, const void *bytes, size_t count) {
+    if (has("throttled") && is_data(fd)) usleep(count);
     return has("full") && is_data(fd) ? fail(ENOSPC) : syscall(SYS_write, fd, bytes, count);
 }
 
@@ -59,6 +63,8 @@ static int play_sync(int fd, long call) {
     struct stat status;
     if (has("no-folder-sync") && fstat(fd, &status) == 0 && S_ISDIR(status.st_mode)) return fail(EINVAL);
     if (has("slow") && is_data(fd)) usleep(1500000);
+    if (has("too-slow") && is_data(fd)) sleep(4);
+    while (has("hung") && is_data(fd)) usleep(10000);
     return syscall(call, fd);
 }
 

@@ -9,16 +9,16 @@ use jumpgate_testing::processes::{Cluster, Contents, Scratch, Start, add_redis_s
 use super::journal::{ask, command, start};
 
 /// Nodes with journals, and the switches of the faults that they all have.
-struct Disks {
-    cluster: Cluster,
-    scratch: Scratch,
+pub(super) struct Disks {
+    pub(super) cluster: Cluster,
+    pub(super) scratch: Scratch,
 }
 
 impl Disks {
     /// The nodes aren't started yet.
-    fn prepare(nodes: u16, change: impl FnOnce(&mut Config)) -> Self {
+    pub(super) fn prepare(nodes: u16, change: impl FnOnce(&mut Config)) -> Self {
         let scratch = Scratch::new();
-        let mut cluster = Cluster::prepare(nodes, |config| {
+        let cluster = Cluster::prepare(nodes, |config| {
             config.cluster.journal = Some(scratch.file("data/{node}"));
             add_redis_standalone(config);
             change(config);
@@ -27,12 +27,18 @@ impl Disks {
         fs::write(&source, include_str!("disks.c")).expect("a file");
         let compiled = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).status();
         assert!(compiled.expect("a C compiler is installed").success());
-        let variables = [("LD_PRELOAD", library), ("FAULTS", scratch.file(""))];
-        let environment = variables.map(|(name, path)| (name.to_owned(), path.display().to_string()));
+        let mut disks = Self { cluster, scratch };
         for node in 0..nodes.into() {
-            cluster.start_by(node, Start { environment: environment.to_vec(), ..Start::default() });
+            let environment = disks.environment().to_vec();
+            disks.cluster.start_by(node, Start { environment, ..Start::default() });
         }
-        Self { cluster, scratch }
+        disks
+    }
+
+    /// The variables that give a process these disks.
+    pub(super) fn environment(&self) -> [(String, String); 2] {
+        let variables = [("LD_PRELOAD", self.scratch.file("disks.so")), ("FAULTS", self.scratch.file(""))];
+        variables.map(|(name, path)| (name.to_owned(), path.display().to_string()))
     }
 
     /// One node that runs, with the key `k` on its disk.
@@ -44,7 +50,7 @@ impl Disks {
         disks
     }
 
-    fn set(&self, fault: &str, is_on: bool) {
+    pub(super) fn set(&self, fault: &str, is_on: bool) {
         let switch = self.scratch.file(fault);
         (if is_on { fs::write(switch, "") } else { fs::remove_file(switch) }).expect("the folder is there");
     }
@@ -61,7 +67,7 @@ impl Disks {
         String::from_utf8_lossy(&ran.stderr).into_owned()
     }
 
-    fn until_status(&self, part: &str) -> String {
+    pub(super) fn until_status(&self, part: &str) -> String {
         until(part, || Some(command(&self.cluster, &["status"])).filter(|status| status.contains(part)))
     }
 }
@@ -130,7 +136,7 @@ fn a_planned_stop_waits_for_room_or_for_a_second_signal() {
 #[test]
 #[ignore = "takes long: run with --include-ignored"]
 fn a_stop_with_full_disks_keeps_the_data_in_memory_where_the_next_start_finds_it() {
-    let Some([memory, _]) = Scratch::in_memory_and_on_disk() else { return };
+    let [memory, _] = Scratch::in_memory_and_on_disk();
     let mut disks = Disks::prepare(3, |config| config.cluster.keep = Some(memory.file("{node}")));
     let nodes = [0, 1, 2];
     start(&mut disks.cluster, &nodes);
@@ -213,4 +219,32 @@ fn slow_syncs_are_a_warning() {
     let disks = Disks::single(None, |_| {});
     disks.set("slow", true);
     disks.until_status("a power cut would lose up to");
+}
+
+#[test]
+#[ignore = "takes long: run with --include-ignored"]
+fn a_rolling_restart_with_slow_disks_leaves_no_partition_on_no_disk() {
+    let mut disks = Disks::prepare(3, |_| {});
+    start(&mut disks.cluster, &[0, 1, 2]);
+    let stored: Contents = (0..512).map(|number| (format!("large/{number}"), vec![number as u8; 16 << 10])).collect();
+    disks.cluster.put_all(&[0], &stored);
+    assert!(ask(&disks.cluster, &["WAITAOF 1 1 0"])[0].starts_with("[:1"));
+
+    disks.set("throttled", true);
+    assert!(disks.cluster.stop(2).success());
+    disks.cluster.spawn(2);
+    // The operator goes on at the first of the two signals.
+    until("n3 has its copies", || {
+        let n3 = disks.cluster.try_status(0)?.nodes.into_iter().nth(2)?;
+        let is_filled = n3.voter && n3.in_sync > 0 && n3.learning == 0;
+        let is_ready = disks.cluster.http(2).ask("GET /readyz/copies", b"").ok()?.status == 200;
+        (is_ready || is_filled && command(&disks.cluster, &["status"]).contains("all full")).then_some(())
+    });
+    assert!(disks.cluster.stop(1).success());
+
+    disks.cluster.kill(&[0, 2]);
+    disks.set("throttled", false);
+    disks.cluster.spawn(0);
+    disks.cluster.spawn(2);
+    disks.cluster.expect(&[0], &stored);
 }

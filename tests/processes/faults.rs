@@ -1,6 +1,6 @@
 //! Clients during faults: a bad network between the nodes, and a paused leader.
 //!
-//! These are short runs of `tools/faults`. They assert results, never how long something takes.
+//! These are short runs of `tests/drills/faults`. They assert results, never how long something takes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

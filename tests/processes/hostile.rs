@@ -4,8 +4,8 @@ use std::io::Write as _;
 use std::net::{Shutdown, TcpStream, UdpSocket};
 
 use jumpgate::config::Ports;
-use jumpgate_core::founding::Announcement;
 use jumpgate_core::node::message::PulseMessage;
+use jumpgate_core::recovery::founding::Announcement;
 use jumpgate_testing::processes::{Cluster, PortBlock, Process, Scratch, contents, program, put, read, until};
 use jumpgate_types::base::{ClusterId, Generation, Incarnation, NodeId, Rng, Slot, SlotSet};
 use jumpgate_types::codec::{Envelope, Keyring, NameHash, Payload, datagram, frame};

@@ -4,6 +4,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 use std::process::Command;
 
+use jumpgate_testing::http::Http;
 use jumpgate_testing::processes::{Cluster, PortBlock, Process, Scratch, program, until};
 
 /// An address of this machine that a socket on 127.0.0.1 doesn't listen on.
@@ -15,6 +16,11 @@ fn redis(host: &str, port: u16, command: &str) -> Option<String> {
     write!(stream, "{command}\r\n").expect("it reads");
     BufReader::new(stream).read_line(&mut reply).expect("it replies");
     Some(reply.trim_end().to_owned())
+}
+
+/// The status of a Redis command over HTTP.
+fn ping_over_http(port: u16) -> u16 {
+    Http::new(port).ask("POST /v1/db/0/redis", br#"["PING"]"#).expect("it answers").status
 }
 
 fn start(command: Command, scratch: &Scratch, name: &str) -> Process {
@@ -37,6 +43,7 @@ fn one_node_listens_beyond_loopback_only_with_a_flag() {
     assert_eq!(redis("127.0.0.1", port, "SELECT 3").as_deref(), Some("+OK"));
     assert_eq!(redis(OTHER, port, "PING"), None);
     assert!(TcpStream::connect((OTHER, http)).is_err());
+    assert_eq!(ping_over_http(http), 200);
     assert_eq!(closed.stop("TERM").code(), Some(0), "{}", closed.log());
 
     let open = start(single(&["--listen", "0.0.0.0"]), &scratch, "open");
@@ -71,6 +78,7 @@ fn dev_obeys_the_variables_of_the_redis_ports_and_of_keep() {
         let mut before = start(dev(), &scratch, "before");
         assert_eq!(redis("127.0.0.1", first + 10, "INCRBY runs 7").as_deref(), Some(":7"));
         assert_eq!(redis("127.0.0.1", first + 61, "PING"), None);
+        assert_eq!(ping_over_http(first + 1), 200);
         assert_eq!(before.stop("INT").code(), Some(0), "{}", before.log());
         let _after = start(dev(), &scratch, "after");
         assert_eq!(redis("127.0.0.1", first + 9 + nodes, "INCR runs").as_deref(), Some(":8"));

@@ -1,4 +1,5 @@
-//! Nodes with journals that are killed, stopped and given bad disks. `tests/power_cuts` also drops what wasn't synced.
+//! Nodes with journals that are killed, stopped and given bad disks. `tests/drills/power_cuts` also drops what wasn't
+//! synced.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -114,6 +115,8 @@ fn one_disk_may_be_gone_and_with_two_the_cluster_names_the_cost() {
     start(&mut cluster, &ALL);
     cluster.expect(&ALL, &stored);
     assert_eq!(ask(&cluster, &["WAITAOF 1 1 0"]), ["[:1, :1]"]);
+    // Its first file knows every partition as empty, which would make them old instead of lost.
+    until("n1 has deleted its first file", || (!scratch.file("n1").join("n1.journal.1").exists()).then_some(()));
     cluster.kill(&ALL);
     ["n2", "n3"].into_iter().for_each(wipe);
     ALL.iter().for_each(|node| cluster.spawn(*node));
@@ -124,6 +127,22 @@ fn one_disk_may_be_gone_and_with_two_the_cluster_names_the_cost() {
     command(&cluster, &["recover", "--yes"]);
     cluster.wait_until_whole();
     assert!(command(&cluster, &["recover"]).contains("nothing to do"));
+}
+
+#[test]
+#[ignore = "takes long: run with --include-ignored"]
+fn a_survivor_beside_nodes_with_new_disks_gives_advice_that_helps() {
+    let (mut cluster, scratch, _) = journaling();
+    cluster.kill(&[1, 2]);
+    for (node, name) in [(1, "n2"), (2, "n3")] {
+        fs::remove_dir_all(scratch.file(name)).expect("it is there");
+        cluster.spawn(node);
+    }
+    let has_heard_both = |plan: &String| plan.contains("THE JOURNALS OF n2, n3");
+    let plan = until("it has a plan", || Some(command(&cluster, &["recover", "--dry-run"])).filter(has_heard_both));
+    assert!(plan.contains("writes need 2 nodes") && !plan.contains("run `jumpgate recover`"), "{plan}");
+    let status = command(&cluster, &["status"]);
+    assert!(status.contains("journal: by the nodes' last reports"), "{status}");
 }
 
 #[test]

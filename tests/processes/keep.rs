@@ -271,7 +271,7 @@ fn the_last_node_of_a_stopped_majority_founds_the_next_cluster_with_it() {
 
 #[test]
 fn with_a_journal_no_file_is_kept_in_memory_and_a_start_without_the_journal_finds_the_data() {
-    let Some([memory, disk]) = Scratch::in_memory_and_on_disk() else { return };
+    let [memory, disk] = Scratch::in_memory_and_on_disk();
     let mut cluster = Cluster::start_with(3, |config| {
         config.cluster.keep = Some(memory.file("{node}"));
         config.cluster.journal = Some(disk.file("{node}"));

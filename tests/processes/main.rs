@@ -10,6 +10,7 @@
 //! | `service` | a healthy cluster: relayed requests, listings, the feed, expiry |
 //! | `failures` | the data after processes were killed and have returned |
 //! | `traffic` | acknowledged writes while processes are killed under load |
+//! | `commands_over_http` | Redis commands as JSON, while their primary is killed |
 //! | `held_jobs` | popped jobs whose workers close, vanish, or can't note them |
 //! | `hangup` | SIGHUP in every kind of server, and a closed terminal |
 //! | `hostile` | attacks and mistakes that must do no harm |
@@ -21,7 +22,9 @@
 //! | `secrets` | secrets that are replaced under load, and many connections without a secret |
 //! | `keep` | a planned stop of all nodes, which loses nothing |
 //! | `journal` | all nodes are killed, and go on with their journals; disks in trouble |
+//! | `forced` | a node is forced behind a firewall, and an operator chooses one of the two clusters |
 //! | `disks` | full, slow and shared disks, swapped folders, a wrong clock |
+//! | `sync_always` | writes that wait for a disk that hangs, in every protocol |
 //! | `memory_limit` | nodes find their limit of memory, and warn of a setting that doesn't fit |
 //! | `stops` | stopping nodes that have the last copies |
 //! | `threads` | busy clients of nodes with 1, 2 and 8 worker threads |
@@ -33,9 +36,11 @@
 mod access;
 mod advice;
 mod bench;
+mod commands_over_http;
 mod disks;
 mod failures;
 mod faults;
+mod forced;
 mod hangup;
 mod held_jobs;
 mod hostile;
@@ -52,6 +57,7 @@ mod secrets;
 mod service;
 mod start;
 mod stops;
+mod sync_always;
 mod threads;
 mod traffic;
 mod transactions;

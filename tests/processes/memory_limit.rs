@@ -3,8 +3,6 @@
 use jumpgate::config::Memory;
 use jumpgate_testing::processes::{Cluster, program, until};
 
-use super::secrets::metric;
-
 const MISFIT: &str = "[limits] memory DOES NOT FIT";
 
 /// What a successful command has printed.
@@ -22,15 +20,15 @@ fn each_node_takes_its_share_and_a_setting_that_does_not_fit_is_a_warning_everyw
     (0..3).for_each(|node| cluster.spawn(node));
     cluster.wait_until_whole();
 
-    let room = metric(&cluster, 0, "jumpgate_process_memory_limit_bytes") - (48 << 20);
+    let room = cluster.metric(0, "jumpgate_process_memory_limit_bytes") - (48 << 20);
     let limits = cluster.http(0).ask("GET /v1/limits", b"").expect("it answers").json()["memory"].clone();
     let [floor, auto] = ["data_bytes_min", "budget_bytes"].map(|name| limits[name].as_u64().expect(name));
     assert_eq!(floor, (room * 2 / 5).min(2 << 30));
     assert!([room * 65 / 100, floor * 65 / 40].contains(&auto), "{limits}");
     let pool = (room / 5).min(4 << 30);
     for (node, data) in [auto, room / 10, 1 << 50].into_iter().enumerate() {
-        assert_eq!(metric(&cluster, node, "jumpgate_memory_limit_bytes"), data);
-        assert_eq!(metric(&cluster, node, "jumpgate_pool_limit_bytes"), pool);
+        assert_eq!(cluster.metric(node, "jumpgate_memory_limit_bytes"), data);
+        assert_eq!(cluster.metric(node, "jumpgate_pool_limit_bytes"), pool);
         assert_eq!(cluster.status(node).nodes[node].memory_limit_bytes, Some(data));
         let is_told = |text| cluster.process(node).log().contains(text);
         until("the node says what it took", || is_told(" answers at ").then_some(()));

@@ -259,10 +259,13 @@ async fn a_member_that_a_small_node_has_taken_from_a_client_is_restored() {
     assert_eq!(client.ask("HSTRLEN h f").await, format!(":{}", value.len()));
 }
 
-/// Stores `value` under each of `keys`. A node that has to defragment first refuses that for a moment.
+/// Stores `value` under each of `keys`, and waits for the disk. A journal that falls behind would begin a new file, without
+/// the deleted values.
 fn store(redis: &mut Redis, keys: &[String], value: &str) {
     let words: Vec<&str> = ["MSET"].into_iter().chain(keys.iter().flat_map(|key| [key, value])).collect();
+    // A node that has to defragment first refuses the values for a moment.
     until("the values are stored", || redis.ask(&words).ok());
+    assert_eq!(until("the journal has them", || redis.ask(&["WAITAOF", "1", "0", "0"]).ok()).numbers(), Ok(vec![1, 0]));
 }
 
 #[test]
@@ -285,7 +288,6 @@ fn a_node_loads_a_journal_full_of_deleted_values_within_its_limit() {
         until("the values are deleted", || redis.ask(&words).ok());
         store(&mut redis, &keys(batch, 128..156), &"l".repeat(16 << 10));
     }
-    until("the journal has all", || redis.ask(&["WAITAOF", "1", "0", "0"]).ok());
     cluster.kill(&[0]);
     cluster.spawn(0);
     assert_eq!(until("it serves", || redis.ask(&["DBSIZE"]).ok()).number(), Ok(BATCHES * (16 + 28)));

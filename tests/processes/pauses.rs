@@ -8,22 +8,25 @@ use jumpgate::config::Address;
 use jumpgate_testing::processes::{Cluster, put, read, until};
 
 /// A connection of any protocol with lines.
-struct Lines(BufReader<TcpStream>);
+pub(super) struct Lines(BufReader<TcpStream>);
 
 impl Lines {
-    fn connect(port: u16) -> Self {
-        let stream = TcpStream::connect(("127.0.0.1", port)).expect("it listens");
+    pub(super) fn connect(port: u16) -> Self {
+        Self::over(TcpStream::connect(("127.0.0.1", port)).expect("it listens"))
+    }
+
+    pub(super) fn over(stream: TcpStream) -> Self {
         stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a time-out");
         Self(BufReader::new(stream))
     }
 
-    fn send(&mut self, text: &str) {
+    pub(super) fn send(&mut self, text: &str) {
         // A node that has refused a request may close before its body has arrived.
         let _ = self.0.get_mut().write_all(text.as_bytes());
     }
 
     /// The next line that contains `part`.
-    fn line_with(&mut self, part: &str) -> String {
+    pub(super) fn line_with(&mut self, part: &str) -> String {
         let mut lines = (&mut self.0).lines().map(|line| line.expect("it answers"));
         lines.find(|line| line.contains(part)).unwrap_or_else(|| panic!("no answer has {part:?}"))
     }

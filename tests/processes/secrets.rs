@@ -10,7 +10,7 @@ use std::time::Duration;
 use jumpgate_core::node::message::PulseMessage;
 use jumpgate_core::raft::{self, LogPosition};
 use jumpgate_testing::cluster::slow_timing;
-use jumpgate_testing::processes::{Cluster, Scratch, until};
+use jumpgate_testing::processes::{Cluster, Scratch, resident_bytes, until};
 use jumpgate_types::base::{ClusterId, Generation, Incarnation, LogIndex, NodeId, Slot, Term};
 use jumpgate_types::codec::handshake::{ANSWER_BYTES, Dialer};
 use jumpgate_types::codec::{Envelope, Keyring, NameHash, datagram};
@@ -36,16 +36,8 @@ fn replace(file: &Path, text: &str) {
     std::fs::rename(&fresh, file).expect("it is ours");
 }
 
-/// The value of a metric. `start` is everything before it in its line.
-pub(crate) fn metric(cluster: &Cluster, node: usize, start: &str) -> u64 {
-    let page = cluster.http(node).ask("GET /metrics", b"").expect("it answers");
-    let text = String::from_utf8(page.body).expect("text");
-    let line = text.lines().find_map(|line| line.strip_prefix(start)?.strip_prefix(' '));
-    line.unwrap_or_else(|| panic!("no {start} in {text}")).parse().expect("a number")
-}
-
 fn rejected(cluster: &Cluster, node: usize, plane: &str, reason: &str) -> u64 {
-    metric(cluster, node, &format!("jumpgate_rejected_total{{plane=\"{plane}\",reason=\"{reason}\"}}"))
+    cluster.metric(node, &format!("jumpgate_rejected_total{{plane=\"{plane}\",reason=\"{reason}\"}}"))
 }
 
 fn keyring(secret: &str) -> Keyring {
@@ -99,7 +91,7 @@ fn a_secret_is_replaced_under_load_and_the_old_one_is_dead() {
         let rotation = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             for (nth, text) in steps.iter().enumerate() {
                 replace(&file, text);
-                let taken_over = |node| metric(&cluster, node, "jumpgate_secrets_changed_total") == 1 + nth as u64;
+                let taken_over = |node| cluster.metric(node, "jumpgate_secrets_changed_total") == 1 + nth as u64;
                 until("all have read the file", || (0..3).all(taken_over).then_some(()));
                 let enough = written.load(Ordering::Relaxed) + 100;
                 until("writes go on", || (written.load(Ordering::Relaxed) >= enough).then_some(()));
@@ -148,13 +140,6 @@ fn a_secret_is_replaced_under_load_and_the_old_one_is_dead() {
     (0..3).for_each(|node| assert_eq!(cluster.stop(node).code(), Some(0)));
 }
 
-/// The resident memory of a process in KiB.
-fn resident_kib(process: u32) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("it runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a process has memory");
-    line.trim().trim_end_matches(" kB").parse().expect("a number")
-}
-
 #[test]
 #[ignore = "takes long: run with --include-ignored"]
 fn a_thousand_unproven_connections_cost_little_and_keep_no_peer_out() {
@@ -165,7 +150,8 @@ fn a_thousand_unproven_connections_cost_little_and_keep_no_peer_out() {
     cluster.spawn(0);
     let alive = |cluster: &Cluster| cluster.http(0).ask("GET /healthz", b"").is_ok_and(|answer| answer.status == 200);
     until("n1 is alive", || alive(&cluster).then_some(()));
-    let before = resident_kib(cluster.process(0).id());
+    let resident_kib = || resident_bytes(cluster.process(0).id()).expect("it runs") >> 10;
+    let before = resident_kib();
     let address = ("127.0.0.1", cluster.config.nodes[0].stream.port);
     // Some begin a handshake and fall silent, some announce a frame of megabytes, and some write as much as they can.
     let megabytes = [&b"jgsf\x01\x01\0\0\xff\xff\xff\x01"[..], &[0; 70]].concat();
@@ -185,8 +171,8 @@ fn a_thousand_unproven_connections_cost_little_and_keep_no_peer_out() {
             open.pop_front();
         }
     }
-    until("all were let in", || (metric(&cluster, 0, "jumpgate_connections_accepted_total") >= 1000).then_some(()));
-    let grown = resident_kib(cluster.process(0).id()).saturating_sub(before);
+    until("all were let in", || (cluster.metric(0, "jumpgate_connections_accepted_total") >= 1000).then_some(()));
+    let grown = resident_kib().saturating_sub(before);
     assert!(grown <= 64 << 10, "{grown} KiB for a thousand connections without a proof");
     assert!(rejected(&cluster, 0, "stream", "displaced") > 0);
     assert!(rejected(&cluster, 0, "stream", "unauthenticated") >= 300);

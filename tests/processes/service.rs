@@ -11,8 +11,6 @@ use jumpgate_testing::processes::{Cluster, Contents, Process, Start, contents, p
 use jumpgate_types::api::json::{EventJson, PageJson, RecordJson, from_base64, to_base64};
 use jumpgate_types::base::FollowerMode;
 
-use super::secrets::metric;
-
 #[test]
 fn every_node_writes_and_reads_every_key() {
     let cluster = Cluster::start(3);
@@ -272,7 +270,7 @@ fn a_value_with_a_time_to_live_goes_by_itself_and_viewers_hear_it() {
 
 /// The size of a node's tables.
 fn memory(cluster: &Cluster, node: usize) -> u64 {
-    metric(cluster, node, "jumpgate_memory_bytes")
+    cluster.metric(node, "jumpgate_memory_bytes")
 }
 
 #[test]
@@ -295,7 +293,7 @@ fn node_reports_its_data_size_and_warns_at_four_fifths_of_its_limit() {
         }
     }
     let node = (0..3).find(|node| warned(*node) > 0).expect("one has warned");
-    let (bytes, limit) = (memory(&cluster, node), metric(&cluster, node, "jumpgate_memory_limit_bytes"));
+    let (bytes, limit) = (memory(&cluster, node), cluster.metric(node, "jumpgate_memory_limit_bytes"));
     assert!(limit == LIMIT && bytes >= LIMIT / 5 * 4, "{bytes} of {limit}");
     let log = cluster.process(node).log();
     let line = log.lines().find(|line| line.contains("[limits] memory")).expect("a line");

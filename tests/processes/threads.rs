@@ -59,13 +59,12 @@ async fn busy_clients_get_each_reply_once_and_in_order_with_any_number_of_worker
 async fn an_mget_across_shards_reads_the_keys_of_one_tag_at_one_moment() {
     let cluster = node_with(4);
     let (address, begun) = (SocketAddr::from((Ipv4Addr::LOCALHOST, cluster.redis_port(0))), Instant::now());
-    // A script commits on another thread than the one that reads.
+    // A script with a long string takes a turn, so it commits on another thread than the one that reads.
+    let script = b"string.rep('x', 7e4) redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";
     let write = async |_| {
         let mut writer = Resp::connect(address).await;
         while begun.elapsed() < BUSY_FOR {
-            writer
-                .send_raw(b"EVAL \"redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])\" 2 {a}1 {a}2\r\n")
-                .await;
+            writer.send_words(&[b"EVAL", script, b"2", b"{a}1", b"{a}2"]).await;
             assert!(writer.answer().await.starts_with(':'));
         }
     };

@@ -13,9 +13,9 @@ pub mod api {
         HashSlotRange, HeadersJson, HealingStatus, HeldBackStatus, Idempotency, IdempotencyKey, Item, JournalStatus,
         KeptStatus, Key, KeyCounts, KeyError, KeySpace, LastBackup, LastCopies, Location, LossAtStart, Match,
         MemoryLimits, NodeJournal, NodeStatus, Operation, Outcome, Page, PartitionCounts, PartitionMap, PartitionState,
-        PeerStatus, Precondition, Prospect, PutMode, RESERVED, Recovered, Request, Response, Retry, Returns, Role,
-        Scope, SetAsideStatus, StreamId, TimingStatus, TrafficStatus, UPLOADS, UpgradeStatus, Value,
-        VerificationStatus, collection_length,
+        PeerStatus, Precondition, Prospect, PutMode, RESERVED, Recovered, Request, Response, Retry, Returns,
+        RivalCluster, Role, Scope, SetAsideStatus, StreamId, TimingStatus, TrafficStatus, UPLOADS, UpgradeStatus,
+        Value, VerificationStatus, collection_length,
     };
     #[doc(hidden)]
     pub use jumpgate_types::api::{HashSlotMap as SlotMap, HashSlotRange as SlotRange, Idempotency as Once};

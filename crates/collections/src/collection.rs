@@ -12,7 +12,7 @@ use crate::expiring_fields;
 use crate::head::{Head, RowsHead};
 use crate::leaf::Item;
 use crate::row_changes::{RowChanges, RowLog};
-use crate::rows::{Put, Rows, Stamp};
+use crate::rows::{Put, RowEdit, Rows, Stamp};
 
 /// The bytes of a changed row on the wire, in addition to its address and value.
 const CHANGE_BYTES: usize = 5;
@@ -395,6 +395,39 @@ impl Collection {
                 log.push((address, value));
             }
         })
+    }
+
+    /// Stores rows of a large collection for `changes`, whose addresses rise. `decide` gets each change with the row's
+    /// value, and returns the value to store, if any.
+    pub(crate) fn put_rows<'a, T>(
+        &mut self,
+        changes: &'a [T],
+        address_of: impl Fn(&'a T) -> &'a [u8],
+        mut decide: impl FnMut(&'a T, Option<Item<'_>>) -> Option<Item<'a>>,
+    ) {
+        let (rows, mut note) = self.begin_writes();
+        rows.merge(changes, &address_of, |change, row| {
+            let Some(value) = decide(change, row.map(|row| row.value)) else { return RowEdit::Keep };
+            note(address_of(change), Some(value));
+            RowEdit::Put(value, Stamp::in_draft(address_of(change), &value))
+        });
+    }
+
+    /// See [`Rows::cut`].
+    pub(crate) fn cut_rows(&mut self, ranks: Range<usize>, addresses: &[[u8; 16]]) {
+        let (rows, mut note) = self.begin_writes();
+        rows.cut(ranks, addresses, |row| note(row.address, None));
+    }
+
+    /// Removes the rows of a large collection at `addresses`, which rise.
+    pub(crate) fn remove_rows(&mut self, addresses: &[impl AsRef<[u8]>]) {
+        let (rows, mut note) = self.begin_writes();
+        rows.merge(addresses, AsRef::as_ref, |_, row| {
+            if let Some(row) = row {
+                note(row.address, None);
+            }
+            RowEdit::Remove
+        });
     }
 
     /// Removes a row. Returns whether there was one.

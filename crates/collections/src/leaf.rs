@@ -4,6 +4,7 @@
 //! an entry   key length │ note length │ key │ note │ value, unless it is large
 //! ```
 
+use std::cmp::Ordering;
 use std::hint::black_box;
 use std::ops::{Deref, Range};
 
@@ -151,6 +152,20 @@ impl Leaf {
             None => below..below,
             Some(_) if starts.last().is_some_and(|last| word_at(last) == wanted) => below..starts.len(),
             Some(_) => below..below + 1 + alike.count(),
+        }
+    }
+
+    /// Compares the entry at `index` with a key and a value. All keys must be numbers of 8 bytes, without notes.
+    #[inline]
+    pub(crate) fn compare_by_number(&self, index: usize, number: u64, value: &[u8]) -> Ordering {
+        let start = usize::from(self.starts[index]);
+        let own = self.bytes[start + 2..].first_chunk().map_or(0, |key| u64::from_be_bytes(*key));
+        if own != number {
+            own.cmp(&number)
+        } else if self.is_large == 0 {
+            self.bytes[start + 10..usize::from(self.starts[index + 1])].cmp(value)
+        } else {
+            self.get(index).value.bytes.cmp(value)
         }
     }
 

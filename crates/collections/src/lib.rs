@@ -22,12 +22,14 @@
 //! | `head` | [`Head`]: the value of a collection's record |
 //! | `rows` | [`Rows`]: members by address, with their versions and hashes |
 //! | `row_changes` | [`RowChanges`]: changed rows, as they are replicated |
-//! | `tree`, `leaf`, `diff` | the copy-on-write B+tree under the rows |
+//! | `deadlines` | [`Deadlines`]: a table's keys by their expiry times |
+//! | `tree`, `leaf`, `diff` | the copy-on-write B+tree under the rows and the deadlines |
 //! | `sizes` | how large heads, leaves and nodes become |
 //!
 //! The crate is pure: it uses no socket, clock, thread or source of randomness.
 
 mod collection;
+mod deadlines;
 mod diff;
 mod expiring_fields;
 mod hash;
@@ -50,14 +52,15 @@ mod tree;
 mod tests;
 
 pub use collection::{ChangedRows, Collection, Typed, Written};
+pub use deadlines::Deadlines;
 pub use hash::Hash;
 pub use head::{Head, RowsHead};
 pub use leaf::Item;
 pub use list::{End, List};
-pub use long_string::LongString;
+pub use long_string::{LongString, StringRef, StringSink};
 pub use page::Page;
 pub use row_changes::RowChanges;
-pub use rows::{Row, RowHash, Rows, RowsPlace, Stamp};
+pub use rows::{Row, RowEdit, RowHash, Rows, RowsPlace, Stamp};
 pub use set::Set;
 pub use set_algebra::{LargeSet, MergedSet};
 #[cfg(any(test, feature = "sim"))]

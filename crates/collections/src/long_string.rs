@@ -6,16 +6,42 @@
 use std::ops::Range;
 
 use jumpgate_types::api::CollectionKind;
-use jumpgate_types::base::Blob;
+use jumpgate_types::base::{Blob, BlobRef};
 
 use crate::collection::{Collection, Form};
 use crate::leaf::Item;
 use crate::rows::{Row, Rows};
 use crate::sizes::sizes;
 
+/// Stands for the bytes that are in no piece.
+static ZEROS: [u8; 16 << 10] = [0; _];
+
+/// A stored string of either form, while its table is borrowed.
+#[derive(Clone, Copy, Debug)]
+pub enum StringRef<'a> {
+    /// The value of a record.
+    Whole(BlobRef<'a>),
+    /// A string in pieces.
+    Long(&'a LongString),
+}
+
+/// Takes the string of one key after the other, or `None` for a missing key. Returns whether it has room for more.
+pub type StringSink<'a> = dyn FnMut(Option<StringRef<'_>>) -> bool + 'a;
+
 /// A string of less than 4 GiB. A clone takes constant time.
 #[derive(Clone, Debug)]
 pub struct LongString(Collection);
+
+impl StringRef<'_> {
+    /// A copy of its bytes.
+    #[must_use]
+    pub fn to_vec(self) -> Vec<u8> {
+        match self {
+            Self::Whole(whole) => whole.bytes().to_vec(),
+            Self::Long(long) => long.slices_from(0).collect::<Vec<_>>().concat(),
+        }
+    }
+}
 
 impl LongString {
     /// A string that is changed in part is stored as a long string once it exceeds this length.
@@ -93,6 +119,22 @@ impl LongString {
         bytes
     }
 
+    /// The bytes from the index `at` on, without a copy. No slice is empty.
+    pub fn slices_from(&self, mut at: usize) -> impl Iterator<Item = &[u8]> {
+        let end = self.len();
+        let mut pieces = self.pieces(at..end).peekable();
+        std::iter::from_fn(move || {
+            while pieces.next_if(|(offset, piece)| offset + piece.len() <= at).is_some() {}
+            let (offset, piece) = *pieces.peek()?;
+            let slice = match at.checked_sub(offset) {
+                Some(within) => &piece.bytes()[within..],
+                None => &ZEROS[..ZEROS.len().min(offset - at)],
+            };
+            at += slice.len();
+            Some(slice)
+        })
+    }
+
     /// Writes `bytes` from the index `at` on, after zeros if the string is shorter.
     pub fn write(&mut self, mut at: usize, mut bytes: &[u8]) {
         let size = sizes().piece_bytes;
@@ -150,6 +192,9 @@ mod tests {
                     let (start, end) = (draw(110), draw(110));
                     let expected = plain.get(start..end.min(plain.len())).unwrap_or_default();
                     assert_eq!((long.len(), &long.part(start..end)[..]), (plain.len(), expected));
+                    let slices: Vec<_> = long.slices_from(start).collect();
+                    assert_eq!(slices.concat(), plain.get(start..).unwrap_or_default());
+                    assert!(slices.iter().all(|slice| !slice.is_empty()));
                 }
                 let (head, changed) = long.into_collection().finish(|| 7);
                 let read = LongString::read(&head, changed.and_then(|it| it.rows)).expect("they fit");

@@ -9,9 +9,15 @@ use crate::hash::split_field;
 use crate::head::Head;
 use crate::leaf::Item;
 use crate::rows::SCORE_BYTES;
+use crate::sizes::sizes;
 
 /// A cursor is the upper bits of an address. Scripts and JavaScript count exactly up to 53 bits.
 const CURSOR_BITS: u32 = 52;
+/// Fewer members are changed one by one.
+const MERGED_MEMBERS_MIN: usize = 4;
+
+/// The address of a member, and its index among those that a command was given.
+pub(crate) type Addressed = ([u8; 16], usize);
 
 /// The address of a member's row: the first half of its BLAKE3 hash. Collisions don't happen by accident, and are too
 /// costly to search for.
@@ -51,6 +57,29 @@ impl Collection {
         }
         self.enlarge(|_, value| address_of(&member_in(kind, value)));
         self.put_row(&address_of(member), value)
+    }
+
+    /// Sorts `members` by their addresses for a merge, and repeated ones by their indices. `None` if they are better
+    /// written one by one. A small collection becomes large if it `adds` them all, and they can't fit into its head.
+    pub(crate) fn prepare_merge<'a>(
+        &mut self,
+        members: impl ExactSizeIterator<Item = &'a [u8]>,
+        adds: bool,
+    ) -> Option<Vec<Addressed>> {
+        let is_small = matches!(self.form, Form::Inline(_));
+        if members.len() < MERGED_MEMBERS_MIN || is_small && (!adds || members.len() <= sizes().inline_members_max) {
+            return None;
+        }
+        let mut sorted: Vec<Addressed> = members.enumerate().map(|(nth, member)| (address_of(member), nth)).collect();
+        sorted.sort_unstable_by_key(|(address, nth)| (u128::from_be_bytes(*address), *nth));
+        if is_small {
+            if sorted.chunk_by(|one, next| one.0 == next.0).count() <= sizes().inline_members_max {
+                return None;
+            }
+            let kind = self.kind();
+            self.enlarge(|_, value| address_of(&member_in(kind, value)));
+        }
+        Some(sorted)
     }
 
     /// Removes `member`. Returns whether it was there.

@@ -129,23 +129,6 @@ impl RowChanges {
         self.bytes.len()
     }
 
-    /// How many of the last changes are worth [appending](Rows::append) to `rows`, once the others are applied.
-    #[must_use]
-    pub fn appended_to(&self, rows: &Rows) -> usize {
-        let count_min = sizes().appended_rows_min();
-        if self.count() < count_min {
-            return 0;
-        }
-        let mut highest = rows.range(0..rows.len()).next_back().map_or(&[][..], |last| last.address);
-        let mut count = 0;
-        for (address, value) in self.iter() {
-            let is_higher = address > highest;
-            count = if is_higher && value.is_some() { count + 1 } else { 0 };
-            highest = if is_higher { address } else { highest };
-        }
-        if count < count_min { 0 } else { count }
-    }
-
     /// Makes these changes to `rows`, as a draft would.
     pub fn redo_on(&self, rows: &mut Rows) {
         for (address, value) in self.iter() {

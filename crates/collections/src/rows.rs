@@ -8,12 +8,15 @@
 //! | sorted set | the member's hash | the score in 8 bytes that sort like it, the member |
 //! | stream | see the file `stream` | |
 
+mod merge;
+
 use std::ops::Range;
 
 use jumpgate_types::api::CollectionKind;
 use jumpgate_types::base::{Blob, Mover, Version};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+pub use self::merge::RowEdit;
 use crate::leaf::{Entry, Item};
 use crate::sizes::PACKED_BYTES_MAX;
 use crate::tree::Tree;
@@ -216,21 +219,9 @@ impl Rows {
         find(&self.tree, address).1
     }
 
-    /// Prefetches the tree nodes that these changes will need. Fetching them together is faster than one after the
-    /// other.
-    pub fn prefetch<'a>(&self, changes: impl Iterator<Item = (&'a [u8], Option<Item<'a>>)>) {
-        if !self.tree.is_large() {
-            return;
-        }
-        let changes: Vec<_> = changes.collect();
-        self.tree.prefetch(changes.iter().map(|(address, _)| *address));
-        if let Some(order) = &self.order {
-            let old = changes
-                .iter()
-                .filter_map(|(address, _)| Some(self.get(address)?.value.split_at(SCORE_BYTES).0.bytes()));
-            let new = changes.iter().filter_map(|(_, value)| Some(value.as_ref()?.split_at(SCORE_BYTES).0.bytes()));
-            order.prefetch(old.chain(new));
-        }
+    /// The number of rows below `address`, and the row at it.
+    pub(crate) fn seek(&self, address: &[u8]) -> (usize, Option<Row<'_>>) {
+        find(&self.tree, address)
     }
 
     /// The rows with these ranks, as far as there are any.
@@ -312,7 +303,7 @@ impl Rows {
     }
 
     /// Stores rows whose addresses rise, and are above all that are here.
-    pub fn append<'a>(&mut self, mut rows: impl Iterator<Item = (impl AsRef<[u8]>, Item<'a>, Stamp)>) {
+    pub(crate) fn append<'a>(&mut self, mut rows: impl Iterator<Item = (impl AsRef<[u8]>, Item<'a>, Stamp)>) {
         let start = self.len();
         let has_order = self.order.is_some();
         self.tree.append(|leaf| {
@@ -334,22 +325,6 @@ impl Rows {
             removed(row);
         }
         self.tree.remove(ranks.start..ranks.end.min(self.len()));
-    }
-
-    /// Removes the rows at the first of these `addresses`, as long as they are neighbours here and older than
-    /// `version`. `removed` gets their stamps. Returns their number.
-    pub fn remove_neighbours<'a>(
-        &mut self,
-        addresses: impl Iterator<Item = &'a [u8]>,
-        version: Version,
-        mut removed: impl FnMut(Stamp),
-    ) -> usize {
-        let mut addresses = addresses.peekable();
-        let Some(start) = addresses.peek().map(|first| self.rank(first)) else { return 0 };
-        let pairs = addresses.zip(self.range(start..usize::MAX));
-        let count = pairs.take_while(|(address, row)| row.address == *address && row.stamp().version < version).count();
-        self.remove_ranks(start..start + count, |row| removed(row.stamp()));
-        count
     }
 
     /// Removes the row at `address`, and returns its stamp.
@@ -376,16 +351,20 @@ impl Rows {
 /// Takes `row` out of the sums and the order, and returns its stamp.
 fn forget(sums: &mut Sums, order: &mut Option<Tree>, row: Row<'_>) -> Stamp {
     if let Some(order) = order {
-        let Entry { key, note, value } = row.in_order();
-        let (rank, found) = order.seek(key, &value);
-        let expected = found.is_some_and(|it| it.note == note).then_some(rank);
-        // The entry is at another rank only if memory is damaged.
-        if let Some(rank) = expected.or_else(|| order.range(0..order.len()).position(|it| it.note == note)) {
-            order.remove(rank..rank + 1);
-        }
+        remove_from_order(order, row.in_order());
     }
     sums.subtract(row, order.is_some());
     row.stamp()
+}
+
+#[inline]
+fn remove_from_order(order: &mut Tree, Entry { key, note, value }: Entry<'_>) {
+    let (rank, found) = order.seek(key, &value);
+    let expected = found.is_some_and(|it| it.note == note).then_some(rank);
+    // The entry is at another rank only if memory is damaged.
+    if let Some(rank) = expected.or_else(|| order.range(0..order.len()).position(|it| it.note == note)) {
+        order.remove(rank..rank + 1);
+    }
 }
 
 /// The rank of `address` among the rows in `tree`, and its row.

@@ -2,8 +2,9 @@
 
 use std::ops::Range;
 
-use crate::collection::typed;
+use crate::collection::{Form, typed};
 use crate::leaf::Item;
+use crate::members::address_of;
 
 typed! {
     /// Distinct members. A small set keeps them in the order of insertion.
@@ -19,7 +20,30 @@ impl Set {
 
     /// Adds `member`, and returns whether it is new. If not, nothing is written.
     pub fn insert(&mut self, member: &[u8]) -> bool {
-        !self.contains(member) && self.0.put_member(member, member.into(), self.len())
+        let Form::Rows(rows) = &self.0.form else {
+            return !self.contains(member) && self.0.put_member(member, member.into(), self.len());
+        };
+        let address = address_of(member);
+        let (rank, None) = rows.seek(&address) else { return false };
+        self.0.insert_row(rank, &address, member.into());
+        true
+    }
+
+    /// Adds `members`, and returns how many are new. Sorting them takes memory for each.
+    pub fn insert_all(&mut self, members: &[&[u8]]) -> usize {
+        let Some(mut sorted) = self.0.prepare_merge(members.iter().copied(), true) else {
+            return members.iter().map(|member| usize::from(self.insert(member))).sum();
+        };
+        sorted.dedup_by_key(|(address, _)| *address);
+        let before = self.len();
+        self.0.put_rows(
+            &sorted,
+            |(address, _)| &address[..],
+            |(_, nth), known| {
+                if known.is_none() { Some(Item::from(members[*nth])) } else { None }
+            },
+        );
+        self.len() - before
     }
 
     /// Removes `member`. Returns whether it was there.

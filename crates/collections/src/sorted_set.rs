@@ -1,5 +1,6 @@
 //! [`SortedSet`]: Redis' sorted sets, and the encoding of their scores.
 
+use std::convert::Infallible;
 use std::ops::Range;
 
 use jumpgate_types::base::Blob;
@@ -12,8 +13,8 @@ use crate::rows::SCORE_BYTES;
 use crate::sizes::sizes;
 
 const SIGN: u64 = 1 << 63;
-/// Longer members aren't prefetched: hashing them a second time takes longer than the cache miss.
-const PREFETCHED_BYTES_MAX: usize = 256;
+/// Longer members aren't merged, because a merge copies even those that it leaves alone.
+const MERGED_BYTES_MAX: usize = 256;
 
 typed! {
     /// Distinct members, ranked by their scores and then by their bytes. No score is NaN, and -0 is 0.
@@ -68,24 +69,75 @@ impl SortedSet {
         self.count_below_key(encode(score) + 1, &[])
     }
 
-    /// Fetches from memory what [`Self::insert`] will need for these scores and members. Long members are left out.
-    pub fn prefetch(&self, members: &[(f64, &[u8])]) {
-        if let Form::Rows(rows) = &self.0.form
-            && rows.tree.is_large()
-        {
-            let short = members.iter().filter(|(_, member)| member.len() <= PREFETCHED_BYTES_MAX);
-            let own: Vec<_> = short.map(|(score, member)| (address_of(member), encode(*score).to_be_bytes())).collect();
-            rows.prefetch(own.iter().map(|(address, score)| (&address[..], Some(score[..].into()))));
+    /// Gives members their scores, as if in this order. A missing member gets its score if it `adds` members, and
+    /// another one if `replaces` says so for its old and new score. Returns how often a score has changed.
+    ///
+    /// It copies all members first. If that isn't worth it, it returns `None` and does nothing.
+    pub fn merge(&mut self, given: &[(f64, &[u8])], adds: bool, replaces: impl Fn(f64, f64) -> bool) -> Option<usize> {
+        if given.iter().any(|(_, member)| member.len() > MERGED_BYTES_MAX) {
+            return None;
         }
+        let sorted = self.0.prepare_merge(given.iter().map(|(_, member)| *member), adds)?;
+        let mut values = Vec::with_capacity(given.iter().map(|(_, member)| SCORE_BYTES + member.len()).sum());
+        let mut starts = Vec::with_capacity(given.len() + 1);
+        for (score, member) in given {
+            starts.push(values.len());
+            values.extend_from_slice(&encode(*score).to_be_bytes());
+            values.extend_from_slice(member);
+        }
+        starts.push(values.len());
+        let mut by_member = Vec::with_capacity(sorted.len());
+        by_member.extend(sorted.chunk_by(|one, next| one.0 == next.0));
+        let mut changed = 0;
+        self.0.put_rows(
+            &by_member,
+            |repeats| &repeats[0].0[..],
+            |repeats, value| {
+                let mut known = value.map(|value| decode(&value));
+                let mut new_value = None;
+                for &(_, nth) in *repeats {
+                    let score = given[nth].0;
+                    if known != Some(score) && known.map_or(adds, |known| replaces(known, score)) {
+                        known = Some(score);
+                        new_value = Some(Item::from(&values[starts[nth]..starts[nth + 1]]));
+                        changed += 1;
+                    }
+                }
+                new_value
+            },
+        );
+        Some(changed)
     }
 
     /// Gives `member` a score, and returns its previous score. If both are equal, nothing is written.
     pub fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
-        let before = self.score(member);
-        if before != Some(score) {
+        let mut before = None;
+        let Ok(()) = self.update(member, |known| {
+            before = known;
+            Ok::<_, Infallible>((known != Some(score)).then_some(score))
+        });
+        before
+    }
+
+    /// Shows `decide` the score of `member`, and gives it the other score that `decide` returns, if any.
+    ///
+    /// # Errors
+    ///
+    /// That of `decide`. Nothing is written then.
+    pub fn update<E>(
+        &mut self,
+        member: &[u8],
+        decide: impl FnOnce(Option<f64>) -> Result<Option<f64>, E>,
+    ) -> Result<(), E> {
+        if let Form::Rows(rows) = &self.0.form {
+            let address = address_of(member);
+            if let Some(score) = decide(rows.get(&address).map(|row| decode(&row.value)))? {
+                self.0.put_row(&address, Item::from(&row_of(member, score)));
+            }
+        } else if let Some(score) = decide(self.score(member))? {
             self.put(member, score);
         }
-        before
+        Ok(())
     }
 
     /// Gives `member` a score that it doesn't have.
@@ -95,13 +147,23 @@ impl SortedSet {
             self.remove(member);
             rank = self.count_below(score, member);
         }
-        let row = Blob::from([&encode(score).to_be_bytes(), member].concat());
-        self.0.put_member(member, Item::from(&row), rank);
+        self.0.put_member(member, Item::from(&row_of(member, score)), rank);
     }
 
     /// Removes `member`. Returns whether it was there.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         self.0.remove_member(member)
+    }
+
+    /// Removes the members with these ranks, which must exist.
+    pub fn remove_range(&mut self, ranks: Range<usize>) {
+        if let Form::Inline(_) = self.0.form {
+            return self.0.remove_ranks(ranks);
+        }
+        let mut addresses = Vec::with_capacity(ranks.len());
+        addresses.extend(self.range(ranks.clone()).map(|(member, _)| address_of(&member)));
+        addresses.sort_unstable_by_key(|address| u128::from_be_bytes(*address));
+        self.0.cut_rows(ranks, &addresses);
     }
 
     /// The members with these ranks and their scores, as far as there are any.
@@ -125,6 +187,10 @@ impl SortedSet {
             Form::Rows(rows) => rows.order.as_ref().map_or(0, |order| order.rank(&key, member)),
         }
     }
+}
+
+fn row_of(member: &[u8], score: f64) -> Blob {
+    Blob::from([&encode(score).to_be_bytes(), member].concat())
 }
 
 /// A number that sorts like `score`.

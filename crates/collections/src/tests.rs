@@ -49,6 +49,12 @@ fn member(rng: &mut Rng) -> Vec<u8> {
     number.to_string().repeat(if number.is_multiple_of(11) { number as usize * 2 } else { 1 }).into_bytes()
 }
 
+/// Short members, of which some are repeated.
+fn members(rng: &mut Rng) -> Vec<Vec<u8>> {
+    let (count_max, distinct) = ([8, 400][rng.below(2) as usize], [2, 100, 300][rng.below(3) as usize]);
+    (0..rng.below(count_max)).map(|_| rng.below(distinct).to_string().into_bytes()).collect()
+}
+
 fn ranks(rng: &mut Rng, length: usize) -> std::ops::Range<usize> {
     let [one, other] = [(); 2].map(|()| rng.below(length as u64 + 1) as usize);
     one.min(other)..one.max(other)
@@ -116,6 +122,25 @@ fn a_hash_is_like_a_map() {
     });
 }
 
+/// A small set keeps its members in the order of insertion, so it must stay small just as long.
+#[test]
+fn members_that_are_added_together_end_like_single_ones() {
+    check(|set: &mut Set, model: &mut Set, rng, _| {
+        if rng.below(20) == 0 {
+            (*set, *model) = Default::default();
+        }
+        if rng.below(4) > 0 {
+            return;
+        }
+        let members = members(rng);
+        let members: Vec<_> = members.iter().map(Vec::as_slice).collect();
+        set.0.take_changed();
+        let added = members.iter().filter(|member| model.insert(member)).count();
+        assert_eq!((set.insert_all(&members), set.0.take_changed()), (added, added > 0));
+        assert!(set.range(0..set.len()).map(Item::bytes).eq(model.range(0..model.len()).map(Item::bytes)));
+    });
+}
+
 #[test]
 fn a_sorted_set_is_like_a_sorted_vector() {
     check(|set: &mut SortedSet, model: &mut Vec<(f64, Vec<u8>)>, rng, compares| {
@@ -126,7 +151,27 @@ fn a_sorted_set_is_like_a_sorted_vector() {
         assert_eq!(set.count_below(score, &[]), model.iter().filter(|(known, _)| *known < score).count());
         assert_eq!(set.count_through(score), model.iter().filter(|(known, _)| *known <= score).count());
         match rng.below(90) {
-            0 => model.drain(range).for_each(|(_, member)| assert!(set.remove(&member))),
+            0 => {
+                set.remove_range(range.clone());
+                model.drain(range);
+            }
+            25..28 => {
+                let members = members(rng);
+                let given: Vec<_> = members.iter().map(|member| (scores[rng.below(7) as usize], &member[..])).collect();
+                let (adds, only_greater) = (rng.below(3) > 0, rng.below(2) == 0);
+                let Some(count) = set.merge(&given, adds, |old, new| !only_greater || new > old) else { return };
+                let mut changed = 0;
+                for (score, member) in given {
+                    match model.iter_mut().find(|(_, known)| known == member) {
+                        Some((old, _)) if *old < score || *old > score && !only_greater => *old = score,
+                        None if adds => model.push((score, member.to_vec())),
+                        _ => continue,
+                    }
+                    changed += 1;
+                }
+                model.sort_by(|one, other| one.partial_cmp(other).expect("no score is NaN"));
+                assert_eq!(count, changed);
+            }
             1..25 => assert_eq!(set.remove(&member), rank.map(|rank| model.remove(rank)).is_some()),
             _ => {
                 assert_eq!(set.insert(&member, score), rank.map(|rank| model.remove(rank).0));
@@ -158,25 +203,105 @@ fn a_sorted_set_that_is_made_at_once_equals_one_that_has_grown() {
     run(2000);
 }
 
-/// A copy that is being filled may have a row that is newer than a delete, or lack one.
-#[test]
-fn removing_neighbours_ends_at_a_newer_row_or_a_gap() {
-    let remove = |addresses: &[u8]| {
-        let mut rows = Rows::new(CollectionKind::List);
-        for (address, version) in [(1, 1), (2, 1), (3, 1), (4, 1), (6, 1), (7, 5), (8, 1)] {
-            let stamp = Stamp { version: Version(version), hash: RowHash::of(&[address], b"") };
-            rows.put(&[address], Item::default(), stamp);
-        }
-        let count = rows.remove_neighbours(addresses.chunks(1), Version(5), drop);
-        rows.check_invariants();
-        (count, rows.range(0..rows.len()).map(|row| row.address[0]).collect::<Vec<_>>())
+/// Addresses that are neighbours or far apart, each with a new value, or none for a delete.
+fn drawn_changes(rng: &mut Rng) -> Vec<([u8; 2], Option<Vec<u8>>)> {
+    let (mut number, gap_max, deleted_share) = (rng.below(5000), [1, 3, 60][rng.below(3) as usize], rng.below(6));
+    let scores = [1, 5, 1000][rng.below(3) as usize];
+    let count = rng.below([4, 30, 700][usize::from(gap_max < 60) + usize::from(number % 3 > 0)]);
+    let change = |_| {
+        number += 1 + rng.below(gap_max);
+        let address = (number as u16).to_be_bytes();
+        let repeats = if number == 2500 { 0 } else { [1, 1, 1, 1, 20, 100, 200][rng.below(7) as usize] };
+        let value = [&rng.below(scores).to_be_bytes()[..], &address.repeat(repeats)].concat();
+        (address, (rng.below(5) >= deleted_share).then_some(value))
     };
-    with_tiny_trees(|| {
-        assert_eq!(remove(&[1, 2, 3, 4, 5, 6]), (4, vec![6, 7, 8]));
-        assert_eq!(remove(&[1, 2, 4]), (2, vec![3, 4, 6, 7, 8]));
-        assert_eq!(remove(&[6, 7, 8]), (1, vec![1, 2, 3, 4, 7, 8]));
-        assert_eq!(remove(&[5, 6]).0, 0);
-    });
+    (0..count).map(change).collect()
+}
+
+#[test]
+fn a_merge_is_like_its_changes_one_by_one_and_leaves_clones_alone() {
+    let values = |rows: &Rows| -> Vec<_> {
+        rows.range(0..usize::MAX).map(|row| (row.address.to_vec(), row.value.to_vec())).collect()
+    };
+    let run = |seed| {
+        let (mut rng, mut rows) = (Rng::new(seed), Rows::new(CollectionKind::SortedSet));
+        let mut model = BTreeMap::<Vec<u8>, Vec<u8>>::new();
+        for step in 0..60 {
+            let changes = drawn_changes(&mut rng);
+            let clone = (step % 2 == 0).then(|| (rows.clone(), values(&rows)));
+            rows.merge(
+                &changes,
+                |(address, _)| address,
+                |(address, value), row| {
+                    assert_eq!(row.map(|row| row.value.bytes()), model.get(&address[..]).map(Vec::as_slice));
+                    if rng.below(50) == 0 {
+                        return RowEdit::Keep;
+                    }
+                    let Some(value) = value else {
+                        model.remove(&address[..]);
+                        return RowEdit::Remove;
+                    };
+                    model.insert(address.to_vec(), value.clone());
+                    RowEdit::Put(value[..].into(), Stamp::in_draft(address, value))
+                },
+            );
+            rows.check_invariants();
+            assert!(values(&rows).into_iter().eq(model.clone()), "seed {seed}, step {step}");
+            let order = rows.order.iter().flat_map(|order| order.range(0..usize::MAX));
+            let by_score: BTreeSet<_> = model.values().cloned().collect();
+            assert!(
+                order.map(|entry| [entry.key, entry.value.bytes()].concat()).eq(by_score),
+                "seed {seed}, step {step}"
+            );
+            assert!(clone.is_none_or(|(clone, before)| values(&clone) == before), "seed {seed}, step {step}");
+        }
+    };
+    (0..3).for_each(|seed| with_tiny_trees(|| run(seed)));
+    (3..6).for_each(run);
+}
+
+#[test]
+fn a_merge_removes_rows_whose_entries_in_the_order_are_damaged() {
+    let mut rows = Rows::new(CollectionKind::SortedSet);
+    let addresses: Vec<_> = (0..100_u64).map(u64::to_be_bytes).collect();
+    addresses.iter().for_each(|address| _ = rows.put_in_draft(address, address[..].into()));
+    let order = rows.order.as_mut().expect("a sorted set has one");
+    for (rank, flipped) in [(20, 84_u64), (64, 0)] {
+        let entry = leaf::Entry { key: &flipped.to_be_bytes(), note: &addresses[rank], value: Item::default() };
+        order.remove(rank..rank + 1);
+        order.insert(rank, entry);
+    }
+    rows.merge(&addresses[10..90], |address| address, |_, _| RowEdit::Remove);
+    rows.check_invariants();
+    assert_eq!(rows.len(), 20);
+}
+
+#[test]
+fn removing_a_consumer_is_like_acknowledging_its_entries() {
+    let run = |seed| {
+        let (mut rng, mut stream, mut copy) = (Rng::new(seed), Stream::default(), Copy::default());
+        let names = [b"a", b"b", b"c"].map(|name| NameHash::of(name));
+        stream.set_state(stream.state());
+        for _ in 0..30 {
+            for _ in 0..4 {
+                let [group, consumer] = [(); 2].map(|()| names[rng.below(3) as usize]);
+                let first = rng.below(300);
+                for id in (first..first + rng.below(90)).map(|id| StreamId(id.into())) {
+                    stream.put_pending(group, Pending { id, consumer, delivered_ms: 0, deliveries: 1 });
+                }
+            }
+            stream = copy.replicate(stream);
+            let [group, consumer] = [(); 2].map(|()| names[rng.below(3) as usize]);
+            let mut model = stream.clone();
+            for pending in stream.pending(group, Some(consumer), StreamId::ALL) {
+                assert!(model.acknowledge(group, pending.id));
+            }
+            stream.remove_consumer(group, consumer);
+            assert_eq!((stream.0.head(), stream.0.written()), (model.0.head(), model.0.written()), "seed {seed}");
+        }
+    };
+    (0..2).for_each(|seed| with_tiny_trees(|| run(seed)));
+    (2..4).for_each(run);
 }
 
 #[test]
@@ -239,7 +364,6 @@ fn rows_are_found_and_compared_however_alike_their_addresses_begin() {
                 let mut address = vec![0; [1, 6, 14][rng.below(3) as usize]];
                 address.extend((0..rng.below(6)).map(|_| rng.below(3) as u8));
                 let value = vec![rng.below(2) as u8; if rng.below(8) == 0 { 300 } else { 3 }];
-                rows.prefetch([(&address[..], None)].into_iter());
                 assert_eq!(rows.rank(&address), model.range::<Vec<u8>, _>(..&address).count());
                 assert_eq!(rows.get(&address).map(|row| row.value.to_vec()).as_ref(), model.get(&address));
                 let stamp = Stamp { version: Version::ZERO, hash: RowHash(0) };

@@ -7,6 +7,9 @@
 //! Invariants ([`Tree::check_invariants`]): entries rise; no node is empty; all leaves have the same depth; each child has the
 //! count and the first key of its node.
 
+mod by_number;
+mod merge;
+
 use std::cmp::Ordering;
 use std::hint::black_box;
 use std::ops::Range;
@@ -14,13 +17,12 @@ use std::sync::Arc;
 
 use jumpgate_types::base::Mover;
 
+pub(crate) use self::merge::Splice;
 use crate::leaf::{Entry, Leaf};
 use crate::sizes::sizes;
 
 /// Lower trees aren't prefetched: they have a few thousand entries, which stay in the processor's cache.
 const PREFETCHED_HEIGHT_MIN: u8 = 3;
-/// An insert with its search takes about as long as appending this many entries.
-const APPENDS_PER_INSERT: usize = 2;
 
 /// Entries in order.
 #[derive(Clone, Debug, Default)]
@@ -56,6 +58,43 @@ enum Split {
     BeforeLast,
 }
 
+/// Leads a change from the root to an entry.
+trait Path {
+    /// The place of the next node among `children`.
+    fn child(&mut self, children: &[Child]) -> usize;
+
+    /// The index of the entry in its leaf.
+    fn index(&mut self, leaf: &Leaf) -> usize;
+
+    /// Where the nodes on it are split, if the change overfills them.
+    fn split(&self) -> Split;
+}
+
+/// The path to the entry with a rank.
+struct ToRank {
+    rank: usize,
+    split: Split,
+}
+
+impl Path for ToRank {
+    #[inline]
+    fn child(&mut self, children: &[Child]) -> usize {
+        let mut rank = self.rank;
+        let place = descend(children, &mut rank);
+        self.rank = rank;
+        place
+    }
+
+    #[inline]
+    fn index(&mut self, _: &Leaf) -> usize {
+        self.rank
+    }
+
+    fn split(&self) -> Split {
+        self.split
+    }
+}
+
 impl Prefix {
     pub(crate) fn of(key: &[u8]) -> Self {
         // Scores are the only short keys that are common, and need no copy of a variable length.
@@ -72,6 +111,7 @@ impl Prefix {
 
 impl Node {
     /// Prefetches the reference counts of the children. Otherwise each atomic update would wait for its own cache miss.
+    #[inline]
     fn touch_children(&self) {
         if let Self::Inner(children) = self {
             black_box(children.iter().fold(0, |sum, child| sum ^ Arc::strong_count(&child.node)));
@@ -112,12 +152,12 @@ impl Tree {
     }
 
     /// Whether [`Self::prefetch`] is worth its time.
-    pub(crate) fn is_large(&self) -> bool {
+    fn is_large(&self) -> bool {
         self.root.as_ref().is_some_and(|root| root.height >= PREFETCHED_HEIGHT_MIN)
     }
 
     /// Fetches the paths to a few keys from memory, level by level.
-    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+    fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
         let Some(root) = &self.root else { return };
         let mut paths: Vec<(&Node, Prefix)> = keys.map(|key| (&*root.node, Prefix::of(key))).collect();
         for _ in 0..root.height {
@@ -149,11 +189,7 @@ impl Tree {
 
     /// Inserts an entry that belongs at `rank`.
     pub(crate) fn insert(&mut self, rank: usize, entry: Entry<'_>) {
-        let split = match rank {
-            0 => Split::AfterFirst,
-            _ if rank == self.len() => Split::BeforeLast,
-            _ => Split::InTheMiddle,
-        };
+        let split = self.split_for(rank);
         // Insert behind the previous entry, which exists even at the end of the tree.
         let after = usize::from(rank > 0);
         self.change(rank - after, split, &mut |leaf, index| leaf.insert(index + after, entry));
@@ -167,20 +203,6 @@ impl Tree {
                 has_more = leaf.fill(&mut push)
             });
         }
-    }
-
-    /// Inserts entries in any order. If they are many for this tree, it is built anew.
-    pub(crate) fn insert_all<'a>(&mut self, entries: impl ExactSizeIterator<Item = Entry<'a>>) {
-        if entries.len() * APPENDS_PER_INSERT < self.len() {
-            return entries.for_each(|entry| self.insert(self.rank(entry.key, &entry.value), entry));
-        }
-        let before = std::mem::take(self);
-        let mut all: Vec<Entry<'_>> = before.range(0..usize::MAX).collect();
-        entries.for_each(|entry| all.push(entry));
-        let mut places: Vec<(Prefix, &Entry<'_>)> = all.iter().map(|entry| (Prefix::of(entry.key), entry)).collect();
-        places.sort_by_key(|(prefix, entry)| (*prefix, entry.key, entry.value.bytes()));
-        let mut places = places.into_iter();
-        self.append(|leaf| places.next().map(|(_, entry)| leaf.insert(leaf.len(), *entry)).is_some());
     }
 
     /// Replaces the entry at `rank` by one with the same key.
@@ -260,10 +282,25 @@ impl Tree {
         }
     }
 
+    /// Where to split the nodes that an insert at `rank` overfills.
+    #[inline]
+    fn split_for(&self, rank: usize) -> Split {
+        match rank {
+            0 => Split::AfterFirst,
+            _ if rank == self.len() => Split::BeforeLast,
+            _ => Split::InTheMiddle,
+        }
+    }
+
     fn change(&mut self, rank: usize, split: Split, change: &mut dyn FnMut(&mut Leaf, usize)) {
+        self.change_on(&mut ToRank { rank, split }, change);
+    }
+
+    #[inline]
+    fn change_on(&mut self, path: &mut impl Path, change: &mut dyn FnMut(&mut Leaf, usize)) {
         let root = self.root.get_or_insert_with(|| Child::of(Node::Leaf(Leaf::default())));
-        if root.change(rank, split, change) {
-            let upper = root.split(split);
+        if root.change(path, change) {
+            let upper = root.split(path.split());
             *root = Child::of(Node::Inner(vec![root.clone(), upper]));
         }
         while let Node::Inner(children) = &*root.node
@@ -296,6 +333,7 @@ impl Child {
         child
     }
 
+    #[inline]
     const fn len(&self) -> usize {
         self.count as usize
     }
@@ -318,28 +356,29 @@ impl Child {
         };
     }
 
-    /// Changes the leaf that has `rank`. Returns whether this node has to be split.
-    fn change(&mut self, mut rank: usize, split: Split, change: &mut dyn FnMut(&mut Leaf, usize)) -> bool {
+    /// Changes the leaf at the end of `path`. Returns whether this node has to be split.
+    fn change(&mut self, path: &mut impl Path, change: &mut dyn FnMut(&mut Leaf, usize)) -> bool {
         if Arc::strong_count(&self.node) > 1 {
             self.node.touch_children();
         }
         match Arc::make_mut(&mut self.node) {
             Node::Leaf(leaf) => {
-                change(leaf, rank);
+                let index = path.index(leaf);
+                change(leaf, index);
                 self.count = leaf.len() as u32;
-                if rank == 0 && leaf.len() > 0 {
+                if index == 0 && leaf.len() > 0 {
                     self.prefix = Prefix::of(leaf.get(0).key);
                 }
                 leaf.is_overfull()
             }
             Node::Inner(children) => {
-                let place = descend(children, &mut rank);
+                let place = path.child(children);
                 let child = &mut children[place];
                 let before = child.count;
-                let is_overfull = child.change(rank, split, change);
+                let is_overfull = child.change(path, change);
                 self.count = self.count + child.count - before;
                 if is_overfull {
-                    let upper = child.split(split);
+                    let upper = child.split(path.split());
                     children.insert(place + 1, upper);
                 } else if child.count < before && child.may_join() {
                     maybe_join(children, place);
@@ -362,6 +401,7 @@ impl Child {
     }
 
     /// Whether it could fit with any neighbour. Looking at those costs cache misses.
+    #[inline]
     fn may_join(&self) -> bool {
         match &*self.node {
             Node::Leaf(leaf) => leaf.len() < sizes().leaf_items_max * 2 / 3,
@@ -417,6 +457,7 @@ impl Child {
 }
 
 /// The place of the child that has `rank`, which becomes the rank within that child.
+#[inline]
 fn descend(children: &[Child], rank: &mut usize) -> usize {
     let mut place = 0;
     while *rank >= children[place].len() {
@@ -445,6 +486,7 @@ fn maybe_join(children: &mut Vec<Child>, place: usize) {
 }
 
 /// The first of these `indices` for which `is_below` is false, or their end.
+#[inline]
 fn partition_point(indices: Range<usize>, is_below: impl Fn(usize) -> bool) -> usize {
     let (mut low, mut high) = (indices.start, indices.end);
     while low < high {

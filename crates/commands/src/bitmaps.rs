@@ -9,7 +9,7 @@ mod tests;
 use std::ops::Range;
 
 use jumpgate_types::api::Key;
-use jumpgate_types::base::Blob;
+use jumpgate_types::base::{Blob, Feature};
 use jumpgate_types::redis::{Failure, Reply};
 
 use crate::args::Args;
@@ -17,7 +17,7 @@ use crate::draft::Draft;
 use crate::edit::{Condition, Edit, Record, StringEdit};
 use crate::events::EventClass;
 use crate::number;
-use crate::spec::{FILL, Handler, L3, L6, ONE, READ, Spec, row};
+use crate::spec::{FILL, Handler, L3, ONE, READ, Spec, row};
 
 /// Redis' strings have at most 512 MiB. A read beyond our own limit finds zeros, as it does there.
 const OFFSET_MAX: u64 = (1 << 32) - 1;
@@ -228,7 +228,7 @@ fn bitop(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
         _ => return Err(Failure::syntax()),
     };
     if matches!(operator, Operator::Diff | Operator::Diff1 | Operator::AndOr | Operator::One) {
-        draft.check_command(&format!("bitop {}", args.text(1)), L6)?;
+        draft.check_command(&format!("bitop {}", args.text(1)), Feature::Redis8Options.level())?;
     }
     let sources = (3..args.count()).map(|nth| Ok(draft.string(&args.key(nth)?)?.unwrap_or_default()));
     let sources: Vec<Blob> = sources.collect::<Result<_, Failure>>()?;

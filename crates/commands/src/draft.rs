@@ -32,7 +32,7 @@ use std::ops::Bound;
 use jumpgate_collections::{Collection, Head, RowChanges, RowsHead};
 use jumpgate_types::api::{self, CollectionId, Database, Key, KeySpace};
 use jumpgate_types::base::rule::{Rule, is_enforced, requires};
-use jumpgate_types::base::{Blob, Level, limits};
+use jumpgate_types::base::{Blob, Feature, Level, expiry_size, limits};
 use jumpgate_types::redis::{ErrorCode, EventClass, Failure, Publication, Reply, Run, Seen, Watch};
 
 use self::entries::Entries;
@@ -41,7 +41,7 @@ use crate::edit::{Context, Edit, Record, State, StringEdit};
 use crate::events;
 use crate::level;
 use crate::renames::Renames;
-use crate::source::{DEADLINE_BYTES, DraftSource, Environment, Found, Halt, MemoryQuota, Query};
+use crate::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
 
 /// The approximate overhead of a record in a table, besides its key, value and content type.
 pub(crate) const RECORD_BYTES: usize = 64;
@@ -557,7 +557,7 @@ impl<'a> Draft<'a> {
             totals.added_bytes += stored(after) - stored(before);
             totals.added_keys += i64::from(after.is_some()) - i64::from(before.is_some());
             totals.deadline_bytes += (i64::from(entry.has_deadline()) - i64::from(had_deadline))
-                * (key.as_bytes().len() + DEADLINE_BYTES) as i64;
+                * expiry_size::added_bytes(self.environment.level, key.as_bytes().len()) as i64;
             totals.changed_keys += usize::from(!was_changed);
             totals.changed_bytes += entry.sent_bytes() + around;
             totals.changed_bytes -= if was_changed { sent_before + around } else { 0 };
@@ -648,7 +648,7 @@ impl Draft<'_> {
             is_flushed: true,
             ..Totals::default()
         };
-        if self.environment.level >= Level::FOURTH {
+        if self.environment.level.has(Feature::Tracking) {
             // The event invalidates clients' caches. Subscribers don't get it.
             self.notify(EventClass::Generic, "flushdb", &Key::all_of(database));
         }

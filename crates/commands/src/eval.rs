@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jumpgate_types::api::KeySpace;
-use jumpgate_types::base::Level;
+use jumpgate_types::base::Feature;
 use jumpgate_types::redis::{Failure, Reply, Script, Words};
 
 use crate::args::Args;
@@ -16,7 +16,7 @@ use crate::script::{Flags, Halted, Host, Interpreter, ScriptCall, ScriptError};
 use crate::scripting::time;
 use crate::source::Halt;
 use crate::spec::{ConnectionCommand, Handler, LocalCommand, SessionCommand, Spec};
-use crate::{dispatch, table};
+use crate::{dispatch, level, pubsub, table};
 
 const UNKNOWN: &str = "Unknown Redis command called from script";
 
@@ -29,6 +29,9 @@ pub(crate) fn eval(
     interpreter: &mut dyn Interpreter,
 ) -> Result<Reply, Failure> {
     let flags = Flags::of(&script.text)?;
+    if flags.allow_key_locking {
+        level::check_command("allow-key-locking", Feature::KeyLockingFlag.level(), draft.environment().level)?;
+    }
     if flags.no_cluster && args.space == KeySpace::Main {
         return Err(Failure::generic("Can not run script on cluster, 'no-cluster' flag is set."));
     }
@@ -123,7 +126,12 @@ impl Caller<'_, '_> {
                 }
                 ConnectionCommand::Local(LocalCommand::Time) => Ok(time(self.draft.environment().unix_micros)),
                 ConnectionCommand::Local(LocalCommand::Info(asked)) => {
-                    self.draft.check_command(spec.name, Level::FIFTH).map(|()| info(&asked, self.draft))
+                    self.draft.check_command(spec.name, Feature::InfoInScripts.level())?;
+                    Ok(info(&asked, self.draft))
+                }
+                ConnectionCommand::Local(LocalCommand::PubSub(query)) => {
+                    self.draft.check_command(spec.name, Feature::PubSubInScripts.level())?;
+                    pubsub::answer_in_script(query, self.draft)
                 }
                 ConnectionCommand::Session(SessionCommand::Select(space)) if space == args.space => Ok(Reply::OK),
                 ConnectionCommand::Session(SessionCommand::Select(_)) => {

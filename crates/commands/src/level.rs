@@ -32,6 +32,7 @@ mod tests {
     use std::sync::Arc;
 
     use jumpgate_types::api::{Key, KeySpace};
+    use jumpgate_types::base::Blob;
     use jumpgate_types::redis::{Access, Call, Protocol, Reply, Run, Script, Step, Words};
 
     use super::*;
@@ -84,6 +85,13 @@ mod tests {
         }
     }
 
+    #[test]
+    fn the_flag_for_key_locking_waits_for_level_7() {
+        let reply = |level| script_reply(level, "#!lua flags=allow-key-locking\n", "strlen a");
+        assert_eq!(reply(Level::SIXTH), format!("ERR 'allow-key-locking' {UPGRADE}"));
+        assert_eq!(reply(Level::SEVENTH), ":0");
+    }
+
     /// Takes a script's arguments for the one command that it calls.
     struct CallsArguments;
 
@@ -93,19 +101,22 @@ mod tests {
         }
     }
 
+    /// The reply to a script with this `text` that calls `command`.
+    fn script_reply(level: Level, text: &'static str, command: &str) -> String {
+        let words: Words = format!("eval script 0 {command}").split(' ').collect();
+        let script = Script { digest: Default::default(), text: Blob::from_static(text.as_bytes()) };
+        let steps = vec![Step::Call(Call { script: Some(Arc::new(script)), ..words.into() })];
+        let key = Key::in_space(KeySpace::Main, b"a").expect("it is short");
+        let run = Run { key, steps, access: Access::ALL, protocol: Protocol::Resp2, settled: 0 };
+        let mut store = Store::new();
+        let environment = Environment { level, ..store.environment };
+        let outcome = crate::run::execute(&run, environment, &mut store, Some(&mut CallsArguments));
+        show(&outcome.expect("it is short").replies[0])
+    }
+
     #[test]
     fn a_script_calls_no_command_above_the_level_of_the_cluster() {
-        let reply = |level, command: &str| {
-            let words: Words = format!("eval script 0 {command}").split(' ').collect();
-            let script = Script { digest: Default::default(), text: Default::default() };
-            let steps = vec![Step::Call(Call { script: Some(Arc::new(script)), ..words.into() })];
-            let key = Key::in_space(KeySpace::Main, b"a").expect("it is short");
-            let run = Run { key, steps, access: Access::ALL, protocol: Protocol::Resp2, settled: 0 };
-            let mut store = Store::new();
-            let environment = Environment { level, ..store.environment };
-            let outcome = crate::run::execute(&run, environment, &mut store, Some(&mut CallsArguments));
-            show(&outcome.expect("it is short").replies[0])
-        };
+        let reply = |level, command| script_reply(level, "", command);
         assert_eq!(reply(Level::SECOND, "strlen a"), ":0");
         assert_eq!(reply(Level::SECOND, "llen a"), format!("ERR 'llen' {UPGRADE}"));
         assert_eq!(reply(Level::THIRD, "llen a"), ":0");

@@ -33,6 +33,8 @@ const HASHED_PER_WORK: usize = 1024;
 const ROW_BYTES: usize = 21;
 /// The first members of a new sorted set are sorted at once, in about this much memory. The draft isn't charged for it.
 const SORTED_AT_ONCE_BYTES_MAX: usize = 1 << 20;
+/// So many members of a command are merged into a collection at once, in about as much memory.
+pub(crate) const MERGED_AT_ONCE: usize = 4096;
 /// The memory that sorting takes for a member, besides its bytes.
 const SORTED_MEMBER_BYTES: usize = 192;
 /// Redis keeps a set of up to so many integers sorted, and programs have come to rely on it.

@@ -4,13 +4,14 @@ use std::ops::Range;
 
 use jumpgate_collections::{Head, Set};
 use jumpgate_types::api::{CollectionKind, Key};
+use jumpgate_types::base::Feature;
 use jumpgate_types::redis::{Failure, Reply};
 
 use crate::args::Args;
 use crate::draft::{Draft, RECORD_BYTES};
 use crate::flags::CommandFlags;
 use crate::number;
-use crate::spec::{Handler, L3, L4, MoreKeys, NO_KEYS, Spec, row};
+use crate::spec::{Handler, L3, MoreKeys, NO_KEYS, Spec, row};
 
 /// Redis keeps a string up to this size in one allocation with its header.
 const EMBEDDED_BYTES_MAX: usize = 44;
@@ -89,14 +90,14 @@ fn encoding(draft: &mut Draft<'_>, key: &Key) -> Result<&'static str, Failure> {
 
 fn memory(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     const ELSEWHERE: &str = "`jumpgate status` and /metrics have the nodes' memory";
-    let is_level_4 = draft.environment().level >= L4;
+    let has_subcommands = draft.environment().level.has(Feature::MemoryCommands);
     match (args.upper(1).as_slice(), args.count()) {
         (b"HELP", 2) => return Ok(help(MEMORY_HELP)),
         (b"USAGE", 2) => return Err(Failure::wrong_arity("memory|usage")),
         (b"USAGE", _) => {}
         // Nodes give memory back by themselves.
-        (b"PURGE", 2) if is_level_4 => return Ok(Reply::OK),
-        (b"DOCTOR" | b"MALLOC-STATS", 2) if is_level_4 => return Ok(Reply::fixed(ELSEWHERE)),
+        (b"PURGE", 2) if has_subcommands => return Ok(Reply::OK),
+        (b"DOCTOR" | b"MALLOC-STATS", 2) if has_subcommands => return Ok(Reply::fixed(ELSEWHERE)),
         (b"DOCTOR" | b"STATS" | b"MALLOC-STATS" | b"PURGE", _) => return Err(Failure::generic(ELSEWHERE)),
         _ => return Err(unknown_subcommand(args, "MEMORY")),
     }

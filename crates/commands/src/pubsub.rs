@@ -1,21 +1,37 @@
 //! Publish and subscribe: the rows and their syntax. A primary publishes, and the client's own node keeps its subscriptions.
 
+use std::ops::Bound;
+
 use jumpgate_types::api::{Key, KeySpace};
-use jumpgate_types::base::{Blob, Level, limits};
+use jumpgate_types::base::{Blob, Feature, Level, limits};
 use jumpgate_types::redis::{Failure, Message, Reply, TopicKind};
 
 use crate::args::Args;
 use crate::draft::Draft;
 use crate::flags::CommandFlags;
+use crate::glob::literal_prefix;
 use crate::spec::{
     ConnectionCommand, EVERY, Handler, L1, L3, LocalCommand, NO_KEYS, ONE, SessionCommand, Spec, local, row,
 };
 pub use crate::spec::{PubSubQuery, SubscriptionChange};
+use crate::topics::{matches, work_to_match};
 
 /// The longest name of a channel. That of a key's notifications fits.
 pub const CHANNEL_BYTES_MAX: usize = limits::DATABASE_KEY_BYTES_MAX + 1024;
 /// The longest pattern. Matching may take this many comparisons for each byte of a channel.
 pub const PATTERN_BYTES_MAX: usize = 4096;
+/// The lines of `PUBSUB HELP`.
+pub const HELP: [&str; 6] = [
+    "PUBSUB <subcommand> [<arg> ...]. Subcommands are:",
+    "CHANNELS [<pattern>]: the channels that have subscribers",
+    "NUMPAT: the number of different patterns that have subscribers",
+    "NUMSUB [<channel> ...]: the number of subscribers of each channel",
+    "SHARDCHANNELS [<pattern>]: the shard channels that have subscribers",
+    "SHARDNUMSUB [<channel> ...]: the number of subscribers of each shard channel",
+];
+
+/// A script reads so many names under one hold of a shard's lock.
+const PAGE_NAMES: usize = 256;
 
 const PUBLISH: &str = "pubsub loading stale fast";
 const SUBSCRIBE: &str = "pubsub noscript loading stale";
@@ -54,13 +70,61 @@ pub(crate) static COMMANDS: &[Spec] = &[
 #[must_use]
 pub fn route(space: KeySpace, channel: &[u8], is_sharded: bool, level: Level) -> Option<Key> {
     let name = &channel[..channel.len().min(limits::KEY_BYTES_MAX)];
-    let is_common = level >= Level::SIXTH && !is_sharded && !name.contains(&b'{');
+    let is_common = level.has(Feature::OrderedChannels) && !is_sharded && !name.contains(&b'{');
     Key::in_space(space, if is_common { b"channels" } else { name }).ok()
 }
 
 fn publish(args: Args<'_>, draft: &mut Draft<'_>, is_sharded: bool) -> Result<Reply, Failure> {
     check_length(TopicKind::Channel, args.get(1))?;
     draft.publish(Message { is_sharded, channel: args.value(1), payload: args.value(2) }).map(Reply::number)
+}
+
+/// `PUBSUB` in a script. Like `PUBLISH`, it counts the subscribers of all nodes, at either port. Names that the token doesn't
+/// reach are left out, or have no subscribers.
+pub(crate) fn answer_in_script(query: PubSubQuery, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
+    let access = &draft.run().access;
+    let mut items = Vec::new();
+    match query {
+        PubSubQuery::Subscribers(kind, names) => {
+            for name in names {
+                let count = match draft.topics(kind, Bound::Included(name.clone()), 1)?.pop() {
+                    Some((found, count)) if found == name && access.reaches(&name) => count,
+                    _ => 0,
+                };
+                items.extend([Reply::Text(name), Reply::number(count)]);
+            }
+        }
+        PubSubQuery::Names(kind, pattern) => {
+            for name in all_names(kind, draft)?.into_iter().filter(|name| access.reaches(name)) {
+                if let Some(pattern) = &pattern {
+                    draft.spend(work_to_match(pattern, &name), 0)?;
+                    // As in Redis, not even `*` matches the empty name.
+                    if pattern.is_empty() != name.is_empty() || !matches(pattern, &name) {
+                        continue;
+                    }
+                }
+                items.push(Reply::Text(name));
+            }
+        }
+        PubSubQuery::Patterns => {
+            let patterns = all_names(TopicKind::Pattern, draft)?;
+            return Ok(Reply::number(patterns.iter().filter(|name| access.reaches(&literal_prefix(name))).count()));
+        }
+        PubSubQuery::Help => items.extend(HELP.map(Reply::status)),
+    }
+    Ok(Reply::List(items))
+}
+
+fn all_names(kind: TopicKind, draft: &mut Draft<'_>) -> Result<Vec<Blob>, Failure> {
+    let mut names = Vec::new();
+    let mut start = Bound::Unbounded;
+    loop {
+        let page = draft.topics(kind, start, PAGE_NAMES)?;
+        let last = page.get(PAGE_NAMES - 1).map(|(name, _)| name.clone());
+        names.extend(page.into_iter().map(|(name, _)| name));
+        let Some(last) = last else { return Ok(names) };
+        start = Bound::Excluded(last);
+    }
 }
 
 fn parse_subscribe(args: Args<'_>, kind: TopicKind) -> Result<ConnectionCommand, Failure> {

@@ -45,6 +45,8 @@ const PIECES_MAX: usize = 65_000;
 pub struct Outcome {
     /// One reply for each executed step.
     pub replies: Vec<Reply>,
+    /// Whether the step after those has halted.
+    pub has_halted: bool,
     /// Whether the database is emptied before the changes.
     pub is_flushed: bool,
     /// The new state of each changed key. A key that is missing may have been missing before, too. A key comes
@@ -54,7 +56,7 @@ pub struct Outcome {
     pub rows: Vec<(CollectionId, ChangedRows)>,
     /// The messages and key events of the commands, in their order.
     pub published: Vec<Publication>,
-    /// In a packed run, these stand for `changes`, `rows` and `published`.
+    /// In a packed run, these stand for `changes` and `rows`, and for the publications after the last large message.
     pub pieces: Vec<Piece>,
     /// Whether all changes only remove expired fields. Even a run that should only read may have such changes.
     pub only_expires: bool,
@@ -62,7 +64,8 @@ pub struct Outcome {
     pub bytes: usize,
     /// The bytes that the run adds to the store, up to its last step that a full node would refuse.
     pub added_bytes: u64,
-    /// The size of its changes up to its last step that stores something, even if that only replaces values.
+    /// The size of its changes up to its last step that stores something, even if that only replaces values. Large
+    /// messages count, too.
     pub written_bytes: u64,
     /// Reads that have found their key.
     pub hits: u32,
@@ -180,6 +183,7 @@ fn execute_steps(
     let only_expires = totals.own_changes() == 0;
     let mut outcome = Outcome {
         replies,
+        has_halted: draft.is_halted(),
         bytes,
         only_expires,
         is_flushed: totals.is_flushed,
@@ -189,7 +193,11 @@ fn execute_steps(
         misses,
         ..Outcome::default()
     };
+    if totals.published_bytes > limits::MEMBER_STRING_BYTES_MAX && draft.published.iter().any(Publication::is_large) {
+        outcome.written_bytes += totals.published_bytes as u64;
+    }
     if let Some(packing) = draft.environment().packing.filter(|_| sizes.is_packed) {
+        outcome.published = draft.take_unpackable();
         outcome.pieces = draft.take_pieces(packing);
         if outcome.pieces.len() > PIECES_MAX {
             outcome = Outcome::failed(Failure::new(ErrorCode::TooLarge, "too much changes together; nothing was done"));

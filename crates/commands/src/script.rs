@@ -114,6 +114,8 @@ pub struct Flags {
     pub allow_oom: bool,
     /// It refuses to run in a cluster.
     pub no_cluster: bool,
+    /// It has Upstash's flag for locking only its own keys. That changes nothing here, but earlier releases refuse it.
+    pub allow_key_locking: bool,
 }
 
 impl Flags {
@@ -140,6 +142,7 @@ impl Flags {
                     "no-writes" => flags.no_writes = true,
                     "allow-oom" => flags.allow_oom = true,
                     "no-cluster" => flags.no_cluster = true,
+                    "allow-key-locking" => flags.allow_key_locking = true,
                     // Scripts never run on a stale copy, and may use all keys of their partition anyway.
                     "allow-stale" | "allow-cross-slot-keys" => {}
                     _ => return Err(unknown("Unexpected flag in script shebang", name)),
@@ -167,7 +170,7 @@ mod tests {
     fn flags_stand_in_the_first_line() {
         assert_eq!(Flags::of(b"return '#!lua flags=no-writes\n'"), Ok(Flags::default()));
         assert_eq!(Flags::of(b"#!lua flags=\nreturn 1"), Ok(Flags::default()));
-        let both = Flags { no_writes: true, allow_oom: true, no_cluster: false };
+        let both = Flags { no_writes: true, allow_oom: true, ..Flags::default() };
         assert_eq!(Flags::of(b"#!lua flags=no-writes,allow-stale flags=allow-oom\r\nreturn 1"), Ok(both));
         for text in ["#!lua", "#!js\n", "#!lua name=a\n", "#!lua flags=fast\n"] {
             assert!(Flags::of(text.as_bytes()).is_err(), "{text}");

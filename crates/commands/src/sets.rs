@@ -62,19 +62,21 @@ fn all(draft: &mut Draft<'_>, set: &Set) -> Result<Vec<Reply>, Failure> {
     members::texts(draft, set.len(), set.all().map(|member| member.name))
 }
 
-/// Returns whether `member` is new.
-fn insert(draft: &mut Draft<'_>, set: &mut Set, member: &[u8]) -> Result<bool, Failure> {
-    members::spend_on_change(draft, member.len()).map(|()| set.insert(member))
-}
-
 fn sadd(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     let key = args.key(1)?;
     let (mut set, mut added): (Set, usize) = (draft.borrow(&key)?, 0);
     members::foresee_changes(draft, args.count() - 2)?;
+    let mut part = Vec::with_capacity(members::MERGED_AT_ONCE.min(args.count() - 2));
     for member in args.iter_from(2) {
         draft.check_size(member.len())?;
-        added += usize::from(insert(draft, &mut set, member)?);
+        members::spend_on_change(draft, member.len())?;
+        part.push(member);
+        if part.len() == members::MERGED_AT_ONCE {
+            added += set.insert_all(&part);
+            part.clear();
+        }
     }
+    added += set.insert_all(&part);
     members::give_back(added > 0, draft, "sadd", &key, set)?;
     Ok(Reply::number(added))
 }
@@ -93,8 +95,8 @@ fn smove(args: Args<'_>, draft: &mut Draft<'_>) -> Result<bool, Failure> {
         // In a transaction nothing else would put the member back if the second set were refused.
         draft.attempt(|draft| {
             members::save(draft, "srem", &from, source)?;
-            let is_new = insert(draft, &mut destination, member)?;
-            if is_new { members::save(draft, "sadd", &to, destination) } else { Ok(()) }
+            members::spend_on_change(draft, member.len())?;
+            if destination.insert(member) { members::save(draft, "sadd", &to, destination) } else { Ok(()) }
         })?;
     }
     Ok(was_there)

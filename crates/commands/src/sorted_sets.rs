@@ -24,8 +24,6 @@ const FAST_WRITE: &str = "write sortedset fast";
 const SLOW_WRITE: &str = "write sortedset slow";
 const READ_MANY: &str = "readonly movablekeys";
 const FILL_FROM_MANY: &str = "write denyoom movablekeys";
-/// How many members of a `ZADD` are fetched from memory together.
-const FETCHED_AT_ONCE: usize = 16;
 
 /// The commands of this family.
 #[rustfmt::skip]
@@ -146,8 +144,12 @@ impl AddOptions {
         if score.is_nan() && !self.only_new {
             return Err(Failure::generic("resulting score is not a number (NaN)"));
         }
-        let is_refused = self.only_new || self.only_greater && score <= before || self.only_less && score >= before;
-        Ok((!is_refused).then_some(score))
+        Ok(self.replaces(before, score).then_some(score))
+    }
+
+    /// Whether a member that has the score `before` may get `score`.
+    fn replaces(self, before: f64, score: f64) -> bool {
+        !(self.only_new || self.only_greater && score <= before || self.only_less && score >= before)
     }
 }
 
@@ -159,18 +161,28 @@ fn add(args: Args<'_>, draft: &mut Draft<'_>, mut options: AddOptions) -> Result
     let mut set: SortedSet = draft.borrow(&key)?;
     let (length, mut changed, mut last_score) = (set.len(), 0_usize, None);
     members::foresee_changes(draft, given.len())?;
-    for (nth, &(score, member)) in given.iter().enumerate() {
-        if nth % FETCHED_AT_ONCE == 0 && given.len() - nth > 1 {
-            set.prefetch(&given[nth..given.len().min(nth + FETCHED_AT_ONCE)]);
+    for part in given.chunks(members::MERGED_AT_ONCE) {
+        // Only short members are merged, so their work is foreseen.
+        if let Some(count) = set.merge(part, !options.only_existing, |before, score| options.replaces(before, score)) {
+            for (_, member) in part {
+                draft.check_size(member.len())?;
+                members::spend_on_search(draft, member)?;
+            }
+            (0..count).try_for_each(|_| members::spend_on_change(draft, 0))?;
+            changed += count;
+            continue;
         }
-        draft.check_size(member.len())?;
-        members::spend_on_search(draft, member)?;
-        let before = set.score(member);
-        last_score = options.new_score(before, score)?;
-        if let Some(score) = last_score.filter(|score| before != Some(*score)) {
-            members::spend_on_change(draft, member.len())?;
-            set.put(member, score);
-            changed += 1;
+        for &(score, member) in part {
+            draft.check_size(member.len())?;
+            members::spend_on_search(draft, member)?;
+            set.update(member, |before| {
+                last_score = options.new_score(before, score)?;
+                if last_score.is_none() || last_score == before {
+                    return Ok(None);
+                }
+                changed += 1;
+                members::spend_on_change(draft, member.len()).map(|()| last_score)
+            })?;
         }
     }
     let counted = if options.counts_changed { changed } else { set.len() - length };

@@ -1,11 +1,12 @@
 //! The inputs of a [draft](crate::draft): a partition's data and a budget ([`DraftSource`]), and the time and limits ([`Environment`]).
 
+use std::ops::Bound;
 use std::time::Duration;
 
 use jumpgate_collections::{Head, Rows};
 use jumpgate_types::api::{self, CollectionId, ContentType, Database, Key, KeySpace};
 use jumpgate_types::base::{Blob, Level};
-use jumpgate_types::redis::{Failure, Seen, Watch};
+use jumpgate_types::redis::{Failure, Seen, TopicKind, Watch};
 
 use crate::edit::Record;
 use crate::packed::Packing;
@@ -128,6 +129,15 @@ pub enum Query {
         /// The pattern that an earlier answer has reached.
         after: Option<Blob>,
     },
+    /// A page of the channels or patterns that have subscribers at any node. Answered by [`Found::Topics`].
+    Topics {
+        /// What is listed.
+        kind: TopicKind,
+        /// Where the page begins.
+        start: Bound<Blob>,
+        /// The most names on the page.
+        count: usize,
+    },
 }
 
 /// The answer to a [`Query`].
@@ -158,6 +168,8 @@ pub enum Found {
         /// The last pattern that was looked at, if there may be more.
         reached: Option<Blob>,
     },
+    /// Names in their order, each with the number of its subscribers.
+    Topics(Vec<(Blob, u64)>),
 }
 
 impl Found {
@@ -221,9 +233,6 @@ pub struct Environment {
     /// Whether the run's database [follows a Redis](jumpgate_types::api::follow).
     pub is_followed: bool,
 }
-
-/// What a deadline adds to a record's accounted size, besides a copy of its key: 8 bytes in the record, and a place in the expiry index.
-pub const DEADLINE_BYTES: usize = 104;
 
 /// How many bytes a run may add to the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -112,6 +112,12 @@ impl Spec {
         self.has(CommandFlags::PUBLISHES)
     }
 
+    /// Whether the command waits for members and removes them, so that they then exist only in its reply.
+    pub fn is_blocking_pop(&self) -> bool {
+        // The second key of a move is its destination.
+        self.wants.is_some() && self.keys != TWO && !self.has(CommandFlags::BLOCK_OPTION)
+    }
+
     /// The same row with flags that Redis doesn't show.
     pub(crate) const fn flagged(self, flags: CommandFlags) -> Self {
         Self { flags: self.flags.union(flags), ..self }

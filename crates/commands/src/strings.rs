@@ -9,6 +9,8 @@ use jumpgate_types::redis::{Failure, Reply};
 
 use crate::args::Args;
 use crate::draft::Draft;
+pub use jumpgate_collections::{LongString, StringRef, StringSink};
+
 pub use crate::edit::string::{Set, SetReply, StringEdit, reply_to_get};
 use crate::edit::{Condition, Edit, Expiry, digest_of};
 use crate::flags::CommandFlags;

@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jumpgate_types::base::rule::{Rule, requires};
-use jumpgate_types::base::{Blob, Level, Seq};
+use jumpgate_types::base::{Blob, Feature, Seq};
 use jumpgate_types::redis::{Failure, Reply, Step, Words};
 
 use crate::number;
@@ -23,7 +23,7 @@ use crate::spec::{Handler, NO_KEYS, READ, Spec, row};
 
 /// This command isn't in the [table](crate::table), so neither clients nor scripts can call it.
 #[rustfmt::skip]
-static COMMITTED: Spec = row("jumpgate.committed", Level::FIFTH, 1, READ, NO_KEYS, "", "", "", "",
+static COMMITTED: Spec = row("jumpgate.committed", Feature::TrackingBarrier.level(), 1, READ, NO_KEYS, "", "", "", "",
     Handler::Draft(|_, draft| draft.committed().map(Reply::number)));
 
 /// The most prefixes of one client. Each new one is compared with all others.

@@ -12,16 +12,16 @@
 //! | [`replica`] | one copy of one partition, as primary or backup |
 //! | [`keep`] | the files that nodes write when all of them stop |
 //! | [`journal`] | the files that they append to while they run |
-//! | [`founding`] | how a cluster begins: empty, from kept files or from journals |
+//! | [`recovery`] | how a cluster begins, which copies continue, and when files are deleted |
 //! | [`node`] | all of these together: a node's control core and its shards |
 
 pub mod control;
-pub mod founding;
 pub mod journal;
 pub mod keep;
 pub mod node;
 pub mod placement;
 pub mod raft;
+pub mod recovery;
 mod released;
 pub mod replica;
 pub mod store;

@@ -54,6 +54,8 @@ pub use access::Refused;
 pub use ftp::{Ftp, FtpOptions};
 pub use http::QUEUE_NAME_BYTES_MAX;
 pub use listen::{AllListeners, Gateway, Listeners};
+#[doc(hidden)]
+pub use redis::EventFlags;
 pub use shared::client_certificates::ClientAuthority;
 pub use shared::guard::Guard;
 #[doc(hidden)]
@@ -62,11 +64,13 @@ pub use shared::options::{GatewayOptions, Neighbours, PeerGateway, RedisAddress,
 #[doc(hidden)]
 pub use shared::process::{ProcessOptions, RdbExporter, RdbPiece, RedisProcess, SaveStatus};
 pub use shared::subnets::Subnets;
+#[doc(hidden)]
+pub use shared::synced_core::SyncedCore;
 pub use shared::tls::{Tls, TlsError, TlsFile, TlsIdentity, TlsPems};
 
 /// Entry points for the fuzz targets.
 #[cfg(fuzzing)]
 pub mod fuzzing {
     pub use crate::http::is_unambiguous;
-    pub use crate::redis::fuzzing::commands;
+    pub use crate::redis::fuzzing::{commands, json_commands};
 }

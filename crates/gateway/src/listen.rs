@@ -194,6 +194,7 @@ impl Gateway {
             let collecting = collector::run(Arc::clone(&core), options.clone(), shutdown.clone());
             let acceptor = Acceptor::new(core, options, process, shutdown);
             acceptor.tracker.spawn(collecting);
+            acceptor.shared.take_queued_settings().await;
             if listeners.redis_sentinel.is_some() {
                 acceptor.tracker.spawn(Arc::clone(&acceptor.sentinel).watch_master());
             }
@@ -216,7 +217,8 @@ impl Gateway {
                         .map(|listener| (Listener::Tcp(listener), Protocol::RedisOverTls)),
                 );
             let accepting = all.map(|(listener, protocol)| acceptor.accept(listener, protocol));
-            tokio::join!(join_all(accepting), acceptor.closing.run_until_cancelled(acceptor.drive_chores()));
+            let chores = async { tokio::join!(acceptor.drive_chores(), acceptor.shared.drive_queued_settings()) };
+            tokio::join!(join_all(accepting), acceptor.closing.run_until_cancelled(chores));
             acceptor.drain().await;
         })
     }
@@ -271,8 +273,9 @@ impl Acceptor {
         options.head_bytes_max = options.head_bytes_max.max(http::HEAD_BYTES_MIN);
         let shared = Arc::new(Shared::new(core, options, process));
         let http = Arc::new(http::Server::new(&shared));
-        let redis = Arc::new(redis::ServerState::new(&shared.pool));
+        let redis = Arc::new(redis::ServerState::new(&shared.pool, shared.core.node().slot));
         shared.redis_clients.get_or_init(|| Arc::clone(&redis) as _);
+        shared.command_runner.get_or_init(|| Arc::clone(&redis) as _);
         shared.answer_questions();
         Self {
             http,

@@ -9,18 +9,18 @@ use jumpgate_commands::script::{self, Digest, Flags, Host, Interpreter, ScriptCa
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{Failure, Reply};
 
-use crate::meter::{MemorySource, Meter, Stop, TimeSource};
+use crate::meter::{Limits, MemorySource, Meter, Stop, TimeSource};
 use crate::run::{Loading, Run};
 use crate::vm::{self, Error, Return, Slot, Stack, Value, Vm};
 use crate::{library, reply, sandbox};
 
 /// The time limit of a run, including its commands, unless a [`TimeSource`] gives more.
 const TIME_MAX: Duration = Duration::from_millis(500);
+/// The same for a short run. It counts steps, so this only ends runs whose steps are far slower than usual.
+const SHORT_TIME_MAX: Duration = Duration::from_millis(1);
 /// The memory for [`LuaInterpreter::compile`].
 const COMPILE_BYTES_MAX: usize = 64 << 20;
-/// The memory for cached compiled scripts. When the cache is full, it is emptied.
-const CACHE_BYTES_MAX: usize = 2 << 20;
-/// The least that one script counts in the cache.
+/// The least that one script counts in the cache. When the cache is full, it is emptied.
 const CACHE_ENTRY_BYTES: usize = 512;
 /// The memory that an idle state may hold, in addition to its cached scripts and as much garbage.
 const IDLE_BYTES_MAX: usize = 512 << 10;
@@ -46,12 +46,56 @@ const LOADING_GLOBALS_OF_REDIS: &[u8] = b"
 pub struct LuaInterpreter {
     /// Made for the first script, and again after a run that was stopped.
     state: Option<State>,
+    limits: Limits,
     time_max: Duration,
+    /// `None` unless the interpreter is for short runs.
+    steps_max: Option<usize>,
+    /// The steps of the last run.
+    steps: usize,
     source: Option<Arc<dyn MemorySource>>,
     time_source: Option<Arc<dyn TimeSource>>,
     /// Gives each run another seed for `math.random`.
     seeds: RandomState,
     runs: u64,
+}
+
+/// Runs scripts on a thread that others wait for, within a small budget. It needs 384 KiB of the thread's stack.
+///
+/// A script that exceeds the budget ends with [`ScriptError::Halted`] or [`ScriptError::OutOfMemory`], which it can't
+/// catch. Any other result is the one that a [`LuaInterpreter`] gives.
+#[derive(Debug)]
+pub struct ShortLua(LuaInterpreter);
+
+impl ShortLua {
+    /// An interpreter that has no Lua state yet. A run that has taken a millisecond asks `source` for more time.
+    #[must_use]
+    pub fn new(source: Arc<dyn TimeSource>) -> Self {
+        Self(LuaInterpreter { limits: Limits::SHORT, ..LuaInterpreter::with_time_max(SHORT_TIME_MAX).timed_by(source) })
+    }
+
+    /// Runs a script for about `steps_max` steps at most, and also returns the steps that it took. A step takes a few
+    /// nanoseconds. Compiling, library functions and collecting garbage count, and the script's commands don't.
+    pub fn run(
+        &mut self,
+        call: &ScriptCall<'_>,
+        host: &mut dyn Host,
+        steps_max: usize,
+    ) -> (Result<Reply, ScriptError>, usize) {
+        self.0.steps_max = Some(steps_max);
+        let result = self.0.run(call, host);
+        (result, self.0.steps)
+    }
+
+    /// See [`LuaInterpreter::forget`].
+    pub fn forget(&mut self) {
+        self.0.forget();
+    }
+
+    /// See [`LuaInterpreter::idle_bytes`].
+    #[must_use]
+    pub fn idle_bytes(&self) -> usize {
+        self.0.idle_bytes()
+    }
 }
 
 #[derive(Debug)]
@@ -91,7 +135,17 @@ impl LuaInterpreter {
     }
 
     pub(crate) fn with_time_max(time_max: Duration) -> Self {
-        Self { state: None, time_max, source: None, time_source: None, seeds: RandomState::new(), runs: 0 }
+        Self {
+            state: None,
+            limits: Limits::LONG,
+            time_max,
+            steps_max: None,
+            steps: 0,
+            source: None,
+            time_source: None,
+            seeds: RandomState::new(),
+            runs: 0,
+        }
     }
 
     /// The memory that Lua holds between runs.
@@ -178,25 +232,28 @@ impl LuaInterpreter {
         host: Option<&mut dyn Host>,
         work: impl FnOnce(&mut Stack<'_>, &mut usize) -> vm::Result<Result<Reply, Failure>>,
     ) -> Result<Reply, ScriptError> {
-        let mut state =
-            self.state.take().unwrap_or_else(|| State::new(Meter::new(self.source.clone(), self.time_source.clone())));
+        let mut state = self
+            .state
+            .take()
+            .unwrap_or_else(|| State::new(Meter::new(self.limits, self.source.clone(), self.time_source.clone())));
         let time_left = host.as_ref().map_or(Duration::MAX, |host| host.time_left());
-        state.vm.meter().start(self.time_max.min(time_left), bytes_max);
+        state.vm.meter().start(self.time_max.min(time_left), self.steps_max.unwrap_or(usize::MAX), bytes_max);
         let outcome = state.vm.enter(host, |stack| {
             let thrown = |stack: &Stack<'_>| Failure::generic(reply::line_of(message(stack)));
             work(stack, &mut state.cached_bytes).unwrap_or_else(|_| Err(thrown(stack)))
         });
+        self.steps = state.vm.meter().steps();
         match state.vm.meter().reason() {
             None => {
                 self.state = state.cleaned();
                 outcome.map_err(ScriptError::Failed)
             }
-            Some(Stop::OutOfTime) => {
+            Some(Stop::OutOfTime) if self.steps_max.is_none() => {
                 let detail = format!("Error running script: it took longer than {} ms", self.time_max.as_millis());
                 Err(ScriptError::Failed(Failure::generic(detail)))
             }
             Some(Stop::OutOfMemory) => Err(ScriptError::OutOfMemory),
-            Some(Stop::Halted) => Err(ScriptError::Halted),
+            Some(Stop::OutOfTime | Stop::OutOfSteps | Stop::Halted) => Err(ScriptError::Halted),
         }
     }
 }
@@ -281,8 +338,9 @@ fn push_script(
     }
     // The collector may have freed something meanwhile.
     let bytes = CACHE_ENTRY_BYTES + stack.meter().allocated().saturating_sub(before).max(text.len());
-    if bytes <= CACHE_BYTES_MAX {
-        if *cached_bytes + bytes > CACHE_BYTES_MAX {
+    let bytes_max = stack.meter().limits.cache_bytes_max;
+    if bytes <= bytes_max {
+        if *cached_bytes + bytes > bytes_max {
             stack.push_table(0)?;
             stack.store(Slot::Scripts);
             *cached_bytes = 0;

@@ -2,13 +2,13 @@
 //! compiled chunks.
 //!
 //! A [`LuaInterpreter`] keeps its Lua state and the compiled scripts between runs. A script can leave nothing behind, and
-//! can't outlast its limits for time and memory.
+//! can't outlast its limits for time and memory. A [`ShortLua`] does the same within a budget that suits a shard's lock.
 //!
 //! | file | job |
 //! |---|---|
 //! | `interpreter.rs` | compiles, caches and runs scripts |
 //! | `sandbox.rs` | hides the globals and the libraries behind views |
-//! | `meter.rs` | counts time and memory |
+//! | `meter.rs` | counts time, steps and memory |
 //! | `run.rs` | the settings that a script can change |
 //! | `reply.rs` | converts between replies and Lua's values |
 //! | `pattern.rs` | searches for Lua's patterns |
@@ -26,6 +26,6 @@ mod sandbox;
 mod tests;
 mod vm;
 
-pub use self::interpreter::LuaInterpreter;
+pub use self::interpreter::{LuaInterpreter, ShortLua};
 pub use self::library::digest;
 pub use self::meter::{MemorySource, TimeSource};

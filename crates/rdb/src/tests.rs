@@ -1,4 +1,4 @@
-//! Files that are made by hand. tests/redis_clients/round_trip.py reads those of real servers.
+//! Files that are made by hand. tests/redis/moving/round_trip.py reads those of real servers.
 
 use crc::{CRC_64_REDIS, Crc};
 use jumpgate_types::api::CollectionKind::{self, Hash, List};

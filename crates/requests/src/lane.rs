@@ -351,6 +351,11 @@ impl Lane {
         self.sent.as_ref().is_some_and(|sent| sent.error.is_some())
     }
 
+    /// Whether the last attempt was uncounted, so that the next one gets new time.
+    pub(crate) fn is_uncounted(&self) -> bool {
+        self.sent.as_ref().is_some_and(|sent| sent.is_uncounted)
+    }
+
     /// Whether the next step is a write that may take longer than [`TIMEOUT`]. After that time, only a request with
     /// [`Patience`] can find out the write's outcome.
     #[must_use]

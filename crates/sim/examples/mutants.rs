@@ -107,7 +107,11 @@ fn main() -> ExitCode {
     while let Some(word) = words.next() {
         match (word.as_str(), word.parse::<u64>()) {
             ("--threads", _) => threads = words.next().and_then(|word| word.parse().ok()).unwrap_or(1),
-            ("--journals", _) => rules = Rule::OF_JOURNALS.map(|rule| (rule, "journal")).to_vec(),
+            ("--journals", _) => {
+                rules = Rule::OF_JOURNALS.map(|rule| (rule, "journal")).to_vec();
+                // Chance seldom times two cuts as this rule needs them. A story in `overlaps/tests.rs` breaks it.
+                rules.retain(|(rule, _)| *rule != Rule::EarlierLossesCount);
+            }
             (_, Ok(number)) => most = number,
             (_, Err(_)) => only.push(word),
         }

@@ -3,20 +3,23 @@
 //! `cargo run --release -p jumpgate-sim --example simulate -- [FIRST_SEED] [COUNT] [NODES] [options]`
 //!
 //! A COUNT of 1 prints the whole story of that seed. NODES is a cluster size, or several separated by commas, which
-//! take turns. The default is 3,4,5,7.
+//! take turns. The default is 3,4,5,7. A seed that fails doesn't stop the others, and the last line names all that have.
 //!
 //! | option | |
 //! |---|---|
 //! | `--threads N` | runs N seeds at once; 1 by default |
 //! | `--minutes M` | stops after M minutes, whatever the count |
 //! | `--checkpoint FILE` | saves the sums there, and continues from them next time |
-//! | `--keep-going` | continues after a failed seed |
+//! | `--traces` | prints a line for each seed: `trace`, the seed, its nodes, and the hash of all that has happened |
 //! | `--strict` | also requires that a single death during other faults loses nothing |
 //! | `--no-redis` | leaves the Redis clients out |
 //! | `--restarts` | another scenario: nodes that keep their data are stopped, killed and started at any instant |
 //! | `--power-cuts` | another scenario: nodes with journals lose their power at any instant, and their disks fail |
 //! | `--majorities` | another scenario: a majority with journals has to go on while the others are absent, and members change |
 //! | `--overlaps` | another scenario: nodes with journals crash, pause, lose disks and links independently, while copies are filled |
+//! | `--synced` | with one of those three: the reply to each write waits for the disks, as under `sync = "always"` |
+//! | `--rolling` | another scenario: nodes with slow disks are restarted in turn, as the manual says |
+//! | `--forced` | another scenario: an operator forces a second cluster behind a cut, and later chooses one of the two |
 //! | `--zones` | another scenario: zones and chosen primaries change amid power cuts, and whole zones are lost |
 //! | `--layouts` | zones and chosen primaries change between the faults |
 //! | `--backups` | a backup reads one partition after the other |
@@ -30,7 +33,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use jumpgate_sim::{Layouts, Majorities, Outcome, Overlaps, PowerCuts, Restarts, Scenario, WorldOptions};
+use jumpgate_sim::{
+    Forced, Layouts, Majorities, Outcome, Overlaps, PowerCuts, Restarts, RollingRestarts, Scenario, WorldOptions,
+};
 use serde::{Deserialize, Serialize};
 
 /// As in the program itself. A seed allocates a lot, and this saves a twentieth of its time.
@@ -47,13 +52,16 @@ struct Arguments {
     threads: usize,
     minutes: Option<u64>,
     checkpoint: Option<PathBuf>,
-    keep_going: bool,
+    traces: bool,
     strict: bool,
     no_redis: bool,
     restarts: bool,
     power_cuts: bool,
     majorities: bool,
     overlaps: bool,
+    synced: bool,
+    rolling: bool,
+    forced: bool,
     zones: bool,
     layouts: bool,
     journals: bool,
@@ -69,10 +77,22 @@ impl Arguments {
         if self.majorities {
             let mut scenario = Majorities::of(nodes);
             scenario.world.verbose = verbose;
+            scenario.world.syncs_writes = self.synced;
             return scenario.run(seed);
         }
         if self.overlaps {
             let mut scenario = Overlaps::of(nodes);
+            scenario.world.verbose = verbose;
+            scenario.world.syncs_writes = self.synced;
+            return scenario.run(seed);
+        }
+        if self.rolling {
+            let mut scenario = RollingRestarts::of(nodes);
+            scenario.world.verbose = verbose;
+            return scenario.run(seed);
+        }
+        if self.forced {
+            let mut scenario = Forced::of(nodes);
             scenario.world.verbose = verbose;
             return scenario.run(seed);
         }
@@ -84,6 +104,7 @@ impl Arguments {
         if self.power_cuts {
             let mut scenario = PowerCuts::of(nodes);
             scenario.world.verbose = verbose;
+            scenario.world.syncs_writes = self.synced;
             return scenario.run(seed);
         }
         let mut scenario =
@@ -104,6 +125,9 @@ impl Arguments {
             (self.power_cuts, " --power-cuts"),
             (self.majorities, " --majorities"),
             (self.overlaps, " --overlaps"),
+            (self.synced, " --synced"),
+            (self.rolling, " --rolling"),
+            (self.forced, " --forced"),
             (self.zones, " --zones"),
             (self.layouts, " --layouts"),
             (self.journals, " --journals"),
@@ -179,7 +203,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    if arguments.count == 1 {
+    if arguments.count == 1 && !arguments.traces {
         return tell(&arguments.run(arguments.first, nodes_of(&arguments.nodes, arguments.first), true));
     }
     // A panic is a result like others; it is printed with its seed.
@@ -200,14 +224,20 @@ fn main() -> ExitCode {
             println!("{:>6} s  {}", began.elapsed().as_secs(), sums.line());
         }
         let is_over = arguments.minutes.is_some_and(|minutes| began.elapsed() > Duration::from_secs(minutes * 60));
-        if is_over || !sums.failed_seeds.is_empty() && !arguments.keep_going {
+        if is_over {
             break;
         }
     }
     println!("{}", sums.line());
     let counts: Vec<String> = sums.counts.iter().map(|(what, count)| format!("{what} {count}")).collect();
     println!("{}", counts.join(", "));
-    if sums.failed_seeds.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if sums.failed_seeds.is_empty() {
+        return ExitCode::SUCCESS;
+    }
+    sums.failed_seeds.sort_unstable();
+    let failed: Vec<String> = sums.failed_seeds.iter().map(|(seed, nodes)| format!("{seed} ({nodes} nodes)")).collect();
+    println!("failed seeds: {}", failed.join(", "));
+    ExitCode::FAILURE
 }
 
 /// Prints the story of one seed.
@@ -233,12 +263,15 @@ fn run_batch(seeds: std::ops::Range<u64>, arguments: &Arguments, sums: &mut Sums
                     }
                     let nodes = nodes_of(&arguments.nodes, seed);
                     let outcome = arguments.run(seed, nodes, false);
+                    if arguments.traces {
+                        println!("trace {seed} {nodes} {:016x}", outcome.trace);
+                    }
                     if !outcome.complaints.is_empty() {
                         println!("seed {seed} with {nodes} nodes: {}", outcome.complaints.join("; "));
                         // Some assertions exist in one profile only.
-                        let profile = if cfg!(debug_assertions) { "" } else { "--release " };
+                        let profile = if cfg!(debug_assertions) { "--profile test" } else { "--release" };
                         println!(
-                            "again: cargo run {profile}-p jumpgate-sim --example simulate -- {seed} 1 {nodes}{}",
+                            "again: cargo run {profile} -p jumpgate-sim --example simulate -- {seed} 1 {nodes}{}",
                             arguments.options()
                         );
                     }
@@ -279,13 +312,16 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
         threads: 1,
         minutes: None,
         checkpoint: None,
-        keep_going: false,
+        traces: false,
         strict: false,
         no_redis: false,
         restarts: false,
         power_cuts: false,
         majorities: false,
         overlaps: false,
+        synced: false,
+        rolling: false,
+        forced: false,
         zones: false,
         layouts: false,
         journals: false,
@@ -300,13 +336,16 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             "--threads" => arguments.threads = number(&value()?)?.clamp(1, 64) as usize,
             "--minutes" => arguments.minutes = Some(number(&value()?)?),
             "--checkpoint" => arguments.checkpoint = Some(PathBuf::from(value()?)),
-            "--keep-going" => arguments.keep_going = true,
+            "--traces" => arguments.traces = true,
             "--strict" => arguments.strict = true,
             "--no-redis" => arguments.no_redis = true,
             "--restarts" => arguments.restarts = true,
             "--power-cuts" => arguments.power_cuts = true,
             "--majorities" => arguments.majorities = true,
             "--overlaps" => arguments.overlaps = true,
+            "--synced" => arguments.synced = true,
+            "--rolling" => arguments.rolling = true,
+            "--forced" => arguments.forced = true,
             "--zones" => arguments.zones = true,
             "--layouts" => arguments.layouts = true,
             "--journals" => arguments.journals = true,
@@ -321,6 +360,9 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             }
             _ => return Err(format!("{word} is too much")),
         }
+    }
+    if arguments.synced && !(arguments.power_cuts || arguments.majorities || arguments.overlaps) {
+        return Err("--synced needs --power-cuts, --majorities or --overlaps".to_owned());
     }
     let most = if arguments.zones { 30 } else { 9 };
     if let Some(size) = arguments.nodes.iter().find(|size| !(3..=most).contains(*size)) {

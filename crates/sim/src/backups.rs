@@ -15,7 +15,7 @@ use jumpgate_core::node::Submitted;
 use jumpgate_core::store::{Digest, Table};
 use jumpgate_types::api::members::Member;
 use jumpgate_types::api::{CollectionKind, Database, Key, KeySpace, Operation, Request, Response};
-use jumpgate_types::base::{Level, RequestId, Rng, ShardId, Slot};
+use jumpgate_types::base::{Feature, RequestId, Rng, ShardId, Slot};
 use jumpgate_types::codec;
 use jumpgate_types::redis::{Attempt, Hold};
 
@@ -73,7 +73,7 @@ impl World {
         let slot = Slot(backup.rng.below(self.nodes.len() as u64) as u8);
         let process = &self.nodes[slot.index()];
         let (life, is_paused) = (process.lives, process.paused_until > self.now);
-        self.node(slot).filter(|node| node.view().level >= Level::FOURTH && !is_paused)?;
+        self.node(slot).filter(|node| node.view().level.has(Feature::Backups) && !is_paused)?;
         backup.asked_at_ms = self.unix_ms();
         let run = Arc::new(snapshot::run(backup.route.clone(), backup.cursor.as_ref()));
         match self.submit(slot, Request::new(Operation::Run(Attempt::Read, run), 300))? {

@@ -6,7 +6,7 @@ use jumpgate_core::placement::KeyPlaces;
 use jumpgate_core::replica::Replica;
 use jumpgate_core::store::{Record, Stored};
 use jumpgate_types::api::{Key, Response};
-use jumpgate_types::base::{Blob, KeyHash, Level, PartitionId, Rng, Slot};
+use jumpgate_types::base::{Blob, Feature, KeyHash, PartitionId, Rng, Slot};
 
 use super::checks::{replica, rows_of};
 use super::scenario::{is_whole, misplaced, put};
@@ -35,7 +35,7 @@ impl World {
     pub fn key_places(&self) -> KeyPlaces {
         let running = self.leader().into_iter().chain((0..self.options.nodes as u8).map(Slot));
         let known = running.filter_map(|slot| self.node(slot)?.view().keys.clone()).next();
-        let are_new = self.releases.iter().all(|release| *release >= Level::SECOND);
+        let are_new = self.releases.iter().all(|release| release.has(Feature::HashSlots));
         let hash = if are_new { KeyHash::Crc16 } else { KeyHash::Xxh3 };
         known.unwrap_or_else(|| KeyPlaces::new(hash, self.options.partitions))
     }
@@ -107,7 +107,7 @@ impl World {
             return false;
         }
         let Some(leader) = self.leader() else { return false };
-        let is_list = self.level() >= Level::THIRD && rng.below(2) == 0;
+        let is_list = self.level().has(Feature::Collections) && rng.below(2) == 0;
         let write = match is_list {
             true => self.run_of(&key, &format!("RPUSH {name} a b c d e f g h")),
             false => put(&name, "as it should be"),

@@ -150,6 +150,9 @@ impl World {
 
     /// Checks everything that must hold after an input of `slot`.
     pub(super) fn check(&mut self, slot: Slot) {
+        if self.may_fork {
+            return self.check_own_cluster(slot).unwrap_or_else(|words| self.complain(words));
+        }
         if self.options.evicts || self.options.databases.has_cache() {
             self.note_evictions(slot);
         }
@@ -160,6 +163,13 @@ impl World {
         }
         (0..self.data.take_given_back()).for_each(|_| self.count("given back"));
         (0..self.data.take_called_back()).for_each(|_| self.note_call_back());
+    }
+
+    /// The checks that hold for each of several clusters.
+    fn check_own_cluster(&mut self, slot: Slot) -> Result<(), String> {
+        let Some(node) = self.nodes[slot.index()].node.as_ref() else { return Ok(()) };
+        self.check_own_level(slot)?;
+        self.consensus.look(&self.nodes, node).map(|_| ())
     }
 
     fn find_wrong(&mut self, slot: Slot) -> Result<(), String> {
@@ -240,6 +250,10 @@ const fn is_numbered(message: &PulseMessage) -> bool {
         | PulseMessage::Standing(_)
         | PulseMessage::Hearing(_)
         | PulseMessage::Folder(_) => true,
-        PulseMessage::Raft(_) | PulseMessage::Gossip(_) | PulseMessage::Announce(_) | PulseMessage::Removed => false,
+        PulseMessage::Raft(_)
+        | PulseMessage::Gossip(_)
+        | PulseMessage::Announce(_)
+        | PulseMessage::Removed
+        | PulseMessage::Claim(_) => false,
     }
 }

@@ -38,6 +38,8 @@ pub(super) struct Disk {
     pub(super) has_fixed_owner: bool,
     /// It can't sync a folder, so a power cut may bring back any deleted file.
     pub(super) syncs_no_folder: bool,
+    /// It reports each sync as done, and makes nothing last.
+    pub(super) ignores_syncs: bool,
     /// The files of another node that lie in this folder.
     pub(super) foreign: Option<Box<Self>>,
     /// When the present sync ends, and the sizes that it makes last.
@@ -45,10 +47,14 @@ pub(super) struct Disk {
     /// The world's time.
     pub(super) now: Instant,
     pub(super) sync_takes: Duration,
+    /// How long the last sync that was begun takes.
+    pub(super) last_sync_takes: Duration,
     /// No sync ends before this.
     pub(super) stalled_until: Instant,
     /// It takes no more than so many bytes until then.
     pub(super) full: Option<(usize, Instant)>,
+    /// How many syncs have ended well.
+    pub(super) syncs: u64,
     /// How many files were set aside.
     pub(super) set_aside: u64,
     pub(super) traces: Vec<Trace>,
@@ -103,6 +109,11 @@ impl Disk {
             }
             *synced = Some(bytes.len());
         }
+    }
+
+    /// When the present sync ends; `None` without one.
+    pub(super) fn sync_ends_at(&self) -> Option<Instant> {
+        self.sync.as_ref().map(|(at, _)| self.stalled_until.max(*at))
     }
 
     /// Whether the file `number` exists, set aside or not.
@@ -193,6 +204,7 @@ impl journal::Disk for Disk {
         let sizes =
             self.files.iter().filter(|(_, file)| file.is_open).map(|(number, file)| (*number, file.bytes.len()));
         self.promise[2] = self.promise[0].clone();
+        self.last_sync_takes = self.sync_takes;
         let earlier = self.sync.replace((self.now + self.sync_takes, sizes.collect()));
         assert!(earlier.is_none(), "the journal begins two syncs");
     }
@@ -201,6 +213,10 @@ impl journal::Disk for Disk {
         let (_, sizes) = self.sync.take_if(|(at, _)| waits || self.now >= self.stalled_until.max(*at))?;
         if self.now < self.stalled_until {
             return Some(Err(ErrorKind::TimedOut.into()));
+        }
+        self.syncs += 1;
+        if self.ignores_syncs {
+            return Some(Ok(()));
         }
         self.removed.retain(|_, _| self.syncs_no_folder);
         self.promise[1] = self.promise[2].clone();

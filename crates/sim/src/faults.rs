@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jumpgate_core::control::ControlState;
 use jumpgate_types::api::AdminAction;
-use jumpgate_types::base::{Instant, Level, PartitionId, Rng, Slot, SlotSet};
+use jumpgate_types::base::{Feature, Instant, PartitionId, Rng, Slot, SlotSet};
 
 use super::checks::may_hold;
 use super::clients::MIN_COPIES;
@@ -475,7 +475,7 @@ impl Nemesis {
     }
 
     fn poison(&mut self, world: &mut World) -> bool {
-        if world.redis.is_none() || world.level() < Level::THIRD || !self.calm_down(world) {
+        if world.redis.is_none() || !world.level().has(Feature::Runs) || !self.calm_down(world) {
             return false;
         }
         world.turns.poison = Poison::Wanted;

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | a partition is at one point of its history | the copy has a remembered digest |
 //! | no write is missing before the time that the cluster reports as complete | the first missing write was committed after that time |
-//! | only seconds are lost without an operator | the missing writes were committed within that time |
+//! | only seconds are lost without an operator | the missing writes were committed within that time, or since a restore from memory that no holder has synced |
 //! | nothing is lost that a survivor has | the copy is at least as far as those of survivors that the founders can reach |
 //! | no version repeats | new effects have higher versions than all of earlier clusters |
 //! | the outage counts for expiry | each expiry time is about where it was |
@@ -22,6 +22,7 @@ use jumpgate_core::store::{Digest, Effect, Table};
 use jumpgate_types::base::{ClusterId, Epoch, Instant, PartitionId, Seq, Slot, Version};
 
 use super::checks::replica;
+use super::disk_ledger::DiskLedger;
 use super::process::Process;
 use super::recovery_checks::WriteLedger;
 use super::world::World;
@@ -46,6 +47,7 @@ pub(super) struct Histories {
     /// The deadlines of values, by their versions.
     deadlines: BTreeMap<(PartitionId, Version), u64>,
     pub(super) writes: WriteLedger,
+    pub(super) disks: DiskLedger,
     /// Whether files were harmed in this round.
     pub(super) has_harmed_files: bool,
     /// Whether a disk was full in this round.
@@ -68,9 +70,13 @@ struct History {
     left: u16,
     /// The time for which the partition was served, up to its last commit.
     run_ms: u64,
+    /// `run_ms` when it was restored, or restored first if no holder has synced it since.
+    restored_run_ms: u64,
     /// The part of [`Histories::run_ms`] that lay between two of its primaries.
     unserved_ms: u64,
     states: Vec<State>,
+    /// How many rows of collections its writes have changed.
+    rows_written: usize,
     /// The times of day from the first write that the last founding has lost, to that founding.
     lost: Option<Range<u64>>,
     /// Whether the last founding lacked the files of some nodes, or of all.
@@ -121,6 +127,16 @@ impl History {
         self.note_state(at);
     }
 
+    /// Notes the uncommitted writes in the `copy` of a node whose cluster another has replaced. The copy lacks all that
+    /// its committed state lacks.
+    fn note_tail_of_earlier_cluster(&mut self, copy: &Replica) {
+        let Some(place) = self.find(copy.table().digest()).filter(|_| copy.uncommitted() > 0) else { return };
+        let digest = copy.clone().take_copy().map(|copy| copy.table.digest());
+        if let Some(digest) = digest.filter(|digest| self.find(*digest).is_none()) {
+            self.states.insert(place, State { digest, write: None, ended: self.states[place].ended });
+        }
+    }
+
     /// The place of the last state with this digest.
     fn find(&self, digest: Digest) -> Option<usize> {
         self.states.iter().rposition(|state| state.digest == digest)
@@ -131,6 +147,11 @@ impl Histories {
     /// The last cluster that has had `partition`.
     pub(super) fn cluster_of(&self, partition: PartitionId) -> Option<ClusterId> {
         self.partitions.get(&partition).map(|history| history.cluster)
+    }
+
+    /// How many rows of collections the writes of `partition` have changed so far.
+    pub(super) fn rows_written(&self, partition: PartitionId) -> usize {
+        self.partitions.get(&partition).map_or(0, |history| history.rows_written)
     }
 
     /// The number of the first write that a table of `partition` with this `digest` lacks; `None` if the digest is unknown.
@@ -184,6 +205,7 @@ impl Histories {
             history.version_max = history.version_max.max(version);
             repeated = repeated.or(Some(version).filter(|version| *version <= history.version_floor));
             for change in entry.effect.unpacked().iter().chain([&*entry.effect]) {
+                history.rows_written += change.row_count();
                 if let Effect::Put { ttl_ms: Some(left), version, .. } = change {
                     self.deadlines.insert((partition, *version), unix_ms + left);
                 }
@@ -208,6 +230,7 @@ impl Histories {
 impl World {
     /// Looks at the copies that `slot` has used since the last check.
     pub(super) fn follow_histories(&mut self, slot: Slot) {
+        self.follow_holders(slot);
         let (unix_ms, process) = (self.unix_ms(), &self.nodes[slot.index()]);
         let Some(node) = process.node.as_ref().filter(|_| self.options.journals || self.options.backups) else {
             return;
@@ -240,7 +263,11 @@ impl World {
     pub(super) fn note_kept_tails(&mut self, slot: Slot) {
         let Some(node) = &self.nodes[slot.index()].node else { return };
         for (partition, history) in &mut self.histories.partitions {
-            let copy = replica(node, *partition).filter(|_| node.view().cluster == history.cluster);
+            let copy = replica(node, *partition);
+            if node.view().cluster != history.cluster {
+                copy.into_iter().for_each(|copy| history.note_tail_of_earlier_cluster(copy));
+                continue;
+            }
             // A learner that has caught up may be in sync by an entry that isn't committed.
             let is_whole = |copy: &Replica| copy.holds_all() || history.find(copy.table().digest()).is_some();
             let copy = copy.filter(|copy| is_whole(copy) && copy.uncommitted() > 0);
@@ -273,10 +300,11 @@ impl World {
         let number = self.histories.writes.next_number();
         let at = CommitTime { unix_ms: self.unix_ms(), run_ms: self.histories.run_ms, number };
         let is_restored = !self.histories.has_accepted_loss;
+        let was_unwritten = self.histories.disks.take_unwritten_end(partition);
         if let Some(origin) =
             origin.as_ref().filter(|it| is_restored && (!it.is_agreed || it.complete_until_ms.is_some()))
         {
-            self.check_restored(slot, copy, origin);
+            self.check_restored(slot, copy, origin, was_unwritten);
         }
         let is_agreed = !is_restored || origin.as_ref().is_none_or(|origin| origin.is_agreed);
         self.check_lost_writes(copy, cluster, is_agreed);
@@ -305,6 +333,9 @@ impl World {
         };
         let ahead = history.survivors.iter().copied().filter(is_there).find(is_ahead);
         history.survivors.clear();
+        if !was_unwritten {
+            history.restored_run_ms = history.run_ms;
+        }
         history.lacked_files = origin.as_ref().is_none_or(|origin| origin.lacks_files);
         history.lost = history.states.get(place).and_then(|state| state.ended).map(|lost| lost.unix_ms + 1..founded_ms);
         history.states[place..].iter_mut().for_each(|state| state.ended = None);
@@ -336,7 +367,8 @@ impl World {
         Some(Origin { may_lack_writes: true, lacks_files: true, is_agreed, complete_until_ms, ..Origin::default() })
     }
 
-    fn check_restored(&mut self, slot: Slot, copy: &Replica, origin: &Origin) {
+    /// Checks what `copy` lacks. If the partition `was_unwritten`, it may also lack all writes since it was last restored.
+    fn check_restored(&mut self, slot: Slot, copy: &Replica, origin: &Origin, was_unwritten: bool) {
         self.count("restored copy checked");
         let partition = copy.partition();
         let reported_ms = if origin.may_lack_writes { origin.complete_until_ms } else { Some(u64::MAX) };
@@ -350,7 +382,12 @@ impl World {
         let lost_ms = ended.map_or(0, |at| self.histories.partitions[&partition].run_ms.saturating_sub(at.run_ms));
         let lost_ms_max = if self.histories.is_gentle { USUAL_LOSS_MS } else { LAGGING_LOSS_MS };
         if lost_ms > lost_ms_max && !origin.is_agreed && !self.histories.is_blind {
-            self.complain(format!("journal: {partition} has lost {lost_ms} ms, and no operator was asked"));
+            let history = &self.histories.partitions[&partition];
+            if was_unwritten && lost_ms <= USUAL_LOSS_MS + history.run_ms - history.restored_run_ms {
+                self.count("unwritten copy lost");
+            } else {
+                self.complain(format!("journal: {partition} has lost {lost_ms} ms, and no operator was asked"));
+            }
         }
         if self.nodes.iter().any(|it| !it.journal.clock_behind.is_zero()) {
             return;

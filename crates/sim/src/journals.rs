@@ -1,15 +1,17 @@
 //! Simulates each node's journal: its disk, and the thread that writes to it.
 
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::time::Duration;
 
-use jumpgate_core::journal::{self, Journal, JournalOptions, Survivor};
+use jumpgate_core::journal::{self, Holdings, Journal, JournalOptions, Survivor};
 use jumpgate_core::keep::{FileName, KeptError, Storage};
 use jumpgate_core::node::{Node, ShardCore};
 use jumpgate_core::replica::KeptCopy;
-use jumpgate_types::base::{Instant, PartitionId, Rng, Slot};
+use jumpgate_types::base::{Instant, PartitionId, Rng, Slot, SlotSet};
 
 use super::disk::Disk;
+use super::disk_ledger::Source;
 use super::planned_stop::{DelayedTask, Loading};
 use super::world::{Event, World};
 
@@ -17,7 +19,12 @@ use super::world::{Event, World};
 const RETRIES_WITHIN: Duration = Duration::from_secs(8);
 /// How long the thread lets changes gather.
 const GATHERS_FOR: Duration = Duration::from_millis(4);
+/// The pause between two steps of a scan, for a journal that scans slowly and for others.
 const SLOW_SCAN_EVERY: Duration = Duration::from_millis(40);
+const SCAN_EVERY: Duration = Duration::from_millis(1);
+/// The least that one step of a scan reads: so many records or bytes. A tiny step reads one record.
+const SCANNED_RECORDS: usize = 256;
+const SCANNED_BYTES: usize = 64 << 10;
 /// The changes that may wait for it: those of about three seconds.
 pub(super) const QUEUE_BYTES: usize = 200_000;
 /// So little that files are rewritten every few seconds.
@@ -40,22 +47,50 @@ pub(super) struct JournalHost {
     pub(super) clock_behind: Duration,
     /// The memory of a process that is doing that.
     pub(super) survivor: Option<Survivor>,
+    /// The copies that its process has loaded and its journal lacks, until the journal has synced them.
+    pub(super) unwritten: BTreeMap<PartitionId, Source>,
+    /// For each partition, the slots that had it in sync by the files that the process has loaded.
+    pub(super) loaded_holders: Vec<SlotSet>,
+    /// When its journal has last met a fault of the disk.
+    troubled_at: Instant,
+    /// Whether a start would find a damaged file, which casts doubt on all copies of the node.
+    pub(super) has_damaged_file: bool,
     /// When its process got its first client.
     pub(super) first_client_ms: Option<u64>,
 }
 
 impl JournalHost {
-    /// Whether the disk takes and syncs all writes in good time, and the journal has had the time to find that out.
+    /// Whether the disk works, its files are whole, and the journal has had the time to find that out.
     pub(super) fn is_sound(&self, now: Instant) -> bool {
-        let disk = &self.disk;
-        let troubled_until = disk.full.unwrap_or_default().1.max(disk.stalled_until).max(self.hangs_until);
-        let has_trouble = self.journal.as_ref().is_some_and(|journal| journal.report().trouble.is_some());
-        let pause = if has_trouble { RETRIES_WITHIN } else { Duration::ZERO };
-        troubled_until <= now
-            && now.since(troubled_until) >= pause
-            && !disk.is_read_only
-            && disk.sync_takes < Duration::from_secs(1)
+        let may_still_pause = self.has_trouble() && now.since(self.troubled_at) < RETRIES_WITHIN;
+        self.works(now) && !may_still_pause && !self.has_damaged_file
     }
+
+    /// Whether the disk takes and syncs all writes in good time.
+    fn works(&self, now: Instant) -> bool {
+        let disk = &self.disk;
+        let fails_until = disk.full.unwrap_or_default().1.max(disk.stalled_until).max(self.hangs_until);
+        fails_until <= now && !disk.is_read_only && disk.sync_takes.max(disk.last_sync_takes) < Duration::from_secs(1)
+    }
+
+    fn has_trouble(&self) -> bool {
+        self.journal.as_ref().is_some_and(|journal| journal.report().trouble.is_some())
+    }
+
+    /// How long the journal takes to scan so many `records` or rows, with so many `bytes`.
+    pub(super) fn scan_time(&self, records: usize, bytes: usize, has_tiny_steps: bool) -> Duration {
+        let steps = if has_tiny_steps { records } else { records / SCANNED_RECORDS + bytes / SCANNED_BYTES };
+        let pause = if self.scans_slowly { SLOW_SCAN_EVERY } else { SCAN_EVERY };
+        // One more step finds the end.
+        pause * (steps as u32 + 1)
+    }
+}
+
+/// What a start would load from the synced bytes of one disk, without a kept file.
+pub(super) struct Synced {
+    pub(super) holdings: Option<Holdings>,
+    pub(super) is_damaged: bool,
+    copies: Copies,
 }
 
 impl World {
@@ -86,6 +121,7 @@ impl World {
         }
         host.disk.now = self.now;
         let (storage, disk) = (&mut Loading { host: &mut process.host, node, now }, &mut host.disk);
+        let source = if host.survivor.is_some() { Source::Memory } else { Source::KeptFile };
         let mut loaded = match host.survivor.take() {
             Some(survivor) => journal::load_survivor(survivor, storage, disk, options, now, unix_ms),
             None => journal::load(storage, disk, options, now, unix_ms),
@@ -93,8 +129,22 @@ impl World {
         loaded.files.folder.note_foreign(host.disk.foreign_names());
         let found = format!("{:?}, {:?}", loaded.files.folder.read, loaded.flaws);
         let is_damaged = loaded.flaws.iter().any(|(_, flaw)| flaw.hides_data());
+        host.has_damaged_file = is_damaged;
+        let recorded = loaded.files.report.holdings.iter().flat_map(|found| &found.state.offer.holders);
+        host.loaded_holders = recorded.map(|holders| holders.in_sync).collect();
+        host.unwritten.clear();
+        for (partition, copy) in
+            (0..).map(PartitionId).zip(loaded.files.report.holdings.iter().flat_map(|found| &found.copies))
+        {
+            if copy.is_some() && !loaded.files.journaled.contains(partition) {
+                host.unwritten.insert(partition, source);
+            }
+        }
         node.handle_files(now, loaded.files);
         (host.journal, host.due_at) = (Some(loaded.journal), None);
+        if host.has_trouble() {
+            host.troubled_at = self.now;
+        }
         self.note(|| format!("{slot} loads its journal: {found}"));
         if is_damaged && !self.histories.has_damaged_files {
             self.complain(format!("journal: {slot} finds its files damaged, but they were left alone: {found}"));
@@ -120,11 +170,12 @@ impl World {
     /// Lets the journal of `slot` take the changes that its shards have queued.
     pub(super) fn maybe_wake_journal(&mut self, slot: Slot) {
         if self.node(slot).is_some_and(|node| node.shards().iter().any(ShardCore::has_changes)) {
-            self.wake_journal(slot, self.now + GATHERS_FOR);
+            let is_awaited = self.nodes[slot.index()].journal.journal.as_ref().is_some_and(Journal::awaits_changes);
+            self.wake_journal(slot, if is_awaited { self.now } else { self.now + GATHERS_FOR });
         }
     }
 
-    fn wake_journal(&mut self, slot: Slot, at: Instant) {
+    pub(super) fn wake_journal(&mut self, slot: Slot, at: Instant) {
         let process = &mut self.nodes[slot.index()];
         let (at, life) = (at.max(process.journal.hangs_until), process.lives);
         if process.journal.journal.is_some() && process.journal.due_at.is_none_or(|due_at| at < due_at) {
@@ -135,6 +186,7 @@ impl World {
 
     pub(super) fn step_journal(&mut self, slot: Slot) {
         let (unix_ms, process) = (self.time_of_day_ms(slot), &mut self.nodes[slot.index()]);
+        let had_trouble = process.journal.has_trouble();
         let JournalHost { disk, journal: Some(journal), due_at, hangs_until, scans_slowly, .. } = &mut process.journal
         else {
             return;
@@ -147,14 +199,29 @@ impl World {
         }
         let now = process.clock.show(self.now);
         disk.now = self.now;
-        let deletions = disk.deletions();
+        let (deletions, syncs) = (disk.deletions(), disk.syncs);
         let pause = node.step_journal(now, unix_ms, journal, disk).since(now);
         let pause = if *scans_slowly { pause.max(SLOW_SCAN_EVERY) } else { pause };
+        let has_synced = disk.syncs > syncs;
         if disk.deletions() > deletions {
             self.check_disks();
             self.check_traces(slot);
         }
+        let host = &mut self.nodes[slot.index()].journal;
+        if !host.works(self.now) || host.has_trouble() && !had_trouble {
+            host.troubled_at = self.now;
+        }
+        if has_synced {
+            self.note_synced_copies(slot);
+        }
+        self.check_awaited_copies(slot);
         self.wake_journal(slot, self.now + pause);
+        // The end of a sync wakes the thread. Only clients that wait for it can tell that from the next regular step.
+        if self.synced_writers.is_some()
+            && let Some(at) = self.nodes[slot.index()].journal.disk.sync_ends_at()
+        {
+            self.wake_journal(slot, at.max(self.now + Duration::from_micros(1)));
+        }
         self.settle(slot);
     }
 
@@ -167,44 +234,53 @@ impl World {
             node.close_journal(process.clock.show(self.now), unix_ms, journal, disk);
         }
         disk.handle_exit();
+        self.note_synced_copies(slot);
     }
 
     /// Checks that each partition is still on two disks, if all are healthy and it was.
     pub(super) fn check_disks(&mut self) {
-        let node = self.running().into_iter().find_map(|slot| self.node(slot));
-        // A new cluster serves before two journals have synced their first checkpoints.
-        let journals = self.nodes.iter().filter_map(|it| it.journal.journal.as_ref());
-        let is_new = node.is_some_and(|node| !node.view().goes_on)
-            && journals.filter(|journal| journal.report().on_disk.is_some()).count() < 2;
-        let must_hold =
-            self.histories.is_gentle && !is_new && self.nodes.iter().all(|it| it.journal.disk.set_aside == 0);
-        let Some(options) = node.filter(|_| must_hold).map(|it| options_of(it, Instant::ZERO)) else {
+        let Some(node) = self.running().into_iter().find_map(|slot| self.node(slot)) else { return };
+        if !self.histories.is_gentle || self.nodes.iter().any(|process| process.journal.disk.set_aside > 0) {
             return;
-        };
+        }
+        let synced: Vec<Synced> =
+            SlotSet::first(self.nodes.len()).iter().filter_map(|slot| self.read_synced(slot)).collect();
+        // A new cluster serves before two journals have synced their first checkpoints.
+        let with_checkpoint =
+            synced.iter().filter(|synced| synced.holdings.as_ref().is_some_and(|found| found.newest.is_some()));
+        if !node.view().goes_on && with_checkpoint.count() < 2 {
+            return;
+        }
         let mut disks = vec![0; usize::from(self.options.partitions)];
-        for process in &self.nodes {
-            let (mut disk, mut copies) = (process.journal.disk.synced_part(), Copies::default());
-            journal::load(&mut copies, &mut disk, options.clone(), Instant::ZERO, self.unix_ms());
-            copies.0.iter().for_each(|(partition, _)| disks[partition.index()] += 1);
+        for (partition, _) in synced.iter().flat_map(|synced| &synced.copies.0) {
+            disks[partition.index()] += 1;
         }
         if let Some(partition) = disks.iter().position(|disks| *disks < 2) {
             self.complain(format!("journal: p{partition} was on enough disks, and is on {} now", disks[partition]));
         }
     }
 
-    /// The copy of `partition` that the disk of `slot` has for certain.
-    pub(super) fn synced_copy(&self, slot: Slot, partition: PartitionId) -> Option<KeptCopy> {
+    /// What the disk of `slot` has for certain; `None` while no node runs.
+    pub(super) fn read_synced(&self, slot: Slot) -> Option<Synced> {
         let options = options_of(self.node(*self.running().first()?)?, Instant::ZERO);
         let mut disk = self.nodes[slot.index()].journal.disk.synced_part();
         let mut copies = Copies::default();
-        journal::load(&mut copies, &mut disk, options, Instant::ZERO, self.unix_ms());
-        copies.0.into_iter().find(|(of, _)| *of == partition).map(|(_, copy)| copy)
+        let loaded = journal::load(&mut copies, &mut disk, options, Instant::ZERO, self.unix_ms());
+        let is_damaged = loaded.flaws.iter().any(|(_, flaw)| flaw.hides_data());
+        Some(Synced { holdings: loaded.files.report.holdings, is_damaged, copies })
+    }
+
+    /// The copy of `partition` that the disk of `slot` has for certain.
+    pub(super) fn synced_copy(&self, slot: Slot, partition: PartitionId) -> Option<KeptCopy> {
+        self.read_synced(slot)?.copies.0.into_iter().find(|(of, _)| *of == partition).map(|(_, copy)| copy)
     }
 
     /// Ends the journal of a process that is killed, and checks what a power cut would leave of it.
     pub(super) fn kill_journal(&mut self, slot: Slot) {
-        self.note_undecided_exits(slot);
-        if !self.histories.has_damaged_files {
+        if !self.nodes[slot.index()].host.is_let_go {
+            self.note_undecided_exits(slot);
+        }
+        if !self.histories.has_damaged_files && !self.may_fork {
             self.check_files(slot);
         }
         let host = &mut self.nodes[slot.index()].journal;

@@ -17,7 +17,7 @@ use jumpgate_core::keep::{FileName, Reader};
 use jumpgate_core::node::{Node, Submitted, View};
 use jumpgate_core::store::{Stored, Table};
 use jumpgate_types::api::{Request, Response};
-use jumpgate_types::base::{ClusterId, Instant, Level, NodeId, PartitionId, Rng, Slot, SlotSet};
+use jumpgate_types::base::{ClusterId, Feature, Instant, Level, NodeId, PartitionId, Rng, Slot, SlotSet};
 use jumpgate_types::redis::Reply;
 
 use super::checks::{collection, replica};
@@ -77,7 +77,9 @@ impl World {
 
     fn next_marker(&mut self, slot: Slot) -> (String, Request) {
         let name = format!("{PREFIX}{}", self.ledger.written);
-        if !self.ledger.written.is_multiple_of(3) || self.node(slot).is_none_or(|it| it.view().level < Level::THIRD) {
+        if !self.ledger.written.is_multiple_of(3)
+            || self.node(slot).is_none_or(|it| !it.view().level.has(Feature::Collections))
+        {
             return (name.clone(), put(&name, "value"));
         }
         let name = name + LIST;

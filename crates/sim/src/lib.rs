@@ -20,10 +20,12 @@
 //! | `resident` | the resident size of a process |
 //! | `kept_checks`, `restarts` | the rules of kept data; [`Restarts`]: stops, kills and starts at any instant |
 //! | `disk`, `journals` | a disk that loses what wasn't synced; each slot's journal |
+//! | `disk_ledger`, `disk_checks` | which copies are on disks, by the synced bytes, and whether they get there in time |
 //! | `journal_checks`, `power_cuts` | checks of a founding from journals; [`PowerCuts`]: all nodes die at any instant |
 //! | `majorities` | [`Majorities`]: a majority with journals goes on while the other nodes are absent |
 //! | `recovery_checks`, `overlaps` | the promise of journals, write by write; [`Overlaps`]: independent faults during slow fills |
 //! | `recover` | what a majority with journals must serve, and an operator that runs `jumpgate recover` for the rest |
+//! | `forced` | [`Forced`]: an operator forces a second cluster behind a cut, and later chooses one of the two |
 //! | `layouts` | [`Layouts`]: zones and chosen primaries change amid power cuts, and zones are lost |
 //! | `backups` | a backup that reads snapshots while faults happen |
 //! | `evictions` | values that full nodes evict |
@@ -49,9 +51,13 @@ mod clients;
 mod counters;
 mod deliver;
 mod disk;
+mod disk_checks;
+mod disk_ledger;
 mod evictions;
 mod faults;
 mod firewall;
+mod forced;
+mod held_replies;
 mod history;
 mod jobs;
 mod journal_checks;
@@ -74,9 +80,11 @@ mod releases;
 mod requests;
 mod resident;
 mod restarts;
+mod rolling_restarts;
 mod scenario;
 #[cfg(test)]
 mod stories;
+mod synced_writers;
 mod trace;
 mod transactions;
 mod viewers;
@@ -85,15 +93,17 @@ mod world;
 pub use bit_rot::Corruption;
 pub use clients::Clients;
 pub use firewall::{Chain, FirewallRule, Passage, Plane, PortMatch};
+pub use forced::Forced;
 pub use layouts::Layouts;
 pub use majorities::Majorities;
 pub use network::{Cut, Network};
 pub use overlaps::Overlaps;
 pub use planned_stop::KeptFile;
 pub use power_cuts::PowerCuts;
-pub use redis::{command, script};
+pub use redis::{ScriptBudget, command, script};
 pub use resident::Footprint;
 pub use restarts::Restarts;
+pub use rolling_restarts::RollingRestarts;
 pub use scenario::{Outcome, Scenario, check_data, check_linearizability, is_whole, misplaced};
 pub use viewers::Viewer;
 pub use world::{NAME, World, WorldOptions};

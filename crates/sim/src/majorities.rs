@@ -3,7 +3,7 @@
 //!
 //! | after | the majority must |
 //! |---|---|
-//! | one fault of a healthy cluster | serve within [`SERVES_WITHIN`] |
+//! | one fault of a healthy cluster | serve within [`SERVES_WITHIN`], except a partition whose only present holders have died before they were on disk |
 //! | further cuts, each with another minority absent | serve each partition of which they have a current copy, and name the holders of the others |
 //! | trouble with disks | serve, or say what it waits for and offer `recover` |
 //!
@@ -12,12 +12,13 @@
 #[cfg(test)]
 mod tests;
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use jumpgate_core::journal::Disk as _;
 use jumpgate_core::node::Node;
 use jumpgate_types::api::AdminAction;
-use jumpgate_types::base::{Instant, Rng, Slot, SlotSet};
+use jumpgate_types::base::{Instant, PartitionId, Rng, Slot, SlotSet};
 
 use super::power_cuts::{ANSWERS_WITHIN, Operator, is_on_all_disks};
 use super::requests::node_name;
@@ -98,8 +99,6 @@ impl Operator<'_> {
         self.expect_service(absent, must_serve);
         self.work_for(2500);
         self.bring_all_back();
-        // Between two cuts, a partition may have been without a primary for a long time.
-        self.may_be_stale |= cuts > 0;
         self.cure();
         let is_clean = is_plain && cuts == 0 && is_reachable;
         if is_clean && self.await_promises() && self.set_aside() > set_aside {
@@ -251,14 +250,26 @@ impl Operator<'_> {
         self.start_in_turn(SlotSet::first(self.world.options.nodes).difference(absent));
     }
 
-    /// Waits until the nodes serve without the `absent` ones: all partitions if they `must_serve`, or else those with a
-    /// current copy.
+    /// Waits until the nodes serve without the `absent` ones: the partitions with a current copy, and if they `must_serve`
+    /// also those that a survivor has, each with enough copies for a write.
     fn expect_service(&mut self, absent: SlotSet, must_serve: bool) {
         let loading = self.world.nodes.iter().map(|process| process.journal.loads_for).max().unwrap_or_default();
         if !must_serve {
             self.expect_current_copies_served(SlotSet::first(self.world.options.nodes).difference(absent));
-        } else if self.work_until(SERVES_WITHIN + loading, |world| serves_without(world, absent)) {
+            return;
+        }
+        let has_served_the_rest = Cell::new(false);
+        let serves_all = |world: &World| {
+            let may_wait = |partition| has_died_before_its_sync(world, partition, absent);
+            if serves_except(world, absent, may_wait) {
+                has_served_the_rest.set(true);
+            }
+            serves_without(world, absent)
+        };
+        if self.work_until(SERVES_WITHIN + loading, serves_all) {
             self.world.count("served by a majority");
+        } else if has_served_the_rest.get() {
+            self.world.count("new copy lost before its sync");
         } else if !self.world.is_broken() {
             let advice: Vec<_> = self.slots().into_iter().map(|slot| self.world.advice_at(slot)).collect();
             self.world.complain(format!("majority: the nodes don't serve without {absent:?}: {advice:?}"));
@@ -312,6 +323,18 @@ fn promise_is_changing(node: &Node) -> bool {
 
 /// Whether each partition has a primary, and enough copies for a write, among the nodes that aren't `absent`.
 fn serves_without(world: &World, absent: SlotSet) -> bool {
+    serves_except(world, absent, |_| false)
+}
+
+/// Whether the holders of `partition` that aren't `absent` have all died before they were on disk.
+fn has_died_before_its_sync(world: &World, partition: PartitionId, absent: SlotSet) -> bool {
+    let present = world.histories.writes.last_holders(partition).difference(absent);
+    let with_copy = world.histories.disks.on_disk(partition).union(world.surviving_holders(partition));
+    !present.is_empty() && present.intersection(with_copy).is_empty()
+}
+
+/// Like [`serves_without`], but a partition that `may_wait` needs no primary.
+fn serves_except(world: &World, absent: SlotSet, may_wait: impl Fn(PartitionId) -> bool) -> bool {
     leading(world).map(Node::view).is_some_and(|view| {
         let is_there = |slot: Slot| world.node(slot).is_some_and(|node| view.registered(slot) == Some(node.view().me));
         let has_woken =
@@ -319,9 +342,9 @@ fn serves_without(world: &World, absent: SlotSet) -> bool {
         let absent = absent.iter().filter(|slot| !has_woken(slot)).collect();
         let there: SlotSet = view.up.difference(absent).iter().filter(|slot| is_there(*slot)).collect();
         view.settings.is_some()
-            && view.table.iter().all(|record| {
-                record.primary.is_some_and(|primary| there.contains(primary))
-                    && record.in_sync.intersection(there).len() >= 2
+            && (0..).map(PartitionId).zip(view.table.iter()).all(|(partition, record)| match record.primary {
+                Some(primary) => there.contains(primary) && record.in_sync.intersection(there).len() >= 2,
+                None => may_wait(partition),
             })
     })
 }

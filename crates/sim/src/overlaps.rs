@@ -156,7 +156,8 @@ impl Operator<'_> {
         process.journal.disk = Disk::default();
         process.host.clear();
         self.world.histories.has_harmed_files = true;
-        self.world.histories.writes.distrust(self.world.now, slot, None);
+        self.world.distrust_disk(slot, None);
+        self.world.synced_writers.iter_mut().for_each(|writers| writers.note_lost_disk(slot));
     }
 
     /// Lets the machine of `slot` drop all that it receives.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use jumpgate_core::keep::{FileName, Folder, KeptError, Storage};
 use jumpgate_core::node::{Ending, HostAction, Node};
 use jumpgate_core::replica::KeptCopy;
-use jumpgate_types::base::{Instant, Level, PartitionId, Slot};
+use jumpgate_types::base::{Feature, Instant, PartitionId, Slot};
 
 use super::world::{Event, NAME, World};
 
@@ -33,6 +33,8 @@ pub(super) struct Host {
     renamed_at: Option<Instant>,
     /// Whether the process was told to stop.
     pub(super) is_told: bool,
+    /// Whether the leader has let the process go, so that it keeps nothing of its log.
+    pub(super) is_let_go: bool,
 }
 
 /// What a process does after a delay.
@@ -47,6 +49,8 @@ pub(super) enum DelayedTask {
     Exit,
     /// A step of its journal.
     Journal,
+    /// Its gateway looks whether the disks have the writes whose replies it holds.
+    HeldReplies,
 }
 
 /// The longest time that answering the last clients, writing the file or loading it takes.
@@ -66,7 +70,7 @@ impl Host {
 
     /// Notes that the process has exited or was killed.
     pub(super) fn handle_exit(&mut self) {
-        self.is_told = false;
+        (self.is_told, self.is_let_go) = (false, false);
         if let Some(mut bytes) = self.part.take() {
             bytes.truncate(bytes.len() / 2);
             self.unfinished = Some(bytes);
@@ -152,7 +156,9 @@ impl World {
 
     /// Whether the next process of `slot` has `[cluster] keep`. Release 0.1.0 doesn't know it.
     pub(super) fn keeps(&self, slot: Slot) -> bool {
-        self.options.keeps && !self.nodes[slot.index()].host.lacks_setting && self.releases[slot.index()] > Level::FIRST
+        self.options.keeps
+            && !self.nodes[slot.index()].host.lacks_setting
+            && self.releases[slot.index()].has(Feature::KeptFiles)
     }
 
     /// Gives a process that has just started, or has asked for it, what its folder holds.
@@ -200,7 +206,10 @@ impl World {
                 HostAction::ReportStay { is_copying: true } => self.count("stays while others get copies"),
                 HostAction::ReportStay { is_copying: false } => self.count("stays without copying"),
                 HostAction::Exit(Ending::Keep(_)) => self.schedule(slot, DelayedTask::Write { reloads: false }),
-                HostAction::Exit(_) => self.schedule(slot, DelayedTask::Exit),
+                HostAction::Exit(ending) => {
+                    self.nodes[slot.index()].host.is_let_go = ending == Ending::LetGo;
+                    self.schedule(slot, DelayedTask::Exit);
+                }
             }
         }
     }
@@ -214,11 +223,12 @@ impl World {
     }
 
     pub(super) fn do_chore(&mut self, slot: Slot, task: DelayedTask) {
-        if task != DelayedTask::Journal {
+        if !matches!(task, DelayedTask::Journal | DelayedTask::HeldReplies) {
             self.finish_writing(slot);
         }
         match task {
             DelayedTask::Journal => self.step_journal(slot),
+            DelayedTask::HeldReplies => self.look_at_replies(slot),
             DelayedTask::Write { reloads } => {
                 self.begin_writing(slot);
                 self.schedule(slot, if reloads { DelayedTask::Reload } else { DelayedTask::Exit });

@@ -2,9 +2,9 @@
 //! right after it. `journal_checks` watches each founding.
 //!
 //! In a *gentle* round the disks are healthy, and at most one node is away before the cut. Then the cluster must start
-//! by itself, lose at most two seconds, and set no file aside. There is one exception: if the power fails right after a
-//! lost majority, while the status says that the disks have no recent copy, the cluster may ask the operator about an
-//! old copy.
+//! by itself, lose at most two seconds, and set no file aside. It may ask the operator only about a partition that no disk can have yet:
+//! one that has just gone on from survivors' memory, or one of a new cluster whose state no majority has synced. The first may
+//! also lose more. `disk_checks` tells both from the synced bytes.
 //!
 //! In the other rounds disks stall, fill up, are damaged and vanish. Then the cluster must serve, or say what it waits
 //! for.
@@ -16,10 +16,10 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_core::journal::{Disk as _, Journal, LOST_MS_MAX};
+use jumpgate_core::journal::{Disk as _, Journal};
 use jumpgate_core::keep::FileName;
 use jumpgate_types::api::{AdminAction, Database, Key, KeySpace, Operation, Request};
-use jumpgate_types::base::{Generation, Level, LogIndex, Rng, Slot, SlotSet};
+use jumpgate_types::base::{Feature, Level, LogIndex, Rng, Slot, SlotSet};
 use jumpgate_types::redis::Step;
 
 use super::disk::Disk;
@@ -99,24 +99,13 @@ pub(super) struct Operator<'a> {
     keeps_in_memory: bool,
     drained: Option<Slot>,
     written: u64,
-    /// Whether a partition may be only in the journals from before a lost majority, which are seconds behind the others.
-    pub(super) may_be_stale: bool,
     /// The earlier release while nodes may still start as that, and a generator of its own for this choice.
     upgrade: Option<(Level, Rng)>,
 }
 
 impl<'a> Operator<'a> {
     pub(super) const fn new(world: &'a mut World, rng: Rng) -> Self {
-        Self {
-            world,
-            rng,
-            wants_all_members: false,
-            keeps_in_memory: false,
-            drained: None,
-            written: 0,
-            may_be_stale: false,
-            upgrade: None,
-        }
+        Self { world, rng, wants_all_members: false, keeps_in_memory: false, drained: None, written: 0, upgrade: None }
     }
 
     pub(super) fn slots(&self) -> Vec<Slot> {
@@ -159,11 +148,6 @@ impl<'a> Operator<'a> {
             self.world.count("cut again");
             let most = [300, 500, 1000, 3000][self.rng.below(4) as usize];
             self.work_for(most);
-            // Until its snapshots are whole, a journal may continue a kept file that the cut takes.
-            let rests_on_kept_file =
-                |it: &super::process::Process| it.journal.scans_slowly && it.host.files().next().is_some();
-            self.world.histories.is_gentle &=
-                !(self.keeps_in_memory && self.world.nodes.iter().any(rests_on_kept_file));
             self.maybe_upgrade();
             self.cut_again();
         }
@@ -390,18 +374,13 @@ impl<'a> Operator<'a> {
         process.journal.disk.cut_power(&mut self.rng);
         if self.keeps_in_memory {
             process.host.clear();
+            self.world.histories.disks.lose_kept_files();
         } else if process.host.is_rename_unsynced(self.world.now) && self.rng.below(2) == 0 {
             self.world.rename_file(slot, FileName::Used, FileName::Kept);
         }
     }
 
     fn cut_again(&mut self) {
-        let world = &*self.world;
-        self.may_be_stale =
-            world.leader().and_then(|slot| Some((slot, world.node(slot)?))).is_some_and(|(slot, node)| {
-                let behind_ms = node.control().journal_status(world.clock(slot)).behind_ms;
-                node.view().generation != Generation::ZERO && behind_ms.first().is_none_or(|ms| *ms > LOST_MS_MAX)
-            });
         self.slots().into_iter().for_each(|slot| self.cut_power(slot));
         self.start_all();
     }
@@ -445,7 +424,6 @@ impl<'a> Operator<'a> {
             }
             histories.has_harmed_files = true;
             histories.writes.forget_confirmations();
-            histories.writes.distrust(self.world.now, slot, None);
             if self.rng.below(2) == 0 {
                 process.journal.disk.damage(&mut self.rng);
                 histories.has_damaged_files = true;
@@ -455,6 +433,8 @@ impl<'a> Operator<'a> {
                 process.host.clear();
                 self.world.count("disk lost");
             }
+            self.world.distrust_disk(slot, None);
+            self.world.synced_writers.iter_mut().for_each(|writers| writers.note_lost_disk(slot));
         }
     }
 
@@ -473,7 +453,7 @@ impl<'a> Operator<'a> {
 
     /// Does what the cluster recommends until it serves.
     pub(super) fn cure(&mut self) {
-        let (mut has_restarted, may_be_stale) = (false, std::mem::take(&mut self.may_be_stale));
+        let mut has_restarted = false;
         for _ in 0..CURES_MAX {
             let (begun, mut waits_since) = (self.world.now, None);
             while !self.world.is_broken() && !serves(self.world) && self.world.now.since(begun) < ANSWERS_WITHIN {
@@ -489,9 +469,12 @@ impl<'a> Operator<'a> {
                     break;
                 }
             }
-            if has_lost(self.world) && self.world.level() >= Level::SIXTH {
+            if has_lost(self.world) && self.world.level().has(Feature::Revivals) {
                 let is_served = self.expect_current_copies_served(SlotSet::first(self.world.options.nodes));
-                if !is_served && self.world.histories.is_gentle && !may_be_stale {
+                let disks = &self.world.histories.disks;
+                let is_excused = |partition| disks.is_only_in_memory(partition) || disks.is_unrecorded(partition);
+                let may_wait = self.world.unserved().into_iter().all(is_excused);
+                if !is_served && self.world.histories.is_gentle && !may_wait {
                     return self
                         .world
                         .complain(format!("journal: partitions stay lost: {}", self.world.advice_at(Slot(0))));
@@ -499,12 +482,17 @@ impl<'a> Operator<'a> {
                     self.world.histories.is_gentle = false;
                     self.recover(leader);
                 }
+                if self.world.is_broken() {
+                    return;
+                }
                 continue;
             }
             let world = &mut *self.world;
-            if may_be_stale
-                && world.why_waiting().is_some_and(|why| why.contains("recent copy") && !why.contains("LOST"))
-            {
+            let unserved = world.unserved();
+            let lacks_recent_copy =
+                unserved.iter().any(|partition| world.histories.disks.is_only_in_memory(*partition))
+                    && world.why_waiting().is_some_and(|why| why.contains("recent copy") && !why.contains("LOST"));
+            if lacks_recent_copy || unserved.iter().any(|partition| world.histories.disks.is_unrecorded(*partition)) {
                 world.histories.is_gentle = false;
             }
             if world.is_broken() || serves(world) {
@@ -563,8 +551,8 @@ fn journals_keep_up(world: &World) -> bool {
 /// The rules whose situations chance rarely finds.
 #[cfg(test)]
 mod tests {
-    use jumpgate_types::base::Instant;
     use jumpgate_types::base::rule::{Rule, with_broken};
+    use jumpgate_types::base::{Generation, Instant};
 
     use super::*;
 
@@ -907,6 +895,9 @@ mod tests {
             assert!(operator.world.node(Slot(2)).is_some_and(|node| node.view().settings.is_some()));
             others.into_iter().for_each(|slot| operator.world.kill(slot));
             operator.slots().into_iter().for_each(|slot| start_if_ended(operator.world, slot));
+            operator.work_until(Duration::from_secs(10), |_| false);
+            // The force had none of the survivors' voters, so an operator has to give their files up.
+            assert!(matches!(operator.world.accept_cost(), Some(Ok(_))));
             operator.work_until(Duration::from_secs(10), |_| false);
             assert_eq!(survivors.map(|slot| operator.world.nodes[slot.index()].journal.disk.set_aside > 0), [true; 2]);
         });

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jumpgate_core::node::{Load, Node, Resident, View};
 use jumpgate_core::placement::Layout;
-use jumpgate_types::base::{Instant, Level, MemorySettings, NodeId, Slot};
+use jumpgate_types::base::{Feature, Instant, MemorySettings, NodeId, Slot};
 use jumpgate_types::codec::Keyring;
 
 use super::journals::JournalHost;
@@ -147,7 +147,7 @@ impl World {
 
     pub(super) fn load_layout(&mut self, slot: Slot) {
         let node = self.nodes[slot.index()].node.as_mut();
-        if let Some(node) = node.filter(|node| node.control().options().speaks >= Level::SIXTH) {
+        if let Some(node) = node.filter(|node| node.control().options().speaks.has(Feature::Layouts)) {
             node.handle_layout(self.layouts[slot.index()].clone());
         }
     }

@@ -26,7 +26,13 @@ impl World {
         answer.status = control.status(now);
         answer.kept = control.kept_status(now);
         answer.journal = control.journal_status(now);
+        answer.rivals = control.rivals().to_vec();
         Some(answer)
+    }
+
+    /// The running node with this URL or name.
+    pub(super) fn slot_of(&self, url: &str) -> Option<Slot> {
+        self.running().into_iter().find(|slot| url.ends_with(&node_name(*slot)))
     }
 
     /// The advice of `jumpgate status` at the node in `slot`.
@@ -43,19 +49,23 @@ impl World {
         (0..self.options.partitions).map(PartitionId).filter(|partition| !is_served(partition)).collect()
     }
 
+    /// The last holders of `partition`. The ledger of writes knows those of a restored one only once its primary serves.
+    fn holders(&self, partition: PartitionId) -> SlotSet {
+        self.histories.writes.last_holders(partition).union(self.histories.disks.holders(partition))
+    }
+
     /// Whether `partition` must be served by the nodes `present`, which hear each other.
     fn is_owed(&self, partition: PartitionId, present: SlotSet) -> bool {
-        let writes = &self.histories.writes;
         // A cluster waits for a silent process that is in sync, and for one that it hears and can't reach.
         let record = leading(self).and_then(|node| node.view().record(partition));
         let awaits_process = record.is_some_and(|record| !record.is_lost())
-            || writes.last_holders(partition).difference(present).iter().any(|slot| {
+            || self.holders(partition).difference(present).iter().any(|slot| {
                 self.node(slot).is_some() && present.iter().any(|to| !self.network.is_cut(slot, to, |cut| cut.pulse))
             });
         // A node whose disk has failed doesn't count for a founding.
         let lacks_founders = record.is_none() && self.histories.has_full_disk;
         let may_wait = lacks_founders || awaits_process && present.len() < self.options.nodes;
-        !writes.current_copies(partition).intersection(present).is_empty() && !may_wait
+        !self.histories.disks.on_disk(partition).intersection(present).is_empty() && !may_wait
     }
 }
 
@@ -83,7 +93,7 @@ impl Operator<'_> {
             None => present.iter().map(|slot| self.world.advice_at(slot)).collect::<Vec<_>>().join("\n"),
         };
         for partition in self.world.unserved() {
-            let holders = self.world.histories.writes.current_copies(partition);
+            let holders = self.world.histories.disks.on_disk(partition);
             if self.world.is_owed(partition, present) {
                 self.world.complain(format!(
                     "recovery: {present:?} don't serve {partition}, which {holders:?} have: {advice}"
@@ -92,7 +102,7 @@ impl Operator<'_> {
             }
             // If nothing is served, it is the absent nodes that count.
             let is_founded = leading(self.world).is_some_and(|node| node.view().settings.is_some());
-            let awaited = if is_founded { self.world.histories.writes.last_holders(partition) } else { absent };
+            let awaited = if is_founded { self.world.holders(partition) } else { absent };
             let names_a_holder = holders.is_empty() || awaited.iter().any(|slot| advice.contains(&node_name(slot)));
             if !advice.contains("jumpgate recover") || !names_a_holder {
                 self.world
@@ -106,8 +116,6 @@ impl Operator<'_> {
     /// Runs `jumpgate recover --yes` at the node in `slot`. All partitions must be served afterwards.
     pub(super) fn recover(&mut self, mut slot: Slot) {
         self.world.count("recover");
-        let slot_of =
-            |url: &str, world: &World| world.running().into_iter().find(|slot| url.ends_with(&node_name(*slot)));
         let mut said = Vec::new();
         for _ in 0..STEPS_MAX {
             let is_settled =
@@ -115,12 +123,12 @@ impl Operator<'_> {
             self.work_until(SERVES_WITHIN, is_settled);
             let mut step = self.world.full_status(slot).map(|answer| step_for(&answer));
             if let Some(Step::Ask(url)) = &step {
-                slot = slot_of(url, self.world).unwrap_or(slot);
+                slot = self.world.slot_of(url).unwrap_or(slot);
                 step = self.world.full_status(slot).map(|answer| step_for(&answer));
             }
             said.push(format!("{step:?}"));
             let Some(Step::Do(action, url)) = step else { break };
-            slot = url.and_then(|url| slot_of(&url, self.world)).unwrap_or(slot);
+            slot = url.and_then(|url| self.world.slot_of(&url)).unwrap_or(slot);
             // A gateway passes a request on to its leader.
             let leader = self.world.node(slot).and_then(|node| node.view().leader).map(|leader| leader.slot);
             let asked = leader.filter(|_| action != AdminAction::UnsafeRecover).unwrap_or(slot);

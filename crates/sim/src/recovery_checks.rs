@@ -11,22 +11,18 @@
 //! | no file with the only trace of a write is deleted | each disk that has the write keeps a file from that time. This also holds after an operator's consent |
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use jumpgate_core::control::Command;
+use jumpgate_core::control::{Command, JournalProgress};
 use jumpgate_core::journal::Disk as _;
 use jumpgate_core::raft::Payload;
 use jumpgate_core::replica::Replica;
-use jumpgate_types::base::{ClusterId, Epoch, Instant, Level, LogIndex, PartitionId, Slot, SlotSet};
+use jumpgate_types::base::{ClusterId, Epoch, Feature, Level, LogIndex, PartitionId, Slot, SlotSet};
 use jumpgate_types::codec;
 
 use super::checks::replica;
 use super::disk::Trace;
 use super::process::Process;
 use super::world::World;
-
-/// A node that has had a partition in sync for this long has it on its disk, and all other journals know that it is in sync.
-const ON_DISK_AFTER: Duration = Duration::from_secs(4);
 
 /// The writes of all partitions, without those that were lost.
 #[derive(Debug, Default)]
@@ -63,11 +59,6 @@ struct Life {
 #[derive(Clone, Copy, Debug)]
 struct Holder {
     life: Life,
-    /// Since when it has been in sync and in touch with the leader.
-    since: Instant,
-    heard_at: Instant,
-    /// Whether its disk has the partition for certain, and no log says that it leaves the in-sync set.
-    has_current_copy: bool,
     /// The epoch whose in-sync set lacks it. It stays a holder until that epoch's primary commits a write.
     left_in: Option<Epoch>,
 }
@@ -97,6 +88,25 @@ impl WriteLedger {
         }
     }
 
+    /// The writes from number `first` on: the partition and the number of each, and the nodes that have acknowledged it.
+    pub(super) fn since(&self, first: u64) -> Vec<(PartitionId, u64, SlotSet)> {
+        let mut found = Vec::new();
+        for (partition, writes) in &self.writes {
+            for write in writes.iter().rev().take_while(|write| write.number >= first) {
+                found.push((*partition, write.number, write.acked_by.iter().map(|(life, _)| life.slot).collect()));
+            }
+        }
+        found
+    }
+
+    /// Notes that a client was told that the write with this `number` is synced.
+    pub(super) fn confirm(&mut self, partition: PartitionId, number: u64) {
+        let writes = self.writes.entry(partition).or_default();
+        if let Ok(index) = writes.binary_search_by_key(&number, |write| write.number) {
+            writes[index].is_confirmed = true;
+        }
+    }
+
     pub(super) fn is_given_up(&self, partition: PartitionId) -> bool {
         self.given_up.contains(&partition)
     }
@@ -109,21 +119,6 @@ impl WriteLedger {
     /// The nodes that had `partition` in sync under its last primary.
     pub(super) fn last_holders(&self, partition: PartitionId) -> SlotSet {
         self.holders.get(&partition).into_iter().flatten().map(|holder| holder.life.slot).collect()
-    }
-
-    /// The nodes whose disks have a current copy of `partition` for certain.
-    pub(super) fn current_copies(&self, partition: PartitionId) -> SlotSet {
-        let holders = self.holders.get(&partition).into_iter().flatten();
-        holders.filter(|holder| holder.has_current_copy).map(|holder| holder.life.slot).collect()
-    }
-
-    /// Stops counting on the disk of `slot`, for one partition or for all.
-    pub(super) fn distrust(&mut self, now: Instant, slot: Slot, partition: Option<PartitionId>) {
-        let concerned = self.holders.iter_mut().filter(|(of, _)| partition.is_none_or(|only| only == **of));
-        for holder in concerned.flat_map(|(_, holders)| holders).filter(|holder| holder.life.slot == slot) {
-            holder.has_current_copy = false;
-            holder.since = now;
-        }
     }
 
     /// Takes all confirmations back, because a disk has lost synced data in a way that no node can notice.
@@ -177,7 +172,6 @@ impl World {
                 // The new primary may have a restored copy, which has yet to be checked against the earlier holders.
                 for holder in holders {
                     let has_left = !record.in_sync.contains(holder.life.slot);
-                    holder.has_current_copy &= !has_left;
                     holder.left_in = has_left.then_some(record.epoch);
                 }
                 continue;
@@ -187,24 +181,8 @@ impl World {
                 let own = process.node.as_ref().filter(|own| view.registered(slot) == Some(own.view().me));
                 let life = Life { slot, number: process.lives };
                 let known = holders.iter().find(|known| known.life == life || known.life.slot == slot && own.is_none());
-                let new = own.map(|_| Holder {
-                    life,
-                    since: self.now,
-                    heard_at: self.now,
-                    has_current_copy: false,
-                    left_in: None,
-                });
-                let mut holder = known.copied().or(new)?;
-                let is_in_touch = own.is_some_and(|own| own.view().applied.0 + 4 >= view.applied.0);
-                if !is_in_touch || self.now.since(holder.heard_at) > Duration::from_millis(500) {
-                    holder.since = self.now;
-                }
-                if !process.journal.is_sound(self.now) {
-                    holder = Holder { since: self.now, has_current_copy: false, ..holder };
-                }
-                (holder.heard_at, holder.left_in) = (self.now, None);
-                holder.has_current_copy |= self.now.since(holder.since) >= ON_DISK_AFTER;
-                Some(holder)
+                let life = known.map(|known| known.life).or(own.map(|_| life))?;
+                Some(Holder { life, left_in: None })
             };
             *holders = record.in_sync.iter().filter_map(holder).collect();
         }
@@ -214,25 +192,56 @@ impl World {
     /// later cluster can tell whether those entries were committed.
     pub(super) fn note_undecided_exits(&mut self, slot: Slot) {
         let Some(raft) = self.nodes[slot.index()].node.as_ref().and_then(|node| node.control().raft()) else { return };
-        let writes = &mut self.histories.writes;
+        let mut commands = Vec::new();
         for entry in (raft.commit_index().0 + 1..).map_while(|index| raft.entry(LogIndex(index))) {
-            let Payload::Command(bytes) = &entry.payload else { continue };
-            match codec::decode(bytes) {
-                Ok(Command::NodeDown { node, .. } | Command::NodeUp { node }) => {
-                    writes.distrust(self.now, node.slot, None)
+            if let Payload::Command(bytes) = &entry.payload {
+                commands.extend(codec::decode::<Command>(bytes).ok());
+            }
+        }
+        for command in commands {
+            match command {
+                Command::NodeDown { node, .. } | Command::NodeUp { node } => self.distrust_disk(node.slot, None),
+                Command::NoteJournals { journals, .. } => {
+                    for (node, _) in journals.iter().filter(|(_, progress)| *progress == JournalProgress::Behind) {
+                        self.distrust_disk(node.slot, None);
+                    }
+                    self.distrust_stand_ins(slot);
                 }
-                Ok(Command::ChangeInSync(changes)) => {
+                Command::ChangeInSync(changes) => {
                     // A copy that enters may dismiss any stand-in.
                     for partition in changes.iter().map(|change| change.partition) {
-                        writes
-                            .last_holders(partition)
-                            .iter()
-                            .for_each(|slot| writes.distrust(self.now, slot, Some(partition)));
+                        for holder in self.histories.disks.on_disk(partition).iter() {
+                            self.distrust_disk(holder, Some(partition));
+                        }
                     }
                 }
                 _ => {}
             }
         }
+    }
+
+    /// Stops counting on the stand-ins that, as far as `slot` knows, only wait for the disks of the owners.
+    fn distrust_stand_ins(&mut self, slot: Slot) {
+        let Some(view) = self.node(slot).map(|node| node.view().clone()) else { return };
+        if !view.level.has(Feature::StandInsAwaitDisks) {
+            return;
+        }
+        for (partition, record) in (0..).map(PartitionId).zip(view.table.iter()) {
+            let owners = view.targets.owners(partition).set();
+            if owners.is_subset(record.in_sync) {
+                for stand_in in record.in_sync.difference(owners).iter() {
+                    self.distrust_disk(stand_in, Some(partition));
+                }
+            }
+        }
+    }
+
+    /// The last holders of `partition` whose processes have run ever since.
+    pub(super) fn surviving_holders(&self, partition: PartitionId) -> SlotSet {
+        let holders = self.histories.writes.holders.get(&partition).into_iter().flatten();
+        let survives =
+            |life: &Life| self.nodes[life.slot.index()].lives == life.number && self.node(life.slot).is_some();
+        holders.map(|holder| holder.life).filter(survives).map(|life| life.slot).collect()
     }
 
     /// Checks the writes that `copy` lacks, with which its partition continues in `cluster`, and forgets them.
@@ -258,6 +267,9 @@ impl World {
             return;
         }
         self.count("writes lost");
+        if let Some(writers) = &mut self.synced_writers {
+            writers.note_lost(partition, lost[0].number, is_agreed);
+        }
         for (life, _) in lost.iter().flat_map(|write| &write.acked_by) {
             self.nodes[life.slot.index()].journal.disk.may_have_lost_writes = true;
         }

@@ -8,7 +8,7 @@
 use jumpgate_core::control::ControlState;
 use jumpgate_core::node::message::PulseMessage;
 use jumpgate_types::api::AdminAction;
-use jumpgate_types::base::{Level, Rng, Slot};
+use jumpgate_types::base::{Feature, Level, Rng, Slot};
 use jumpgate_types::codec::{NameHash, datagram};
 
 use super::world::World;
@@ -37,7 +37,7 @@ impl Upgrades {
 
     /// Whether the earlier release can write journals.
     pub(super) fn knows_journals(&self) -> bool {
-        self.earlier >= Level::FOURTH
+        self.earlier.has(Feature::Journals)
     }
 
     /// The levels of the first processes.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use jumpgate_core::node::Node;
 use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, Error, Recovered};
-use jumpgate_types::base::{Level, Rng, Slot};
+use jumpgate_types::base::{Feature, Level, Rng, Slot};
 
 use super::scenario::{Outcome, outcome_of};
 use super::world::{World, WorldOptions};
@@ -153,7 +153,7 @@ impl Operator<'_> {
 
     fn write(&mut self, count: u64) {
         let slot = self.any_slot();
-        let has_lists = self.world.node(slot).is_some_and(|node| node.view().level >= Level::THIRD);
+        let has_lists = self.world.node(slot).is_some_and(|node| node.view().level.has(Feature::Collections));
         if self.world.node(slot).is_some_and(|node| node.view().settings.is_some()) {
             for _ in (0..count / 2).filter(|_| has_lists) {
                 self.world.change_list(slot, &mut self.rng);
@@ -227,7 +227,7 @@ pub(super) fn serves(world: &World) -> bool {
 
 /// Does what an operator would do about a cluster that doesn't serve. Returns false if nothing tells what is wrong.
 pub(super) fn follow_advice(world: &mut World) -> bool {
-    let level = world.level().max(Level::SECOND);
+    let level = world.level().max(Feature::KeptFiles.level());
     let is_too_old = |slot: &Slot| world.node(*slot).is_some_and(|node| node.control().options().speaks < level);
     let advice = world.why_waiting();
     let is_refused = advice.as_ref().is_some_and(|why| why.contains("runs a release"));

@@ -20,7 +20,7 @@ use super::bandwidth::Weight;
 use super::checks::replica;
 use super::counters::{self, COUNTERS};
 use super::faults::Nemesis;
-use super::redis::RedisClients;
+use super::redis::{RedisClients, ScriptBudget};
 use super::releases::Upgrades;
 use super::requests::node_name;
 use super::world::{World, WorldOptions};
@@ -123,6 +123,11 @@ impl Scenario {
         }
         options.has_tiny_steps |= Rng::new(seed ^ 0x57e9).below(2) == 0;
         options.gathers |= Rng::new(seed ^ 0x6a74).below(2) == 0;
+        match Rng::new(seed ^ 0x5c21).below(4) {
+            0 => options.script_budget = ScriptBudget::Enough,
+            1 => options.script_budget = ScriptBudget::Random,
+            _ => {}
+        }
         if seed % 7 >= 5 {
             options.tail_effects_max = 2;
         }

@@ -11,7 +11,7 @@ use jumpgate_core::replica::Fault;
 use jumpgate_types::api::{AdminAction, AdminReport, Error, FeedEvent, Request, Response};
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{
-    DatabaseLimits, EvictInDatabases, FollowerMode, Incarnation, Instant, Level, NodeId, Options, PartitionId,
+    DatabaseLimits, EvictInDatabases, Feature, FollowerMode, Incarnation, Instant, Level, NodeId, Options, PartitionId,
     Position, Priority, RequestId, Rng, ShardId, Slot, Timing, WhenFull,
 };
 use jumpgate_types::codec::{Keyring, NameHash, Payload, fragments, frame};
@@ -19,6 +19,7 @@ use jumpgate_types::codec::{Keyring, NameHash, Payload, fragments, frame};
 use super::backups::Backup;
 use super::checks::{Consensus, Data, Readers};
 use super::clients::{Clients, MIN_COPIES};
+use super::held_replies::HeldReplies;
 use super::jobs::JobQueue;
 use super::journal_checks::Histories;
 use super::journals::QUEUE_BYTES;
@@ -26,7 +27,7 @@ use super::kept_checks::Ledger;
 use super::network::{Network, Packet};
 use super::planned_stop::DelayedTask;
 use super::process::{Clock, Process, all_living};
-use super::redis::{RedisClients, Turns};
+use super::redis::{RedisClients, ScriptBudget, ShortPrograms, Turns};
 use super::resident::Footprint;
 use super::trace::Trace;
 use super::viewers::Viewer;
@@ -55,6 +56,8 @@ pub struct WorldOptions {
     pub keeps: bool,
     /// Whether they have journals. Without `keeps`, no start reads them, and they are only checked.
     pub journals: bool,
+    /// Whether the reply to each write is held until the disks have it, as under `sync = "always"`.
+    pub syncs_writes: bool,
     /// Whether they object to a promise, so that each founding needs all nodes.
     pub restarts_need_all: bool,
     /// The loss that they accept without an operator.
@@ -101,6 +104,8 @@ pub struct WorldOptions {
     pub has_tiny_steps: bool,
     /// Whether shards gather writes for a moment before they send them.
     pub gathers: bool,
+    /// Which scripts run under the shard's lock.
+    pub script_budget: ScriptBudget,
     /// With this many uncommitted effects, a partition queues further writes.
     pub tail_effects_max: usize,
 }
@@ -113,6 +118,7 @@ impl Default for WorldOptions {
             shards: 2,
             keeps: false,
             journals: false,
+            syncs_writes: false,
             restarts_need_all: false,
             accepted_loss_max: None,
             backups: false,
@@ -137,6 +143,7 @@ impl Default for WorldOptions {
             has_tiny_steps: false,
             tail_effects_max: 256,
             gathers: false,
+            script_budget: ScriptBudget::None,
         }
     }
 }
@@ -156,6 +163,9 @@ pub struct World {
     pub(super) redis: Option<RedisClients>,
     pub(super) jobs: Option<Box<JobQueue>>,
     pub(super) backup: Option<Box<Backup>>,
+    /// Whether an operator may make a second cluster. The checks that follow one history of the data are off then.
+    pub(super) may_fork: bool,
+    pub(super) synced_writers: Option<HeldReplies>,
     pub(super) turns: Turns,
     pub(super) nodes: Vec<Process>,
     agenda: BinaryHeap<Reverse<(Instant, u64, Event)>>,
@@ -276,6 +286,8 @@ impl World {
             redis: None,
             jobs: None,
             backup: None,
+            may_fork: false,
+            synced_writers: options.syncs_writes.then(|| HeldReplies::new(seed)),
             turns: Turns::new(Rng::new(seed ^ 0x7_0425)),
             nodes: Vec::new(),
             agenda: BinaryHeap::new(),
@@ -338,6 +350,10 @@ impl World {
         }
         if self.options.gathers {
             node.gather(Rng::new(!lag_seed));
+        }
+        if self.options.script_budget != ScriptBudget::None {
+            let (budget, mut seeds) = (self.options.script_budget, Rng::new(lag_seed ^ 0x5c21));
+            node.set_interpreters(|| Box::new(ShortPrograms { budget, rng: Rng::new(seeds.bits()) }));
         }
         if self.options.has_tiny_steps {
             node.shrink_steps();
@@ -453,7 +469,7 @@ impl World {
             replace_after: Duration::from_secs(1),
             demote_after: Duration::from_secs(3),
             keeps: self.keeps(slot),
-            journal_queue_bytes: (self.options.journals && self.releases[slot.index()] >= Level::FOURTH)
+            journal_queue_bytes: (self.options.journals && self.releases[slot.index()].has(Feature::Journals))
                 .then_some(QUEUE_BYTES),
             // A journal that no start reads can't keep a promise.
             restarts_need_all: self.options.restarts_need_all || !self.options.keeps,
@@ -471,12 +487,12 @@ impl World {
             earlier_memory_bytes_max: None,
             memory_budget_bytes: self.options.memory_budget_bytes,
             evict_in_databases: self.options.evict_in_databases,
-            databases: if self.releases[slot.index()] >= Level::FIFTH {
+            databases: if self.releases[slot.index()].has(Feature::DatabaseLimits) {
                 self.options.databases
             } else {
                 DatabaseLimits::NONE
             },
-            when_full: match self.options.evicts && self.releases[slot.index()] >= Level::SECOND {
+            when_full: match self.options.evicts && self.releases[slot.index()].has(Feature::EvictionEvents) {
                 true => WhenFull::Evict,
                 false => WhenFull::Refuse,
             },
@@ -650,7 +666,9 @@ impl World {
 
     /// Delivers the outputs of a node, checks it, and schedules its next timeout.
     pub(super) fn settle(&mut self, slot: Slot) {
-        self.check_founding(slot);
+        if !self.may_fork {
+            self.check_founding(slot);
+        }
         if self.node(slot).is_some_and(|node| node.shards().iter().any(|shard| shard.has_ready_writes())) {
             self.count("queued write begun after a commit");
         }
@@ -706,6 +724,7 @@ impl World {
         found.into_iter().for_each(|words| self.complain(words));
         self.wake(slot, wake_at);
         self.maybe_wake_journal(slot);
+        self.follow_synced_writers(slot);
     }
 
     fn send_datagram(&mut self, from: Slot, to: Slot, bytes: Vec<u8>) {
@@ -748,6 +767,7 @@ impl World {
             self.complain(format!("{slot} finds its copy of {partition} damaged, but it was left alone: {damage:?}"));
         }
         if let ControlEvent::Founded { cluster, .. } = event
+            && !self.may_fork
             && let Err(words) = self.consensus.handle_founding(&self.nodes, *cluster)
         {
             self.complain(words);

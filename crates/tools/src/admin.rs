@@ -1,10 +1,15 @@
 //! `jumpgate node`, `transfer`, `init`, `unsafe-recover` and `accept-loss`.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use jumpgate_types::api::AdminAction;
 
 use super::moving::{self, Change};
-use super::{Failure, Operating};
+use super::{Failure, Operating, rivals};
+
+/// How long `init` waits for the status that names the other gateways.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The arguments of `node`.
 #[derive(Debug, Args)]
@@ -120,7 +125,7 @@ You don't need this if all nodes of cluster.toml are up: the cluster then founds
 If the cluster waits for kept data, this gives up what only the named nodes have kept. The plan shows the cost.
 
 Danger: if a named node is only cut off, it may belong to a running cluster with its own values. Then there are two
-clusters.
+clusters. The command first asks the other nodes' gateways, and refuses if the cluster works at one of them.
 
 Examples:
   jumpgate init --force --without n3 --url http://127.0.0.1:7501
@@ -152,7 +157,19 @@ impl Init {
                            nodes up, the cluster founds itself";
             return Err(Failure::Usage(message.to_owned()));
         }
-        self.operating.carry_out(AdminAction::InitForce { without: self.without }, true).await.map(|_| ())
+        let target = &self.operating.target;
+        // The credentials may come from a pipe, so they are read once.
+        let login = target.credentials()?;
+        let client = target.client_of(target.gateways(), &login)?;
+        // Without a status the request goes ahead, and fails or succeeds for its own reasons.
+        if let Ok(answer) = client.clone().with_timeout(target.timeout.min(STATUS_TIMEOUT)).full_status().await {
+            rivals::refuse_to_choose(&answer)?;
+            // A node of a founded cluster refuses by itself.
+            if answer.status.partitions.total == 0 {
+                rivals::refuse_if_others_serve(target, &login, &answer.status).await?;
+            }
+        }
+        self.operating.carry_out_by(client, AdminAction::InitForce { without: self.without }, true).await.map(|_| ())
     }
 }
 

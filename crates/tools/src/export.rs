@@ -1,6 +1,7 @@
 //! `jumpgate export`: writes all values as lines of JSON or as commands of Redis, in the order of their keys, or as an RDB file.
 
 mod collections;
+mod compat;
 mod held;
 mod rdb;
 mod redis_commands;

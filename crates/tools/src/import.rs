@@ -36,6 +36,7 @@ mod follow;
 mod json;
 mod lines;
 mod memory;
+mod mistaken_text;
 mod not_text;
 mod outcome;
 mod rdb;
@@ -66,8 +67,9 @@ pub(super) use lines::LINE_BYTES_MAX;
 pub(super) use lines::testing::found_in_pieces;
 use lines::{InputFile, Line, Outlet, Reading};
 use memory::LedgerBudget;
+use mistaken_text::Doubts;
 use outcome::{Cause, NotStored, Stored};
-use record::{Record, Written};
+use record::Record;
 use redis_keys::Choice;
 pub(super) use redis_server::PASSWORD;
 use redis_server::{Server, TlsOptions};
@@ -355,8 +357,8 @@ struct Destination {
     /// Collections are merged, and lists at this end.
     merge: Option<ListEnd>,
     merge_upload: MergeUpload,
-    /// Whether the cluster has level 5 or higher. Then it takes strings in parts, and parts in binary.
-    is_level_5: bool,
+    /// Whether the cluster has `Feature::LeanImports`. Then it takes strings in parts, and parts in binary.
+    has_lean_imports: bool,
     shortcuts: Shortcuts,
     may_overdraw: bool,
 }
@@ -447,9 +449,7 @@ struct Importer {
     /// A record was exported later than now.
     is_clock_behind: bool,
     failed: u64,
-    /// Records with a value in base64, and those among them that look like text.
-    values: u64,
-    doubtful: u64,
+    doubts: Doubts,
     /// The files whose manifests were sent. Their chunks follow.
     files: Vec<Key>,
     /// No new request starts.
@@ -488,8 +488,7 @@ impl Importer {
             expired: 0,
             is_clock_behind: false,
             failed: 0,
-            values: 0,
-            doubtful: 0,
+            doubts: Doubts::default(),
             files: Vec::new(),
             stopped: false,
         }
@@ -547,6 +546,7 @@ impl Importer {
         if record.is_library() {
             return self.take_library(number, record).await;
         }
+        self.doubts.add(number, &record.key, record.written);
         record.options.mode = self.mode;
         record.chunk.iter_mut().filter(|_| self.relative_ttl).for_each(|chunk| chunk.count_from(unix_ms()));
         if self.relative_ttl && record.options.ttl.is_some() {
@@ -563,12 +563,10 @@ impl Importer {
         if let Some((chunk, ledger)) = record.chunk.as_mut().zip(self.ledger.as_mut()) {
             chunk.is_remembered = ledger.take(chunk.kind);
         }
-        if to.is_level_5 {
+        if to.has_lean_imports {
             strings::maybe_cut(&mut record);
         }
         self.abandon_upload().await;
-        self.values += u64::from(record.written != Written::Text);
-        self.doubtful += u64::from(record.written == Written::DoubtfulBase64);
         let has_several_parts = !record.pieces.is_empty() && record.value_bytes() > PAGE_BYTES_MAX;
         if record.batch_bytes() > BATCH_BYTES_MAX || has_several_parts || record.is_of_upload() {
             if self.gathered.keys.contains(&record.key) {
@@ -627,7 +625,7 @@ impl Importer {
             client: self.client.clone(),
             merge: self.merge,
             merge_upload: self.merge_upload,
-            is_level_5: memory.is_some(),
+            has_lean_imports: memory.is_some(),
             // Only a part can tell a value that was there from that of a create whose answer was lost.
             shortcuts: Shortcuts::new(self.mode == PutMode::Upsert || memory.is_some()),
             may_overdraw: memory.is_some() && backup_bytes.is_some(),
@@ -865,16 +863,13 @@ impl Importer {
         if self.is_clock_behind {
             note("this machine's clock is behind that of the export, so values may live longer than they should");
         }
-        if self.doubtful > 0 && self.doubtful == self.values {
-            note(&format!(
-                "all values of {} were read as base64 and look like text; \"text\" instead of \"value\" stores text as it is",
-                self.report.name
-            ));
-        }
     }
 
     fn finish(self, evicted: u64) -> Result<(), Failure> {
         self.report.bar.finish_and_clear();
+        if let Some((number, warning)) = self.doubts.warning() {
+            self.report.tell(number, &warning);
+        }
         if let Some(dry_run) = &self.dry_run {
             self.report.ended_early()?;
             return dry_run.finish(

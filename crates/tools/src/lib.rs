@@ -15,6 +15,7 @@
 //! | `reload` | `reload` |
 //! | `admin` | `node`, `transfer`, `init`, `unsafe-recover`, `accept-loss` |
 //! | `recover` | `recover`, which chooses among the last three |
+//! | `rivals` | how `init` and `recover` avoid a second cluster, and end one |
 //! | `kept` | `delete-set-aside` |
 //! | `upgrade` | `upgrade` |
 //! | `kubernetes` | `kubernetes`: scales a StatefulSet, for the Helm chart |
@@ -34,6 +35,7 @@
 //! | `operation`, `moving` | an operation's plan, question and report; waiting until copies have moved |
 //! | `pairs` | the part of `status` that shows how the nodes hear each other |
 //! | `memory_limits` | what commands say about each node's limit of memory |
+//! | `compat` | what only the upgrade of a cluster below level 4 needs |
 //! | `memory_estimate` | how much memory a node accounts for a record |
 //! | `failure`, `output`, `signals` | exit codes; stdout and stderr; Ctrl-C |
 //! | `subprocess` | runs another program |
@@ -47,6 +49,7 @@ mod backup;
 mod bench;
 mod change;
 mod clock;
+mod compat;
 mod delete;
 mod drill;
 mod export;
@@ -71,6 +74,7 @@ mod pairs;
 mod recover;
 mod redis_cli;
 mod reload;
+mod rivals;
 mod signals;
 mod sink;
 mod status;

@@ -45,11 +45,20 @@ impl Operating {
     /// Plans `action`, asks, does it, and reports it. If `this_node_only` is set, the gateway that made the plan also
     /// does it. Returns the client that was used.
     pub(super) async fn carry_out(&self, action: AdminAction, this_node_only: bool) -> Result<Client, Failure> {
-        let client = self.target.client()?;
+        self.carry_out_by(self.target.client()?, action, this_node_only).await
+    }
+
+    /// Like [`Self::carry_out`], with the gateways of `client`.
+    pub(super) async fn carry_out_by(
+        &self,
+        client: Client,
+        action: AdminAction,
+        this_node_only: bool,
+    ) -> Result<Client, Failure> {
         let planner = client.clone().with_timeout(self.target.timeout.min(PLAN_TIMEOUT));
         let mut plan = planner.admin(&AdminRequest { action: action.clone(), dry_run: true }).await.map_err(failure)?;
         if action == AdminAction::FinishUpgrade {
-            let steps = super::memory_limits::upgrade_steps(&planner).await;
+            let steps = super::compat::upgrade_steps(&planner).await;
             plan.steps.extend(steps);
         }
         if self.dry_run {
@@ -82,18 +91,28 @@ impl Operating {
 
 /// Asks whether to go on.
 pub(super) fn ask() -> Result<(), Failure> {
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        return Err(Failure::Usage(
+    match answer_to("Go on? [y/N]") {
+        Some(answer) if is_consent(&answer) => Ok(()),
+        Some(_) => Err(Failure::Failed("nothing was done".to_owned())),
+        None => Err(Failure::Usage(
             "nothing was done: there is no terminal to ask on; give --yes to do it without being asked".to_owned(),
-        ));
+        )),
+    }
+}
+
+/// The line that the operator types after `question`; `None` without a terminal. It is empty if it can't be read.
+pub(super) fn answer_to(question: &str) -> Option<String> {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return None;
     }
     let mut stderr = io::stderr().lock();
-    let _ = write!(stderr, "Go on? [y/N] ").and_then(|()| stderr.flush());
+    let _ = write!(stderr, "{question} ").and_then(|()| stderr.flush());
     drop(stderr);
     let mut answer = String::new();
-    // An answer that can't be read is no consent.
-    let read = io::stdin().lock().take(ANSWER_BYTES_MAX).read_line(&mut answer);
-    if read.is_ok() && is_consent(&answer) { Ok(()) } else { Err(Failure::Failed("nothing was done".to_owned())) }
+    if io::stdin().lock().take(ANSWER_BYTES_MAX).read_line(&mut answer).is_err() {
+        answer.clear();
+    }
+    Some(answer.trim().to_owned())
 }
 
 fn is_consent(answer: &str) -> bool {

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use jumpgate_types::api::advice::recovery::{Step, step_for};
-use jumpgate_types::api::{AdminAction, ClusterStatus, FullStatus};
+use jumpgate_types::api::{AdminAction, FullStatus};
 
 use super::output::{note, printable};
-use super::{Failure, Operating};
+use super::{Failure, Operating, rivals};
 
 /// The steps are: leaving nodes out, accepting what the other nodes' files lack, and giving up the last holders.
 const STEPS_MAX: usize = 3;
@@ -15,8 +15,6 @@ const STEPS_MAX: usize = 3;
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// How long such a step may take. A node reads many gigabytes of its journal in this time.
 const OWN_STEP_TAKES_MAX: Duration = Duration::from_secs(300);
-/// How long a missing node's gateway gets to show that it lives.
-const MISSING_ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// The time in which all founders hear what the first leader waits for.
 const SPREADS_WITHIN: Duration = Duration::from_millis(500);
 
@@ -30,10 +28,16 @@ costs, and asks. It asks again if a further cost is known only after the missing
 Danger: if a missing node is only cut off, it may go on with others. Then there are two clusters. The command
 refuses if it can reach such a node.
 
+If there are two clusters already, the command asks which stays. The nodes of the other one join it, empty.
+
 Examples:
   jumpgate recover --dry-run --url http://127.0.0.1:7501      show the plan
-  jumpgate recover --url http://127.0.0.1:7501")]
+  jumpgate recover --url http://127.0.0.1:7501
+  jumpgate recover --keep n1 --yes                            of two clusters, that of n1 stays")]
 pub struct Recover {
+    /// If there are several clusters: a node of the one that stays
+    #[arg(long, value_name = "NODE")]
+    pub keep: Option<String>,
     /// The common options.
     #[command(flatten)]
     pub operating: Operating,
@@ -41,13 +45,29 @@ pub struct Recover {
 
 impl Recover {
     pub(super) async fn run(mut self) -> Result<(), Failure> {
+        let has_chosen = self.maybe_choose_cluster().await?;
+        // `--json` prints one report.
+        if has_chosen && (self.operating.dry_run || self.operating.json) {
+            return Ok(());
+        }
         let mut outcome = None;
         for taken in 0..=STEPS_MAX {
             let is_done = matches!(outcome, Some(Ok(())));
             let (action, url) = match self.await_step().await? {
+                // Kept files name no rivals, and the plan may well set those of the named node aside.
+                Step::Do(..) if self.keep.is_some() && !has_chosen => {
+                    let why = "nothing was done: the nodes name no second cluster, so --keep can't be obeyed. See the plan \
+                               with `jumpgate recover --dry-run`. If it would set the wrong files aside, name the nodes \
+                               with the unwanted ones: jumpgate init --force --without NODE[,NODE]";
+                    return Err(Failure::Failed(why.to_owned()));
+                }
                 // A step that has worked can leave only partitions without a primary.
                 Step::Do(action, url) if taken < STEPS_MAX && (!is_done || action == AdminAction::AcceptLoss) => {
                     (action, url)
+                }
+                Step::Choose => {
+                    let why = "the nodes are in several clusters now: run this command again";
+                    return Err(Failure::Failed(why.to_owned()));
                 }
                 Step::Wait(why) => return Err(Failure::Failed(format!("{}: try again later", printable(&why)))),
                 Step::Refuse(why) if outcome.is_none() => return Err(Failure::Failed(printable(&why).to_string())),
@@ -61,9 +81,11 @@ impl Recover {
             }
             let is_for_one_node = action != AdminAction::AcceptLoss;
             if is_for_one_node {
-                self.refuse_if_others_serve(&before.status).await?;
+                let target = &self.operating.target;
+                rivals::refuse_if_others_serve(target, &target.credentials()?, &before.status).await?;
             }
             let result = self.operating.carry_out(action, is_for_one_node).await.map(|_| ());
+            let result = if is_done { result.map_err(after_first_step) } else { result };
             // Only journals can bring back what is still missing. `--json` prints one report.
             if result.is_ok() && (self.operating.dry_run || self.operating.json || before.journal.nodes.is_empty()) {
                 return result;
@@ -78,30 +100,30 @@ impl Recover {
             outcome = Some(result);
         }
         outcome.unwrap_or_else(|| {
-            note("the cluster serves all partitions: there is nothing to do");
+            if !has_chosen {
+                note("the cluster serves all partitions: there is nothing to do");
+            }
             Ok(())
         })
     }
 
-    /// Fails if the node with this `status` is only cut off from a working cluster. It would found a second one.
-    async fn refuse_if_others_serve(&self, status: &ClusterStatus) -> Result<(), Failure> {
-        let target = &self.operating.target;
-        let credentials = target.credentials()?;
-        for node in status.nodes.iter().filter(|node| node.name != status.node) {
-            let Ok(client) = target.client_of(vec![node.url.clone()], &credentials) else { continue };
-            let Ok(Ok(answer)) = tokio::time::timeout(MISSING_ANSWER_WITHIN, client.full_status()).await else {
-                continue;
-            };
-            if answer.status.name == status.name && answer.status.quorum && answer.status.partitions.total > 0 {
-                let why = format!(
-                    "nothing was done: the cluster works at {}, and {} is only cut off from it. Check the network and the \
-                     firewalls between the nodes",
-                    node.url, status.node
-                );
-                return Err(Failure::Failed(printable(&why).to_string()));
+    /// Ends all clusters but the one that the operator names, and talks to that from then on. Returns whether there were
+    /// any.
+    async fn maybe_choose_cluster(&mut self) -> Result<bool, Failure> {
+        let name = match self.keep.clone() {
+            Some(name) => name,
+            None if self.await_step().await? == Step::Choose => {
+                let target = &self.operating.target;
+                rivals::show_clusters(target, &target.credentials()?, &self.status().await?).await;
+                rivals::ask_which_stays(&self.operating)?
             }
-        }
-        Ok(())
+            None => return Ok(false),
+        };
+        let asked = self.status().await?;
+        let url = rivals::url_of(&asked.status, &name)?;
+        let has_chosen = rivals::keep_cluster_of(&name, asked, &self.operating, self.keep.is_none()).await?;
+        self.operating.target.urls = vec![url];
+        Ok(has_chosen)
     }
 
     /// The next step, once the cluster has finished its own.
@@ -139,5 +161,15 @@ impl Recover {
             Step::Ask(_) => Step::Refuse("the cluster is being founded: try again in a moment".to_owned()),
             step => step,
         })
+    }
+}
+
+/// The failure of a later step. Its "nothing was done" must not seem to cover the first one.
+fn after_first_step(failure: Failure) -> Failure {
+    let explain = |why| format!("the first step is done, and some partitions still wait. In the next step, {why}");
+    match failure {
+        Failure::Failed(why) => Failure::Failed(explain(why)),
+        Failure::Usage(why) => Failure::Usage(explain(why)),
+        other => other,
     }
 }

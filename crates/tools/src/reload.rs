@@ -18,7 +18,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 #[command(after_help = "\
 Edit cluster.toml on every server first: each node reads its own. SIGHUP and `systemctl reload jumpgate` do the same for one node.
 
-These settings change at once: [limits] memory, when_full, evict_in_databases and connections; all of [database.N]; [redis] primary,
+These settings change at once: [limits] memory, when_full, evict_in_databases and connections; all of [database.N] but sync; [redis] primary,
 patience and token_patience; [cluster] log_level, watch_config and zone_file; [[node]] zone. The report names the others, which need
 a restart. A node whose file has an error changes nothing. Zones and primaries change only if all running nodes agree on them. In both cases
 the exit code is 1. Zones that don't fit into a node's memory are taken, with a warning. A value from CONFIG SET stays until the file changes
@@ -44,7 +44,8 @@ impl Reload {
         if self.json {
             output.line(serde_json::to_string_pretty(&settings).expect("settings have a JSON form"))?;
         } else {
-            settings.nodes.iter().flat_map(reload_lines).try_for_each(|line| output.line(line))?;
+            let mut lines = settings.nodes.iter().flat_map(|node| reload_lines(node, settings.is_one_server));
+            lines.try_for_each(|line| output.line(line))?;
         }
         output.flush()?;
         let failed = settings.nodes.iter().filter(|node| node.failure.is_some());
@@ -73,9 +74,9 @@ async fn await_layout(client: &Client) -> Result<(), Failure> {
 }
 
 /// What a reload has done at one node.
-fn reload_lines(settings: &NodeSettings) -> Vec<String> {
+fn reload_lines(settings: &NodeSettings, is_one_server: bool) -> Vec<String> {
     let node = printable(&settings.node);
-    let differences = difference_lines(settings);
+    let differences = difference_lines(settings, is_one_server);
     let mut lines = match &settings.failure {
         Some(why) => return vec![format!("{node}: FAILED: {}", printable(why))],
         None if settings.is_down => vec![format!("{node}: is down, and reads its file when it starts or returns")],
@@ -90,9 +91,10 @@ fn reload_lines(settings: &NodeSettings) -> Vec<String> {
 }
 
 /// How a node's settings differ from its file, and its warnings.
-pub(super) fn difference_lines(settings: &NodeSettings) -> Vec<String> {
+pub(super) fn difference_lines(settings: &NodeSettings, is_one_server: bool) -> Vec<String> {
     let warning = |text: &String| format!("WARNING: {}: {}", printable(&settings.node), printable(text));
-    lines_of(settings, "until it restarts, CONFIG SET has it run with", &settings.overridden)
+    let end = if is_one_server { "until all nodes are down at once" } else { "until it restarts" };
+    lines_of(settings, &format!("{end}, CONFIG SET has it run with"), &settings.overridden)
         .chain(lines_of(settings, "needs a restart for", &settings.needs_restart))
         .chain(settings.warnings.iter().map(warning))
         .collect()

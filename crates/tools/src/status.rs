@@ -12,9 +12,10 @@ use comfy_table::{CellAlignment, Table, presets};
 use indicatif::BinaryBytes;
 use jumpgate_client::client::Client;
 use jumpgate_types::api::{
-    ClusterStatus, HealingStatus, LastBackup, NodeStatus, PartitionCounts, UpgradeStatus, VerificationStatus, advice,
+    AwaitedDisk, ClusterStatus, HealingStatus, LastBackup, NodeStatus, PartitionCounts, UpgradeStatus,
+    VerificationStatus, advice,
 };
-use jumpgate_types::base::Level;
+use jumpgate_types::base::{Feature, Level};
 
 use super::backup::folder::{age_text, time_text};
 use super::operation::ranges;
@@ -28,6 +29,9 @@ use super::{Failure, Target};
 const OVERRIDES_END: &str = "WARNING: a node that restarts returns to its file's values, and may then evict keys or lack \
     room for its copies. Write the new values into cluster.toml and run `jumpgate reload`; with redis-server, write them \
     into redis.conf";
+/// The same with `[redis] one_server`.
+const SHARED_OVERRIDES_END: &str = "WARNING: after a restart of all nodes, their files' values hold again. Write the new \
+    values into cluster.toml and run `jumpgate reload`";
 /// How often `--watch` updates.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -56,7 +60,7 @@ const HEADER: [&str; 11] = [
 #[command(after_help = "\
 The table is what the answering node knows. A role in brackets means that the node has no vote. LOG/COMMIT are the last entry
 of its control log and the last committed one. HEARD is the time since the answering node heard from it. Then come the
-partitions that it leads, holds in sync, and is being filled with.
+partitions that it leads, holds in sync, and is being filled with. A node that is \"short of memory\" is near its limit for data.
 
 In the second table each row shows how one node hears the others: round trip, share of lost datagrams, and the time since the
 last one.
@@ -120,7 +124,12 @@ impl Status {
             if self.json {
                 output.line(as_json(&answer, self.watch))?;
             } else {
-                output.line(as_table(&answer.status, &advice::lines(&answer), for_people))?;
+                output.line(as_table(
+                    &answer.status,
+                    &answer.journal.awaited_disks,
+                    &advice::lines(&answer),
+                    for_people,
+                ))?;
                 if let Some(databases) = databases::table(&answer, for_people) {
                     output.line(format!("\n{databases}"))?;
                 }
@@ -155,13 +164,15 @@ impl Status {
 /// How the nodes' settings differ from their files, and which limits don't fit. `None` if the cluster can't tell, or
 /// won't.
 async fn settings_lines(client: &Client, status: &ClusterStatus) -> Option<Vec<String>> {
-    if Level(status.level) < Level::SIXTH {
+    if !Level(status.level).has(Feature::NodeQuestions) {
         return None;
     }
     let settings = client.of_last().with_timeout(SETTINGS_WITHIN).settings().await.ok()?;
     let is_overridden = settings.nodes.iter().any(|node| !node.overridden.is_empty());
-    let warning = is_overridden.then(|| OVERRIDES_END.to_owned());
-    Some(settings.nodes.iter().flat_map(difference_lines).chain(warning).collect())
+    let end = if settings.is_one_server { SHARED_OVERRIDES_END } else { OVERRIDES_END };
+    let warning = is_overridden.then(|| end.to_owned());
+    let lines = settings.nodes.iter().flat_map(|node| difference_lines(node, settings.is_one_server));
+    Some(lines.chain(warning).collect())
 }
 
 fn last_backup(LastBackup { began_at_ms, age_ms, keys, bytes, .. }: LastBackup) -> String {
@@ -174,7 +185,7 @@ fn as_json(status: &impl serde::Serialize, one_line: bool) -> String {
     text.expect("a status has a JSON form")
 }
 
-fn as_table(status: &ClusterStatus, advice: &[String], for_people: bool) -> String {
+fn as_table(status: &ClusterStatus, awaited_disks: &[AwaitedDisk], advice: &[String], for_people: bool) -> String {
     let mut table = Table::new();
     table.load_style(if for_people { presets::UTF8_FULL_CONDENSED } else { presets::NOTHING });
     table.set_header(HEADER);
@@ -187,7 +198,7 @@ fn as_table(status: &ClusterStatus, advice: &[String], for_people: bool) -> Stri
         }
     }
     let rows: Vec<String> = table.lines().map(|line| line.trim_end().to_owned()).collect();
-    let mut text = summary(status);
+    let mut text = summary(status, awaited_disks);
     text.extend(advice.iter().map(|line| format!("\n{}", printable(line))));
     if let Some(healing) = &status.healing {
         text += &format!("\n{}", filling(healing));
@@ -285,7 +296,7 @@ fn or_dash(value: Option<impl std::fmt::Display>) -> String {
 }
 
 /// The line above the table: the leader, and the state of the partitions.
-fn summary(status: &ClusterStatus) -> String {
+fn summary(status: &ClusterStatus, awaited_disks: &[AwaitedDisk]) -> String {
     let leader = match (&status.leader, status.quorum) {
         (Some(leader), true) => format!("{} leads (term {})", printable(leader), status.term),
         (Some(leader), false) => format!("{} led last (term {}), no quorum", printable(leader), status.term),
@@ -301,8 +312,11 @@ fn summary(status: &ClusterStatus) -> String {
     } else if full == total && !status.quorum {
         // Operators and their scripts wait for the words of the next case.
         partitions = format!("the state of the {total} partitions is unknown");
-    } else if full == total {
+    } else if full == total && awaited_disks.is_empty() {
         partitions.push_str(", all full");
+    } else if full == total {
+        let names: Vec<_> = awaited_disks.iter().map(|disk| printable(&disk.node)).collect();
+        partitions.push_str(&format!(", full in memory, waiting for the journal of {}", names.join(", ")));
     } else {
         partitions.push_str(&format!(": {full} full"));
         for (count, state) in [(reduced, "reduced"), (unavailable, "unavailable"), (lost, "LOST")] {
@@ -406,7 +420,7 @@ mod tests {
 
     #[test]
     fn in_a_pipe_each_node_is_one_plain_line() {
-        let text = as_table(&cluster(), &[], false);
+        let text = as_table(&cluster(), &[], &[], false);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 4, "{text}");
         assert_eq!(
@@ -439,12 +453,12 @@ mod tests {
         status.partitions = PartitionCounts { total: 4096, lost: 3, full: 4093, ..PartitionCounts::default() };
         status.lost = vec![1, 2, 9];
         assert!(
-            as_table(&status, &[], false).contains("4093 full, 3 LOST (p1-p2, p9); "),
+            as_table(&status, &[], &[], false).contains("4093 full, 3 LOST (p1-p2, p9); "),
             "{}",
-            as_table(&status, &[], false)
+            as_table(&status, &[], &[], false)
         );
         status.lost = (0..4096).filter(|number| number % 3 > 0).collect();
-        let text = as_table(&status, &[], false);
+        let text = as_table(&status, &[], &[], false);
         assert!(
             text.contains("(p1-p2, p4-p5, p7-p8, p10-p11, p13-p14, p16-p17, p19-p20, p22-p23 and others; "),
             "{text}"
@@ -469,7 +483,7 @@ mod tests {
         status.timing = Some(TimingStatus { heartbeat_ms: 20.0, ..TimingStatus::default() });
         let hears = PeerStatus { name: "n2".to_owned(), last_heard_ms: Some(7), ..PeerStatus::default() };
         status.nodes[0].peers = vec![hears];
-        let text = as_table(&status, &[], false);
+        let text = as_table(&status, &[], &[], false);
         assert!(text.contains("(dead), draining, stalled for 1.5 s"), "{text}");
         let filling = "filling 96 partitions: 3.00 MiB copied, 10.00 MiB left, 4.00 MiB/s, about 3 s";
         assert_eq!(text.lines().nth(1), Some(filling));
@@ -480,19 +494,28 @@ mod tests {
     }
 
     #[test]
+    fn the_summary_is_all_full_only_if_no_disk_is_awaited() {
+        let mut status = cluster();
+        status.partitions = PartitionCounts { total: 8, full: 8, ..PartitionCounts::default() };
+        assert!(summary(&status, &[]).contains("all full"));
+        let line = summary(&status, &[AwaitedDisk::new("n2".to_owned(), 3)]);
+        assert!(line.contains("waiting for the journal of n2;") && !line.contains("all full"), "{line}");
+    }
+
+    #[test]
     fn the_summary_says_what_is_wrong() {
         let mut status = cluster();
         status.quorum = false;
         status.partitions = PartitionCounts { total: 8, full: 4, reduced: 1, unavailable: 2, lost: 1, misplaced: 3 };
         status.lost = vec![5];
-        let line = summary(&status);
+        let line = summary(&status, &[]);
         assert!(
             line.contains("no quorum") && line.contains("2 unavailable, 1 LOST (p5), 3 not led by their targets yet"),
             "{line}"
         );
         status.partitions = PartitionCounts { total: 8, full: 8, ..PartitionCounts::default() };
-        assert!(summary(&status).contains("no quorum; the state of the 8 partitions is unknown;"));
+        assert!(summary(&status, &[]).contains("no quorum; the state of the 8 partitions is unknown;"));
         status.partitions = PartitionCounts::default();
-        assert!(summary(&status).contains("no partitions yet"), "an unfounded cluster looks whole");
+        assert!(summary(&status, &[]).contains("no partitions yet"), "an unfounded cluster looks whole");
     }
 }

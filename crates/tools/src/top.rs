@@ -119,7 +119,11 @@ impl Report {
         let size = |bytes: u64| BinaryBytes(bytes).to_string();
         let share = |bytes: u64| format!("{} %", bytes * 100 / usage.bytes.max(1));
         let largest = usage.largest.iter().map(|key| {
-            let kind = key.kind.map_or_else(|| "string".to_owned(), |kind| summary(kind, key.length.unwrap_or(0)));
+            let kind = match (key.kind, key.length) {
+                (Some(kind), length) => summary(kind, length.unwrap_or(0)),
+                (None, Some(_)) => "file".to_owned(),
+                (None, None) => "string".to_owned(),
+            };
             vec![size(key.bytes), share(key.bytes), kind, key.key.clone()]
         });
         let prefixes = usage.prefixes.iter().map(|prefix| {

@@ -33,6 +33,7 @@ database was emptied. `change` is a write to a collection, and ends with its typ
 Examples:
   jumpgate watch
   jumpgate watch users/ --values
+  jumpgate watch config/ --snapshot --values     the present values, then their changes
   jumpgate watch --db 0                          changes in database 0
   jumpgate watch --json | jq .key
   jumpgate watch --since CURSOR                  what has happened since, then new changes
@@ -53,6 +54,9 @@ pub struct Watch {
     /// Continue after this cursor, which --json prints with each event
     #[arg(long, value_name = "CURSOR")]
     pub since: Option<String>,
+    /// Begin with the present keys; --limit counts them, too
+    #[arg(long, conflicts_with = "since")]
+    pub snapshot: bool,
     /// Which keys it means.
     #[command(flatten)]
     pub keys: KeyOptions,
@@ -72,10 +76,11 @@ impl Watch {
 
     async fn follow(&self) -> Result<(), Failure> {
         let client = self.target.client()?;
-        let mut cursor = self.since.clone();
+        let mut cursor = if self.snapshot { Some(Feed::FROM_SNAPSHOT.to_owned()) } else { self.since.clone() };
         let prefix = self.keys.bytes(&self.prefix)?;
         let mut feed = client.watch_in(self.keys.scope(), &prefix, self.values, cursor.as_deref()).await?;
         let mut left = self.limit.unwrap_or(u64::MAX);
+        let mut expects_gap = self.snapshot && !self.json;
         let mut hint = pin!(self.hint_while_quiet(&client, &prefix).fuse());
         while left > 0 {
             let is_quiet = left == self.limit.unwrap_or(u64::MAX);
@@ -87,6 +92,8 @@ impl Watch {
                 }
             };
             match next {
+                // The snapshot was asked for, so nothing was missed.
+                Ok(event) if expects_gap && event.json.kind == "gap" => expects_gap = false,
                 Ok(event) => {
                     cursor = event.json.cursor.clone().or(cursor);
                     if self.show(&event, feed.url())? {

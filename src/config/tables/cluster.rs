@@ -7,7 +7,7 @@ use jumpgate_types::api::Database;
 use jumpgate_types::base::{Options, limits};
 use tracing::Level;
 
-use super::database::DatabaseConfig;
+use super::database::{DatabaseConfig, SYNCS_ALWAYS, check_sync};
 use super::gateway::SWITCH;
 use crate::config::read::Raw;
 use crate::config::setting::{DefaultSection, Section, Setting, set};
@@ -28,6 +28,8 @@ pub struct ClusterConfig {
     pub keep: Option<PathBuf>,
     /// The folder for a node's journal; by default there is none. See [`Config::journal_folder`].
     pub journal: Option<PathBuf>,
+    /// `sync = "always"`: a write is acknowledged only once it is on disks. A database may have its own setting.
+    pub syncs_always: bool,
     /// `restart_quorum = "all"`: even with journals, a cluster that has lost its majority goes on only when all nodes run.
     pub restarts_need_all: bool,
     /// With journals: how much a partition may lose, by time, to go on without its last holders. By default it waits.
@@ -93,6 +95,7 @@ impl Default for ClusterConfig {
             partitions: Self::partitions_default(3),
             keep: None,
             journal: None,
+            syncs_always: false,
             restarts_need_all: false,
             accept_loss_up_to: None,
             trust_folders: false,
@@ -117,8 +120,12 @@ impl Replicas {
     }
 }
 
-pub(in crate::config) const SECTION: Section =
-    Section { name: "cluster", settings: SETTINGS, check: |_, _| Ok(()), when_default: DefaultSection::Printed };
+pub(in crate::config) const SECTION: Section = Section {
+    name: "cluster",
+    settings: SETTINGS,
+    check: |config, table| check_sync(config.cluster.syncs_always, config, table),
+    when_default: DefaultSection::Printed,
+};
 
 const NEEDS_ALL: [(&str, bool); 2] = [("majority", false), ("all", true)];
 
@@ -167,6 +174,12 @@ const SETTINGS: &[Setting] = &[
         "a node appends its writes here, so that they outlast the death of all nodes; {node} stands for its id",
         |config, raw| set(&mut config.cluster.journal, values::path(raw)),
         |config| show::path(config.cluster.journal.as_ref()?),
+    ),
+    Setting::new(
+        "sync",
+        "with journals: always acknowledges a write only once it is on disks | everysec",
+        |config, raw| set(&mut config.cluster.syncs_always, values::choice(raw, &SYNCS_ALWAYS)),
+        |config| show::choice(config.cluster.syncs_always, &SYNCS_ALWAYS),
     ),
     Setting::new(
         "restart_quorum",

@@ -1,11 +1,11 @@
-//! The tables `[database.0]` to `[database.15]`: a database's name, memory, rule for eviction, queues and primary.
+//! The tables `[database.0]` to `[database.15]`: a database's name, memory, rule for eviction, queues, primary and syncs.
 
 use jumpgate_gateway::{QUEUE_NAME_BYTES_MAX, access};
-use jumpgate_types::api::Database;
+use jumpgate_types::api::{Database, KeySpace, SyncedSpaces};
 use jumpgate_types::base::{DatabaseLimit, DatabaseLimits};
 
 use super::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN, WHEN_FULL};
-use crate::config::read::{Raw, Settings};
+use crate::config::read::{Raw, Settings, Table};
 use crate::config::setting::{Row, set};
 use crate::config::{Config, ConfigError, show, values};
 
@@ -17,6 +17,8 @@ pub(in crate::config) const TABLES: [&str; Database::COUNT as usize] = [
 ];
 /// Each pattern costs a listing whenever the metrics are read.
 const QUEUE_PATTERNS_MAX: usize = 200;
+/// The values of `sync`, which are those of Redis' `appendfsync`.
+pub(super) const SYNCS_ALWAYS: [(&str, bool); 2] = [("everysec", false), ("always", true)];
 
 /// `[database.N]`: the settings of one database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,12 +32,25 @@ pub struct DatabaseConfig {
     pub queues: Vec<String>,
     /// The node that should lead it.
     pub primary: Option<String>,
+    /// Whether its writes wait for disks; by default as `[cluster] sync` says.
+    pub syncs_always: Option<bool>,
 }
 
 impl Config {
     /// The limits of all databases.
     pub(crate) fn database_limits(&self) -> DatabaseLimits {
         DatabaseLimits(self.cluster.databases.each_ref().map(|database| database.limit))
+    }
+
+    /// The key spaces whose writes wait for disks.
+    pub(crate) fn synced_spaces(&self) -> SyncedSpaces {
+        let is_synced = |space: &KeySpace| {
+            let own = space
+                .database()
+                .and_then(|database| self.cluster.databases[usize::from(database.number())].syncs_always);
+            own.unwrap_or(self.cluster.syncs_always)
+        };
+        Database::all().map(KeySpace::Database).chain([KeySpace::Main]).filter(is_synced).collect()
     }
 }
 
@@ -70,6 +85,12 @@ pub(in crate::config) const SETTINGS: &[Row<DatabaseConfig>] = &[
         |database, raw| set(&mut database.primary, values::name(raw)),
         |database| show::text(database.primary.as_ref()?),
     ),
+    Row::new(
+        "sync",
+        "always | everysec, instead of [cluster] sync",
+        |database, raw| set(&mut database.syncs_always, values::choice(raw, &SYNCS_ALWAYS)),
+        |database| show::choice(database.syncs_always?, &SYNCS_ALWAYS),
+    ),
 ];
 
 /// Checks and stores the settings of all databases.
@@ -82,6 +103,22 @@ pub(in crate::config) fn apply(settings: &Settings<'_>, config: &mut Config) -> 
         if let Some(other) = earlier.iter().position(|other| other.name.is_some() && other.name == database.name) {
             return Err(table.error("name", format!("database {other} has that name, too")));
         }
+        check_sync(database.syncs_always == Some(true), config, table)?;
+    }
+    Ok(())
+}
+
+/// Refuses `sync = "always"` in `table` if its promise can't be kept.
+pub(super) fn check_sync(syncs_always: bool, config: &Config, table: &Table<'_>) -> Result<(), ConfigError> {
+    if !syncs_always {
+        return Ok(());
+    }
+    if config.cluster.journal.is_none() {
+        return Err(table.error("sync", "\"always\" needs a journal; set [cluster] journal"));
+    }
+    if config.cluster.accept_loss_up_to.is_some() {
+        let why = "\"always\" can't be used beside [cluster] accept_loss_up_to, which may lose synced writes; remove one of them";
+        return Err(table.error("sync", why));
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use jumpgate_gateway::RedisPatience;
+use jumpgate_gateway::{EventFlags, RedisPatience};
 use jumpgate_types::base::FollowerMode;
 
 use crate::config::read::Raw;
@@ -18,6 +18,8 @@ pub struct GatewayConfig {
     pub followers: FollowerMode,
     /// Further accepted Host names.
     pub hosts: Vec<String>,
+    /// The origins whose web pages may read, write and watch, as browsers write them.
+    pub origins: Vec<String>,
     /// Whether HTTP without TLS is served; by default only if there is no TLS.
     pub http: Option<bool>,
     /// The address for FTP; none by default. It is for the first node of a machine: see [`Config::ftp_address`].
@@ -45,6 +47,12 @@ pub struct GatewayConfig {
     pub standalone_reads_without_quorum: bool,
     /// `[redis] own_slots_only`: whether a node lists, counts and announces only the keys of its own hash slots at the cluster port.
     pub own_slots_only: bool,
+    /// `[redis] one_server`: whether commands about clients and settings concern all nodes at the standalone ports.
+    pub one_server: bool,
+    /// `[redis] keyspace_events`: Redis' `notify-keyspace-events`, with the letters in its order.
+    pub keyspace_events: Option<String>,
+    /// `[redis] http`: whether the gateway takes Redis commands as JSON.
+    pub redis_over_http: bool,
     /// `[redis] socket`: the Unix socket at which a node serves as at the standalone port.
     pub socket: Option<PathBuf>,
     /// `[redis] socket_mode`: the permissions of that socket; by default those that the umask leaves.
@@ -62,6 +70,7 @@ impl Default for GatewayConfig {
         Self {
             followers: FollowerMode::default(),
             hosts: Vec::new(),
+            origins: Vec::new(),
             http: None,
             ftp: None,
             ftp_passive_ports: None,
@@ -73,6 +82,9 @@ impl Default for GatewayConfig {
             reads_without_quorum: true,
             standalone_reads_without_quorum: false,
             own_slots_only: false,
+            one_server: false,
+            keyspace_events: None,
+            redis_over_http: false,
             socket: None,
             socket_mode: None,
             script_time: Duration::from_secs(5),
@@ -106,6 +118,12 @@ const SETTINGS: &[Setting] = &[
         |config| show::list(&config.gateway.hosts),
     )
     .always_printed(),
+    Setting::new(
+        "origins",
+        "web pages that may read, write and watch",
+        |config, raw| set(&mut config.gateway.origins, values::origins(raw)),
+        |config| show::list(&config.gateway.origins),
+    ),
     Setting::new("http", "on: also without TLS, on the same port | off", read_http, |config| {
         show::choice(config.gateway.http?, &SWITCH)
     }),
@@ -170,6 +188,12 @@ const REDIS_SETTINGS: &[Setting] = &[
     port("advertise_standalone"),
     port("advertise_sentinel"),
     port("advertise_replica"),
+    Setting::new(
+        "http",
+        "on: the gateway takes Redis commands as JSON, scripts too",
+        |config, raw| set(&mut config.gateway.redis_over_http, values::choice(raw, &SWITCH)),
+        |config| show::choice(config.gateway.redis_over_http, &SWITCH),
+    ),
     Setting::new(
         "socket",
         "the standalone port as a Unix socket",
@@ -237,6 +261,18 @@ const REDIS_SETTINGS: &[Setting] = &[
         |config| show::choice(config.gateway.own_slots_only, &SWITCH),
     ),
     Setting::new(
+        "one_server",
+        "on: behind a balancer, all nodes share their clients and CONFIG SET",
+        |config, raw| set(&mut config.gateway.one_server, values::choice(raw, &SWITCH)),
+        |config| show::choice(config.gateway.one_server, &SWITCH),
+    ),
+    Setting::new(
+        "keyspace_events",
+        "the events that subscribers get, as in Redis' notify-keyspace-events",
+        |config, raw| set(&mut config.gateway.keyspace_events, event_flags(raw)),
+        |config| show::text(config.gateway.keyspace_events.as_ref()?),
+    ),
+    Setting::new(
         "script_time",
         "the processor time of a script",
         |config, raw| set(&mut config.gateway.script_time, values::script_time(raw)),
@@ -253,6 +289,13 @@ const REDIS_SETTINGS: &[Setting] = &[
 fn socket_mode(raw: &Raw<'_>) -> Result<u32, String> {
     let mode = raw.as_text().and_then(|digits| u32::from_str_radix(digits, 8).ok()).filter(|mode| *mode <= 0o777);
     mode.ok_or_else(|| format!("{raw} is not a mode; write it in quotes as for chmod, such as \"660\""))
+}
+
+fn event_flags(raw: &Raw<'_>) -> Result<String, String> {
+    let flags = raw.as_text().and_then(EventFlags::parse).map(|flags| flags.to_string());
+    flags.ok_or_else(|| {
+        format!("{raw} names no events; write some of the letters {}, such as \"Ex\"", EventFlags::LETTERS)
+    })
 }
 
 const SERVER_NAMES: [(&str, &str); 2] = [("jumpgate", "jumpgate"), ("redis", "redis")];

@@ -160,7 +160,7 @@ impl Engine {
         locked.memory_bytes.store(state.shard.memory_bytes(), Ordering::Relaxed);
         drop(state);
         if has_changes && !had_changes {
-            self.journal.wake();
+            self.journal.alarm.wake();
         }
     }
 

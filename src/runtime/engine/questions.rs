@@ -1,4 +1,4 @@
-//! Carries a gateway's [`NodeQuestion`] to the gateways of all nodes, and their answers back.
+//! Carries a gateway's [`NodeQuestion`] to the gateways of other nodes, and their answers back.
 //!
 //! A node that is paused or cut off returns with its earlier settings, and may become a primary again. So the asking
 //! node keeps each change that such a process has missed, and repeats it once that process is up.
@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use jumpgate_core::node::message::{ControlMessage, PeerMessage};
 use jumpgate_gateway::service::{Answerer, NodeAnswers};
 use jumpgate_types::api::{NodeAnswer, NodeQuestion, Unanswered};
-use jumpgate_types::base::{Level, NodeId, Slot};
+use jumpgate_types::base::{Feature, NodeId, Slot};
 use rustc_hash::FxHashMap;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
@@ -20,6 +20,8 @@ use tokio::time::{sleep, timeout};
 
 use super::Engine;
 
+/// How often a question looks whether its node has gone down.
+const DOWN_LOOK_EVERY: Duration = Duration::from_millis(20);
 /// How often a node with missed changes is looked for. It needs longer than this to get its partitions back.
 const MISSED_LOOK_EVERY: Duration = Duration::from_millis(20);
 const MISSED_ANSWERED_WITHIN: Duration = Duration::from_secs(1);
@@ -84,7 +86,7 @@ impl Questions {
 impl Engine {
     /// See [`jumpgate_gateway::service::Core::ask_nodes`].
     pub(super) async fn ask_all(&self, question: NodeQuestion, wait: Duration) -> NodeAnswers {
-        let is_change = matches!(question, NodeQuestion::Reload | NodeQuestion::Override(_));
+        let is_change = matches!(question, NodeQuestion::Reload | NodeQuestion::Override(_) | NodeQuestion::Set(..));
         let ask = async |(slot, name): (u8, &String)| {
             let slot = Slot(slot);
             let other = self.view.load().registered(slot).filter(|_| is_change && slot != self.options.me.slot);
@@ -94,7 +96,10 @@ impl Engine {
                 while is_behind() && self.view.load().up.contains(slot) {
                     sleep(MISSED_LOOK_EVERY).await;
                 }
-                self.ask(slot, question).await
+                match other {
+                    Some(_) => self.ask_one(slot, question.clone(), wait).await,
+                    None => self.ask(slot, question.clone()).await,
+                }
             };
             let mut answer = timeout(wait, asking).await.unwrap_or(Err(Unanswered::Silent));
             // A node that has gone down meanwhile is no reason to call a change failed that all others have taken.
@@ -102,11 +107,32 @@ impl Engine {
                 answer = Err(Unanswered::Down);
             }
             if let (Some(node), Err(Unanswered::Down | Unanswered::Silent)) = (other, &answer) {
-                self.questions.add_missed(node, question);
+                self.questions.add_missed(node, question.clone());
             }
             (name.clone(), answer)
         };
         join_all((0..).zip(&self.options.names).map(ask)).await
+    }
+
+    /// See [`jumpgate_gateway::service::Core::ask_node`].
+    pub(super) async fn ask_one(
+        &self,
+        slot: Slot,
+        question: NodeQuestion,
+        wait: Duration,
+    ) -> Result<NodeAnswer, Unanswered> {
+        let matters_when_down = matches!(&question, NodeQuestion::Redis(asked) if asked.command.interrupts_clients());
+        let gone_down = async {
+            while self.view.load().up.contains(slot) {
+                sleep(DOWN_LOOK_EVERY).await;
+            }
+        };
+        tokio::select! {
+            // A node that is down already isn't asked, so the question surely has no effect.
+            biased;
+            answer = timeout(wait, self.ask(slot, question)) => answer.unwrap_or(Err(Unanswered::Silent)),
+            () = gone_down => Err(if matters_when_down { Unanswered::Silent } else { Unanswered::Down }),
+        }
     }
 
     /// Repeats the changes that other processes have missed, until they confirm them or are replaced. It never ends.
@@ -115,8 +141,10 @@ impl Engine {
             let oldest: Vec<(NodeId, NodeQuestion)> = {
                 let view = self.view.load();
                 let mut missed = self.questions.missed();
-                missed.retain(|node, _| view.registered(node.slot) == Some(*node) && view.level >= Level::SIXTH);
-                missed.iter().filter_map(|(node, changes)| Some((*node, *changes.front()?))).collect()
+                missed.retain(|node, _| {
+                    view.registered(node.slot) == Some(*node) && view.level.has(Feature::NodeQuestions)
+                });
+                missed.iter().filter_map(|(node, changes)| Some((*node, changes.front()?.clone()))).collect()
             };
             if oldest.is_empty() {
                 self.questions.has_missed.notified().await;
@@ -131,7 +159,9 @@ impl Engine {
 
     /// Sends the oldest missed `change` to `node`. Returns whether that has confirmed it.
     async fn repeat(&self, node: NodeId, change: NodeQuestion) -> bool {
-        let is_confirmed = matches!(timeout(MISSED_ANSWERED_WITHIN, self.ask(node.slot, change)).await, Ok(Ok(_)));
+        let answer = timeout(MISSED_ANSWERED_WITHIN, self.ask(node.slot, change)).await;
+        // A change that the cluster's level doesn't have must not hold up the later ones.
+        let is_confirmed = matches!(answer, Ok(Ok(_) | Err(Unanswered::LevelTooLow)));
         let mut missed = self.questions.missed();
         if is_confirmed && let Some(changes) = missed.get_mut(&node) {
             changes.pop_front();
@@ -147,7 +177,7 @@ impl Engine {
         }
         let view = self.view.load_full();
         let envelope = view.envelope(slot).filter(|_| view.up.contains(slot)).ok_or(Unanswered::Down)?;
-        if view.level < Level::SIXTH {
+        if !view.level.has(question.feature()) {
             return Err(Unanswered::LevelTooLow);
         }
         let (id, answer) = self.questions.open(envelope.to);

@@ -5,20 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use jumpgate_commands::strings::StringSink;
 use jumpgate_core::node::{Destination, Load, Path, ShardCore};
 use jumpgate_gateway::service::{
     Answer, Answerer, BoxFuture, Core, DatabaseNodes, Deliveries, Faults, FeedSubscription, Health, Leadership,
-    NodeAnswers, Place, Usage, stopped,
+    NodeAnswers, Place, SyncObstacle, SyncOutcome, SyncRequest, Usage, stopped,
 };
 use jumpgate_types::api::{
     AdminAction, AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Database, Error, FeedCursor,
-    FeedPart, HashSlotMap, JournalStatus, KeptStatus, Key, KeySpace, LastCopies, LayoutStatus, Location, NodeQuestion,
-    PartitionMap, Request, Value,
+    FeedPart, HashSlotMap, JournalStatus, KeptStatus, Key, KeySpace, LastCopies, LayoutStatus, Location, NodeAnswer,
+    NodeQuestion, PartitionMap, Request, RivalCluster, Unanswered, Value,
 };
 use jumpgate_types::base::Blob;
-use jumpgate_types::base::{
-    Instant, KeyHash, Level, NodeId, PartitionId, RequestId, Seq, ShardId, SlotSet, StringSink,
-};
+use jumpgate_types::base::{Instant, KeyHash, Level, NodeId, PartitionId, RequestId, Seq, ShardId, Slot, SlotSet};
 use jumpgate_types::redis::{TopicCount, TopicKind};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
@@ -151,12 +150,24 @@ impl Core for Engine {
         })
     }
 
+    fn rivals(&self) -> Vec<RivalCluster> {
+        Vec::clone(&self.rivals.load())
+    }
+
     fn kept(&self) -> KeptStatus {
         KeptStatus::clone(&self.kept.load())
     }
 
     fn journal(&self) -> JournalStatus {
-        self.journal.status(self.now())
+        self.journal_status()
+    }
+
+    fn sync_journals(&self, request: SyncRequest) -> BoxFuture<'static, SyncOutcome> {
+        Box::pin(Arc::clone(&self.sync_waits).wait(self.now(), request))
+    }
+
+    fn sync_obstacle(&self, partition: PartitionId) -> Option<SyncObstacle> {
+        self.sync_waits.obstacle(partition)
     }
 
     fn rewrite_journal(&self) -> bool {
@@ -199,6 +210,19 @@ impl Core for Engine {
 
     fn ask_nodes(&self, question: NodeQuestion, wait: Duration) -> BoxFuture<'_, NodeAnswers> {
         Box::pin(self.ask_all(question, wait))
+    }
+
+    fn ask_node(
+        &self,
+        slot: Slot,
+        question: NodeQuestion,
+        wait: Duration,
+    ) -> BoxFuture<'_, Result<NodeAnswer, Unanswered>> {
+        Box::pin(self.ask_one(slot, question, wait))
+    }
+
+    fn node_names(&self) -> &[String] {
+        &self.options.names
     }
 
     fn set_answerer(&self, answerer: Answerer) {
@@ -277,13 +301,13 @@ impl Core for Engine {
     }
 
     fn is_filled(&self) -> bool {
-        self.health().ready && self.view.load().filled
+        self.health().ready && self.view.load().filled && self.has_passed_disk_wait()
     }
 
     fn health(&self) -> Health {
         let now = self.now();
         let alive = now.since(Instant(self.pulse_at.load(Ordering::Acquire))) < PULSE_ALIVE_FOR;
-        let ready = alive && self.is_ready(now);
+        let ready = alive && self.is_ready(now) && !self.is_empty_rival();
         let leads = ready && self.view.load().is_leader() && self.has_quorum.load(Ordering::Acquire);
         // This call gives a shard the current lease. An idle shard may have an expired one.
         let mut shards = (0..self.options.shards).map(ShardId);
@@ -297,7 +321,7 @@ impl Core for Engine {
         let is_member = view.settings.is_some() && view.registered(view.me.slot) == Some(view.me);
         // Without a leader, no node declares this one down.
         let counts = view.leader.is_none() || view.up.contains(view.me.slot) && self.had_lease_lately(self.now());
-        alive && is_member && counts && !view.stopping.contains(view.me.slot)
+        alive && is_member && counts && !view.stopping.contains(view.me.slot) && !self.is_empty_rival()
     }
 
     fn is_left_out(&self) -> bool {

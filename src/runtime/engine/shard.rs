@@ -18,6 +18,8 @@ use rustc_hash::FxHashMap;
 use smallvec::{SmallVec, smallvec};
 use tokio::sync::oneshot;
 
+use super::shard_lua::ShardLua;
+
 /// A shard's timers that are due within one tick are handled together. Under load each write sets one, and separate
 /// wake-ups would cost more than the timers. The shortest is 5 ms, until a commit is announced.
 const TIMER_TICK: Duration = Duration::from_millis(4);
@@ -61,9 +63,11 @@ pub(super) struct ShardState {
 impl LockedShard {
     /// An empty shard.
     pub(super) fn new(shard: ShardId, options: &Arc<Options>, pool: &Arc<Pool>, now: Instant) -> Self {
+        let mut shard = ShardCore::new(shard, Arc::clone(options));
+        shard.set_interpreter(Box::new(ShardLua::new(pool, options.shards)));
         Self {
             core: Mutex::new(ShardState {
-                shard: ShardCore::new(shard, Arc::clone(options)),
+                shard,
                 batches: VecDeque::new(),
                 resuming: FxHashMap::default(),
                 counting: FxHashMap::default(),

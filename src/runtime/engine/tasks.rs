@@ -48,8 +48,8 @@ impl Engine {
         }
     }
 
-    /// Records the progress of each shard whose lock is free, and gives it the time of day. A busy lock that changes
-    /// hands is no stall, because each holder records progress itself.
+    /// Records the progress of each shard whose lock is free, gives it the time of day, and frees its idle interpreter.
+    /// A busy lock that changes hands is no stall, because each holder records progress itself.
     pub(super) fn look_after_shards(&self) {
         for locked in &self.shards {
             if let Some(mut state) = locked.try_lock() {
@@ -60,6 +60,7 @@ impl Engine {
                 if self.now().since(now) < Duration::from_millis(1) {
                     state.shard.handle_time_of_day(now, since.as_micros() as u64);
                 }
+                state.shard.forget_idle_scripts(now);
             }
         }
         self.memory_peak_bytes.fetch_max(LockedShard::share_memory(&self.shards), Ordering::Relaxed);

@@ -135,6 +135,35 @@ async fn a_lower_memory_limit_counts_once_the_upgrade_is_finished() {
 }
 
 #[tokio::test]
+async fn suspended_limits_neither_evict_nor_refuse() {
+    for when_full in [WhenFull::Evict, WhenFull::Refuse] {
+        let (engine, shutdown) = (engine(), CancellationToken::new());
+        for shard in 0..2 {
+            tokio::spawn(Arc::clone(&engine).drive_shard(ShardId(shard), shutdown.clone()));
+        }
+        engine.suspend_memory_limits(64 << 20);
+        engine.set_memory_settings(&MemorySettings { when_full, ..engine.memory_settings() });
+        engine.handle_lease(engine.now() + Duration::from_secs(600));
+        lead_alone(&engine, Level::NEWEST);
+        let put = |nth: usize| {
+            let (key, value) = (nth.to_string().parse().expect("a key"), vec![0; 1 << 18][..].into());
+            let (mode, precondition) = (PutMode::Upsert, Precondition::NONE);
+            let operation = Operation::Put { key, value, content_type: None, ttl_ms: None, mode, precondition };
+            engine.submit(Request::new(operation, 60_000)).wait()
+        };
+        for nth in 0..40 {
+            put(nth).await.expect("the limit is suspended");
+        }
+        assert_eq!(engine.load().keys, 40);
+
+        engine.suspend_memory_limits(0);
+        let answer = put(40).await;
+        assert!(matches!(answer, Err(Error::MemoryFull { .. })) || engine.load().evicted_keys > 0, "{answer:?}");
+        shutdown.cancel();
+    }
+}
+
+#[tokio::test]
 async fn an_overdue_request_that_never_began_is_refused() {
     let engine = engine();
     let operation = Operation::Put {

@@ -84,8 +84,13 @@ impl TimeSource for TurnClock {
         if elapsed < UNMEASURED {
             return UNMEASURED - elapsed;
         }
-        let reading = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
+        let reading = processor_time();
         let used = UNMEASURED + reading.saturating_sub(*running.first_reading.get_or_insert(reading));
         time.saturating_sub(used).min(by_clock.saturating_sub(elapsed))
     }
+}
+
+/// The processor time of this thread.
+pub(super) fn processor_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }

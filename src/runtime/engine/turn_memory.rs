@@ -1,4 +1,4 @@
-//! Charges the memory of turns (scripts and long commands) to the node's [`Pool`].
+//! Charges the memory of turns (long scripts and commands) to the node's [`Pool`].
 //!
 //! | what | is charged | until |
 //! |---|---|---|
@@ -29,6 +29,8 @@ use jumpgate_types::base::PartitionId;
 
 /// Charges grow by multiples of this.
 pub(super) const STEP_BYTES: usize = 64 << 10;
+/// This much of an idle interpreter's memory isn't charged: Lua's libraries, a few scripts, and garbage.
+pub(super) const IDLE_BYTES_FREE: usize = 512 << 10;
 /// How often a waiting turn checks for a seat and for free memory.
 const PAUSE: Duration = Duration::from_millis(1);
 /// After a turn has found no memory although it was alone, later turns assume for this long that clients hold the pool.

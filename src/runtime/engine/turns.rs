@@ -1,4 +1,4 @@
-//! The threads that execute turns: scripts, and commands that take too long for a shard's lock.
+//! The threads that execute turns: scripts and commands that take too long for a shard's lock.
 //!
 //! A thread locks the shard only for each key that it reads, and to hand in the draft. A turn draws its memory from the
 //! node's pool as it grows. If the pool has no room, the turn gives back all that it has, waits, and begins again.
@@ -22,7 +22,7 @@ use jumpgate_types::redis::{Failure, Reply};
 
 use super::Engine;
 use super::turn_clock::TurnClock;
-use super::turn_memory::{Asker, Lack, Obstacle, STEP_BYTES, Seats, TurnMemory};
+use super::turn_memory::{Asker, IDLE_BYTES_FREE, Lack, Obstacle, STEP_BYTES, Seats, TurnMemory};
 use crate::runtime::sweeps;
 
 /// How many turns of different partitions may run at once, unless the machine has more cores. With this many threads, a
@@ -43,8 +43,6 @@ const SCRIPT_BYTES_MAX: usize = 4 * limits::STRING_BYTES_MAX;
 const DRAFT_BYTES_MAX: usize = 2 * limits::READ_REPLY_BYTES_MAX;
 /// How long a turn waits for a seat. The same time applies separately to its wait for memory.
 const WAIT_MAX: Duration = Duration::from_millis(600);
-/// This much of an idle interpreter's memory isn't charged: Lua's libraries, a few scripts, and garbage.
-const IDLE_BYTES_FREE: usize = 512 << 10;
 /// A turn that uses more memory than this always needs a seat, however large the pool.
 const SMALL_BYTES_MAX: usize = 4 << 20;
 /// How many large turns may run at once, or half the number of cores if that is more.

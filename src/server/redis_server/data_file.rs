@@ -13,7 +13,7 @@ use blake3::{Hash, Hasher};
 use jumpgate_rdb::{Author, manifest};
 use jumpgate_tools::AtomicFile;
 
-use crate::server::private_files::{sync_folder, unless_missing};
+use crate::server::persistence::private_files::{ignore_not_found, sync_folder};
 
 const NOTICE: &str = "jumpgate has later writes in its journal. Start it and stop it cleanly, or delete this line to load its last save.\n";
 
@@ -113,7 +113,7 @@ impl DataFile {
     /// Adds the notice, or removes it.
     pub(super) fn set_notice(&self, is_wanted: bool) -> io::Result<()> {
         let (text, has_notice) =
-            self.read_manifest().or_else(|error| unless_missing(error).map(|()| Default::default()))?;
+            self.read_manifest().or_else(|error| ignore_not_found(error).map(|()| Default::default()))?;
         let Some(manifest) = self.manifest().filter(|_| has_notice != is_wanted) else { return Ok(()) };
         fs::create_dir_all(&self.path)?;
         write_atomically(&manifest, [if is_wanted { NOTICE } else { "" }, &text].concat().as_bytes())?;
@@ -133,7 +133,7 @@ impl DataFile {
         }
         fs::create_dir_all(folder)?;
         let unfinished = folder.join("unfinished");
-        fs::remove_dir_all(&unfinished).or_else(unless_missing)?;
+        fs::remove_dir_all(&unfinished).or_else(ignore_not_found)?;
         fs::create_dir(&unfinished)?;
         for part in self.parts() {
             let copy = unfinished.join(name_of(&part));

@@ -27,9 +27,9 @@ use super::known_files::{KnownFiles, Origin};
 use crate::config::Config;
 use crate::config::redis_conf::RedisConf;
 use crate::server::ServerError;
-use crate::server::keep::JOURNAL_SLACK_BYTES;
-use crate::server::keep_space::Space;
-use crate::server::private_files::{self, unless_missing};
+use crate::server::persistence::JOURNAL_SLACK_BYTES;
+use crate::server::persistence::free_space::Space;
+use crate::server::persistence::private_files::{self, ignore_not_found};
 
 const JOURNAL: &str = "jumpgate";
 const LOADING: &str = "jumpgate.loading";
@@ -343,7 +343,7 @@ impl RedisFolder {
         if let Ok(text) = fs::read_to_string(self.path.join(LOADING)) {
             if journal.join(PARTIAL).exists() || !KnownFiles::parse(&text).has_hashes() {
                 own_files(journal).try_for_each(fs::remove_file)?;
-                private_files::sync_folder(journal).or_else(unless_missing)?;
+                private_files::sync_folder(journal).or_else(ignore_not_found)?;
             }
             fs::remove_file(self.path.join(LOADING))?;
         }
@@ -405,7 +405,7 @@ impl RedisFolder {
         for (file, present) in files.iter().zip(present) {
             if let Some((origin, present)) = present {
                 if replaces_export && **file == self.rdb {
-                    fs::remove_dir_all(&last_export).or_else(unless_missing)?;
+                    fs::remove_dir_all(&last_export).or_else(ignore_not_found)?;
                     file.keep_in(&last_export)?;
                 } else if origin != Some(Origin::Saved) {
                     file.keep_in(&self.path.join(ORIGINALS))?;
@@ -444,7 +444,7 @@ impl RedisFolder {
 }
 
 fn cannot(folder: &Path, error: &io::Error) -> ServerError {
-    ServerError::Refused(format!("dir {}: {}", folder.display(), private_files::with_cure(error, folder)))
+    ServerError::Refused(format!("dir {}: {}", folder.display(), private_files::with_remedy(error, folder)))
 }
 
 fn with_verdict<'a>(

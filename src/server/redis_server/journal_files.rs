@@ -10,9 +10,9 @@ use jumpgate_types::base::Slot;
 
 use super::data_file::{entries, name_of};
 use crate::config::Config;
-use crate::server::journal_folder::{JournalFolder, JournalPaths};
-use crate::server::kept_folder::{self, with_end};
-use crate::server::private_files;
+use crate::server::persistence::journal_folder::{JournalFolder, JournalPaths};
+use crate::server::persistence::kept_folder::{self, with_suffix};
+use crate::server::persistence::private_files;
 
 const RUN_MARK: &str = "run.";
 
@@ -48,7 +48,7 @@ pub(super) fn reach_of_kept(config: &Config) -> Option<Reach> {
 /// Whether the node would load a kept file that isn't in the folder `journal`.
 pub(super) fn has_kept_file_outside(journal: &Path, config: &Config) -> bool {
     let mut outside = kept_places(config).filter(|path| !path.starts_with(journal));
-    outside.any(|path| path.exists() || with_end(&path, &FileName::Used.suffix()).exists())
+    outside.any(|path| path.exists() || with_suffix(&path, &FileName::Used.suffix()).exists())
 }
 
 fn kept_places(config: &Config) -> impl Iterator<Item = PathBuf> {

@@ -8,8 +8,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use jumpgate_commands::connection::Shutdown;
-use jumpgate_gateway::service::{BoxFuture, Core as _};
+use jumpgate_gateway::service::{BoxFuture, Core as _, SyncOutcome, SyncRequest, SyncScope};
 use jumpgate_gateway::{RdbExporter as _, RdbPiece, RedisProcess, SaveStatus};
+use jumpgate_types::redis::SaveTimes;
 use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
 use tokio::task::spawn_blocking;
@@ -28,7 +29,7 @@ use crate::server::rdb_export::Exporter;
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The least pause after a save that has failed, as in Redis.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
-/// How often a wait for the journal asks it for a checkpoint.
+/// How often a wait for the journal looks whether that has begun, or has failed.
 const ASK_EVERY: Duration = Duration::from_millis(10);
 /// How long the journal may take to have the loaded data without a warning, and how long a save waits for it.
 const JOURNAL_PATIENCE: Duration = Duration::from_secs(30);
@@ -66,6 +67,7 @@ struct State {
     status: SaveStatus,
     /// The save that runs, and those that haven't begun.
     begun: Option<Cause>,
+    begun_at: Instant,
     waiting: Vec<Cause>,
     points: SavePoints,
     saved_at: Instant,
@@ -92,6 +94,7 @@ impl Saves {
             state: Mutex::new(State {
                 status,
                 begun: None,
+                begun_at: Instant::now(),
                 waiting: Vec::new(),
                 points,
                 saved_at: Instant::now(),
@@ -167,23 +170,20 @@ impl Saves {
     /// Waits until the journal, if there is one, has the keys that were just loaded. Returns where it stands.
     pub(super) async fn until_load_is_journaled(&self) -> Stretch {
         let (run, effects) = self.last_effects();
-        let loaded_at = Instant::now();
-        if timeout(JOURNAL_PATIENCE, self.until_journaled(loaded_at)).await.is_err() {
+        if timeout(JOURNAL_PATIENCE, self.until_journaled()).await.is_err() {
             warn!("clients get in once the journal has the loaded keys, and it doesn't have them yet");
-            self.until_journaled(loaded_at).await;
+            self.until_journaled().await;
         }
         Stretch { run, before: effects.clone(), after: effects, ..Stretch::default() }
     }
 
-    /// Waits until the journal, if there is one, has all writes from before `moment` on the disk.
-    async fn until_journaled(&self, moment: Instant) {
+    /// Waits until the journal, if there is one, has all earlier writes on the disk.
+    async fn until_journaled(&self) {
         while self.folder.journal.is_some() {
-            // In this order, so that the writes seem no older than they are.
-            let age = moment.elapsed();
-            if self.engine.journal().behind_ms.first().is_some_and(|ms| Duration::from_millis(*ms) <= age) {
+            let outcome = self.engine.sync_journals(SyncRequest::of(SyncScope::Served, Duration::ZERO)).await;
+            if matches!(outcome, SyncOutcome::Synced { .. }) {
                 return;
             }
-            self.engine.journal_link().ask_for_checkpoint();
             sleep(ASK_EVERY).await;
         }
     }
@@ -250,7 +250,7 @@ impl Saves {
         let stretch =
             Stretch { run, before, after: self.last_effects().1, is_last: cause == Cause::Stop, began_unix_s };
         tokio::select! {
-            () = self.until_journaled(Instant::now()) => {}
+            () = self.until_journaled() => {}
             // The stretch shows the next start that the file is newer.
             () = self.until_journal_is_given_up() => {}
             () = wanted.cancelled() => return Err(stops()),
@@ -267,13 +267,21 @@ impl Saves {
 }
 
 impl State {
+    fn times_of(&mut self, cause: Cause) -> &mut SaveTimes {
+        if cause == Cause::Rewrite { &mut self.status.rewrites } else { &mut self.status.plain_saves }
+    }
+
     fn on_begun(&mut self, cause: Cause) {
         let place = self.waiting.iter().position(|waiting| *waiting == cause).expect("each save waits first");
         self.begun = Some(self.waiting.remove(place));
+        self.begun_at = Instant::now();
     }
 
     fn on_ended(&mut self, is_saved: bool) {
-        self.begun = None;
+        let took = self.begun_at.elapsed();
+        if let Some(cause) = self.begun.take() {
+            self.times_of(cause).note_end(took);
+        }
         self.status.has_failed = !is_saved;
         if is_saved {
             self.saved_at = Instant::now();
@@ -320,6 +328,10 @@ impl RedisProcess for Saves {
         state.status.is_rewriting = causes.first() == Some(&Cause::Rewrite);
         state.status.has_plain_save = causes.iter().any(|cause| *cause != Cause::Rewrite);
         state.status.has_waiting_rewrite = causes.iter().skip(1).any(|cause| *cause == Cause::Rewrite);
+        if let Some(cause) = state.begun {
+            let running_for = state.begun_at.elapsed();
+            state.times_of(cause).running_for = Some(running_for);
+        }
         state.status.is_append_only = self.folder.is_append_only();
         state.status
     }
@@ -332,6 +344,10 @@ impl RedisProcess for Saves {
             ("appenddirname", self.folder.aof.name()),
             ("appendfilename", self.folder.aof_of_redis_6.name()),
         ]
+    }
+
+    fn is_append_only(&self) -> bool {
+        self.folder.is_append_only()
     }
 
     fn set_append_only(self: Arc<Self>, is_append_only: bool) -> BoxFuture<'static, Result<(), String>> {

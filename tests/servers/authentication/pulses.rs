@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use jumpgate_core::founding::Announcement;
 use jumpgate_core::node::message::PulseMessage;
 use jumpgate_core::raft::{self, LogPosition, Verdict};
+use jumpgate_core::recovery::founding::Announcement;
 use jumpgate_sim::{NAME, World, WorldOptions, is_whole};
 use jumpgate_types::api::{
     AdminAction, AdminRequest, Consistency, Key, Operation, Precondition, PutMode, Request, Response,

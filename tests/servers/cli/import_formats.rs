@@ -56,3 +56,57 @@ fn a_bad_row_is_named_by_its_line_and_no_value_is_cut() {
     assert!(import.code == 1 && import.stderr.contains("stdin:5: the row has 3 cells"), "{import:?}");
     assert_eq!(["a", "b", "c"].map(|key| gateway.entry(key).is_some()), [true, false, true]);
 }
+
+#[test]
+fn milliseconds_in_a_table_may_have_a_fraction_of_zero() {
+    for cell in ["86400000.0", "86400000,00", "86400000.000"] {
+        assert_imports(&[], format!("key;value;ttl_ms\na;1;{cell}\n").as_bytes(), &[("a", "1")]);
+    }
+    for cell in ["1.5", "60.000", "60,000", "1.000.000", ".0", "-1.0"] {
+        let import = run(&MockGateway::start(), &["import"], format!("key;value;ttl_ms\na;1;{cell}\n").as_bytes());
+        assert!(import.code == 1 && import.stderr.contains("no whole number"), "{cell}: {import:?}");
+    }
+}
+
+#[test]
+fn identifiers_that_happen_to_be_base64_get_a_warning() {
+    let gateway = MockGateway::start();
+    let warning = |lines: &str| succeed(&gateway, &["import"], lines.as_bytes()).stderr;
+    let (uuid, md5) = ("550e8400-e29b-41d4-a716-446655440000", "9e107d9d372bb6826bd81d3542a419d6");
+    let compact = |value: &str| format!("{{\"key\":\"id\",\"value\":\"{value}\"}}\n");
+    let spaced = |value: &str| compact(value).replace("\":", "\": ");
+    let others = "{\"key\":\"other\",\"value\":\"b25l\"}\n".repeat(3);
+    let among_others =
+        [compact(uuid), compact(md5), compact(&md5.to_uppercase()), spaced("1234"), compact("+49301234567")];
+    for line in among_others {
+        let warning = warning(&format!("{others}{line}"));
+        assert!(warning.contains("stdin:4: the value of id ") && warning.contains("\"text\""), "{line}: {warning}");
+    }
+    let config = ["Test", "INFO", "8080", "user1234"].map(compact).concat();
+    for lines in [compact("JOHN"), compact("AbCd"), spaced("aB3xK9zQ"), config] {
+        assert!(warning(&lines).contains("\"text\""), "{lines}");
+    }
+    assert_eq!(warning(&format!("{others}{}", spaced("gAAA"))), "", "an export that was indented");
+    let pins = warning(&["1234", "0800", "9999"].map(compact).concat());
+    assert!(pins.contains("3 values") && !pins.contains("1234"), "{pins}");
+    let set = format!(r#"{{"key":"ids","type":"set","members":[{{"value":"b25l"}},{{"value":"{md5}"}}]}}"#);
+    let dry_run = |line: &str| run(&gateway, &["import", "--dry-run"], line.as_bytes()).stderr;
+    assert!(dry_run(&set).contains("the value of ids was read as base64"), "{}", dry_run(&set));
+    assert!(!dry_run(&set.replace(r#""members""#, r#""offset":0,"members""#)).contains("base64"), "as in an export");
+}
+
+#[test]
+fn an_export_of_short_binary_values_gets_no_warning() {
+    let gateway = MockGateway::start();
+    // In base64 these are `1234`, `Anna`, and 32 hexadecimal digits.
+    let mut values = vec![vec![0xd7, 0x6d, 0xf8], vec![0x02, 0x79, 0xda], [&[0xd0][..], &[0; 23]].concat()];
+    values.extend((0..200_u32).map(|nth| nth.wrapping_mul(0x9e37_79b9).to_be_bytes()[..3].to_vec()));
+    for (nth, value) in values.iter().enumerate() {
+        gateway.store(&format!("k{nth}"), value);
+    }
+    for command in [&["export"][..], &["export", "--text"], &["list", "--values", "--json"]] {
+        let export = succeed(&gateway, command, b"");
+        assert!(export.text().contains("\"1234\""), "{export:?}");
+        assert_eq!(succeed(&MockGateway::start(), &["import"], &export.stdout).stderr, "", "{command:?}");
+    }
+}

@@ -372,6 +372,34 @@ fn watch_goes_on_after_its_connection_was_lost() {
 }
 
 #[test]
+fn watch_says_that_an_earlier_release_has_no_snapshots_and_tries_the_next_node() {
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
+    let listeners = [(); 2].map(|()| runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).expect("a port"));
+    let [old, new] = listeners.each_ref().map(|listener| format!("http://{}", listener.local_addr().expect("bound")));
+    let [old_listener, new_listener] = listeners;
+    runtime.spawn(refuse_cursors(old_listener));
+    runtime.spawn(serve_two_feeds(new_listener));
+    let watch = |urls: &str| run_command(program(&["watch", "--snapshot", "--limit", "1", "--url", urls]), b"");
+    let refused = watch(&old);
+    assert!(refused.code != 0 && refused.stderr.contains("needs a node of 0.7.0"), "{refused:?}");
+    assert_eq!(watch(&format!("{old},{new}")).code, 0);
+}
+
+/// Answers as releases up to 0.6.0 answer `since=0`.
+async fn refuse_cursors(listener: tokio::net::TcpListener) {
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _};
+    let body = r#"{"type":"urn:jumpgate:problem:bad-request","title":"Bad request","status":400,"detail":"no cursor"}"#;
+    let answer = format!("HTTP/1.1 400 Bad Request\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    loop {
+        let (mut stream, _) = listener.accept().await.expect("a connection");
+        let mut lines = tokio::io::BufReader::new(&mut stream).lines();
+        while lines.next_line().await.expect("a request").is_some_and(|line| !line.is_empty()) {}
+        stream.write_all(answer.as_bytes()).await.expect("a client");
+    }
+}
+
+#[test]
 fn a_reader_that_stops_early_is_no_failure() {
     let gateway = MockGateway::start();
     // More than fits into a pipe, so the program certainly writes after the reader is gone.

@@ -231,6 +231,7 @@ fn import_exports(release: &str, keys: usize, check: fn(&Cluster)) {
         let cluster = Cluster::start(None);
         let import = cluster.run(&["import", &released_name(release, name)]);
         assert!(import.code == 0 && import.text().starts_with(&format!("imported {keys} keys in ")), "{import:?}");
+        assert!(!import.stderr.contains("base64"), "{}", import.stderr);
         check(&cluster);
     }
 }
@@ -356,7 +357,7 @@ fn a_cluster_continues_with_the_kept_files_of_0_5_0_beside_its_journals() {
 
 #[test]
 fn a_cluster_with_journals_fetches_the_files_that_0_5_0_kept_in_memory() {
-    let Some([memory, disk]) = Scratch::in_memory_and_on_disk() else { return };
+    let [memory, disk] = Scratch::in_memory_and_on_disk();
     let kept = ["n1.kept", "n2.kept", "n3.kept"];
     for name in kept {
         std::fs::copy(released("0.5.0", "stopped").join(name), memory.file(name)).expect("it is small");

@@ -1,4 +1,5 @@
-//! `jumpgate backup` of real nodes, and its restore. tests/redis_clients/backups.py has the faults, and round_trip.py the types.
+//! `jumpgate backup` of real nodes, and its restore. tests/redis/operating/backups.py has the faults, and round_trip.py
+//! the types.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

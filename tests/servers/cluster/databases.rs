@@ -103,6 +103,19 @@ fn name_of(item: &Value) -> String {
 }
 
 #[test]
+fn a_missing_key_is_told_of_the_other_kind_of_key_space() {
+    let cluster = Cluster::new();
+    let (of_main, of_database) = ("databases are below /v1/db/{n}/", "main key space is below /v1/");
+    for (path, hint) in [("kv/a", of_main), ("members/a", of_main), ("db/0/kv/a", of_database)] {
+        let answer = cluster.ask(0, &format!("GET /v1/{path}"), b"");
+        assert!(answer.status == 404 && answer.json()["detail"].to_string().contains(hint), "{}", answer.json());
+    }
+    let before = cluster.ask(0, "GET /v1/kv/a", b"").body;
+    cluster.store(&["db/0/kv/a"]);
+    assert_eq!(cluster.ask(0, "GET /v1/kv/a", b"").body, before, "a token may have no right to know of that key");
+}
+
+#[test]
 fn each_scope_has_its_own_keys() {
     let cluster = Cluster::new();
     cluster.store(&["kv/a", "binary/kv/a%FF", "binary/kv/", "db/0/kv/a", "db/0/kv/", "db/0/kv/%AC%ED%00"]);

@@ -155,7 +155,7 @@ fn an_export_is_whole_and_exact_although_its_reader_pauses_for_longer_than_the_t
     assert_eq!(found, lengths);
 }
 
-/// Redis 8 lowers a group's count to the stream's. `tests/redis_clients/import_export.py` asks a real server.
+/// Redis 8 lowers a group's count to the stream's. `tests/redis/moving/import_export.py` asks a real server.
 #[test]
 fn redis_gets_the_count_of_a_trimmed_stream_before_those_of_its_groups() {
     let cluster = Cluster::new();

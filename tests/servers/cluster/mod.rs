@@ -6,9 +6,12 @@ mod backup;
 mod collections;
 mod databases;
 mod export;
+mod feed_snapshot;
+mod files;
 mod import_dry_run;
 mod import_merge;
 mod long_strings;
+mod origins;
 mod restore;
 mod search;
 

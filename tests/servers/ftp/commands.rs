@@ -192,7 +192,8 @@ fn a_client_may_set_the_date_of_what_it_has_stored() {
         assert_eq!((code, text), (213, format!("213 Modify=20020717210715; /{name}\r\n")));
         assert_eq!(ftp.ask(&format!("MDTM {name}")), (213, "213 20020717210715\r\n".to_owned()));
     }
-    assert!(ftp.lines("LIST").iter().all(|line| line.contains(" Jul 17  2002 ")));
+    let list = ftp.lines("LIST");
+    assert!(list.len() == 2 && list.iter().all(|line| line.contains(" Jul 17  2002 ")), "{list:?}");
     assert_eq!(ftp.take("RETR a"), (226, b"content".to_vec()));
     assert_eq!(ftp.ask("MFMT 20020717210715 nothing").0, 550);
     assert_eq!(ftp.ask("MFMT 20021317210715 a").0, 501, "there is no such month");

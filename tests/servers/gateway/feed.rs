@@ -278,6 +278,16 @@ async fn a_returning_viewer_gets_the_missed_changes_or_a_gap_and_a_snapshot() {
     assert_eq!(client.ask(&format!("GET /v1/feed?since=x\r\n{handshake}"), b"").await.status, 400);
 }
 
+#[tokio::test]
+async fn a_snapshot_without_a_quorum_ends_the_feed_before_it_is_live() {
+    let served = Served::new().await;
+    served.core.state().degraded = true;
+    let mut client = served.connect().await;
+    client.send(b"GET /v1/feed/sse?since=0 HTTP/1.1\r\nHost: localhost\r\n\r\n").await;
+    let text = soon(read_until(&mut client, "could be incomplete")).await;
+    assert!(text.contains("event:end") && !text.contains("\"live\""), "{text}");
+}
+
 /// The content of files is stored after all other keys, and viewers don't see it.
 #[tokio::test]
 async fn a_snapshot_ends_where_the_gateways_own_keys_begin() {

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use jumpgate_gateway::telemetry::traffic::{CutOff, Route, Traffic, Verb};
 use jumpgate_gateway::{GatewayOptions, PeerGateway};
-use jumpgate_testing::raw_http::{Served, soon};
+use jumpgate_testing::raw_http::Served;
+
+use super::pool::until;
 
 const PEER: &str = "http://127.0.0.1:7402";
 
@@ -56,16 +58,6 @@ async fn requests_are_counted_by_route_and_status() {
     assert_eq!(traffic.requests(), expected);
     assert_eq!((traffic.in_flight(), traffic.connections.value()), (0, 1));
     assert_eq!((traffic.data_latencies(false).count(), traffic.data_latencies(true).count()), (3, 2));
-}
-
-/// Waits until `is_so`, which must happen.
-async fn until(is_so: impl Fn() -> bool) {
-    soon(async {
-        while !is_so() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    })
-    .await;
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use dialer::{Dialer, Shown};
 use jumpgate::config::Transport;
 use jumpgate_testing::cluster::slow_timing;
-use jumpgate_testing::processes::{Cluster, Scratch, contents, program, until};
+use jumpgate_testing::processes::{Cluster, Scratch, contents, program, resident_bytes, until};
 use jumpgate_types::base::{ClusterId, Generation, Incarnation, NodeId, Slot};
 use jumpgate_types::codec::{Envelope, NameHash, Payload, frame};
 
@@ -47,16 +47,8 @@ fn start(nodes: u16, folder: &Path) -> Cluster {
     cluster
 }
 
-/// The value of a metric. `start` is everything before it in its line.
-fn metric(cluster: &Cluster, node: usize, start: &str) -> u64 {
-    let page = cluster.http(node).ask("GET /metrics", b"").expect("it answers");
-    let text = String::from_utf8(page.body).expect("text");
-    let line = text.lines().find_map(|line| line.strip_prefix(start)?.strip_prefix(' '));
-    line.unwrap_or_else(|| panic!("no {start} in {text}")).parse().expect("a number")
-}
-
 fn rejected(cluster: &Cluster, node: usize, reason: &str) -> u64 {
-    metric(cluster, node, &format!("jumpgate_rejected_total{{plane=\"stream\",reason=\"{reason}\"}}"))
+    cluster.metric(node, &format!("jumpgate_rejected_total{{plane=\"stream\",reason=\"{reason}\"}}"))
 }
 
 /// The local and remote ports of this machine's sockets of a kind.
@@ -192,13 +184,6 @@ fn connections_without_a_valid_certificate_are_refused_and_counted_by_reason() {
     });
 }
 
-/// The resident memory of a process in KiB.
-fn resident_kib(process: u32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).expect("it runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a process has memory");
-    line.trim().trim_end_matches(" kB").parse().expect("a number")
-}
-
 #[test]
 #[ignore = "takes long: run with --include-ignored"]
 fn a_thousand_unproven_connections_cost_little_and_keep_no_peer_out() {
@@ -208,11 +193,12 @@ fn a_thousand_unproven_connections_cost_little_and_keep_no_peer_out() {
     cluster.spawn(0);
     let alive = |cluster: &Cluster| cluster.http(0).ask("GET /healthz", b"").is_ok_and(|answer| answer.status == 200);
     until("n1 is alive", || alive(&cluster).then_some(()));
-    let before = resident_kib(cluster.process(0).id());
+    let resident_kib = || resident_bytes(cluster.process(0).id()).expect("it runs") >> 10;
+    let before = resident_kib();
     let dialer = Dialer::new(&certificates, cluster.config.nodes[0].stream.port, "n1.processes.jumpgate");
     dialer.begin_and_fall_silent(1000);
-    until("some were let in", || (metric(&cluster, 0, "jumpgate_connections_accepted_total") > 0).then_some(()));
-    let grown = resident_kib(cluster.process(0).id()).saturating_sub(before);
+    until("some were let in", || (cluster.metric(0, "jumpgate_connections_accepted_total") > 0).then_some(()));
+    let grown = resident_kib().saturating_sub(before);
     assert!(grown <= 64 << 10, "{grown} KiB for a thousand strangers");
     // Peers can still connect.
     cluster.spawn(1);
@@ -230,10 +216,10 @@ fn certificates_are_renewed_under_load_without_a_failed_write() {
     let certificates = folder.file("certificates");
     let mut cluster = start(3, &certificates);
     let before = cluster.status(0);
-    let dialed = [0, 1, 2].map(|node| metric(&cluster, node, "jumpgate_connections_dialed_total"));
+    let dialed = [0, 1, 2].map(|node| cluster.metric(node, "jumpgate_connections_dialed_total"));
     let (is_over, written) = (AtomicBool::new(false), AtomicU64::new(0));
     let expiry = |setting| {
-        metric(&cluster, 0, &format!("jumpgate_certificate_expiry_timestamp_seconds{{setting=\"stream.{setting}\"}}"))
+        cluster.metric(0, &format!("jumpgate_certificate_expiry_timestamp_seconds{{setting=\"stream.{setting}\"}}"))
     };
     let first_expiry = expiry("certificate");
     assert!(first_expiry <= expiry("authority"));
@@ -254,7 +240,7 @@ fn certificates_are_renewed_under_load_without_a_failed_write() {
         let renewal = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             for round in 1..=2 {
                 make_certificates(&cluster, &certificates, &["--force"]);
-                let taken_over = |node| metric(&cluster, node, "jumpgate_certificates_changed_total") >= round;
+                let taken_over = |node| cluster.metric(node, "jumpgate_certificates_changed_total") >= round;
                 until("all have read the files", || (0..3).all(taken_over).then_some(()));
                 let enough = written.load(Ordering::Relaxed) + 100;
                 until("writes go on", || (written.load(Ordering::Relaxed) >= enough).then_some(()));
@@ -265,9 +251,9 @@ fn certificates_are_renewed_under_load_without_a_failed_write() {
     });
     for (node, before) in dialed.into_iter().enumerate() {
         // To both peers, with both new certificates.
-        let now = metric(&cluster, node, "jumpgate_connections_dialed_total");
+        let now = cluster.metric(node, "jumpgate_connections_dialed_total");
         assert!(now >= before + 4, "n{} shows its old certificate: {now} after {before}", node + 1);
-        assert_eq!(metric(&cluster, node, "jumpgate_messages_lost_total"), 0);
+        assert_eq!(cluster.metric(node, "jumpgate_messages_lost_total"), 0);
     }
     assert!(expiry("certificate") > first_expiry);
     let after = cluster.status(0);

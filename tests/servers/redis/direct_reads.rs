@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use jumpgate_gateway::access::{self, Access, Role};
+use jumpgate_gateway::pool::{Pool, Purpose};
 use jumpgate_gateway::{GatewayOptions, Guard};
 use jumpgate_types::base::{Level, Rng};
 
 use super::budget::{pipeline, transaction};
+use super::nodes::until;
 use super::{Served, talk};
 
 const KEYS: [&str; 8] = ["short", "empty", "shared", "large", "missing", "expiring", "pieces", "list"];
@@ -34,6 +36,44 @@ async fn pipelined_reads_get_the_replies_that_a_transaction_gets_at_each_node_an
             }
         }
     }
+}
+
+#[tokio::test]
+async fn a_slow_reader_gets_a_long_string_as_it_was_and_is_charged_for_all_of_it() {
+    const BYTES: usize = 24 << 20;
+    let mut served = Served::cluster(1, Level::NEWEST, |_| {}).await;
+    let pool = Pool::new(3 * BYTES);
+    served.serve_with(0, GatewayOptions { pool: Some(Arc::clone(&pool)), ..GatewayOptions::default() }).await;
+    let (mut writer, mut reader) = (served.connect().await, served.connect().await);
+    // Letters, a hole, and a last piece that isn't full.
+    let mut value: Vec<u8> = (b'a'..=b'w').cycle().take(BYTES - 7).collect();
+    value[100_000..1_000_000].fill(0);
+    writer.send_words(&[b"SET", b"long", &value]).await;
+    assert_eq!(writer.answer().await, "OK");
+    writer.send("GETRANGE long 0 -1").await;
+    let expected = writer.answer().await;
+    until(async || pool.used_bytes_for(Purpose::Unread) == 0).await;
+
+    reader.send_raw(b"GET long\r\nPING\r\n").await;
+    until(async || writer.ask("INFO commandstats").await.contains("cmdstat_get:")).await;
+    talk(&mut writer, &[("SETRANGE long 25000000 new", &format!(":{}", value.len())), ("DEL long", ":1")]).await;
+    assert!(pool.used_bytes_for(Purpose::Unread) >= value.len());
+    assert!(reader.answer().await == expected);
+    assert_eq!(reader.answer().await, "PONG");
+    until(async || pool.used_bytes_for(Purpose::Unread) == 0).await;
+}
+
+#[tokio::test]
+async fn a_long_string_that_has_expired_or_lacks_room_is_not_sent() {
+    let mut served = Served::cluster(1, Level::NEWEST, |_| {}).await;
+    served.serve_with(0, GatewayOptions { pool: Some(Pool::new(10 << 20)), ..GatewayOptions::default() }).await;
+    let mut client = served.connect().await;
+    talk(&mut client, &[("SETRANGE huge 20000000 v", ":20000001"), ("SETRANGE brief 70000 v", ":70001")]).await;
+    let refusal = client.ask("GET huge").await;
+    assert!(refusal.starts_with("!ERR"), "{refusal:.50}");
+    assert_eq!(client.ask("PEXPIRE brief 1").await, ":1");
+    tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+    assert_eq!(client.ask("GET brief").await, client.ask("GET missing").await);
 }
 
 #[tokio::test]

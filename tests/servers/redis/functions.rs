@@ -1,4 +1,5 @@
-//! Libraries of functions are the same at all nodes. `tests/redis_clients/compare_newer.py` compares their replies with Redis'.
+//! Libraries of functions are the same at all nodes. `tests/redis/replies/compare_newer.py` compares their replies with
+//! Redis'.
 
 use jumpgate_testing::resp::Resp;
 use jumpgate_types::base::Level;

@@ -138,6 +138,20 @@ async fn each_port_says_what_it_is() {
 }
 
 #[tokio::test]
+async fn only_a_node_that_loads_has_the_fields_of_a_load() {
+    let mut served = Served::unstarted(3, Level::NEWEST, |_| {});
+    served.start_node(0);
+    let mut client = served.connect_standalone(0).await;
+    let fields = info(&mut client, "persistence").await;
+    assert_eq!(["loading", "loading_loaded_perc", "loading_eta_seconds"].map(|name| &fields[name]), ["1", "0.00", "1"]);
+    served.start_node(1);
+    served.start_node(2);
+    served.until_ready().await;
+    let fields = info(&mut client, "persistence").await;
+    assert!(fields["loading"] == "0" && !fields.contains_key("loading_start_time"), "{fields:?}");
+}
+
+#[tokio::test]
 async fn databases_may_evict_all_keys() {
     let served = Served::cluster(1, Level::NEWEST, |config| {
         (config.limits.when_full, config.limits.evict_in_databases) = (WhenFull::Evict, EvictInDatabases::All);

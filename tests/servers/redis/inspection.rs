@@ -37,7 +37,7 @@ async fn named(served: &Served, name: &str) -> Resp {
 /// The ids of this client and of the three that connect next.
 async fn ids(client: &mut Resp) -> [u64; 4] {
     let first: u64 = client.ask("CLIENT ID").await[1..].parse().expect("a number");
-    [0, 1, 2, 3].map(|nth| first + nth)
+    [0, 1, 2, 3].map(|nth| first + 64 * nth)
 }
 
 async fn until_info_has(client: &mut Resp, line: &str) {

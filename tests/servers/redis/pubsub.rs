@@ -8,7 +8,7 @@ use jumpgate_gateway::pool::{Pool, Purpose};
 use jumpgate_gateway::{GatewayOptions, Guard};
 use jumpgate_testing::resp::Resp;
 use jumpgate_types::api::{Key, KeySpace, Operation, Precondition, PutMode};
-use jumpgate_types::base::{Blob, Level};
+use jumpgate_types::base::{Blob, Level, limits};
 
 use super::budget::{eval, transaction};
 use super::nodes::{Listening, until};
@@ -65,6 +65,84 @@ async fn a_message_reaches_the_subscribers_of_all_nodes_ports_and_databases() {
     drop(new);
     until(async || publisher.ask("PUBLISH news 5").await == ":0").await;
     assert_eq!(old.ask("PING").await, "PONG");
+}
+
+#[tokio::test]
+async fn a_script_counts_the_subscribers_of_all_nodes_at_either_port() {
+    let served = three_nodes().await;
+    let mut subscribers = [served.connect_standalone(0).await, served.connect_to(1).await];
+    for subscriber in &mut subscribers {
+        for command in ["SUBSCRIBE news", "SSUBSCRIBE shard", "PSUBSCRIBE n*"] {
+            subscribe(subscriber, command).await;
+        }
+    }
+    // More names than a script reads at once.
+    let many: Vec<String> = (0..600).map(|nth| format!("many{nth:03}")).collect();
+    subscribe(&mut subscribers[0], &format!("SUBSCRIBE {}", many.join(" "))).await;
+    let queries = [
+        ("'CHANNELS', 'm*'", list(&many.join(" "))),
+        ("'NUMSUB', 'news', 'new', 'shard'", "[\"news\", :2, \"new\", :0, \"shard\", :0]".to_owned()),
+        ("'SHARDNUMSUB', 'shard'", "[\"shard\", :2]".to_owned()),
+        ("'SHARDCHANNELS'", list("shard")),
+        ("'NUMPAT'", ":1".to_owned()),
+    ];
+    for mut client in [served.connect_standalone(2).await, served.connect_to(2).await] {
+        for ((query, expected), keys) in queries.iter().flat_map(|query| [(query, &["key"][..]), (query, &[])]) {
+            let script = format!("return redis.call('PUBSUB', {query})");
+            // Other nodes hear of a subscription a moment later.
+            until(async || {
+                let answer = eval(&mut client, &script, keys).await;
+                assert!(!answer.starts_with("!ERR"), "{query}: {answer}");
+                answer == *expected
+            })
+            .await;
+        }
+    }
+}
+
+/// Publishes `bytes` equal letters to the channel `news`.
+async fn publish_many(client: &mut Resp, letter: u8, bytes: usize) -> String {
+    client.send_words(&[b"PUBLISH", b"news", &vec![letter; bytes]]).await;
+    client.answer().await
+}
+
+#[tokio::test]
+async fn a_message_that_is_longer_than_a_frame_keeps_its_place_at_all_nodes() {
+    let served = three_nodes().await;
+    let mut subscribers = Vec::new();
+    for node in 0..3 {
+        subscribers.push(served.connect_standalone(node).await);
+        subscribe(&mut subscribers[node], "SUBSCRIBE news").await;
+    }
+    let bytes = limits::FRAME_BYTES_MAX + 1;
+    let mut publisher = served.connect_standalone(1).await;
+    // Its many changes are packed, and so is its last message.
+    let script = format!(
+        "redis.call('PUBLISH', 'news', 'c') redis.call('PUBLISH', 'news', string.rep('d', {bytes})) \
+         for i=1,9000 do redis.call('SET', i, i) end return redis.call('PUBLISH', 'news', 'e')"
+    );
+    assert_eq!(publish_many(&mut publisher, b'a', bytes).await, ":3");
+    assert_eq!(publish_many(&mut publisher, b'b', 1).await, ":3");
+    assert_eq!(eval(&mut publisher, &script, &[]).await, ":3");
+    for subscriber in &mut subscribers {
+        for (letter, bytes) in [("a", bytes), ("b", 1), ("c", 1), ("d", bytes), ("e", 1)] {
+            let answer = subscriber.answer().await;
+            assert!(
+                answer == format!("[\"message\", \"news\", \"{}\"]", letter.repeat(bytes)),
+                "{letter}: {answer:.50}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn until_an_upgrade_is_finished_messages_fit_into_a_frame_and_scripts_lack_pubsub() {
+    let served = Served::cluster(1, Level::SIXTH, |_| {}).await;
+    let mut client = served.connect_standalone(0).await;
+    let most = limits::MEMBER_STRING_BYTES_MAX;
+    let refusal = publish_many(&mut client, b'a', most + 1).await;
+    assert!(refusal.starts_with("!ERR ") && refusal.contains(&most.to_string()), "{refusal}");
+    assert!(eval(&mut client, "return redis.call('PUBSUB', 'NUMPAT')", &[]).await.contains("upgrade"));
 }
 
 #[tokio::test]
@@ -453,9 +531,10 @@ async fn key_events_tell_of_commands_other_writes_and_expiry_in_the_key_space_of
 #[tokio::test]
 async fn the_prefix_of_a_token_holds_for_channels_and_key_events() {
     let mut served = Served::new().await;
-    let tokens = [1, 2].map(|byte| access::token_of([byte; 32]));
+    let tokens = [1, 2, 3].map(|byte| access::token_of([byte; 32]));
     let line = |name, role, token| access::line(name, role, &["mine".to_owned()], token).expect("it can be written");
-    let lines = [line("app", Role::Write, &tokens[0]), line("reader", Role::Read, &tokens[1])];
+    let of_stranger = access::line("stranger", Role::Read, &[], &tokens[2]).expect("it can be written");
+    let lines = [line("app", Role::Write, &tokens[0]), line("reader", Role::Read, &tokens[1]), of_stranger];
     let guard = Arc::new(Guard::new(Access::parse(lines.join("\n").as_bytes()).expect("a good file")));
     served.serve_with(0, GatewayOptions { guard: Arc::clone(&guard), ..Default::default() }).await;
     let (mut app, mut reader, mut open) = (served.connect().await, served.connect().await, served.connect_to(0).await);
@@ -474,6 +553,13 @@ async fn the_prefix_of_a_token_holds_for_channels_and_key_events() {
     subscribe(&mut reader, "SUBSCRIBE mine").await;
     assert!(app.ask("PUBLISH mine 1").await.starts_with(':'));
     expect(&mut reader, &["message mine 1"]).await;
+    let mut stranger = served.connect().await;
+    stranger.ask(&format!("AUTH {}", tokens[2])).await;
+    subscribe(&mut stranger, "SUBSCRIBE other").await;
+    until(async || open.ask("PUBSUB NUMSUB other").await.contains(":1")).await;
+    let script = "local function ask(...) return redis.call('PUBSUB', ...) end \
+                  return {ask('NUMSUB', 'mine', 'other'), ask('CHANNELS'), ask('NUMPAT')}";
+    assert_eq!(eval(&mut app, script, &["mine"]).await, "[[\"mine\", :1, \"other\", :0], [\"mine\"], :0]");
     guard.replace(Access::parse(lines[0].as_bytes()).expect("a good file"));
     open.ask("PUBLISH mine 2").await;
     assert_eq!(reader.answer().await, "closed");

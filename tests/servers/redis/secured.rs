@@ -38,6 +38,9 @@ async fn tls_and_plain_connections_share_the_port_if_that_is_allowed() {
         let name = ServerName::try_from("localhost").expect("a name");
         let mut secured = Resp::over(connector.connect(name, stream).await.expect("a handshake"));
         assert_eq!(secured.ask("SET a 1").await, "OK");
+        // A long string leaves in gathered writes.
+        assert_eq!(secured.ask("SETRANGE long 300000 v").await, ":300001");
+        assert!(secured.ask("GET long").await == secured.ask("GETRANGE long 0 -1").await);
         let plain = served.connect().await.ask("GET a").await;
         let expected = if http { "\"1\"" } else { "!ERR this port speaks TLS only: use rediss://" };
         assert_eq!(plain, expected);

@@ -1,4 +1,5 @@
-//! Clients with caches hear of every change, or are disconnected. `tests/redis_clients/compare_newer.py` compares the modes with Redis'.
+//! Clients with caches hear of every change, or are disconnected. `tests/redis/replies/compare_newer.py` compares the
+//! modes with Redis'.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What the test programs and `tools/faults` share: clients, clusters, and bad networks.
+//! What the test programs and `tests/drills/faults` share: clients, clusters, and bad networks.
 
 #![allow(missing_docs, reason = "only tests use it, and its names say enough")]
 

@@ -5,7 +5,8 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use jumpgate_gateway::service::{
-    Answer, BoxFuture, Completion, Core, FeedItem, FeedSender, FeedSubscription, Health, Leadership,
+    Answer, BoxFuture, Completion, Core, FeedItem, FeedSender, FeedSubscription, Health, Leadership, Place,
+    SyncObstacle, SyncOutcome, SyncRequest,
 };
 use jumpgate_types::api::{
     AdminReport, AdminRequest, BatchPart, Change, ClusterStatus, ContentType, Decimal, Done, Error, EventKind,
@@ -24,6 +25,7 @@ pub struct MockCore {
     events: Mutex<Option<FeedSender>>,
     /// Whether a subscription may be confirmed.
     pub feed_open: watch::Sender<bool>,
+    sync_outcome: watch::Sender<Option<SyncOutcome>>,
 }
 
 /// The state that a test can set and read.
@@ -61,6 +63,10 @@ pub struct State {
     pub subscriptions: usize,
     /// The parts for returning viewers, one each. After them comes a gap.
     pub missed: Vec<FeedPart>,
+    /// The place of every key.
+    pub place: Option<Place>,
+    pub sync_obstacle: Option<SyncObstacle>,
+    pub sync_requests: Vec<SyncRequest>,
 }
 
 pub struct Stored {
@@ -77,11 +83,25 @@ impl MockCore {
             state: Mutex::new(state),
             events: Mutex::new(Some(FeedSender::new(FEED_EVENTS_MAX))),
             feed_open: watch::channel(true).0,
+            sync_outcome: watch::channel(Some(SyncOutcome::NoJournal)).0,
         })
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("no test panics with the lock held")
+    }
+
+    pub fn set_sync_obstacle(&self, obstacle: Option<SyncObstacle>) {
+        self.state().sync_obstacle = obstacle;
+    }
+
+    /// Sets how waits for the disks end. With `None` they last until an outcome is set, or until their timeout.
+    pub fn set_sync_outcome(&self, outcome: Option<SyncOutcome>) {
+        self.sync_outcome.send_replace(outcome);
+    }
+
+    pub fn sync_requests(&self) -> Vec<SyncRequest> {
+        self.state().sync_requests.clone()
     }
 
     /// Publishes an event without a request.
@@ -231,7 +251,7 @@ impl MockCore {
                 let is_last = items.len() <= limit as usize;
                 items.truncate(limit as usize);
                 let next_after = if is_last { None } else { items.last().map(|item| item.key.clone()) };
-                Ok(Response::Page(Page { items, next_after, degraded: false }))
+                Ok(Response::Page(Page { items, next_after, degraded: state.degraded }))
             }
         }
     }
@@ -268,6 +288,24 @@ pub fn complete(mut completion: Completion, result: Result<Response, Error>) {
 }
 
 impl Core for MockCore {
+    fn sync_journals(&self, request: SyncRequest) -> BoxFuture<'static, SyncOutcome> {
+        let timeout = request.timeout.unwrap_or(std::time::Duration::MAX);
+        let mut outcomes = self.sync_outcome.subscribe();
+        self.state().sync_requests.push(request);
+        Box::pin(async move {
+            let outcome = tokio::time::timeout(timeout, outcomes.wait_for(Option::is_some)).await;
+            outcome.ok().and_then(|outcome| *outcome.ok()?).unwrap_or(SyncOutcome::TimedOut { disks: 0 })
+        })
+    }
+
+    fn place(&self, _key: &Key) -> Option<Place> {
+        self.state().place
+    }
+
+    fn sync_obstacle(&self, _partition: PartitionId) -> Option<SyncObstacle> {
+        self.state().sync_obstacle
+    }
+
     fn submit(&self, request: Request) -> Answer {
         let mut state = self.state();
         state.requests.push(request.clone());

@@ -352,6 +352,14 @@ impl Cluster {
         Http::new(self.port(node))
     }
 
+    /// The value of a node's metric. `series` is its name with its labels, as `/metrics` prints them.
+    pub fn metric(&self, node: usize, series: &str) -> u64 {
+        let page = self.http(node).ask("GET /metrics", b"").expect("it answers");
+        let text = String::from_utf8(page.body).expect("text");
+        let line = text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
+        line.unwrap_or_else(|| panic!("no {series} in {text}")).parse().expect("a number")
+    }
+
     /// All gateways as an argument for the command line.
     pub fn urls(&self) -> String {
         self.config.nodes.iter().map(|node| node.advertise.as_str()).collect::<Vec<_>>().join(",")
@@ -487,6 +495,13 @@ pub fn put(client: &mut Http, key: &str, value: &[u8]) -> u64 {
         assert!(matches!(answer.status, 201 | 204) || answer.is_for_a_moment(), "PUT {key}: {answer:?}");
         (!answer.is_for_a_moment()).then(|| answer.version())
     })
+}
+
+/// The resident memory of a process; `None` if it has ended.
+pub fn resident_bytes(process: u32) -> Option<u64> {
+    let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }
 
 /// Reads a value with retries; `None` without such a key.

@@ -18,15 +18,17 @@ impl Scratch {
         Self::below(&std::env::temp_dir())
     }
 
-    /// A folder on tmpfs, and one on a disk; `None` if this machine's temporary files aren't on a disk.
+    /// A folder on tmpfs, and one on a disk. Some systems have /tmp in memory, but keep /var/tmp on a disk.
     #[allow(dead_code, reason = "not every test asks for all of it")]
-    pub fn in_memory_and_on_disk() -> Option<[Self; 2]> {
+    pub fn in_memory_and_on_disk() -> [Self; 2] {
         let is_in_memory = |folder: &Path| {
             let shown = std::process::Command::new("stat").args(["-f", "-c", "%T"]).arg(folder).output();
             shown.is_ok_and(|shown| shown.stdout == b"tmpfs\n")
         };
         let memory = Path::new("/dev/shm");
-        (is_in_memory(memory) && !is_in_memory(&std::env::temp_dir())).then(|| [Self::below(memory), Self::new()])
+        assert!(is_in_memory(memory), "this test needs a tmpfs at /dev/shm");
+        let disk = [std::env::temp_dir(), PathBuf::from("/var/tmp")].into_iter().find(|folder| !is_in_memory(folder));
+        [Self::below(memory), Self::below(&disk.expect("this test needs a TMPDIR on a disk"))]
     }
 
     fn below(parent: &Path) -> Self {

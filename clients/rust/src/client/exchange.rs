@@ -20,6 +20,10 @@ use super::{ClientError, Failure, GatewayUrl, Inner};
 /// Redirects that one attempt follows. The leader may change once or twice meanwhile; more are a loop.
 const REDIRECTS_MAX: usize = 3;
 
+/// How often a request is tried again if its connection has ended before it. hyper drops the reason in that case, such
+/// as a refused certificate, and the next connection usually shows it.
+const RECONNECTS_MAX: usize = 5;
+
 /// The largest accepted answer: the longest string. A page of values in base64 whose keys are all written in escapes is shorter.
 const BODY_BYTES_MAX: usize = limits::STRING_BYTES_MAX;
 
@@ -234,7 +238,7 @@ impl Inner {
         Err(Failure::Definite(ClientError::NoAnswer { url: root_of(&uri), reason }))
     }
 
-    async fn send(&self, call: &Call, uri: &Uri, until: Instant) -> Result<Response<Incoming>, Failure> {
+    fn request_for(&self, call: &Call, uri: &Uri) -> Request<Full<Bytes>> {
         let mut request = Request::new(Full::new(call.body.clone()));
         *request.method_mut() = call.method.clone();
         *request.uri_mut() = uri.clone();
@@ -244,13 +248,25 @@ impl Inner {
         if let Some(authorization) = &self.authorization {
             request.headers_mut().insert(AUTHORIZATION, authorization.clone());
         }
+        request
+    }
+
+    async fn send(&self, call: &Call, uri: &Uri, until: Instant) -> Result<Response<Incoming>, Failure> {
         let started = Instant::now();
-        match timeout_at(until, self.http.request(request)).await {
+        let mut answer = timeout_at(until, self.http.request(self.request_for(call, uri))).await;
+        for _ in 0..RECONNECTS_MAX {
+            if !matches!(&answer, Ok(Err(error)) if is_unsent(error)) {
+                break;
+            }
+            answer = timeout_at(until, self.http.request(self.request_for(call, uri))).await;
+        }
+        match answer {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => {
                 let reason = match refusal_of_certificate(&error) {
                     Some(reason) => reason,
                     None if error.is_connect() => root_cause(&error),
+                    None if is_unsent(&error) => "it has closed the connection before the request".to_owned(),
                     None => return Err(call.unanswered(root_of(uri), root_cause(&error))),
                 };
                 Err(Failure::Definite(ClientError::Unreachable { urls: root_of(uri), reason }))
@@ -258,6 +274,12 @@ impl Inner {
             Err(_) => Err(call.unanswered(root_of(uri), silence(started))),
         }
     }
+}
+
+/// Whether the connection ended before it took the request. hyper calls such a request canceled.
+fn is_unsent(error: &(dyn std::error::Error + 'static)) -> bool {
+    let mut causes = std::iter::successors(Some(error), |cause| cause.source());
+    causes.any(|cause| cause.downcast_ref().is_some_and(hyper::Error::is_canceled))
 }
 
 /// Reads the body of a response. The body must be complete at `complete_at`, and each part must come within half of the
@@ -303,7 +325,27 @@ pub(super) fn root_of(uri: &Uri) -> String {
 
 #[cfg(test)]
 mod tests {
+    use hyper::client::conn::http1::handshake;
+    use hyper_util::rt::TokioIo;
+    use tokio::io::AsyncReadExt as _;
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_request_is_unsent_only_if_its_connection_has_ended_before() {
+        let request = || Request::new(Full::new(Bytes::new()));
+
+        let (ours, _theirs) = tokio::io::duplex(1024);
+        let (mut sender, connection) = handshake(TokioIo::new(ours)).await.expect("HTTP/1 needs no answer");
+        drop(connection);
+        assert!(is_unsent(&sender.send_request(request()).await.expect_err("there is no connection")));
+
+        let (ours, mut theirs) = tokio::io::duplex(1024);
+        let (mut sender, connection) = handshake(TokioIo::new(ours)).await.expect("HTTP/1 needs no answer");
+        let closes_after_a_byte = async move { theirs.read_u8().await };
+        let (answer, ..) = tokio::join!(sender.send_request(request()), connection, closes_after_a_byte);
+        assert!(!is_unsent(&answer.expect_err("nobody answers")));
+    }
 
     #[test]
     fn unknown_outcome_is_mentioned_once_in_the_error() {

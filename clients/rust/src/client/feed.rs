@@ -42,6 +42,10 @@ pub struct Feed {
 }
 
 impl Feed {
+    /// Given as `since`, it makes a feed begin with the present keys: `gap`, a `snapshot` of each key, `live`, and then
+    /// the changes. A change may be older than its key's snapshot, so compare their versions. It needs a node of 0.7.0.
+    pub const FROM_SNAPSHOT: &'static str = "0";
+
     fn new(socket: WebSocketStream<Socket>, url: String) -> Self {
         let mut pings = tokio::time::interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -102,6 +106,16 @@ impl Feed {
     fn ended(&self, reason: String) -> ClientError {
         ClientError::FeedEnded { url: self.url.clone(), reason }
     }
+}
+
+/// Explains `failure` if it is how releases up to 0.6.0 refuse [`Feed::FROM_SNAPSHOT`]: as a bad cursor.
+pub(super) fn lacks_snapshots(failure: &Failure) -> Option<ClientError> {
+    let Failure::Final(error @ ClientError::Refused { url, problem }) = failure else { return None };
+    if !error.is_problem("bad-request") {
+        return None;
+    }
+    let detail = "a feed that begins with the present keys needs a node of 0.7.0 or later; upgrade this one".to_owned();
+    Some(ClientError::Refused { url: url.clone(), problem: Box::new(ProblemJson { detail, ..(**problem).clone() }) })
 }
 
 /// Why a feed could not be opened.

@@ -410,12 +410,12 @@ impl Client {
     }
 
     /// The changes of keys that begin with `prefix`. They start now, or after the cursor `since` of an earlier event.
-    /// `values` adds the new values.
+    /// With [`Feed::FROM_SNAPSHOT`] as `since`, the present keys come first. `values` adds the new values.
     ///
     /// # Errors
     /// If no gateway opened its feed in time, or `since` is not a cursor.
     pub async fn watch(&self, prefix: &str, values: bool, since: Option<&str>) -> Result<Feed, ClientError> {
-        self.watch_at(format!("/v1/feed?prefix={}", encode_query(prefix)), values, since).await
+        self.watch_at(Scope::Text, prefix.as_bytes(), "", values, since).await
     }
 
     /// Like [`Client::watch`], for the keys of `scope`, and with a `change` for each write to a collection.
@@ -430,11 +430,20 @@ impl Client {
         values: bool,
         since: Option<&str>,
     ) -> Result<Feed, ClientError> {
-        self.watch_at(format!("{}/feed?prefix={}&collections=true", scope.root(), encode_query(prefix)), values, since)
-            .await
+        self.watch_at(scope, prefix, "&collections=true", values, since).await
     }
 
-    async fn watch_at(&self, mut target: String, values: bool, since: Option<&str>) -> Result<Feed, ClientError> {
+    async fn watch_at(
+        &self,
+        scope: Scope,
+        prefix: &[u8],
+        more_query: &str,
+        values: bool,
+        since: Option<&str>,
+    ) -> Result<Feed, ClientError> {
+        let mut target = format!("{}/feed?prefix={}{more_query}", scope.root(), encode_query(prefix));
+        // Apart from the cursor, only a prefix that is too long makes this a bad request.
+        let may_be_too_new = since == Some(Feed::FROM_SNAPSHOT) && prefix.len() <= scope.name_bytes_max();
         if values {
             target.push_str("&values=true");
         }
@@ -449,6 +458,12 @@ impl Client {
                     self.inner.remember(gateway, &uri);
                     return Ok(feed);
                 }
+                Err(failure) if may_be_too_new => match feed::lacks_snapshots(&failure) {
+                    Some(error) if rounds.is_round_over() => return Err(error),
+                    // During an upgrade, the next gateway may be newer.
+                    Some(error) => rounds.failed(Failure::Definite(error))?,
+                    None => rounds.failed(failure)?,
+                },
                 Err(failure) => rounds.failed(failure)?,
             }
         }

@@ -139,8 +139,19 @@ impl Stream {
 
     /// Removes a consumer. Its entries are no longer pending.
     pub fn remove_consumer(&mut self, group: NameHash, consumer: NameHash) {
-        let before = self.clone();
-        before.pending(group, Some(consumer), StreamId::ALL).for_each(|it| _ = self.acknowledge(group, it.id));
+        let owned = self.ranks(Part::Owned, &[group.0, consumer.0]);
+        if !owned.is_empty() {
+            let of_group = Part::Pending.address(&[group.0]);
+            let pending_address = |row: Row<'_>| {
+                let mut address = [0; 1 + 2 * size_of::<u128>()];
+                address[..of_group.len()].copy_from_slice(&of_group);
+                address[of_group.len()..].copy_from_slice(&last_number(&row).to_be_bytes());
+                address
+            };
+            let pending: Vec<_> = self.rows_at(owned.clone()).map(pending_address).collect();
+            self.0.remove_ranks(owned);
+            self.0.remove_rows(&pending);
+        }
         self.0.remove_row(&Part::Consumer.address(&[group.0, consumer.0]));
     }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use jumpgate_collections::{ChangedRows, Head, LongString, RowChanges};
 use jumpgate_types::api::{CollectionId, Key};
 use jumpgate_types::base::rule::{Rule, is_enforced};
+use jumpgate_types::redis::Publication;
 
 use super::{Draft, Entry};
 use crate::edit::{Record, State, Ttl};
@@ -30,6 +31,12 @@ impl Draft<'_> {
             changes.push((key.clone(), std::mem::take(&mut entry.state)));
         }
         (changes, rows)
+    }
+
+    /// Takes the publications up to the last large message, which fits into no pack.
+    pub(crate) fn take_unpackable(&mut self) -> Vec<Publication> {
+        let count = self.published.iter().rposition(Publication::is_large).map_or(0, |last| last + 1);
+        self.published.drain(..count).collect()
     }
 
     /// Packs all changes and publications. Where a collection's head was replaced, a delete of its rows is added.

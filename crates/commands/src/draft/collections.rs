@@ -211,17 +211,21 @@ mod tests {
     use crate::testing::Store;
 
     /// `#` stands for a digit. Some commands fail after they have changed a member, and some change nothing.
-    const COMMANDS: [&str; 24] = [
+    const COMMANDS: [&str; 28] = [
         "hset h f# v# f# v#",
         "hset h f# v# f# a-value-that-is-too-long",
         "hincrby h f# 1",
         "hdel h f#",
         "hgetall h",
         "sadd s m# m#",
+        "sadd s m# m# m# m# m#",
         "srem s m#",
         "smove s s m#",
         "zadd z # m# # m#",
         "zadd z # m# 1 a-member-that-is-too-long",
+        "zadd z gt ch # m# # m# # m# # m#",
+        "zadd z # m# # m# # m# 1 a-member-that-is-too-long",
+        "zremrangebyrank z # -#",
         "zpopmin z",
         "rpush l # # # # #",
         "lpush l # # # #",

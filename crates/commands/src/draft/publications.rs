@@ -1,8 +1,10 @@
 //! The messages and key events of a draft, in the order of its commands. Undoing a step takes back its publications, too.
 
-use jumpgate_types::api::Key;
-use jumpgate_types::base::Blob;
-use jumpgate_types::redis::{EventClass, Failure, Message, Publication, Reply};
+use std::ops::Bound;
+
+use jumpgate_types::api::{self, Key};
+use jumpgate_types::base::{Blob, Feature};
+use jumpgate_types::redis::{EventClass, Failure, Message, Publication, Reply, TopicKind};
 
 use super::Draft;
 use crate::edit::Edit;
@@ -38,7 +40,11 @@ impl Draft<'_> {
     pub(crate) fn publish(&mut self, message: Message) -> Result<u64, Failure> {
         self.check_may_write()?;
         self.check_reaches(&message.channel)?;
-        self.check_size(message.payload.len())?;
+        if message.is_large() && self.environment.level.has(Feature::LargeMessages) {
+            self.check_large_message(message.payload.len())?;
+        } else {
+            self.check_size(message.payload.len())?;
+        }
         let is_sharded = message.is_sharded;
         let channel = message.channel.clone();
         let publication = Publication::Message(message);
@@ -47,6 +53,16 @@ impl Draft<'_> {
         self.add_publication(publication);
         self.totals.changes += 1;
         Ok(count)
+    }
+
+    /// A large message has the limit of a string. Each copy holds it for a moment, so it needs the room of an overwrite.
+    #[cold]
+    fn check_large_message(&self, bytes: usize) -> Result<(), Failure> {
+        self.check_string(bytes)?;
+        if (self.totals.published_bytes + bytes) as u64 > self.environment.room.written_bytes {
+            return Err(api::Error::MemoryFull { bytes_max: 0 }.into());
+        }
+        Ok(())
     }
 
     /// Counts the subscriptions that match `channel`. The draft matches the patterns and spends the work, so that a run with
@@ -68,6 +84,21 @@ impl Draft<'_> {
             }
             after = reached;
         }
+    }
+
+    /// Up to `count` channels or patterns from `start` on, with the numbers of their subscribers at all nodes.
+    pub(crate) fn topics(
+        &mut self,
+        kind: TopicKind,
+        start: Bound<Blob>,
+        count: usize,
+    ) -> Result<Vec<(Blob, u64)>, Failure> {
+        let found = self.source.ask(Query::Topics { kind, start, count }).map_err(|halt| self.halt(halt))?;
+        let Found::Topics(page) = found else { return Ok(Vec::new()) };
+        // The names are shared with the source, but a script copies them.
+        let bytes = page.iter().map(|(name, _)| size_of::<Reply>() + name.len()).sum();
+        self.spend(1 + page.len(), bytes)?;
+        Ok(page)
     }
 
     #[inline]

@@ -8,7 +8,7 @@ use std::ops::Range;
 use jumpgate_collections::LongString;
 use jumpgate_types::api::string_parts::Piece;
 use jumpgate_types::api::{ContentType, Key};
-use jumpgate_types::base::{Blob, Level};
+use jumpgate_types::base::{Blob, Feature};
 use jumpgate_types::redis::{Failure, Reply};
 
 use super::{Draft, Entry};
@@ -91,7 +91,7 @@ impl Draft<'_> {
     /// Prepares the comparison of `digest` with that of `key`. As in Redis, its length matters only if there is a string.
     #[cold]
     pub(super) fn check_digest(&mut self, key: &Key, digest: &[u8]) -> Result<(), Failure> {
-        self.check_command("ifdeq or ifdne", Level::SIXTH)?;
+        self.check_command("ifdeq or ifdne", Feature::Redis8Options.level())?;
         match self.read(key)?.filter(|record| record.kind().is_none()).map(Record::string_bytes) {
             Some(_) if digest.len() != DIGEST_DIGITS => {
                 Err(Failure::generic(format!("must be exactly {DIGEST_DIGITS} hexadecimal characters")))
@@ -110,7 +110,9 @@ impl Draft<'_> {
     }
 
     pub(super) fn may_cut_strings(&self) -> bool {
-        self.environment.level >= Level::FOURTH && self.environment.collection_number.is_some() && !self.is_hidden()
+        self.environment.level.has(Feature::LongStrings)
+            && self.environment.collection_number.is_some()
+            && !self.is_hidden()
     }
 
     /// Applies `edit` if the string of `key` is long, or becomes so. Otherwise it does nothing.

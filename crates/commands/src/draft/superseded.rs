@@ -6,7 +6,7 @@
 
 use jumpgate_collections::{Collection, LongString};
 use jumpgate_types::api::Key;
-use jumpgate_types::base::Level;
+use jumpgate_types::base::Feature;
 use jumpgate_types::base::rule::{Rule, forbids};
 
 use super::{Draft, Entry, RECORD_BYTES};
@@ -16,7 +16,7 @@ use crate::source::Halt;
 impl Draft<'_> {
     /// Keeps the changes so far apart from later ones.
     pub(crate) fn seal_changes(&mut self) {
-        if forbids(Rule::TransactionsStayApart, self.environment.level >= Level::SIXTH) {
+        if forbids(Rule::TransactionsStayApart, self.environment.level.has(Feature::PipelinedTransactions)) {
             self.sealed_at = self.totals.changes;
         }
     }

@@ -34,9 +34,13 @@ fn murmur_hash_64a(bytes: &[u8]) -> u64 {
 
 /// The number of different elements that most likely has led to these ranks.
 pub(super) fn count(registers: &[u8]) -> u64 {
-    let mut histogram = [0_u32; 256];
-    registers.iter().for_each(|rank| histogram[usize::from(*rank)] += 1);
-    let (all, with_rank) = (REGISTERS as f64, |rank: usize| f64::from(histogram[rank]));
+    // Neighbours often have one rank. With one counter for it, each addition would wait for the last.
+    let mut histograms = [[0_u32; 256]; 4];
+    for four in registers.as_chunks::<4>().0 {
+        histograms.iter_mut().zip(four).for_each(|(histogram, rank)| histogram[usize::from(*rank)] += 1);
+    }
+    let with_rank = |rank: usize| f64::from(histograms.iter().map(|histogram| histogram[rank]).sum::<u32>());
+    let all = REGISTERS as f64;
     let saturated = all * tau((all - with_rank(RANK_BITS + 1)) / all);
     let sum = (1..=RANK_BITS).rfold(saturated, |sum, rank| (sum + with_rank(rank)) / 2.0);
     (0.5 / LN_2 * all * all / (sum + all * sigma(with_rank(0) / all))).round() as u64

@@ -128,9 +128,9 @@ impl Sketch {
         match &self.registers {
             Registers::Sparse(sparse) => sparse.ranks().for_each(|(index, rank)| raise(&mut registers[index], rank)),
             Registers::Dense(dense) => {
-                for (four, packed) in registers.chunks_exact_mut(4).zip(dense.as_chunks().0) {
-                    four.iter_mut().zip(unpack(*packed)).for_each(|(register, rank)| raise(register, rank));
-                }
+                // Unpacking first lets the processor compare many registers at once.
+                let ranks: Vec<[u8; 4]> = dense.as_chunks().0.iter().map(|packed| unpack(*packed)).collect();
+                registers.iter_mut().zip(ranks.as_flattened()).for_each(|(register, rank)| raise(register, *rank));
             }
         }
     }
@@ -174,7 +174,8 @@ fn raise_dense(dense: &mut [u8], index: usize, rank: u8) -> bool {
 }
 
 const fn unpack([first, second, third]: [u8; 3]) -> [u8; 4] {
-    [first & 0x3F, (first >> 6 | second << 2) & 0x3F, (second >> 4 | third << 4) & 0x3F, third >> 2]
+    let bits = u32::from_le_bytes([first, second, third, 0]);
+    (bits & 0x3F | bits << 2 & 0x3F00 | bits << 4 & 0x3F_0000 | bits << 6 & 0x3F00_0000).to_le_bytes()
 }
 
 const fn pack([first, second, third, fourth]: [u8; 4]) -> [u8; 3] {

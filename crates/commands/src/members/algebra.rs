@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use jumpgate_collections::{Item, LargeSet, MergedSet, Set, SortedSet, Typed as _};
 use jumpgate_types::api::Key;
-use jumpgate_types::base::Level;
+use jumpgate_types::base::Feature;
 use jumpgate_types::redis::{Failure, Reply};
 
 use super::{
@@ -150,7 +150,7 @@ pub(crate) fn of_sorted_sets(
     combination.read(args, draft, keys.clone(), true)?;
     combination.parse_options(args, keys.end, output)?;
     if let Aggregate::Count = combination.aggregate {
-        draft.check_command("aggregate count", Level::SIXTH)?;
+        draft.check_command("aggregate count", Feature::Redis8Options.level())?;
         combination.operands.iter_mut().for_each(|operand| operand.ignores_scores = true);
     }
     if operation == Operation::Union && matches!(output, Output::Store(_)) {

@@ -1,7 +1,7 @@
 //! `HSCAN`, `SSCAN` and `ZSCAN`. Their cursors need no memory on the server, and are valid on any copy.
 
 use jumpgate_types::api::CollectionKind;
-use jumpgate_types::base::Level;
+use jumpgate_types::base::Feature;
 use jumpgate_types::redis::{Failure, Reply};
 
 use super::{Member, Members, READ_PER_WORK, Value, spend_on_items, text};
@@ -23,7 +23,7 @@ pub(crate) fn scan<T: Members>(args: Args<'_>, draft: &mut Draft<'_>) -> Result<
     if members.count() == 0 {
         return Ok(page(0, Vec::new()));
     }
-    let takes_novalues = T::KIND == CollectionKind::Hash && draft.environment().level >= Level::FOURTH;
+    let takes_novalues = T::KIND == CollectionKind::Hash && draft.environment().level.has(Feature::Redis7Options);
     let (pattern, count, has_values) = parse_options(args, takes_novalues)?;
     let work = count.min(members.count()) / READ_PER_WORK;
     draft.spend(work + pattern.len() / 64, pattern.len() * PATTERN_BYTES_PER_BYTE)?;

@@ -123,6 +123,24 @@ fn scores_change_as_the_options_say() {
 }
 
 #[test]
+fn repeated_members_count_in_the_order_of_the_arguments() {
+    check(
+        "zadd z 1 a 2 b 3 c 4 a 0 b -> :3
+        zadd z ch 5 a 4 a 4 a 3 c 7 d -> :3
+        zadd z gt ch 9 b 8 b 10 b 1 a -> :2
+        zadd z nx 1 e 2 e 0 a 0 b -> :1
+        zadd z xx lt ch 1 f 6 d 5 d 8 d -> :2
+        zrange z 0 -1 withscores -> [(e ,1) (c ,3) (a ,4) (d ,5) (b ,10)]
+        zadd none xx 1 a 2 b 3 c 4 d -> :0
+        exists none -> :0
+        sadd s 3 1 3 2 1 -> :3
+        sadd s 4 4 3 2 -> :1
+        smembers s -> ~[1 2 3 4]",
+    );
+    filled(2 * super::MERGED_AT_ONCE + 1).check("scard s -> :8193 \n zcard z -> :8193 \n zrank z m8192 -> :8192");
+}
+
+#[test]
 fn ranges_are_found_by_rank_score_and_text_from_both_ends() {
     check(
         "zadd z 1 a 2 b 2 c 3 d 4 e -> :5

@@ -86,7 +86,7 @@ pub(super) fn remove(args: Args<'_>, draft: &mut Draft<'_>, by: By, event: &'sta
 pub(super) fn remove_ranks(
     draft: &mut Draft<'_>,
     key: &Key,
-    set: SortedSet,
+    mut set: SortedSet,
     ranks: Range<usize>,
     event: &'static str,
 ) -> Result<(), Failure> {
@@ -98,12 +98,10 @@ pub(super) fn remove_ranks(
         let rest = members::collect_sorted_set(draft, kept.map(|(member, score)| (member.bytes(), score)))?;
         return members::save(draft, event, key, rest);
     }
-    let mut rest = set.clone();
-    for (member, _) in set.range(ranks) {
-        members::spend_on_change(draft, member.len())?;
-        rest.remove(&member);
-    }
-    members::save(draft, event, key, rest)
+    drop(kept);
+    set.range(ranks.clone()).try_for_each(|(member, _)| members::spend_on_change(draft, member.len()))?;
+    set.remove_range(ranks);
+    members::save(draft, event, key, set)
 }
 
 impl<'a> Query<'a> {

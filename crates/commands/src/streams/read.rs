@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jumpgate_collections::{Group, Pending, Stream, StreamId};
 use jumpgate_types::api::Key;
-use jumpgate_types::base::{Level, limits};
+use jumpgate_types::base::{Feature, limits};
 use jumpgate_types::redis::{Failure, Reply, Words};
 
 use super::groups::{self, Visit};
@@ -202,7 +202,7 @@ pub(super) fn read(args: Args<'_>, draft: &mut Draft<'_>, has_group: bool) -> Re
     for nth in read.keys.clone() {
         let key = args.key(nth)?;
         let (stream, id) = (draft.view(&key)?, args.get(nth + read.keys.len()));
-        let is_last = id == b"+" && !has_group && draft.environment().level >= Level::FOURTH;
+        let is_last = id == b"+" && !has_group && draft.environment().level.has(Feature::Redis7Options);
         starts.push((if is_last { Some(before_last(&stream)) } else { read.start(&stream, &key, id)? }, key));
     }
     let entries_per_stream = if read.count == 0 { usize::MAX } else { read.count };

@@ -1,4 +1,4 @@
-//! Transcripts of the commands on streams. tests/redis_clients compares many more with a real server.
+//! Transcripts of the commands on streams. tests/redis compares many more with a real server.
 
 use jumpgate_collections::with_tiny_trees;
 use jumpgate_types::redis::{Reply, Step, Words};

@@ -1,7 +1,7 @@
 //! The options by which `XADD` and `XTRIM` trim a stream, and which entries they remove.
 
 use jumpgate_collections::{Group, Stream, StreamId};
-use jumpgate_types::base::Level;
+use jumpgate_types::base::Feature;
 use jumpgate_types::redis::Failure;
 
 use super::deletion::{References, is_needed};
@@ -70,7 +70,7 @@ impl Trim {
     /// Refuses options that don't fit together.
     pub(super) fn check(&self, needs_threshold: bool, draft: &mut Draft<'_>) -> Result<(), Failure> {
         if self.references.is_some() {
-            draft.check_command("keepref, delref or acked", Level::SIXTH)?;
+            draft.check_command("keepref, delref or acked", Feature::Redis8Options.level())?;
         }
         match (self.threshold, self.limit) {
             (None, Some(1..)) => Err(syntax("LIMIT cannot be used without specifying a trimming strategy")),

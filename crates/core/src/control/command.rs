@@ -3,11 +3,12 @@
 use bincode::{Decode, Encode};
 use jumpgate_types::api::Recovered;
 use jumpgate_types::base::{
-    ClusterId, Epoch, InSyncChange, KeyHash, Level, LogIndex, NodeId, PartitionId, Slot, SlotSet, Version, limits,
+    ClusterId, Epoch, Feature, InSyncChange, KeyHash, Level, LogIndex, NodeId, PartitionId, Slot, SlotSet, Version,
+    limits,
 };
 
-use super::Promise;
 use super::last_sets::{JournalProgress, LastSets, TakenCopy};
+use super::{Force, Promise};
 use crate::placement::Layout;
 
 /// One decision. Nodes judge a command when they *apply* it, not when it is appended: the state may have changed in
@@ -16,7 +17,7 @@ use crate::placement::Layout;
 /// The position of a variant decides its encoding. So new commands go to the end, each with its level
 /// ([`Command::level`]).
 ///
-/// Four commands [found a cluster](crate::founding): [`Self::Found`], [`Self::Resume`], [`Self::Restore`] and
+/// Four commands [found a cluster](crate::recovery::founding): [`Self::Found`], [`Self::Resume`], [`Self::Restore`] and
 /// [`Self::RestoreWithLastSets`]. Only the first of them in a log has an effect.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Command {
@@ -102,7 +103,8 @@ pub enum Command {
     Promise(Promise),
     /// Like [`Self::Restore`]. The partitions that begin without a copy wait for the holders in their last sets.
     RestoreWithLastSets(Box<Restoration>, LastSets),
-    /// Notes how far the nodes' journals are, and since when partitions have been waiting.
+    /// Notes how far the nodes' journals are, and since when partitions have been waiting. From level 7 on it
+    /// dismisses the stand-ins that have waited for those journals.
     NoteJournals {
         /// The cluster's clock.
         clock_ms: u64,
@@ -113,6 +115,8 @@ pub enum Command {
     Revive(Vec<Revival>),
     /// Replaces the zones and the chosen primaries. It may come before the founding.
     SetLayout(Layout),
+    /// Records the last force in the history of the cluster that is about to be founded.
+    SetForce(Option<Force>),
 }
 
 /// The decision with what a partition without a primary continues.
@@ -281,12 +285,17 @@ impl Command {
             | Self::AcceptLoss
             | Self::ChangeInSync(_)
             | Self::Stopping { .. } => Level::FIRST,
-            Self::RaiseLevel { .. } | Self::Resume { .. } => Level::SECOND,
-            Self::Restore(_) => Level::FOURTH,
-            Self::Promise(_) => Level::FIFTH,
-            Self::RestoreWithLastSets(..) | Self::NoteJournals { .. } | Self::Revive(_) | Self::SetLayout(_) => {
-                Level::SIXTH
+            Self::RaiseLevel { .. } => Feature::Upgrades.level(),
+            Self::Resume { .. } => Feature::KeptFiles.level(),
+            Self::Restore(_) => Feature::Journals.level(),
+            Self::Promise(_) => Feature::Promises.level(),
+            Self::NoteJournals { journals, .. } if has_journal_off(journals.as_slice()) => {
+                Feature::StandInsAwaitDisks.level()
             }
+            Self::RestoreWithLastSets(..) | Self::NoteJournals { .. } => Feature::LastSets.level(),
+            Self::Revive(_) => Feature::Revivals.level(),
+            Self::SetLayout(_) => Feature::Layouts.level(),
+            Self::SetForce(_) => Feature::Succession.level(),
         }
     }
 
@@ -307,7 +316,7 @@ impl Command {
             Self::Found { settings, founders, .. } => settings.is_sound() && are_sound(founders),
             Self::NodeUp { node } | Self::NodeDown { node, .. } | Self::Stopping { node } => is_sound(node),
             Self::Recover { survivors } => are_sound(survivors),
-            Self::RaiseLevel { to } => *to > Level::FIRST,
+            Self::RaiseLevel { to } => to.has(Feature::Upgrades),
             Self::Resume { settings, founders, in_sync, complete, .. } => {
                 resumes(settings, founders, [in_sync, complete])
             }
@@ -319,11 +328,22 @@ impl Command {
             Self::Revive(revivals) => revivals.iter().all(Revival::is_sound),
             Self::SetLayout(layout) => layout.is_sound(),
             // Any set of slots is valid.
-            Self::SetRoster { .. } | Self::AcceptLoss | Self::Promise(_) => true,
+            Self::SetRoster { .. } | Self::AcceptLoss | Self::Promise(_) | Self::SetForce(_) => true,
             // Each change is checked when it is applied.
             Self::ChangeInSync(_) => true,
         }
     }
+}
+
+/// Whether some node has said that it has no journal.
+const fn has_journal_off(mut journals: &[(NodeId, JournalProgress)]) -> bool {
+    while let [(_, progress), rest @ ..] = journals {
+        if matches!(progress, JournalProgress::Off) {
+            return true;
+        }
+        journals = rest;
+    }
+    false
 }
 
 /// The settings that a cluster is founded with.

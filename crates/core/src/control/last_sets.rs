@@ -58,6 +58,8 @@ pub enum JournalProgress {
     Synced(LogIndex),
     /// It doesn't keep up. `WAITAOF` goes on without it, so none of its copies is current.
     Behind,
+    /// The node has no journal. From level 7 on.
+    Off,
 }
 
 /// The last set of one partition.
@@ -235,6 +237,13 @@ impl LastSets {
             _ => progress,
         };
         self.journals.insert(slot, progress);
+    }
+
+    /// Notes that `slot` has another process, which may have a journal although the one before had none.
+    pub(crate) fn note_new_process(&mut self, slot: Slot) {
+        if self.journals.get(&slot) == Some(&JournalProgress::Off) {
+            self.journals.remove(&slot);
+        }
     }
 
     fn set_mut(&mut self, partition: PartitionId) -> &mut LastSet {

@@ -7,7 +7,8 @@
 //!    these slots has left the cluster, it can never decide anything again.
 //! 2. The electorate changes by one slot at a time, and only after a majority has the change on its disks. So any
 //!    majority of *holders*, the nodes with a promise on their disks, knows an electorate that overlaps the real one.
-//! 3. A cluster serves only after a majority has its run number on its disks. So later runs have higher numbers.
+//! 3. A cluster that leaves nodes out by itself serves only after a majority has its run number on its disks. So later
+//!    runs have higher numbers.
 //! 4. A node whose journal fails deletes its promise. So any majority of holders has a journal from the end of the last
 //!    run.
 //!
@@ -48,6 +49,12 @@ impl Promise {
     /// A cluster that an operator has forced on adds this to its run number. The nodes that it has left out may found
     /// clusters of their own, and must not outrank it silently.
     pub const FORCED_LEAP: u64 = 1 << 20;
+
+    /// Whether `run` came after `earlier`. Across a forced leap that is unknown: the nodes that were left out may have
+    /// run for longer.
+    pub(crate) fn is_later_run(run: u64, earlier: u64) -> bool {
+        (1..Self::FORCED_LEAP / 2).contains(&run.saturating_sub(earlier))
+    }
 
     /// The number of the run after `run`.
     pub(crate) fn next_run(run: u64, is_forced: bool) -> u64 {

@@ -7,6 +7,7 @@
 //! The *owners* of a partition are the nodes that should hold it. A *stand-in* is another node that gets a copy while
 //! owners are down, so that writes still reach `min_copies` nodes, and the copies still span two zones.
 
+mod dismissal;
 mod founding;
 mod revival;
 mod snapshot;
@@ -21,12 +22,13 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{
-    Epoch, InSyncChange, KeyHash, Level, LogIndex, NodeId, PartitionId, PartitionRecord, PartitionTable, Reserve, Slot,
-    SlotSet, limits,
+    Epoch, Feature, InSyncChange, KeyHash, Level, LogIndex, NodeId, PartitionId, PartitionRecord, PartitionTable,
+    Reserve, Slot, SlotSet, limits,
 };
 
 pub use self::revival::Revived;
-use super::{Command, Electorate, LastSets, Origin, Promise, Recovery, Roster, Settings};
+pub(crate) use self::revival::revivals_between;
+use super::{Command, Electorate, Force, LastSets, Origin, Promise, Recovery, Roster, Settings};
 use crate::placement::{Layout, PlacementMap};
 
 /// No real cluster reaches such epochs, change numbers or indices. Counting on from this limit can't overflow.
@@ -55,6 +57,7 @@ pub struct ControlState {
     last_sets: LastSets,
     revived: Revived,
     layout: Arc<Layout>,
+    force: Option<Force>,
 }
 
 /// The node registered in one slot.
@@ -166,6 +169,7 @@ impl ControlState {
             Command::NoteJournals { clock_ms, journals } => self.on_journals(*clock_ms, journals),
             Command::Revive(revivals) => self.on_revive(epoch, revivals),
             Command::SetLayout(layout) => self.on_set_layout(epoch, layout),
+            Command::SetForce(force) => self.on_set_force(*force),
             Command::ChangeInSync(changes) => {
                 changes.iter().filter(|change| self.on_change_in_sync(epoch, change)).count() > 0
             }
@@ -249,6 +253,9 @@ impl ControlState {
         }
         let replaced = forbids(Rule::RestartLeavesInSyncSets, entry.node.is_some_and(|before| before != node));
         let stopping = entry.stopping && entry.node == Some(node);
+        if entry.node != Some(node) {
+            self.last_sets.note_new_process(node.slot);
+        }
         *entry = NodeEntry { node: Some(node), up: true, up_since: LogIndex(epoch.0), stopping };
         self.roster.absent.remove(node.slot);
         if replaced {
@@ -297,7 +304,7 @@ impl ControlState {
 
     fn on_set_layout(&mut self, epoch: Epoch, layout: &Layout) -> bool {
         // Snapshots of lower levels can't store a layout.
-        if self.level < Level::SIXTH || *self.layout == *layout {
+        if !self.level.has(Feature::Layouts) || *self.layout == *layout {
             return false;
         }
         self.layout = Arc::new(layout.clone());
@@ -453,13 +460,13 @@ impl ControlState {
             let others = up.difference(change.remove);
             changed.learners = changed.learners.union(self.stand_ins(change.partition, changed.members(), others));
             changed.learners = changed.learners.union(targets.intersection(up).difference(changed.in_sync));
-            if forbids(Rule::LateReplacementsReturn, self.level >= Level::THIRD) {
+            if forbids(Rule::LateReplacementsReturn, self.level.has(Feature::ExpelledCopiesReturn)) {
                 // An expelled stand-in also starts over as a learner, if no other node can stand in.
                 changed.learners = changed.learners.union(self.stand_ins(change.partition, changed.members(), up));
             }
         }
         forget_former(&mut changed);
-        dismiss_stand_ins(&mut changed, targets, self.min_copies());
+        self.dismiss_stand_ins(change.partition, &mut changed);
         self.count_learners(change.partition, &mut changed, change.remove);
         self.settle_reserve(targets, &mut changed);
         let record = &mut self.table[change.partition.index()];
@@ -510,7 +517,7 @@ impl ControlState {
                     record.learners = record.learners.union(self.stand_ins(partition, record.members(), up));
                 }
             }
-            dismiss_stand_ins(&mut record, owners, self.min_copies());
+            self.dismiss_stand_ins(partition, &mut record);
             if record.primary.is_none() {
                 // Without a primary, no learner is filled. Drop the learners on nodes that are drained, leaving or
                 // absent: a node that waits until it holds nothing would otherwise wait for ever.
@@ -626,7 +633,7 @@ impl ControlState {
             if let Some(contradiction) = record.contradiction() {
                 return Some(contradiction);
             }
-            if self.level == Level::FIRST && record.reserve != Reserve::default() {
+            if !self.level.has(Feature::Reserves) && record.reserve != Reserve::default() {
                 return Some(format!("{record:?} has a reserve, which begins with level 2"));
             }
             if !record.members().union(record.reserve.slots()).is_subset(registered) {
@@ -643,7 +650,7 @@ impl ControlState {
                 _ => None,
             }
         };
-        if self.level == Level::FIRST && self.key_hash != KeyHash::Xxh3 {
+        if !self.level.has(Feature::HashSlots) && self.key_hash != KeyHash::Xxh3 {
             return Some(format!("keys are hashed by {:?}, which begins with level 2", self.key_hash));
         }
         if !self.roster.absent.intersection(up).is_empty() {
@@ -671,20 +678,6 @@ pub(crate) fn is_settled(table: &PartitionTable) -> bool {
 
 fn holds_anything(table: &PartitionTable, slot: Slot) -> bool {
     table.iter().any(|record| record.members().union(record.reserve.slots()).contains(slot))
-}
-
-/// Removes a partition's stand-ins once all its owners are in sync. The primary stays, and so does the former primary
-/// while it may not know that it was replaced. If nodes leave while others die, the owners may be fewer than
-/// `min_copies`. Then the stand-ins stay, too.
-fn dismiss_stand_ins(record: &mut PartitionRecord, owners: SlotSet, min_copies: usize) {
-    let are_enough = !owners.is_empty() && owners.len() >= min_copies.min(record.in_sync.len());
-    if are_enough && owners.is_subset(record.in_sync) {
-        let former = record.former.filter(|_| is_enforced(Rule::SuccessorServesFirst));
-        record.in_sync = record.primary.into_iter().chain(former).collect::<SlotSet>().union(owners);
-        record.former = former;
-        record.learners = record.learners.intersection(owners);
-        record.counting = record.counting.intersection(record.learners);
-    }
 }
 
 // ---- targets --------------------------------------------------------------------------------------------------------
@@ -776,7 +769,7 @@ impl ControlState {
         let (up, from) = (self.up(), change.proposer.slot);
         let stopping = self.stopping();
         let is_meant = self.targets().primary(change.partition) == Some(to) || stopping.contains(from);
-        let ends_first = self.level >= Level::SECOND && stopping.contains(from) && to < from;
+        let ends_first = self.level.has(Feature::OrderedStop) && stopping.contains(from) && to < from;
         let is_target = is_meant && to != from && up.contains(to) && (!stopping.contains(to) || ends_first);
         let record = &mut self.table[change.partition.index()];
         let is_alone = change.add.is_empty() && change.remove.is_empty();
@@ -898,7 +891,7 @@ impl ControlState {
 
 impl ControlState {
     fn has_reserves(&self) -> bool {
-        requires(Rule::RulesAwaitTheLevel, self.level >= Level::SECOND)
+        requires(Rule::RulesAwaitTheLevel, self.level.has(Feature::Reserves))
     }
 
     /// Puts the copies that left the in-sync set between `before` and `record` into the reserve. The processes in

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use bincode::{Decode, Encode};
 use jumpgate_types::base::{ClusterId, Epoch, Instant, LogIndex, NodeId, PartitionId, SlotSet, Version};
+use jumpgate_types::redis::JournalActivity;
 
 use super::report::{RecordedState, Spare};
-use crate::control::{LastSets, Promise};
+use crate::control::{Force, LastSets, Promise};
 use crate::placement::PartitionSet;
 
 /// What the control core tells the journal.
@@ -32,6 +33,10 @@ pub struct Briefing {
     /// An instant, and the cluster's clock at that instant. The shards have been told of every entry that the control log had
     /// committed by then.
     pub current_at: Option<(Instant, u64)>,
+    /// Clients wait for a checkpoint with a later instant than this. `current_at` is later.
+    pub checkpoint_after: Instant,
+    /// Whether clients have lately waited for this node's disk, so that more are expected.
+    pub has_waiters: bool,
     /// The version that this node's clock would give to a write.
     pub version: Version,
     /// The partitions that this node has in sync.
@@ -45,6 +50,8 @@ pub struct Briefing {
     pub promise: Option<Promise>,
     /// The run, for the journal to record with `state`.
     pub run: RecordedRun,
+    /// The cluster's last force, for the journal to record with `state`.
+    pub force: Option<Force>,
     /// Whether this process has founded the cluster, new and empty.
     pub began_empty: bool,
 }
@@ -126,4 +133,6 @@ pub struct DiskReport {
     pub all_synced: Option<LogIndex>,
     /// The last search, and its result.
     pub found: Arc<(Search, Vec<Finding>)>,
+    /// For `INFO`.
+    pub activity: JournalActivity,
 }

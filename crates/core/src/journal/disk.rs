@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use jumpgate_types::base::{ClusterId, Epoch, PartitionId, ShardId};
+use jumpgate_types::base::{ClusterId, Epoch, Instant, PartitionId, ShardId};
 
 use crate::replica::{Change, KeptCopy, Replica};
 
@@ -45,8 +45,8 @@ pub trait Disk {
     /// Closes a file.
     fn close(&mut self, number: u64);
 
-    /// Begins to sync the folder, the promise file, and what has been appended to the open files so far. Only one sync is
-    /// under way at a time.
+    /// Begins to sync the changes so far: those of the folder, of the promise file, and of the open files. Only one sync
+    /// is under way at a time.
     fn begin_sync(&mut self);
 
     /// Takes the result of the sync; `None` while it is under way. With `waits`, it blocks until the sync has ended.
@@ -83,6 +83,10 @@ pub trait Copies {
 
     /// The shard's copy of `partition`, if that copy is in sync in `cluster`.
     fn in_sync(&mut self, cluster: ClusterId, partition: PartitionId) -> Option<&mut Replica>;
+
+    /// Sets whether the shard's primaries tell their backups of each commit at once. Usually they wait a few milliseconds
+    /// for a write that can carry the news, and a backup's checkpoint would have to wait as well.
+    fn hasten_commit_notices(&mut self, now: Instant, is_hastened: bool);
 
     /// Takes a copy with which `partition` may be revived. Returns false if the partition no longer waits in `epoch`.
     fn give_spare(&mut self, partition: PartitionId, epoch: Epoch, copy: KeptCopy) -> bool;

@@ -28,7 +28,7 @@ use thiserror::Error;
 
 use super::briefing::RecordedRun;
 use super::report::{Moment, RecordedState};
-use crate::control::LastSets;
+use crate::control::{Force, LastSets};
 use crate::placement::PartitionSet;
 use crate::replica::ScannedRecord;
 use crate::store::{Aged, Digest, Effect};
@@ -82,6 +82,8 @@ pub(super) enum Entry {
     LastSets(LastSets),
     /// From level 6 on: the last log entry that the node had applied when it began the `Checkpoint` that follows.
     Applied(LogIndex),
+    /// From level 7 on: the last force of the file's cluster, if it has one. It precedes the first `State`.
+    Force(Force),
 }
 
 /// Why a file isn't read to its end.

@@ -14,21 +14,25 @@ use std::io::Read;
 use std::time::Duration;
 
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
-use jumpgate_types::base::{ClusterId, Instant, Level, PartitionId, Position, Version};
+use jumpgate_types::base::{ClusterId, Feature, Instant, Level, PartitionId, Position, Version};
 
 use super::briefing::{DiskReport, RecordedRun};
 use super::disk::{Disk, Listing};
 use super::file::{self, Entry, Flaw, RawEntry};
-use super::plan::VERSION_LEAP_MICROS;
 use super::promise_file;
 use super::replay::{Chain, replay_all};
 use super::report::{Evidence, Holdings, JournalReport, LoadedCopy};
 use super::search::best_copy;
 use super::survey::Survey;
 use super::writer::{Inheritance, Journal, JournalOptions};
+use crate::control::Force;
 use crate::keep::{FileName, Folder, KeptData, KeptError, Offer, Report, Storage};
 use crate::placement::PartitionSet;
 use crate::replica::KeptCopy;
+
+/// How far versions leap after a founding from journals. Lost writes had higher versions than any in the files, and a
+/// clock may have been set back.
+pub(crate) const VERSION_LEAP_MICROS: u64 = 60_000_000;
 
 /// A report names at most so many earlier processes, the latest ones.
 const LIVES_MAX: usize = 16;
@@ -60,6 +64,8 @@ pub struct Files {
     pub has_inherited: bool,
     /// What the journal has recorded about the run of the loaded copies.
     pub run: RecordedRun,
+    /// The last force that the journal has recorded for the cluster of the loaded copies.
+    pub force: Option<Force>,
     /// The loaded copies that the journal itself has, to their last effects.
     pub journaled: PartitionSet,
     /// The first report of the new journal.
@@ -158,12 +164,14 @@ fn load_journal(
     let last = surveys.iter().rev().find(|survey| survey.state.is_some());
     let promise = promise_file::decode(&listing.promise);
     // From level 5 on, no program has written these files that doesn't keep a promise file.
-    let lacks_promise =
-        promise.is_none() && last.and_then(|last| last.state.as_ref()).is_some_and(|it| it.level >= Level::FIFTH);
+    let lacks_promise = promise.is_none()
+        && last.and_then(|last| last.state.as_ref()).is_some_and(|it| it.level.has(Feature::Promises));
     let is_behind = listing.is_behind || lacks_promise;
     // A promise vouches for journal files. Without any, the node is like one with a new disk.
     let promise = (!is_behind && !is_damaged).then(|| promise.filter(|_| last.is_some()).unwrap_or_default());
-    let run = last.filter(|last| last.cluster() == holdings.as_ref().map(Holdings::cluster)).map(|last| last.run);
+    let of_loaded = last.filter(|last| last.cluster() == holdings.as_ref().map(Holdings::cluster));
+    let run = of_loaded.map(|last| last.run).unwrap_or_default();
+    let force = of_loaded.and_then(|last| last.force);
     // If the journal was behind or is damaged, the cluster may have run on long after its last checkpoint. So the
     // node's earlier processes are no witnesses of the cluster's end.
     let lives = surveys.iter().rev().flat_map(|survey| survey.lives.iter().rev().copied());
@@ -172,7 +180,7 @@ fn load_journal(
     if folder.report.offer().is_none() && (report.holdings.is_some() || is_damaged) {
         // The report must show that this node had data, even without a usable kept file. Otherwise a leader that knows
         // no journals would found an empty cluster, and this node wouldn't wait.
-        (folder.report.data, folder.report.level) = (KeptData::Unusable, Level::FOURTH);
+        (folder.report.data, folder.report.level) = (KeptData::Unusable, Feature::Journals.level());
     }
     let is_of_other_lineage = |survey: &Survey| {
         survey
@@ -188,8 +196,8 @@ fn load_journal(
     let (highest, has_inherited) = (listing.highest, !listing.numbers.is_empty());
     let inheritance = Inheritance { files, highest, loaded, follows, is_behind, promise, journaled: journaled.clone() };
     let journal = Journal::begin(options, inheritance, disk, now, unix_ms);
-    let (disk, run) = (journal.report().clone(), run.unwrap_or_default());
-    let files = Files { folder, report, journal: disk.journal, has_inherited, run, journaled, disk };
+    let disk = journal.report().clone();
+    let files = Files { folder, report, journal: disk.journal, has_inherited, run, force, journaled, disk };
     Loaded { files, kept_error: None, flaws, journal }
 }
 
@@ -225,7 +233,7 @@ fn last_known_state(kept: &mut Report, surveys: &[Survey]) -> Option<Holdings> {
     let of_kept = Holdings::of_kept(kept);
     let is_followed = |file: &Holdings| surveys.iter().any(|survey| survey.follows == Some(file.state.offer.life));
     let of_kept = of_kept.map(|file| Holdings { knows_later_run: file.knows_later_run && !is_followed(&file), ..file });
-    if let Some(of_kept) = of_kept.as_ref().filter(|file| file.state.level >= Level::FOURTH && is_followed(file))
+    if let Some(of_kept) = of_kept.as_ref().filter(|file| file.state.level.has(Feature::Journals) && is_followed(file))
         && is_enforced(Rule::LoadedFilesAreOutdated)
     {
         // A power cut may have undone the renaming of the kept file to `.used`.
@@ -266,7 +274,7 @@ fn last_known_state(kept: &mut Report, surveys: &[Survey]) -> Option<Holdings> {
             holdings.version_max = holdings.version_max.max(survey.version_max);
         }
     }
-    (holdings.state.level >= Level::FOURTH).then_some(holdings)
+    holdings.state.level.has(Feature::Journals).then_some(holdings)
 }
 
 /// Chooses the best copy of each partition, and notes it in `holdings`. Returns the snapshots to replay wherever the

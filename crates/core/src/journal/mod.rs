@@ -1,8 +1,8 @@
 //! The journal: what a node appends to its disk while it runs, so that the death of all nodes loses only a second or two.
 //!
 //! **Which journal counts** after all nodes have died is decided in two steps. Each node picks its best copy of each
-//! partition from its own files: [`load`], in `load.rs`. The first leader then picks among the nodes, and decides
-//! whether an operator must agree: [`choose`], in `plan.rs`.
+//! partition from its own files: [`load`]. The first leader then picks among the nodes, and decides whether an operator
+//! must agree: [`crate::recovery::copies`].
 //!
 //! ```text
 //! a file:  Head Life State │ Begin p  Records p  Effect p  Commit p  Whole p │ Effect p  Commit p │ Checkpoint …
@@ -37,26 +37,18 @@
 //! | `load` | [`load`]: a node's best copy of each partition, from its journal and its kept file |
 //! | `reach` | [`Reach`]: how far a node's files go, without loading them |
 //! | `report` | [`JournalReport`]: what a node tells the first leader about those copies |
-//! | `currency` | `Judge`: whether a copy is current, and how it ranks |
-//! | `plan` | [`choose`]: whose copies a cluster is founded with, and up to when they are complete |
-//! | `revival` | `Candidates`: with what a partition without a primary continues in a running cluster |
-//! | `event` | [`JournalEvent`]: what operators are told about journals |
-//! | `tests` | tables of cases for the loader, the planner and the writer |
+//! | `tests` | tables of cases for the loader and the writer |
 //!
-//! The control core's `Keeper` decides when the files that a node has loaded are deleted or set aside.
+//! [`crate::recovery`] decides when the files that a node has loaded are deleted or set aside.
 
 mod briefing;
-mod currency;
 mod disk;
-mod event;
 mod file;
 mod load;
-mod plan;
 mod promise_file;
 mod reach;
 mod replay;
 mod report;
-mod revival;
 mod search;
 mod survey;
 #[cfg(test)]
@@ -65,15 +57,12 @@ mod writer;
 
 pub(crate) use briefing::Wanted;
 pub use briefing::{Briefing, DiskReport, Fate, Finding, RecordedRun, Search};
-pub(crate) use currency::Judge;
 pub use disk::{Copies, DefragmentingPass, Disk, Listing, Shards};
-pub use event::JournalEvent;
-pub(crate) use event::{describe_cost, describe_keys, describe_shortfall};
 pub use file::{FORMAT, Flaw};
+pub(crate) use load::VERSION_LEAP_MICROS;
 pub use load::{Files, Loaded, Survivor, has_recorded_cluster, load, load_survivor};
-pub use plan::{Cost, LOST_MS_MAX, Outcome, Witnesses, choose};
-pub(crate) use plan::{VERSION_LEAP_MICROS, readable_copies};
 pub use reach::Reach;
-pub use report::{Evidence, Holdings, JournalReport, LoadedCopy, Moment, Provenance, RecordedState, Spare};
-pub(crate) use revival::{Candidates, Choice, Verdict, describe_revivals};
+pub use report::{
+    Evidence, Holdings, JournalReport, LOST_MS_MAX, LoadedCopy, Moment, Provenance, RecordedState, Spare,
+};
 pub use writer::{Journal, JournalOptions};

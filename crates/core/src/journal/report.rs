@@ -10,6 +10,10 @@ use jumpgate_types::base::{ClusterId, Generation, Level, LogIndex, NodeId, Parti
 use crate::control::{LastSets, Origin};
 use crate::keep::{Offer, Report};
 
+/// How far a partition's last checkpoint may lie before the newest checkpoint of any node, if no last set shows
+/// that the copy is current. Each node syncs a checkpoint every second, but not at the same time as the others.
+pub const LOST_MS_MAX: u64 = 3000;
+
 /// The time of a checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub struct Moment {
@@ -40,7 +44,7 @@ pub struct RecordedState {
 impl RecordedState {
     /// The [`Origin::last_loss`] of a cluster that is founded from this state: this cluster's own possible loss, or
     /// else that of an ancestor.
-    pub(super) fn last_loss(&self) -> Option<(ClusterId, LogIndex)> {
+    pub(crate) fn last_loss(&self) -> Option<(ClusterId, LogIndex)> {
         let at_founding = self.origin.is_agreed || self.origin.lacks_files || !self.origin.suspect.is_empty();
         let is_own = at_founding || self.lossless_after > LogIndex::default();
         is_own.then_some((self.offer.cluster, self.lossless_after)).or(self.origin.last_loss)
@@ -152,6 +156,11 @@ pub struct LoadedCopy {
 }
 
 impl JournalReport {
+    /// The report with the `evidence` that its message has carried beside it.
+    pub(crate) fn with_evidence(self, evidence: Evidence) -> Self {
+        Self { holdings: self.holdings.map(|holdings| Holdings { evidence, ..holdings }), ..self }
+    }
+
     /// Whether a report from a peer is within bounds and consistent.
     #[must_use]
     pub fn is_sound(&self) -> bool {
@@ -197,7 +206,7 @@ impl Holdings {
     }
 
     /// The holdings of a kept file, which records neither checkpoints nor earlier clusters.
-    pub(super) fn of_kept(report: &Report) -> Option<Self> {
+    pub(crate) fn of_kept(report: &Report) -> Option<Self> {
         let offer = report.offer()?;
         let copy = |(last, holders): (&Option<Position>, &crate::keep::Holders)| {
             let is_whole = holders.in_sync.contains(offer.life.slot);

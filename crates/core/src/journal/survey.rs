@@ -9,11 +9,15 @@ use super::briefing::RecordedRun;
 use super::disk::Disk;
 use super::file::{self, Entry, Flaw, RawEntry};
 use super::report::{Moment, RecordedState};
-use crate::control::LastSets;
+use crate::control::{Force, LastSets};
+use crate::placement::PartitionSet;
 
 /// The summary of one file.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
+    /// A checkpoint that the snapshots don't show yet. Waiting clients cause a thousand a second, and visiting every
+    /// snapshot for each would take longer than loading the data.
+    pub(super) unnoted: Option<Checkpoint>,
     pub(super) number: u64,
     /// See [`Entry::Head`].
     pub(super) follows: Option<NodeId>,
@@ -27,6 +31,8 @@ pub(super) struct Survey {
     pub(super) applied: LogIndex,
     /// The last run in the file.
     pub(super) run: RecordedRun,
+    /// See [`Entry::Force`].
+    pub(super) force: Option<Force>,
     /// The last snapshot of each partition that is whole, or continues a loaded copy.
     pub(super) snapshots: BTreeMap<PartitionId, Snapshot>,
     /// The last checkpoint in the file.
@@ -54,6 +60,14 @@ pub(super) struct Snapshot {
     is_open: bool,
 }
 
+/// The last of some checkpoints that cover the same partitions.
+#[derive(Debug)]
+pub(super) struct Checkpoint {
+    moment: Moment,
+    applied: LogIndex,
+    partitions: PartitionSet,
+}
+
 impl Survey {
     /// Reads the file `number` of a node in the cluster `name`.
     pub(super) fn of(disk: &mut dyn Disk, number: u64, name: &str) -> Self {
@@ -67,6 +81,7 @@ impl Survey {
             Ok(true)
         };
         survey.flaw = disk.open(number).map_err(Flaw::Io).and_then(|source| file::read(source, &mut visit)).err();
+        survey.note_checkpoint();
         survey
     }
 
@@ -91,10 +106,16 @@ impl Survey {
         let snapshot =
             |last, base| Snapshot { begins_at: at, ends_at: at, base, last, is_open: true, ..Snapshot::default() };
         let is_known = self.state.as_ref().is_some_and(|state| partition.index() < state.offer.holders.len());
-        match raw.decode()? {
+        let entry = raw.decode()?;
+        if matches!(entry, Entry::Whole { .. } | Entry::Continue { .. }) {
+            // The last checkpoint is about the snapshot that this one replaces.
+            self.note_checkpoint();
+        }
+        match entry {
             Entry::Head { name: other, .. } if other != name => return Err(Flaw::OtherCluster(other)),
             Entry::Head { follows, version, .. } => (self.follows, self.version_max) = (follows, version),
             Entry::Run(run) => self.run = run,
+            Entry::Force(force) => self.force = Some(force),
             Entry::Life(life) => self.lives.push(life),
             Entry::State(state) if state.offer.is_sound() && state.origin.is_sound() => {
                 self.last_sets = self.next_last_sets.take().filter(|sets| sets.is_sound(state.offer.holders.len()));
@@ -109,11 +130,10 @@ impl Survey {
             Entry::Applied(index) => self.applied = index,
             Entry::Checkpoint { moment, partitions, version_max } => {
                 (self.newest, self.version_max) = (self.newest.max(Some(moment)), self.version_max.max(version_max));
-                let covered = self.snapshots.iter_mut().filter(|(partition, _)| partitions.contains(**partition));
-                for (_, snapshot) in covered {
-                    snapshot.checkpoint = Some(moment);
-                    snapshot.checkpointed = self.applied;
+                if self.unnoted.as_ref().is_some_and(|earlier| earlier.partitions != partitions) {
+                    self.note_checkpoint();
                 }
+                self.unnoted = Some(Checkpoint { moment, applied: self.applied, partitions });
             }
             Entry::Commit { last, version_max } => {
                 self.version_max = self.version_max.max(version_max);
@@ -142,5 +162,13 @@ impl Survey {
             _ => return Err(Flaw::Damaged(at)),
         }
         Ok(())
+    }
+
+    fn note_checkpoint(&mut self) {
+        let Some(Checkpoint { moment, applied, partitions }) = self.unnoted.take() else { return };
+        for (_, snapshot) in self.snapshots.iter_mut().filter(|(partition, _)| partitions.contains(**partition)) {
+            snapshot.checkpoint = Some(moment);
+            snapshot.checkpointed = applied;
+        }
     }
 }

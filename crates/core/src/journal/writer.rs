@@ -1,7 +1,7 @@
 //! The running journal: it appends what the shards have committed, writes snapshots and checkpoints, and syncs and
 //! deletes its files. Its thread calls [`Journal::step`] again and again.
 //!
-//! No client waits for the journal. The shards queue their changes up to a limit. If a queue overflows or the disk
+//! No write waits for the journal. The shards queue their changes up to a limit. If a queue overflows or the disk
 //! fails, all snapshots end where they are. After a pause, new snapshots begin in a new file.
 //!
 //! Invariants:
@@ -20,6 +20,7 @@ use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{
     ClusterId, Instant, LogIndex, NodeId, Options, PartitionId, Position, Seq, ShardId, Version,
 };
+use jumpgate_types::redis::JournalActivity;
 
 use super::briefing::{Briefing, DiskReport, Fate, RecordedRun, Search};
 use super::disk::{Copies, Disk, Shards};
@@ -27,12 +28,12 @@ use super::file::{BlockWriter, Entry};
 use super::promise_file::PromiseFile;
 use super::report::{Moment, RecordedState};
 use super::survey::Survey;
-use crate::control::{LastSets, Point, Promise};
+use crate::control::{Force, LastSets, Point, Promise};
 use crate::placement::PartitionSet;
 use crate::replica::{Change, JournalSnapshotPart};
 use crate::store::{Effect, Table};
 
-/// How often a checkpoint is written and synced.
+/// How often a checkpoint is written and synced, unless clients ask for one earlier.
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(1);
 /// How long a checkpoint waits for backups to learn that the writes in their tails are committed.
 const BACKUPS_AWAITED_FOR: Duration = Duration::from_millis(250);
@@ -55,6 +56,8 @@ const REWRITTEN_PER_CHANGED_BYTE: u64 = 4;
 /// Scans pause while so many of their bytes aren't synced. Otherwise a slow disk would take seconds to sync the next
 /// checkpoint.
 const UNSYNCED_BYTES_MAX: usize = 16 << 20;
+/// The same while clients wait for checkpoints. A disk of 100 MB/s syncs this much in 10 ms.
+const UNSYNCED_BYTES_WITH_WAITERS_MAX: usize = 1 << 20;
 /// For entries that are about no partition.
 const NO_PARTITION: PartitionId = PartitionId(u16::MAX);
 
@@ -114,8 +117,9 @@ pub struct Journal {
     next_number: u64,
     /// The cluster's state in the last briefing that had one.
     state: Option<Arc<RecordedState>>,
-    /// The run and the last sets in that briefing.
+    /// The run, the force and the last sets in that briefing.
     run: RecordedRun,
+    force: Option<Force>,
     last_sets: Option<LastSets>,
     promise: PromiseFile,
     /// When the last snapshot of each partition stopped getting changes. For loaded copies, `began_at` stands in.
@@ -134,6 +138,10 @@ pub struct Journal {
     ahead_bytes: u64,
     pending: Option<PendingCheckpoint>,
     checkpoint_at: Instant,
+    /// The last [`Briefing::checkpoint_after`] for which a checkpoint was begun.
+    checkpointed_after: Instant,
+    /// See [`Briefing::has_waiters`].
+    has_waiters: bool,
     /// The last checkpoint that was written after the last sync began.
     unsynced_checkpoint: Option<WrittenCheckpoint>,
     wants_sync: bool,
@@ -145,6 +153,8 @@ pub struct Journal {
     /// The sizes when the newest file's first pass of snapshots ended, without its changes; `None` until then.
     rewritten: Option<Sizes>,
     wants_rewrite: bool,
+    /// When the rewrite began that is under way.
+    rewrite_began_at: Option<Instant>,
     /// The time of the current step.
     now: Instant,
     unix_ms: u64,
@@ -282,6 +292,7 @@ impl Journal {
             files: Vec::new(),
             state: None,
             run: RecordedRun::default(),
+            force: None,
             last_sets: None,
             promise: PromiseFile::default(),
             ended_at: BTreeMap::new(),
@@ -295,12 +306,15 @@ impl Journal {
             ahead_bytes: 0,
             pending: None,
             checkpoint_at: now,
+            checkpointed_after: Instant::ZERO,
+            has_waiters: false,
             unsynced_checkpoint: None,
             wants_sync: false,
             sync: None,
             retry: None,
             rewritten: None,
             wants_rewrite: false,
+            rewrite_began_at: None,
             now,
             unix_ms,
             changes: Vec::new(),
@@ -328,9 +342,10 @@ impl Journal {
         self.wants_rewrite = true;
     }
 
-    /// Makes the next checkpoint due at once, because a save waits for it.
-    pub const fn handle_waiter(&mut self) {
-        self.checkpoint_at = Instant::ZERO;
+    /// Whether clients wait for a checkpoint that needs the shards' next changes. Then those shouldn't be left to gather.
+    #[must_use]
+    pub const fn awaits_changes(&self) -> bool {
+        self.has_waiters && self.pending.is_some()
     }
 
     /// Does what is due, and returns when to call it again. Also call it a few milliseconds after a shard has queued
@@ -349,6 +364,7 @@ impl Journal {
         let briefing = if briefing.journal == self.id() { briefing } else { &blank };
         let is_first_state = self.state.is_none() && briefing.state.is_some();
         self.apply_briefing(briefing, disk);
+        self.report.activity.buffered_bytes = 0;
         if is_first_state && briefing.began_empty {
             self.record_empty_beginning();
         }
@@ -361,11 +377,26 @@ impl Journal {
         }
         self.maybe_search(&briefing.search, shards, disk);
         self.report.bytes = self.files.iter().map(|file| file.blocks.written()).sum();
+        self.report_activity();
         self.report.has_replaced_inherited = self.inherited.loaded.iter().all(Option::is_none);
         match (is_scanning, self.pending.is_some() || self.sync.is_some()) {
             (true, _) => now + SCAN_EVERY,
             (false, true) => now + AWAIT_EVERY,
             (false, false) => now + LOOK_EVERY,
+        }
+    }
+
+    fn report_activity(&mut self) {
+        let activity = &mut self.report.activity;
+        activity.is_syncing = self.sync.is_some();
+        if let Some(sizes) = self.rewritten {
+            activity.base_bytes = sizes.file_bytes;
+        }
+        if self.report.is_rewriting {
+            let began_at = *self.rewrite_began_at.get_or_insert(self.now);
+            activity.rewrites.running_for = Some(self.now.since(began_at));
+        } else if let Some(began_at) = self.rewrite_began_at.take() {
+            activity.rewrites.note_end(self.now.since(began_at));
         }
     }
 
@@ -392,9 +423,11 @@ impl Journal {
     /// so.
     fn apply_briefing(&mut self, briefing: &Briefing, disk: &mut dyn Disk) {
         self.options.me = briefing.me;
+        self.has_waiters = briefing.has_waiters;
         if briefing.state.is_some() {
             self.state.clone_from(&briefing.state);
             self.run = briefing.run;
+            self.force = briefing.force;
             self.last_sets.clone_from(&briefing.last_sets);
         }
         if briefing.inherited != Fate::Stay {
@@ -531,6 +564,11 @@ impl Journal {
             self.wants_sync = true;
         }
         let Some(state) = &self.state else { return };
+        if let Some(force) = self.force
+            && file.state.is_none()
+        {
+            file.blocks.add(unix_ms, NO_PARTITION, &Entry::Force(force));
+        }
         let has_suspect_files = state.has_suspect_files || has_suspects;
         let recorded = file.state.as_ref().filter(|_| file.names_suspects == has_suspect_files);
         if recorded.is_none_or(|recorded| is_due && !Arc::ptr_eq(recorded, state)) {
@@ -582,7 +620,7 @@ impl Journal {
         if has_promised && self.open_files().all(|file| file.blocks.synced == file.blocks.written()) {
             (self.report.synced_at, self.wants_sync) = (self.now, false);
         }
-        if std::mem::take(&mut self.wants_sync) || self.unsynced_scan_bytes >= UNSYNCED_BYTES_MAX / 2 {
+        if std::mem::take(&mut self.wants_sync) || self.unsynced_scan_bytes >= self.unsynced_bytes_max() / 2 {
             let sizes = self.open_files().map(|file| (file.number, file.blocks.written())).collect();
             let (checkpoint, scan_bytes) = (self.unsynced_checkpoint.take(), self.unsynced_scan_bytes);
             self.sync = Some(Sync { began_at: self.now, sizes, checkpoint, scan_bytes });
@@ -590,6 +628,10 @@ impl Journal {
             disk.begin_sync();
         }
         Ok(())
+    }
+
+    const fn unsynced_bytes_max(&self) -> usize {
+        if self.has_waiters { UNSYNCED_BYTES_WITH_WAITERS_MAX } else { UNSYNCED_BYTES_MAX }
     }
 
     fn write_and_wait(&mut self, disk: &mut dyn Disk) -> io::Result<()> {
@@ -605,6 +647,7 @@ impl Journal {
         let Some(Sync { began_at, sizes, checkpoint, scan_bytes }) = self.sync.take() else { return Ok(()) };
         result?;
         let took = self.now.since(began_at);
+        self.report.activity.delayed_syncs += u64::from(took > JournalActivity::DELAYED_AFTER);
         self.report.syncs_take = took.min(std::mem::replace(&mut self.sync_took, took));
         (self.report.synced_at, self.report.promise) = (self.now, self.promise.synced());
         self.unsynced_scan_bytes = self.unsynced_scan_bytes.saturating_sub(scan_bytes);
@@ -738,6 +781,7 @@ impl Journal {
         let (mut changes, now, count) = (std::mem::take(&mut self.changes), self.now, self.options.shards);
         let (mut has_overflowed, mut part) = (false, None);
         shards.with(shard, &mut |copies| {
+            copies.hasten_commit_notices(now, self.has_waiters);
             has_overflowed = copies.take_changes(cluster, &mut changes);
             self.table_bytes[usize::from(shard.0)] = copies.table_bytes();
             if let Some(Scan { partition, has_begun, after }) = self.scan.as_ref().filter(|_| scans) {
@@ -773,8 +817,9 @@ impl Journal {
             match change {
                 Change::Applied { position, received, effect } => {
                     commits.insert(partition, Entry::Commit { last: position, version_max: effect.version() });
-                    self.ahead_bytes =
-                        self.ahead_bytes.saturating_sub(REWRITTEN_PER_CHANGED_BYTE * effect.bytes() as u64);
+                    let bytes = effect.bytes() as u64;
+                    self.report.activity.buffered_bytes += bytes;
+                    self.ahead_bytes = self.ahead_bytes.saturating_sub(REWRITTEN_PER_CHANGED_BYTE * bytes);
                     // Other effects change no record. Stored replies are left out, because nobody asks for them after
                     // all nodes have died.
                     let is_pack = matches!(&*effect, Effect::Packed { pack, .. } if pack.has_changes());
@@ -844,7 +889,7 @@ impl Journal {
         for _ in 0..self.options.scans_per_step {
             let next = || self.scan_queue.pop().map(|partition| Scan { partition, has_begun: false, after: None });
             self.scan = self.scan.take().or_else(next);
-            let may_go_on = self.unsynced_scan_bytes < UNSYNCED_BYTES_MAX;
+            let may_go_on = self.unsynced_scan_bytes < self.unsynced_bytes_max();
             let Some(partition) = self.scan.as_ref().filter(|_| may_go_on).map(|scan| scan.partition) else {
                 return Ok(false);
             };
@@ -895,9 +940,11 @@ impl Journal {
     /// been expelled, so it only records its state. But a journal that was behind must catch up even without a leader, or
     /// its node could never help to found the next cluster. Its checkpoint then names that earlier moment.
     fn maybe_begin_checkpoint(&mut self, briefing: &Briefing) {
-        if self.pending.is_some() || self.now < self.checkpoint_at {
+        let is_due = self.now >= self.checkpoint_at || briefing.checkpoint_after > self.checkpointed_after;
+        if self.pending.is_some() || !is_due {
             return;
         }
+        self.checkpointed_after = briefing.checkpoint_after;
         self.checkpoint_at = self.now + CHECKPOINT_EVERY;
         let catches_up =
             forbids(Rule::JournalsCatchUpWithoutLeaders, self.inherited.is_behind && self.rewritten.is_some());

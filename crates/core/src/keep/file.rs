@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bincode::{Decode, Encode};
 use jumpgate_types::base::limits::FRAME_BYTES_MAX;
-use jumpgate_types::base::{Instant, Level, PartitionId, Position, Version};
+use jumpgate_types::base::{Feature, Instant, Level, PartitionId, Position, Version};
 use jumpgate_types::codec;
 use thiserror::Error;
 
@@ -83,7 +83,7 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// If writing to `out` fails. The same holds for the other functions.
     pub fn begin(out: W, name: &str, offer: &Offer, unix_ms: u64) -> io::Result<Self> {
-        Self::begin_at(Level::SECOND, out, name, offer, unix_ms)
+        Self::begin_at(Feature::KeptFiles.level(), out, name, offer, unix_ms)
     }
 
     /// Like [`Writer::begin`], for a cluster of `level`.
@@ -91,7 +91,7 @@ impl<W: Write> Writer<W> {
     /// # Errors
     /// As for [`Writer::begin`].
     pub fn begin_at(level: Level, mut out: W, name: &str, offer: &Offer, unix_ms: u64) -> io::Result<Self> {
-        let format = if level > Level::SECOND { FORMAT_WITH_LEVEL } else { FORMAT };
+        let format = if level.has(Feature::KeptFileLevels) { FORMAT_WITH_LEVEL } else { FORMAT };
         out.write_all(&MAGIC)?;
         out.write_all(&format.to_le_bytes())?;
         let mut writer = Self { out, number: 0, buffer: Vec::new() };
@@ -172,7 +172,7 @@ impl<R: Read> Reader<R> {
         if format != FORMAT && format != FORMAT_WITH_LEVEL {
             return Err(KeptError::OtherFormat(format));
         }
-        let (offer, level) = (Offer::default(), Level::SECOND);
+        let (offer, level) = (Offer::default(), Feature::KeptFiles.level());
         let mut reader = Self { source, number: 0, buffer: Vec::new(), offer, unix_ms: 0, level, next: None };
         match reader.read()? {
             Block::Head { name: other, .. } if other != name => return Err(KeptError::OtherCluster(other)),

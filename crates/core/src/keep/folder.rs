@@ -11,7 +11,7 @@ use std::io::Read;
 use std::time::Duration;
 
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
-use jumpgate_types::base::{Instant, Level, PartitionId};
+use jumpgate_types::base::{Feature, Instant, PartitionId};
 
 use super::{KeptData, KeptError, Reader, Report};
 use crate::replica::KeptCopy;
@@ -121,7 +121,7 @@ impl Folder {
         let error = folder.read.and_then(|file| folder.read_copies(storage, file, name, now, unix_ms).err());
         if error.is_some() {
             storage.drop_given();
-            (folder.report.data, folder.report.level) = (KeptData::Unusable, Level::SECOND);
+            (folder.report.data, folder.report.level) = (KeptData::Unusable, Feature::KeptFiles.level());
         }
         (folder, error)
     }
@@ -147,7 +147,8 @@ impl Folder {
     /// or their folders swapped, so the node reports data that it can't use. Then no empty cluster is founded silently.
     pub fn note_foreign(&mut self, files: Vec<String>) {
         if forbids(Rule::ForeignFilesCount, !files.is_empty()) {
-            (self.report.data, self.report.level, self.foreign) = (KeptData::Unusable, Level::SECOND, files);
+            (self.report.data, self.report.level, self.foreign) =
+                (KeptData::Unusable, Feature::KeptFiles.level(), files);
         }
     }
 

@@ -14,20 +14,16 @@
 //! | file | has |
 //! |---|---|
 //! | `offer` | [`Offer`]: what a node knew about its cluster when it ended, and which copies it has; [`KeptData`], [`Report`] |
-//! | `plan` | [`Plan`]: which copies count, by the nodes' logs; [`Choice`]: which cluster's files count |
 //! | `file` | [`Writer`] and [`Reader`]: the format |
 //! | `folder` | [`FileName`], [`Folder`]: a node's files, and which of them a start reads |
 //!
-//! The first leader decides about a plan, and the control core's `Keeper` about when a file is renamed or deleted.
-//! `jumpgate::server` and the simulator carry that out. If nodes have journals, [`crate::journal::choose`] decides
-//! whether the kept files count.
+//! [`crate::recovery`] decides which copies count, and when a file is renamed or deleted. `jumpgate::server` and the
+//! simulator carry that out.
 
 mod file;
 mod folder;
 mod offer;
-mod plan;
 
 pub use file::{FORMAT, FORMAT_WITH_LEVEL, KeptError, Reader, Writer};
 pub use folder::{FileName, Folder, Storage};
 pub use offer::{Holders, KeptData, Offer, Report};
-pub use plan::{Choice, Plan};

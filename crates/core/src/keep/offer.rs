@@ -2,7 +2,7 @@
 
 use bincode::{Decode, Encode};
 use jumpgate_types::base::{
-    ClusterId, Generation, Incarnation, KeyHash, Level, LogIndex, NodeId, Position, SlotSet, Term, limits,
+    ClusterId, Feature, Generation, Incarnation, KeyHash, Level, LogIndex, NodeId, Position, SlotSet, Term, limits,
 };
 
 use crate::raft::Membership;
@@ -71,7 +71,7 @@ pub struct Report {
 impl From<KeptData> for Report {
     /// The report of release 0.2.0, which sends only this part.
     fn from(data: KeptData) -> Self {
-        Self { data, level: Level::SECOND, ..Self::default() }
+        Self { data, level: Feature::KeptFiles.level(), ..Self::default() }
     }
 }
 
@@ -94,7 +94,11 @@ impl Report {
     /// The report for a leader of release 0.2.0, which would take any offer for complete.
     #[must_use]
     pub fn for_second_level(&self) -> KeptData {
-        if self.is_outdated() || self.level > Level::SECOND { KeptData::Unusable } else { self.data.clone() }
+        if self.is_outdated() || self.level.has(Feature::KeptFileLevels) {
+            KeptData::Unusable
+        } else {
+            self.data.clone()
+        }
     }
 }
 

@@ -7,14 +7,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jumpgate_collections::StringSink;
 use jumpgate_commands::run::Outcome;
 use jumpgate_commands::source::{Found, Halt, Query};
 use jumpgate_types::api::{AdminReport, AdminRequest, Error, FeedCursor, FeedEvent, FeedPart, Key, Request, Response};
 #[cfg(any(test, feature = "sim"))]
 use jumpgate_types::base::Rng;
-use jumpgate_types::base::{
-    Instant, MemorySettings, NodeId, Options, PartitionId, RequestId, Seq, ShardId, Slot, StringSink,
-};
+use jumpgate_types::base::{Instant, MemorySettings, NodeId, Options, PartitionId, RequestId, Seq, ShardId, Slot};
 use jumpgate_types::codec::datagram::Datagram;
 use jumpgate_types::codec::{CodecError, Envelope, Keyring};
 use jumpgate_types::redis::{Delivery, TopicCount};
@@ -205,6 +204,12 @@ impl Node {
     #[cfg(any(test, feature = "sim"))]
     pub fn shrink_steps(&mut self) {
         self.shards.iter_mut().for_each(|shard| shard.has_tiny_steps = true);
+    }
+
+    /// Gives each shard an interpreter for short scripts.
+    #[cfg(any(test, feature = "sim"))]
+    pub fn set_interpreters(&mut self, mut new: impl FnMut() -> Box<dyn super::ShortInterpreter>) {
+        self.shards.iter_mut().for_each(|shard| shard.set_interpreter(new()));
     }
 
     /// From now on, this many of a million messages to other nodes meet a full queue.
@@ -398,8 +403,27 @@ impl Node {
         let briefing = self.control.briefing(now);
         let due = journal.step(now, unix_ms, &briefing, &mut ShardsAt { node: self, now }, disk);
         self.control.handle_disk(journal.report().clone());
+        if self.control.has_sync_work() {
+            self.control.handle_timeout(now);
+        }
         self.drain(now);
         due
+    }
+
+    /// See [`ControlCore::handle_sync_waiter`].
+    pub fn handle_sync_waiter(&mut self, now: Instant, since: Instant) {
+        self.control.handle_sync_waiter(now, since);
+        self.drain(now);
+    }
+
+    /// See [`ControlCore::take_news_for_journal`].
+    pub fn take_news_for_journal(&mut self) -> bool {
+        self.control.take_news_for_journal()
+    }
+
+    /// See [`ControlCore::take_news_for_clients`].
+    pub fn take_news_for_clients(&mut self) -> bool {
+        self.control.take_news_for_clients()
     }
 
     /// Closes this node's `journal`. See [`Journal::close`].

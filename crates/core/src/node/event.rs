@@ -11,9 +11,9 @@ use jumpgate_types::base::{
 
 use super::Cause;
 use crate::control::Fullness;
-use crate::founding::KeptEvent;
-use crate::journal::JournalEvent;
 use crate::placement::Layout;
+use crate::recovery::founding::KeptEvent;
+use crate::recovery::{self, JournalEvent};
 use crate::replica::{Damage, Fault};
 
 /// An event for operators. Adapters log it, and no decision depends on it.
@@ -228,6 +228,8 @@ pub enum ControlEvent {
     Removed,
     /// This node has left the cluster, as an operator has asked.
     RemovedOnRequest,
+    /// Several clusters claim these nodes, as this sentence says.
+    Rivals(String),
     /// A cluster without journals has no copy of some partitions any more.
     PartitionsLost {
         /// Their number.
@@ -276,6 +278,19 @@ pub enum ControlEvent {
     },
 }
 
+impl From<recovery::Event> for ControlEvent {
+    fn from(event: recovery::Event) -> Self {
+        match event {
+            recovery::Event::Kept(event) => Self::Kept(event),
+            recovery::Event::Journal(event) => Self::Journal(event),
+            recovery::Event::QuorumLost { missing, advice } => Self::QuorumLost { missing, advice },
+            recovery::Event::QuorumRegained { leader, after } => Self::QuorumRegained { leader, after },
+            recovery::Event::PartitionsLost { count, keys } => Self::PartitionsLost { count, keys },
+            recovery::Event::Rivals(text) => Self::Rivals(text),
+        }
+    }
+}
+
 impl ControlEvent {
     /// Whether the event should be logged as a warning.
     #[must_use]
@@ -292,6 +307,7 @@ impl ControlEvent {
                 self,
                 Self::NodeDown { .. }
                     | Self::PartitionsLost { .. }
+                    | Self::Rivals(_)
                     | Self::QuorumLost { .. }
                     | Self::DuplicateSlot { .. }
                     | Self::LeaderHangs { .. }
@@ -384,6 +400,7 @@ impl ControlEvent {
             Self::RemovedOnRequest => {
                 "this node has left the cluster: stop it, or let a member add it with `jumpgate node add`".to_owned()
             }
+            Self::Rivals(text) => text.clone(),
             Self::PartitionsLost { count, keys } => format!(
                 "{count} partition(s) are lost, with {keys}: no running node has a copy. To give them up and use their keys \
                  again: jumpgate recover"

@@ -1,11 +1,13 @@
 //! Which messages are *long*: the request, the Prepare and the answer of a run with more than
-//! [`LONG_BYTES`](limits::LONG_BYTES). They travel in [fragments](jumpgate_types::codec::fragments), and others overtake them.
+//! [`LONG_BYTES`](limits::LONG_BYTES), and a large published message on its way to subscribers.
+//! They travel in [fragments](jumpgate_types::codec::fragments), and others overtake them.
 
 use jumpgate_types::api::{Operation, Response};
 use jumpgate_types::base::{PartitionId, limits};
 use jumpgate_types::codec::fragments::LongQueue;
 use jumpgate_types::redis::Reply;
 
+use super::feed::{FeedBody, FeedMessage};
 use super::message::{AnswerMessage, PeerMessage, ShardMessage};
 
 /// The facts that a connection needs to queue a long message.
@@ -37,6 +39,7 @@ impl PeerMessage {
             Self::Answer(_, AnswerMessage::Forwarded(Ok(Response::Run(answer)))) => {
                 answer.replies.iter().map(Reply::bytes).sum()
             }
+            Self::Answer(_, AnswerMessage::Feed(FeedMessage { body: FeedBody::LongSpan(span), .. })) => span.bytes(),
             _ => return None,
         };
         (bytes > limits::LONG_BYTES).then_some(LongMessage { queue: LongQueue::Requests, partition: None, bytes })

@@ -7,7 +7,7 @@
 //!
 //! `shard/sizes.rs` finds how much data is only on other nodes.
 
-use jumpgate_types::base::{Level, Options};
+use jumpgate_types::base::{Feature, Level, Options};
 
 use super::load::{FITS_PERCENT, OVERFULL_PERCENT, TIGHT_PERCENT};
 
@@ -23,7 +23,7 @@ impl DataLimit {
     /// For a node in a cluster of `level`. `elsewhere_bytes` of the cluster's data are only on other nodes.
     pub(super) fn new(options: &Options, level: Level, elsewhere_bytes: u64) -> Self {
         // Below level 5, primaries don't tell their sizes.
-        let budget = if level >= Level::FIFTH { options.memory_budget_bytes } else { 0 };
+        let budget = if level.has(Feature::MemoryBudget) { options.memory_budget_bytes } else { 0 };
         Self { floor: options.memory_bytes_max_at(level), budget, elsewhere_bytes }
     }
 

@@ -6,18 +6,20 @@ use jumpgate_types::api::{
     Database, Error, FeedEvent, Item, Key, KeyCounts, NodeAnswer, NodeQuestion, Request, Response,
 };
 use jumpgate_types::base::{
-    Blob, ClusterId, Epoch, InSyncChange, Level, LogIndex, NodeId, PartitionId, Priority, RequestId, Seq, SlotSet,
-    SupportedLevels, Version,
+    Blob, Epoch, Feature, InSyncChange, Level, NodeId, PartitionId, Priority, RequestId, Seq, SlotSet, SupportedLevels,
+    Version,
 };
 
 use super::feed::{FeedBody, FeedMessage, Interest, Since, SincePart, TopicReport};
 use super::{LayoutReport, Report, RoomReport};
-use crate::control::{GossipEntry, JournalProgress, LeaseGrant, LeaseRequest};
-use crate::founding::{Announcement, Hearing, Standing};
-use crate::journal::{Evidence, Finding, Holdings, JournalReport};
+use crate::control::{Force, GossipEntry, JournalProgress, LeaseGrant, LeaseRequest};
+use crate::journal::{Evidence, Holdings, JournalReport};
 pub use crate::placement::PartitionSet;
+use crate::recovery::Pulse;
+use crate::recovery::founding::{Announcement, Claim, Hearing, Standing};
+pub use crate::recovery::{DiskNote, FolderNote, JournalNote, SetAside, SpareReport};
 use crate::store::Digest;
-use crate::{keep, raft, replica};
+use crate::{keep, raft, recovery, replica};
 
 /// A message of the pulse plane. A datagram has several of them, all of one level. A program that doesn't know one of
 /// them refuses the whole datagram.
@@ -47,26 +49,8 @@ pub enum PulseMessage {
     Standing(Standing),
     /// Which processes the sender hears. It comes with [`Self::Standing`].
     Hearing(Hearing),
-}
-
-/// A node's report to all others about its kept files.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct FolderNote {
-    /// The cluster and the ended process whose file the sender has loaded.
-    pub loaded: Option<(ClusterId, NodeId)>,
-    /// Its files that are set aside.
-    pub set_aside: SetAside,
-}
-
-/// The files that a node has set aside.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct SetAside {
-    /// Their number.
-    pub files: u32,
-    /// Their size.
-    pub bytes: u64,
-    /// Whether they leave too little disk space for the kept file of the next stop.
-    pub leave_no_room: bool,
+    /// Where the sender's data comes from. It comes with [`Self::Speaks`], unless both are nodes of one cluster.
+    Claim(Box<Claim>),
 }
 
 impl PulseMessage {
@@ -81,11 +65,12 @@ impl PulseMessage {
             | Self::Gossip(_)
             | Self::Removed
             | Self::Report(_) => Level::FIRST,
-            Self::Speaks(_) => Level::SECOND,
-            Self::Folder(_) => Level::THIRD,
-            Self::Room(_) => Level::FOURTH,
-            Self::Standing(_) => Level::FIFTH,
-            Self::Hearing(_) => Level::SIXTH,
+            Self::Speaks(_) => Feature::Upgrades.level(),
+            Self::Folder(_) => Feature::KeptReports.level(),
+            Self::Room(_) => Feature::RoomReports.level(),
+            Self::Standing(_) => Feature::Promises.level(),
+            Self::Hearing(_) => Feature::HearingReports.level(),
+            Self::Claim(_) => Feature::Succession.level(),
         }
     }
 }
@@ -128,9 +113,11 @@ impl PeerMessage {
             Self::Control(message) => message.level(),
             Self::Shard(_, ShardMessage::Replica(message)) => message.level(),
             Self::Shard(_, ShardMessage::Forward(forward)) => forward.request.operation.level(),
-            Self::Shard(_, ShardMessage::Asked { forward, .. }) => forward.request.operation.level().max(Level::SECOND),
-            Self::Shard(_, ShardMessage::Evict(_)) => Level::THIRD,
-            Self::Shard(_, ShardMessage::Cursor { .. }) => Level::FOURTH,
+            Self::Shard(_, ShardMessage::Asked { forward, .. }) => {
+                forward.request.operation.level().max(Feature::ForwardTimestamps.level())
+            }
+            Self::Shard(_, ShardMessage::Evict(_)) => Feature::ClusterEviction.level(),
+            Self::Shard(_, ShardMessage::Cursor { .. }) => Feature::SharedCursors.level(),
             Self::EveryShard(message) => message.level(),
             Self::Answer(_, message) => message.level(),
         }
@@ -144,15 +131,21 @@ impl ControlMessage {
             Self::Raft(_) | Self::Proposals(_) | Self::Recover { .. } | Self::NotRecovered { .. } | Self::Stopping => {
                 Level::FIRST
             }
-            Self::AskRecovery { .. } | Self::ConfirmRecovery { .. } | Self::Kept(_) => Level::SECOND,
-            Self::KeptReport(_) | Self::FoundingWaits { .. } => Level::THIRD,
-            Self::JournalReport(_) | Self::AskJournal { .. } | Self::JournalNote(_) => Level::FOURTH,
-            Self::EvidenceReport(_)
-            | Self::Spares(_)
-            | Self::Readable(_)
-            | Self::Question { .. }
-            | Self::Answer { .. }
-            | Self::Layout(_) => Level::SIXTH,
+            Self::AskRecovery { .. } | Self::ConfirmRecovery { .. } => Feature::ConfirmedRecovery.level(),
+            Self::Kept(_) => Feature::KeptFiles.level(),
+            Self::KeptReport(_) | Self::FoundingWaits { .. } => Feature::KeptReports.level(),
+            Self::JournalReport(_) | Self::AskJournal { .. } | Self::JournalNote(_) => Feature::Journals.level(),
+            Self::EvidenceReport(_) => Feature::LastSets.level(),
+            Self::Spares(report) if matches!(report.progress, Some(JournalProgress::Off)) => {
+                Feature::StandInsAwaitDisks.level()
+            }
+            Self::Spares(_) => Feature::Revivals.level(),
+            Self::Readable(_) => Feature::ReadsBeforeFounding.level(),
+            Self::Question { question, .. } => question.feature().level(),
+            Self::Answer { answer, .. } => answer.feature().level(),
+            Self::Layout(_) => Feature::Layouts.level(),
+            Self::ForceReport(_) => Feature::Succession.level(),
+            Self::SyncJournal { .. } | Self::JournalSynced { .. } => Feature::SyncRounds.level(),
         }
     }
 }
@@ -166,9 +159,10 @@ impl NodeMessage {
             | Self::FeedFetch { .. }
             | Self::FeedSince(_)
             | Self::Digests(_) => Level::FIRST,
-            Self::AskOldest { .. } | Self::AskCensus { .. } => Level::THIRD,
-            Self::Interest(_) | Self::FetchPublications { .. } | Self::Topics(_) => Level::THIRD,
-            Self::Sizes(_) => Level::FIFTH,
+            Self::AskOldest { .. } => Feature::ClusterEviction.level(),
+            Self::AskCensus { .. } => Feature::Census.level(),
+            Self::Interest(_) | Self::FetchPublications { .. } | Self::Topics(_) => Feature::PubSub.level(),
+            Self::Sizes(_) => Feature::MemoryBudget.level(),
         }
     }
 }
@@ -182,15 +176,21 @@ impl AnswerMessage {
             Self::Feed(FeedMessage { body: FeedBody::Events(told), .. }) => {
                 newest(&mut told.events.iter().map(|(_, event)| event)).unwrap_or(Level::FIRST)
             }
-            Self::Feed(FeedMessage { body: FeedBody::Published(_) | FeedBody::Renewed { .. }, .. }) => Level::THIRD,
+            Self::Feed(FeedMessage { body: FeedBody::Published(_) | FeedBody::Renewed { .. }, .. }) => {
+                Feature::PubSub.level()
+            }
+            Self::Feed(FeedMessage { body: FeedBody::LongSpanFollows { .. } | FeedBody::LongSpan(_), .. }) => {
+                Feature::LargeMessages.level()
+            }
             Self::Since(part) => newest(&mut part.events.iter()).unwrap_or(Level::FIRST),
-            Self::Forwarded(
-                Ok(Response::Changed { .. } | Response::Batch { .. }) | Err(Error::BatchRefused { .. }),
-            ) => Level::SECOND,
+            Self::Forwarded(Ok(Response::Changed { .. })) => Feature::AtomicChanges.level(),
+            Self::Forwarded(Ok(Response::Batch { .. }) | Err(Error::BatchRefused { .. })) => Feature::Batches.level(),
             Self::Scanned(part) => replica::level_of(part.items.iter().map(|item| &item.key)),
-            Self::Forwarded(Ok(Response::Run(_))) => Level::THIRD,
+            Self::Forwarded(Ok(Response::Run(_))) => Feature::Runs.level(),
             Self::Forwarded(_) | Self::Feed(_) => Level::FIRST,
-            Self::EvictionOffer(_) | Self::Census(_) | Self::Extended => Level::THIRD,
+            Self::EvictionOffer(_) => Feature::ClusterEviction.level(),
+            Self::Census(_) => Feature::Census.level(),
+            Self::Extended => Feature::Runs.level(),
         }
     }
 }
@@ -274,49 +274,46 @@ pub enum ControlMessage {
     },
     /// The layout in the sender's file.
     Layout(Box<LayoutReport>),
+    /// Clients of the sender wait for the disks: the receiver should sync a checkpoint now.
+    SyncJournal {
+        /// The time on the sender's clock, in nanoseconds. The answer repeats it.
+        at: u64,
+    },
+    /// The answer to [`Self::SyncJournal`].
+    JournalSynced {
+        /// The time in the request.
+        asked_at: u64,
+        /// The partitions that the sender's disk has with every write from before the request.
+        partitions: PartitionSet,
+    },
+    /// Like [`Self::EvidenceReport`], from a founder whose files have recorded a force.
+    ForceReport(Box<(keep::Report, JournalReport, Evidence, Force)>),
 }
 
-/// What each node of a cluster with journals tells all others about its files.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct SpareReport {
-    /// How far its journal is; `None` without one, and before its first checkpoint.
-    pub progress: Option<JournalProgress>,
-    /// The partitions without a primary that it has looked for, in their order.
-    pub findings: Vec<Finding>,
-    /// The highest version that it may have given to a write.
-    pub version_max: Version,
-    /// Whether it has files with writes that the cluster has gone on without.
-    pub has_newer_files: bool,
+impl From<recovery::Message> for ControlMessage {
+    fn from(message: recovery::Message) -> Self {
+        match message {
+            recovery::Message::AskJournal { at, clock_ms, has_journal } => {
+                Self::AskJournal { at, clock_ms, has_journal }
+            }
+            recovery::Message::JournalNote(note) => Self::JournalNote(note),
+            recovery::Message::Spares(report) => Self::Spares(report),
+            recovery::Message::Readable(copies) => Self::Readable(copies),
+            recovery::Message::SyncJournal { at } => Self::SyncJournal { at },
+            recovery::Message::JournalSynced { asked_at, partitions } => Self::JournalSynced { asked_at, partitions },
+        }
+    }
 }
 
-/// What a node answers about its journal.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct JournalNote {
-    /// The `at` of the question.
-    pub asked_at: u64,
-    /// The cluster's clock.
-    pub clock_ms: u64,
-    /// The last decided log entry, if the sender leads.
-    pub decided: Option<LogIndex>,
-    /// Its journal, if it has one.
-    pub disk: Option<DiskNote>,
-}
-
-/// The state of a journal.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct DiskNote {
-    /// The age of the last synced checkpoint.
-    pub age_ms: Option<u64>,
-    /// The partitions that are on the disk up to that checkpoint.
-    pub partitions: PartitionSet,
-    /// The size of its files.
-    pub bytes: u64,
-    /// Whether the journal is writing snapshots.
-    pub is_rewriting: bool,
-    /// Why it falls behind.
-    pub trouble: Option<String>,
-    /// How many partitions it has that the cluster has lost.
-    pub lost_partitions: u32,
+impl From<Pulse> for PulseMessage {
+    fn from(pulse: Pulse) -> Self {
+        match pulse {
+            Pulse::Folder(note) => Self::Folder(note),
+            Pulse::Standing(standing) => Self::Standing(standing),
+            Pulse::Hearing(hearing) => Self::Hearing(hearing),
+            Pulse::Claim(claim) => Self::Claim(claim),
+        }
+    }
 }
 
 /// Messages between shards about one partition.

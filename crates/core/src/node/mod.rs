@@ -11,7 +11,7 @@
 //!
 //! | file | has |
 //! |---|---|
-//! | `control_core` | [`ControlCore`]: checks incoming messages, looks for a cluster, reports the status; decides about kept files and the end of the process ([`HostAction`]) |
+//! | `control_core` | [`ControlCore`]: checks incoming messages, looks for a cluster, reports the status, decides how the process ends, and runs [`crate::recovery`] |
 //! | `member` | the part of a process that belongs to a cluster: Raft, leases, operators' requests, stopping, recovery |
 //! | `supervisor` | the leader's duties: declaring nodes down and up, letting processes in and out, upgrades |
 //! | `health` | whether a node is healthy, and why not; timeouts that adapt to slow machines |
@@ -23,7 +23,6 @@
 //! | `view`, `load`, `event` | the cluster's state for the shards ([`View`]); the shards' memory use for the control core ([`Load`]); events for the log |
 //! | `control_output` | [`ControlOutput`]: what the control core asks its runtime to send, show or answer |
 //! | `datagrams` | the numbering of sent datagrams, and the refusal of replayed ones |
-//! | `releases` | which release each node runs |
 //! | `layout_reports` | which zones and chosen primaries the nodes' files agree on |
 //! | `memory_limit` | how much data a node may hold |
 //! | `room` | how much memory the process of each node has left below the limit of its container or machine |
@@ -46,14 +45,13 @@ mod member;
 mod memory_limit;
 pub mod message;
 mod message_bytes;
-mod releases;
 mod room;
 mod shard;
 mod supervisor;
 mod view;
 
 pub use assembly::{Destination, Node, NodeOutput};
-pub use control_core::{ControlCore, Ending, HostAction};
+pub use control_core::ControlCore;
 pub use control_output::ControlOutput;
 pub use event::ControlEvent;
 pub use health::adaptive_timeouts::{Cause, Need};
@@ -64,8 +62,10 @@ pub use long_messages::LongMessage;
 #[cfg(any(test, feature = "sim"))]
 pub use member::validation::ABOVE_LEVEL;
 pub use room::{Resident, RoomReport, Rooms, SpareMemory};
-pub use shard::{COMMAND_TIME_MAX, HOLD_WORK_MAX, Path, ShardCore, ShardOutput, Submitted, Turn, TurnId};
-pub use view::{Clocks, Readers, View};
+pub use shard::{
+    COMMAND_TIME_MAX, HOLD_WORK_MAX, Path, ScriptEnd, ShardCore, ShardOutput, ShortInterpreter, Submitted, Turn, TurnId,
+};
+pub use view::{Clocks, View};
 
-pub use crate::founding::KeptEvent;
-pub use crate::journal::JournalEvent;
+pub use crate::recovery::founding::KeptEvent;
+pub use crate::recovery::{Ending, HostAction, JournalEvent, Readers};

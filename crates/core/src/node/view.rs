@@ -21,8 +21,9 @@ use jumpgate_types::codec::Envelope;
 use super::faults::FaultWatch;
 use super::memory_limit::DataLimit;
 use super::{Rooms, Shortage};
-use crate::control::{Revival, Revived, Roster, Settings, is_settled};
+use crate::control::{Revived, Roster, Settings, is_settled};
 use crate::placement::{KeyPlaces, PartitionSet, PlacementMap};
+use crate::recovery::{Readers, ViewFacts};
 
 /// How many election timeouts a node waits for a leader before it answers degraded reads. An election with a split
 /// vote, or with a candidate whose log is behind, takes two or three.
@@ -102,17 +103,6 @@ pub struct View {
     pub readers: Option<Arc<Readers>>,
 }
 
-/// The processes without a leader that answer degraded reads for each other, whether or not they are in a cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Readers {
-    /// The processes, by slot.
-    pub(super) nodes: BTreeMap<Slot, NodeId>,
-    /// The slots that have told which copies they have.
-    pub(super) told: SlotSet,
-    /// By partition: those of them whose copies may answer.
-    pub(super) readable: Vec<SlotSet>,
-}
-
 impl View {
     /// The nodes whose copies of `partition` may answer degraded reads.
     pub(super) fn readable(&self, partition: PartitionId) -> SlotSet {
@@ -136,9 +126,27 @@ impl View {
         self.revived.get(&partition).map_or(Epoch::ZERO, |(epoch, _)| *epoch)
     }
 
-    /// The revivals in a `later` state that this view doesn't know, each with the epoch that it has begun.
-    pub(super) fn new_revivals<'a>(&'a self, later: &'a Revived) -> impl Iterator<Item = (Epoch, Revival)> {
-        later.values().copied().filter(|(epoch, revival)| self.revived_in(revival.partition) != *epoch)
+    /// The parts of this view that recovery reads.
+    pub(crate) fn facts(&self, now: Instant) -> ViewFacts<'_> {
+        ViewFacts {
+            cluster: self.cluster,
+            generation: self.generation,
+            me: self.me,
+            registered: &self.registered,
+            up: self.up,
+            leader: self.leader,
+            degraded_from: self.degraded_from,
+            is_degraded: self.is_degraded(now),
+            level: self.level,
+            settings: self.settings,
+            applied: self.applied,
+            table: &self.table,
+            goes_on: self.goes_on,
+            version_floor: self.version_floor,
+            has_ended: self.has_ended,
+            filled: self.filled,
+            revived: &self.revived,
+        }
     }
 
     /// The history in which `key` is written at the moment; `None` while no cluster is known.
@@ -180,11 +188,6 @@ impl View {
     pub(super) fn memory_limit(&self, options: &Options) -> DataLimit {
         DataLimit::new(options, self.level, self.elsewhere_bytes.load(Ordering::Relaxed))
             .at_least(self.loading_bytes.load(Ordering::Relaxed))
-    }
-
-    /// How many nodes must have a partition before a file with it may be deleted.
-    pub(super) fn copies_required(&self) -> usize {
-        self.settings.map_or(1, |settings| usize::from(settings.min_copies.min(settings.replicas).max(1)))
     }
 
     /// The node registered in `slot`.

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use jumpgate_types::api::{Error, Idempotency, IdempotencyKey, Response};
-use jumpgate_types::base::{Instant, Level, RequestId};
+use jumpgate_types::base::{Feature, Instant, RequestId};
 
 use super::{Output, Replica};
 
@@ -79,7 +79,7 @@ impl Replica {
     /// from level 3 on, where the gateway can send the command as a run instead.
     pub(super) fn check_idempotency(&self, idempotency: Option<Idempotency>) -> Result<(), Error> {
         let is_of_gateway = || idempotency.is_some_and(|idempotency| idempotency.gateway_and_number().is_some());
-        if self.table.is_short_of_dedup_entries() && self.level >= Level::THIRD && is_of_gateway() {
+        if self.table.is_short_of_dedup_entries() && self.level.has(Feature::Runs) && is_of_gateway() {
             return Err(Error::Busy(format!("{} remembers too many writes", self.partition)));
         }
         Ok(())

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use jumpgate_types::api::members::STAGING;
 use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::rule::{Rule, requires};
-use jumpgate_types::base::{EvictInDatabases, Instant, Level, Mover};
+use jumpgate_types::base::{EvictInDatabases, Feature, Instant, Level, Mover};
 
 use super::{Output, Replica, ReplicaOptions};
 use crate::store::{Bookmark, Effect, LastUse, Stored};
@@ -148,8 +148,8 @@ impl Replica {
         key: Key,
         out: &mut Vec<Output>,
     ) -> Option<u64> {
-        let bytes = self.read_evictable(&key).map(|stored| stored.bytes() + stored.row_bytes())? as u64;
-        if level >= Level::SECOND {
+        let bytes = self.read_evictable(&key).map(|stored| self.table.bytes_of(stored) + stored.row_bytes())? as u64;
+        if level.has(Feature::EvictionEvents) {
             let version = self.next_version(unix_micros);
             self.append(now, Effect::Evict { key, version });
         } else {

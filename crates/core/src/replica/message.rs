@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bincode::{Decode, Encode};
 use jumpgate_types::api::{ContentType, Key};
-use jumpgate_types::base::{Blob, ChangeNumber, Epoch, Instant, Level, Position, Seq, Version, limits};
+use jumpgate_types::base::{Blob, ChangeNumber, Epoch, Feature, Instant, Level, Position, Seq, Version, limits};
 
 use super::History;
 use crate::store::{Aged, BucketSet, Buckets, Digest, Effect, Record, RecordHash, Stored};
@@ -249,22 +249,22 @@ impl Message {
             | Self::Commit { .. }
             | Self::AttachLearner { .. }
             | Self::Detached { .. } => Level::FIRST,
-            Self::ScanChunk { last: false, recent, .. } if !recent.is_empty() => Level::THIRD,
+            Self::ScanChunk { last: false, recent, .. } if !recent.is_empty() => Feature::ChunkedDedup.level(),
             Self::ScanChunk { after, records, .. } => level_of(records.iter().map(|it| &it.key).chain(after)),
             Self::ScanAck { after, .. } => level_of(after),
             Self::Check { check, .. } => check.level(),
             Self::Finding { finding, .. } => finding.level(),
             Self::Fetch { key, .. } => key.level(),
             Self::Fetched { record, .. } => record.key.level(),
-            Self::AskNewer { after, .. } => level_of(after).max(Level::SECOND),
+            Self::AskNewer { after, .. } => level_of(after).max(Feature::Reserves.level()),
             Self::Newer { after, records, deleted, reached, .. } => {
                 let keys = records.iter().map(|it| &it.key).chain(deleted.iter().map(|(key, _)| key));
-                level_of(keys.chain(&**after).chain(&**reached)).max(Level::SECOND)
+                level_of(keys.chain(&**after).chain(&**reached)).max(Feature::Reserves.level())
             }
             Self::AttachWithHistory { .. }
             | Self::AskHistory { .. }
             | Self::History { .. }
-            | Self::AskNewerIn { .. } => Level::THIRD,
+            | Self::AskNewerIn { .. } => Feature::CopyHistories.level(),
         }
     }
 }

@@ -125,7 +125,7 @@ pub use history::History;
 use jumpgate_types::api::{Error, Idempotency, Operation, Response};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{
-    ChangeNumber, DatabaseLimits, Epoch, EvictInDatabases, InSyncChange, Instant, Level, NodeId, PartitionId,
+    ChangeNumber, DatabaseLimits, Epoch, EvictInDatabases, Feature, InSyncChange, Instant, Level, NodeId, PartitionId,
     PartitionRecord, Position, RequestId, Seq, Version, WhenFull, limits,
 };
 pub(crate) use message::level_of;
@@ -347,9 +347,10 @@ impl Replica {
         self.table.set_partitions(partitions);
     }
 
-    /// Sets the cluster's level.
+    /// Sets the cluster's level. That may change the accounted size of its table.
     pub const fn set_level(&mut self, level: Level) {
         self.level = level;
+        self.table.set_level(level);
     }
 
     /// Handles the partition's record, which may be the same as before. `nodes` are the registered nodes by slot.
@@ -889,7 +890,7 @@ impl ReplicaOptions {
 
     /// The most dedup entries of gateways in one message. Below level 3 they can't be split over several messages.
     fn dedup_entries_max(&self, level: Level) -> usize {
-        if level >= Level::THIRD { 2 * self.step_records } else { usize::MAX }
+        if level.has(Feature::ChunkedDedup) { 2 * self.step_records } else { usize::MAX }
     }
 
     /// The most entries that a backup accepts in its tail. That leaves room for a primary's uncommitted effects and an
@@ -964,6 +965,7 @@ impl Replica {
     pub fn restore(&mut self, copy: KeptCopy) {
         let KeptCopy { table, last, version_max, .. } = copy;
         (self.table, self.version_max, self.may_be_partial) = (table, version_max, true);
+        self.table.set_level(self.level);
         self.number_from(Position::new(Epoch::ZERO, last.seq));
     }
 }

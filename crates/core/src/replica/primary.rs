@@ -25,7 +25,7 @@ use std::sync::Arc;
 use jumpgate_types::api::{Error, Key, Response};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{
-    Instant, Level, NodeId, PartitionId, PartitionRecord, Position, RequestId, Seq, Slot, SlotSet, Version, limits,
+    Feature, Instant, NodeId, PartitionId, PartitionRecord, Position, RequestId, Seq, Slot, SlotSet, Version, limits,
 };
 
 pub(super) use self::acks::Ack;
@@ -328,6 +328,16 @@ impl PrimaryState<'_> {
 }
 
 impl Replica {
+    /// Makes a primary's notice of its last commit due now. Returns whether one was waiting.
+    pub(crate) fn hasten_commit_notice(&mut self, now: Instant) -> bool {
+        let Some(PrimaryState { primary, .. }) = self.primary_state(now) else { return false };
+        if primary.notice_at == Instant::FAR {
+            return false;
+        }
+        primary.notice_at = primary.notice_at.min(now);
+        true
+    }
+
     /// Borrows the primary's state; `None` if this replica isn't the primary.
     fn primary_state(&mut self, now: Instant) -> Option<PrimaryState<'_>> {
         Some(PrimaryState {
@@ -338,7 +348,7 @@ impl Replica {
                 epoch: self.epoch,
                 committed: self.log.applied().seq,
                 tail: self.log.tail(),
-                history: (self.level >= Level::THIRD).then_some(self.log.history()),
+                history: self.level.has(Feature::CopyHistories).then_some(self.log.history()),
                 may_be_partial: self.may_be_partial,
                 level: self.level,
                 verifying: &self.verifying,
@@ -468,6 +478,10 @@ impl Replica {
         self.apply_and_answer(point, out);
         if let Some(PrimaryState { primary, context, .. }) = self.primary_state(now) {
             primary.notice_soon(context);
+            // Clients wait for the backups' disks. A timer won't do: the runtime lets a shard's timers rest in between.
+            if context.options.commit_notice_after.is_zero() {
+                primary.members.iter_mut().for_each(|(_, member)| member.maybe_tell_commit(context, out));
+            }
         }
         self.release_retained();
         self.maybe_lapse(now);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::hint::black_box;
 
+use jumpgate_collections::LongString;
 use jumpgate_types::api::{Key, Value};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{BlobRef, Instant};
@@ -42,6 +43,19 @@ impl Replica {
             |stored: &Stored| stored.has_content_type() && stored.content_type().is_none_or(|it| it.is_head());
         let is_plain = record.is_none_or(|stored| !stored.is_expired(now) && !is_head(stored));
         if is_plain && self.may_tell(key) { Ok(record.map(Stored::as_blob)) } else { Err(NotServing) }
+    }
+
+    /// The same for a long string. `None` if `record` is no head of one, or if [`Self::string`] would fail for a whole string.
+    #[cold]
+    pub(crate) fn long_string(&self, now: Instant, key: &Key, record: &Stored) -> Option<LongString> {
+        if !record.content_type()?.is_long_string() || record.is_expired(now) || !self.may_tell(key) {
+            return None;
+        }
+        let (id, _) = record.rows()?;
+        if self.verifying.has_rotten_rows(&self.table, id) {
+            return None;
+        }
+        LongString::read(&record.to_blob(), self.table.rows(id).cloned())
     }
 
     #[inline]

@@ -146,7 +146,9 @@ impl Replica {
             Query::Keys { prefix, after, count } => self.list(prefix, after.as_ref(), *count as usize, reads),
             Query::Count(database) => Found::Number(self.count(*database, reads)),
             Query::Committed => Found::Number(self.committed().seq.0),
-            Query::OpenCursor { .. } | Query::FindCursor(_) | Query::Receivers { .. } => Found::Cursor(None),
+            Query::OpenCursor { .. } | Query::FindCursor(_) | Query::Receivers { .. } | Query::Topics { .. } => {
+                Found::Cursor(None)
+            }
         })
     }
 

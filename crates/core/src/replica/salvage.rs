@@ -14,7 +14,7 @@ use std::time::Duration;
 use jumpgate_collections::{Collection, Head, Rows};
 use jumpgate_types::api::{CollectionId, ContentType, Key};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
-use jumpgate_types::base::{Instant, Level};
+use jumpgate_types::base::{Feature, Instant};
 
 use super::ordered::{Current, Decided, Ordered, rows_named_by};
 use super::{Damage, Fault, Output, Replica};
@@ -75,7 +75,7 @@ impl Salvage {
 impl Replica {
     /// The salvage that a new primary has to do, if any.
     pub(super) fn begin_salvage(&self, now: Instant) -> Option<Box<Salvage>> {
-        let is_needed = self.may_be_partial && self.level >= Level::THIRD && !self.table.is_empty();
+        let is_needed = self.may_be_partial && self.level.has(Feature::Collections) && !self.table.is_empty();
         let begin = || Box::new(Salvage { at: now + STEP_EVERY, ..Salvage::default() });
         forbids(Rule::PartialCollectionsAreNamed, is_needed).then(begin)
     }

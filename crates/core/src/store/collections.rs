@@ -9,16 +9,17 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use jumpgate_collections::{Item, Row, RowChanges, RowHash, Rows, RowsPlace, Stamp};
-use jumpgate_types::api::{CollectionId, CollectionKind, Key};
+use jumpgate_collections::{Item, Row, RowChanges, RowEdit, RowHash, Rows, RowsPlace, Stamp};
+use jumpgate_types::api::{CollectionId, Key};
 use jumpgate_types::base::{Mover, Version};
 
 use super::digest::{BUCKETS, Buckets, RecordHash, bucket_of};
-use super::walk::FETCHED_AT_ONCE;
 use super::{Record, Stored, Table};
 
 /// What a collection takes besides its rows: its place in the map, and a leaf that may be nearly empty.
 const COLLECTION_BYTES: usize = 384;
+/// Fewer rows of an effect are written one by one.
+const MERGED_ROWS_MIN: usize = 3;
 
 /// The rows of one key space.
 ///
@@ -76,6 +77,27 @@ impl CollectionRows {
         self.sum = self.sum.wrapping_sub(replaced.map_or(0, |stamp| RecordHash::of_row(id, stamp).0));
         true
     }
+
+    /// Like [`Self::write`] for each of `changes`, whose addresses rise.
+    fn merge(&mut self, id: CollectionId, version: Version, changes: &[(&[u8], Option<Item<'_>>)]) {
+        let may_be_old = version <= self.version_max;
+        self.rows.merge(
+            changes,
+            |change| change.0,
+            |&(address, value), row| {
+                if let Some(stamp) = row.map(|row| row.stamp()) {
+                    if may_be_old && stamp.version >= version {
+                        return RowEdit::Keep;
+                    }
+                    self.sum = self.sum.wrapping_sub(RecordHash::of_row(id, stamp).0);
+                }
+                let Some(value) = value else { return RowEdit::Remove };
+                let stamp = Stamp { version, hash: RowHash::of(address, &value) };
+                self.sum = self.sum.wrapping_add(RecordHash::of_row(id, stamp).0);
+                RowEdit::Put(value, stamp)
+            },
+        );
+    }
 }
 
 impl Collections {
@@ -86,30 +108,16 @@ impl Collections {
     /// Applies an effect.
     pub(super) fn apply(&mut self, id: CollectionId, version: Version, changes: &RowChanges) {
         self.change(id, version, |collection| {
-            let mut rest = changes.iter();
-            let appended = changes.appended_to(&collection.rows);
-            let mut trimmed = 0;
-            // Lists are popped and trimmed at their ends.
-            if id.kind == CollectionKind::List && changes.count() > 2 {
-                let deleted = rest.clone().map_while(|(address, value)| value.is_none().then_some(address));
-                trimmed = collection.rows.remove_neighbours(deleted, version, |stamp| {
-                    collection.sum = collection.sum.wrapping_sub(RecordHash::of_row(id, stamp).0);
-                    rest.next();
-                });
-            }
-            for nth in trimmed..changes.count() - appended {
-                if nth % FETCHED_AT_ONCE == 0 && changes.count() > nth + 1 {
-                    collection.rows.prefetch(rest.clone().take(FETCHED_AT_ONCE));
+            if changes.count() >= MERGED_ROWS_MIN {
+                let mut all = Vec::with_capacity(changes.count());
+                all.extend(changes.iter());
+                // Primaries send them in this order, but the format doesn't demand it.
+                if all.is_sorted_by(|(address, _), (next, _)| address < next) {
+                    return collection.merge(id, version, &all);
                 }
-                let Some((address, value)) = rest.next() else { break };
-                collection.write(id, address, version, value.map(|value| (value, RowHash::of(address, &value))));
             }
-            if appended > 0 {
-                collection.rows.append(rest.filter_map(|(address, value)| {
-                    let stamp = Stamp { version, hash: RowHash::of(address, &value?) };
-                    collection.sum = collection.sum.wrapping_add(RecordHash::of_row(id, stamp).0);
-                    Some((address, value?, stamp))
-                }));
+            for (address, value) in changes.iter() {
+                collection.write(id, address, version, value.map(|value| (value, RowHash::of(address, &value))));
             }
         });
     }
@@ -337,6 +345,79 @@ impl Table {
             && let Some(rows) = self.home_of_rows(id, Version::ZERO).take(id)
         {
             self.discard(rows.len(), rows.bytes(), rows);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_collections::with_tiny_trees;
+    use jumpgate_types::api::{CollectionKind, KeySpace};
+    use jumpgate_types::base::Rng;
+
+    use super::*;
+
+    type Change = (Vec<u8>, Option<Vec<u8>>);
+
+    /// Runs of neighbours or scattered rows. A few effects are out of order, or have a row twice.
+    fn drawn(rng: &mut Rng) -> Vec<Change> {
+        let (mut number, gap_max, deleted_share) = (rng.below(600), [1, 3, 40][rng.below(3) as usize], rng.below(5));
+        let mut changes = Vec::new();
+        for _ in 0..=rng.below(60) {
+            number += 1 + rng.below(gap_max);
+            let address = (number as u16).to_be_bytes();
+            let member = address.repeat(if rng.below(20) == 0 { 200 } else { 1 });
+            let value = [&rng.below(4).to_be_bytes()[..], &member].concat();
+            changes.push((address.to_vec(), (rng.below(4) >= deleted_share).then_some(value)));
+        }
+        match rng.below(20) {
+            0 => changes.reverse(),
+            1 => changes.insert(0, changes[0].clone()),
+            _ => {}
+        }
+        changes
+    }
+
+    fn encoded(changes: &[Change]) -> RowChanges {
+        let mut bytes = Vec::new();
+        for (address, value) in changes {
+            bytes.push(address.len() as u8);
+            bytes.extend(address);
+            bytes.extend(value.as_ref().map_or(u32::MAX, |value| value.len() as u32).to_le_bytes());
+            bytes.extend(value.iter().flatten());
+        }
+        RowChanges::checked(changes.len() as u32, bytes.into()).expect("they are whole")
+    }
+
+    /// A copy that is being filled may have rows that are newer than an effect, or lack some.
+    fn compare_with_a_map(kind: CollectionKind, seed: u64) {
+        let id = CollectionId { space: KeySpace::Main, kind, number: 1 };
+        let (mut rng, mut collections) = (Rng::new(seed), Collections::default());
+        let mut model = BTreeMap::<Vec<u8>, (Version, Vec<u8>)>::new();
+        for step in 0..150 {
+            let version = Version(100 + step - if rng.below(4) == 0 { rng.below(30) } else { 0 });
+            let changes = drawn(&mut rng);
+            collections.apply(id, version, &encoded(&changes));
+            for (address, value) in changes {
+                if model.get(&address).is_none_or(|(known, _)| *known < version) {
+                    match value {
+                        Some(value) => model.insert(address, (version, value)),
+                        None => model.remove(&address),
+                    };
+                }
+            }
+            collections.check_invariants();
+            let rows = collections.after(None).map(|(_, row)| (row.address, row.stamp().version, row.value.bytes()));
+            let expected = model.iter().map(|(address, (version, value))| (&address[..], *version, &value[..]));
+            assert!(rows.eq(expected), "seed {seed}, step {step}");
+        }
+    }
+
+    #[test]
+    fn effects_change_only_older_rows() {
+        for kind in [CollectionKind::List, CollectionKind::SortedSet] {
+            (0..3).for_each(|seed| with_tiny_trees(|| compare_with_a_map(kind, seed)));
+            (3..6).for_each(|seed| compare_with_a_map(kind, seed));
         }
     }
 }

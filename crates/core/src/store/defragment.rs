@@ -7,7 +7,7 @@ use std::ops::Bound;
 
 use jumpgate_collections::RowsPlace;
 use jumpgate_types::api::{CollectionId, Key};
-use jumpgate_types::base::{Instant, Mover};
+use jumpgate_types::base::Mover;
 
 use super::Table;
 use super::records::Records;
@@ -25,7 +25,8 @@ pub(crate) struct Bookmark {
 enum Part {
     /// The number of a leaf of the index.
     Records(usize),
-    Deadlines(Option<(Instant, Key)>),
+    /// A rank in the expiry index.
+    Deadlines(usize),
     ExpiringHashes(Option<(u64, Key)>),
     Rows(Option<(CollectionId, RowsPlace)>),
 }
@@ -53,12 +54,12 @@ fn defragment(records: &mut Records, mut part: Part, mover: &mut Mover<'_>) -> O
     loop {
         part = match part {
             Part::Records(leaf) => match records.index.defragment(leaf, mover) {
-                None => Part::Deadlines(None),
+                None => Part::Deadlines(0),
                 Some(leaf) => return Some(Part::Records(leaf)),
             },
-            Part::Deadlines(after) => match records.expiry.due_mut().and_then(|due| move_keys(due, after, mover)) {
+            Part::Deadlines(rank) => match records.expiry.defragment(rank, mover) {
                 None => Part::ExpiringHashes(None),
-                reached => return Some(Part::Deadlines(reached)),
+                Some(rank) => return Some(Part::Deadlines(rank)),
             },
             Part::ExpiringHashes(after) => {
                 match records.expiring_hashes.as_mut().and_then(|hashes| move_keys(hashes, after, mover)) {
@@ -74,11 +75,11 @@ fn defragment(records: &mut Records, mut part: Part, mover: &mut Mover<'_>) -> O
 }
 
 /// Passes the keys of `entries` to `mover`. Returns the entry after which to go on; `None` at the end.
-fn move_keys<T: Copy + Ord>(
-    entries: &mut BTreeSet<(T, Key)>,
-    after: Option<(T, Key)>,
+fn move_keys(
+    entries: &mut BTreeSet<(u64, Key)>,
+    after: Option<(u64, Key)>,
     mover: &mut Mover<'_>,
-) -> Option<(T, Key)> {
+) -> Option<(u64, Key)> {
     let mut moved = Vec::new();
     let mut later = entries.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
     let reached = later.find(|(at, key)| {

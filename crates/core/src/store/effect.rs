@@ -7,7 +7,7 @@ use bincode::{Decode, Encode};
 use jumpgate_collections::RowChanges;
 use jumpgate_commands::packed::{Change, Pack};
 use jumpgate_types::api::{CollectionId, CollectionKind, ContentType, Done, Idempotency, IdempotencyKey, Key};
-use jumpgate_types::base::{Blob, Instant, Level, Version};
+use jumpgate_types::base::{Blob, Feature, Instant, Level, Version};
 use jumpgate_types::redis::Publication;
 
 use super::StoredRun;
@@ -261,14 +261,16 @@ impl Effect {
     #[must_use]
     pub fn level(&self) -> Level {
         match self {
-            Self::Packed { .. } => Level::FOURTH,
-            Self::Run { .. } | Self::Rows { .. } => Level::THIRD,
-            Self::Put { content_type: Some(kind), .. } if kind.is_long_string() => Level::FOURTH,
-            Self::Put { content_type: Some(kind), .. } if kind.collection().is_some() => Level::THIRD,
+            Self::Packed { .. } => Feature::PackedRuns.level(),
+            Self::Run { .. } => Feature::Runs.level(),
+            Self::Rows { .. } => Feature::Collections.level(),
+            Self::Put { content_type: Some(kind), .. } if kind.is_long_string() => Feature::LongStrings.level(),
+            Self::Put { content_type: Some(kind), .. } if kind.collection().is_some() => Feature::Collections.level(),
             Self::Put { key, .. } | Self::Delete { key, .. } => key.level(),
             Self::Evict { key, .. } if !key.is_text() => key.level(),
             Self::EpochStart { .. } => Level::FIRST,
-            Self::BatchStart { .. } | Self::Evict { .. } => Level::SECOND,
+            Self::BatchStart { .. } => Feature::Batches.level(),
+            Self::Evict { .. } => Feature::EvictionEvents.level(),
         }
     }
 

@@ -177,6 +177,7 @@ impl Records {
     /// Panics if the records contradict their sums. It reads all.
     pub(super) fn check_invariants(&self) {
         self.index.check_invariants();
+        self.expiry.check_invariants();
         self.collections.iter().for_each(|collections| collections.check_invariants());
         let bytes: usize = self.index.iter().map(Stored::bytes).sum();
         assert_eq!(self.bytes, bytes, "accounted bytes differ from the sum over the records");
@@ -209,7 +210,7 @@ impl Records {
             self.sums = Sums::of(self.index.len(), self.index.iter());
         }
         if let Some(deadline) = share.deadline {
-            self.expiry.insert(deadline, key.clone());
+            self.expiry.insert(deadline, key);
         }
         if let Some(deadline) = share.field_deadline.filter(|_| !key.name().starts_with(STAGING.as_bytes())) {
             self.expiring_hashes.get_or_insert_default().insert((deadline, key.clone()));

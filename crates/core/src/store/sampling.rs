@@ -39,7 +39,7 @@ impl Table {
     /// So up to `count` more come from the index of deadlines.
     pub fn sample_of(&self, database: Database, bits: u64, count: usize) -> impl Iterator<Item = &Stored> {
         self.records_of(database).into_iter().flat_map(move |records| {
-            let expiring = records.expiry.sample(bits, count).filter_map(|key| records.index.find(key.as_bytes()));
+            let expiring = records.expiry.sample(bits, count).filter_map(|key| records.index.find(key));
             records.index.sample(&[]..&[], END, bits, count).chain(expiring)
         })
     }
@@ -48,7 +48,7 @@ impl Table {
     pub fn values_of(&self, database: Database, scope: EvictInDatabases) -> impl Iterator<Item = &Stored> {
         let of = |wanted| self.records_of(database).filter(|_| scope == wanted).into_iter();
         let expiring = of(EvictInDatabases::Expiring)
-            .flat_map(|records| records.expiry.keys().filter_map(|key| records.index.find(key.as_bytes())));
+            .flat_map(|records| records.expiry.keys().filter_map(|key| records.index.find(key)));
         expiring.chain(of(EvictInDatabases::All).flat_map(|records| records.index.iter()))
     }
 

@@ -23,7 +23,7 @@ use std::ops::Range;
 
 use jumpgate_collections::{Head, RowsHead};
 use jumpgate_types::api::{CollectionId, ContentType, Database, Key, KeySpace, Value};
-use jumpgate_types::base::{Blob, BlobRef, Instant, Mover, Version, limits, touch};
+use jumpgate_types::base::{Blob, BlobRef, Instant, Mover, Version, expiry_size, limits, touch};
 
 use super::digest::RecordHash;
 use super::record::{Parts, Record};
@@ -50,9 +50,6 @@ const _: () = assert!(ContentType::WELL_KNOWN < 126);
 const PIECE_BYTES: usize = 16;
 /// A place in the table's index: 16 bytes and a short hash in leaves that are nine tenths full, and the leaf's overhead.
 const PLACE_BYTES: usize = 24;
-/// A place in the expiry index: the deadline and a handle, in nodes that are two thirds full, and the allocation of the
-/// key.
-const EXPIRY_PLACE_BYTES: usize = 80 + PIECE_BYTES;
 
 /// The accounted size of a small record without a deadline, beyond its key, its value and its content type unless that
 /// is a well-known one.
@@ -373,10 +370,11 @@ impl Stored {
         }
     }
 
-    /// The accounted size: about the memory that it takes, including its places in the indices.
+    /// The accounted size: about the memory that it takes, including its places in the indices. In a cluster of an
+    /// earlier level a table [accounts more](super::Table::bytes_of) for a deadline.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let deadline = if self.expires_at().is_some() { self.key_bytes().len() + EXPIRY_PLACE_BYTES } else { 0 };
+        let deadline = if self.expires_at().is_some() { self.key_bytes().len() + expiry_size::PLACE_BYTES } else { 0 };
         let pieces = match &self.0 {
             Form::Packed(bytes) => bytes.len() + PIECE_BYTES,
             Form::Shared(shared) => {
@@ -569,6 +567,8 @@ impl fmt::Debug for Stored {
 
 #[cfg(test)]
 mod tests {
+    use jumpgate_types::base::Level;
+
     use super::*;
 
     fn records() -> Vec<(Key, Record)> {
@@ -617,7 +617,7 @@ mod tests {
         assert!(plain * 10 <= (16 + 128) * 16, "{plain} bytes are more than 1.6 times what is stored");
         assert_eq!(of(None, Some("application/json")).bytes(), plain, "a common type takes no room");
         assert_eq!(of(None, Some("x/y")).bytes(), plain + 4);
-        assert_eq!(of(Some(Instant(1)), None).bytes(), plain + 16 + jumpgate_commands::source::DEADLINE_BYTES);
+        assert_eq!(of(Some(Instant(1)), None).bytes(), plain + expiry_size::added_bytes(Level::NEWEST, 16));
     }
 
     /// A hash from another node may be wrong.

@@ -12,7 +12,7 @@ use jumpgate_collections::RowChanges;
 use jumpgate_collections::{RowHash, Stamp};
 use jumpgate_types::api::{CollectionId, Database, Idempotency, Key, KeySpace};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
-use jumpgate_types::base::{Instant, Version};
+use jumpgate_types::base::{Instant, Level, Version, expiry_size};
 
 use super::digest::{BucketSet, Buckets, Digest, RecordHash};
 use super::garbage::{Garbage, is_slow_to_free};
@@ -72,6 +72,8 @@ pub struct Table {
     /// The dedup entries and stored replies; `None` if there are none.
     recent: Option<Box<Recent>>,
     share: Share,
+    /// What each deadline counts beyond [`Stored::bytes`], by the cluster's level.
+    deadline_surcharge: u8,
     /// Dropped data that waits for [`Table::take_garbage`]. With `None`, dropped data is freed at once.
     garbage: Option<Garbage>,
     /// Set while the table is one that was read from a file.
@@ -130,14 +132,32 @@ impl Table {
     /// How much clients have stored here in `space`. The chunks of files and other reserved keys don't count. It reads no record.
     #[must_use]
     pub fn census(&self, space: KeySpace) -> Census {
-        self.records_in(space).map(Records::census).unwrap_or_default()
+        let census = self.records_in(space).map(Records::census).unwrap_or_default();
+        Census { bytes: census.bytes + census.expiring * u64::from(self.deadline_surcharge), ..census }
     }
 
-    /// The accounted memory: [`Stored::bytes`] of each record, the rows, and the dedup entries.
+    /// The accounted memory: [`Self::bytes_of`] each record, the rows, and the dedup entries.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let databases: usize = self.databases.iter().map(Records::all_bytes).sum();
-        self.main.all_bytes() + databases + self.recent().map_or(0, Recent::bytes)
+        let bytes = self.main.all_bytes() + databases + self.recent().map_or(0, Recent::bytes);
+        if self.deadline_surcharge == 0 { bytes } else { bytes + self.surcharges() }
+    }
+
+    #[inline(never)]
+    fn surcharges(&self) -> usize {
+        self.spaces().map(|records| records.expiry.len()).sum::<usize>() * usize::from(self.deadline_surcharge)
+    }
+
+    /// The accounted size of one of its records.
+    #[must_use]
+    pub fn bytes_of(&self, stored: &Stored) -> usize {
+        stored.bytes() + if stored.expires_at().is_some() { self.deadline_surcharge.into() } else { 0 }
+    }
+
+    /// Sets the cluster's level, which decides the accounted size of all deadlines.
+    pub(crate) const fn set_level(&mut self, level: Level) {
+        self.deadline_surcharge = expiry_size::surcharge(level);
     }
 
     /// The accounted size of the tombstones, and of the keys that a refill has replaced. Both exist only while the
@@ -472,8 +492,9 @@ impl Table {
 
     /// Removes everything.
     pub fn clear(&mut self) {
-        let (garbage, share) = (self.garbage.take(), self.share);
-        let cleared = std::mem::replace(self, Self { garbage, share, ..Self::default() });
+        let Self { share, deadline_surcharge, .. } = *self;
+        let empty = Self { garbage: self.garbage.take(), share, deadline_surcharge, ..Self::default() };
+        let cleared = std::mem::replace(self, empty);
         let deleted = cleared.tombstones.as_ref().map_or(0, |tombstones| tombstones.len());
         self.discard(cleared.len() + deleted, cleared.bytes(), cleared);
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jumpgate_types::api::{ContentType, Database, Key, KeySpace, RESERVED};
-use jumpgate_types::base::{Blob, Instant, Mover, Version};
+use jumpgate_types::base::{Blob, Instant, Level, Mover, Version, expiry_size};
 
 use super::*;
 
@@ -90,17 +90,40 @@ fn defragmenting_in_steps_moves_each_record_of_each_key_space_once() {
 }
 
 #[test]
-fn defragmenting_moves_the_long_keys_of_deadlines() {
-    let effects: Vec<Effect> = (0..200).map(|nth| put(&format!("{nth:040}"), nth + 1, Some(1000 + nth % 7))).collect();
+fn defragmenting_in_steps_moves_each_key_of_the_expiry_index_once() {
+    let name = |nth: u64| format!("{nth:040}").repeat(if nth.is_multiple_of(5) { 10 } else { 1 });
+    let effects: Vec<Effect> = (0..200).map(|nth| put(&name(nth), nth + 1, Some(1000 + nth % 7))).collect();
     let mut table = table_of(&effects);
-    let before: Vec<Key> = table.main.expiry.keys().cloned().collect();
-    let mut place = Some(Bookmark::default());
+    let keys = |table: &Table| table.main.expiry.keys().map(|key| (key.to_vec(), key.as_ptr())).collect::<Vec<_>>();
+    let (mut moves, mut place) = (vec![0; 200], Some(Bookmark::default()));
     while let Some(start) = place {
+        let before = keys(&table);
         place = table.defragment(start, &mut Mover::new(&|_| true, 50));
+        for (count, (now, then)) in moves.iter_mut().zip(keys(&table).iter().zip(&before)) {
+            assert_eq!(now.0, then.0);
+            *count += u8::from(now.1 != then.1);
+        }
     }
     table.check_invariants();
-    let has_moved = |(now, then): (&Key, &Key)| now == then && now.as_bytes().as_ptr() != then.as_bytes().as_ptr();
-    assert!(table.main.expiry.keys().zip(&before).all(has_moved));
+    assert_eq!(moves, [1; 200]);
+}
+
+/// The figures of earlier levels are those of release 0.6.0.
+#[test]
+fn a_deadline_counts_as_in_earlier_releases_until_the_level_is_raised() {
+    let mut table = table_of(&[put("a", 1, Some(9)), put("b", 2, None), put("3:c", 3, Some(9))]);
+    for (level, deadline_bytes) in [(Level::FIRST, 104), (Level::SIXTH, 104), (Level::SEVENTH, 40)] {
+        table.set_level(level);
+        let sizes: Vec<_> = table.scan(&[], None).map(|stored| table.bytes_of(stored)).collect();
+        assert_eq!(sizes, [66 + 1 + deadline_bytes, 66, 68 + 3 + deadline_bytes]);
+        assert_eq!(sizes[2], 68 + expiry_size::added_bytes(level, 3));
+        assert_eq!(table.bytes(), sizes.iter().sum::<usize>());
+        assert_eq!(table.census(KeySpace::Database(database("3"))).bytes, sizes[2] as u64);
+        let mut cleared = table.clone();
+        cleared.clear();
+        cleared.apply(at(0), &put("a", 4, Some(9)));
+        assert_eq!(cleared.bytes(), sizes[0]);
+    }
 }
 
 #[test]

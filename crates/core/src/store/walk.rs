@@ -8,7 +8,7 @@ use jumpgate_types::api::Key;
 use super::{Stored, Table};
 
 /// How many records are fetched from memory together.
-pub(super) const FETCHED_AT_ONCE: usize = 16;
+const FETCHED_AT_ONCE: usize = 16;
 /// To copy or hash this much of a key takes about as long as to fetch a record.
 const KEY_BYTES_PER_RECORD: usize = 256;
 

@@ -189,6 +189,11 @@ impl Grant {
         matches!((&self.0, &other.0), (Permissions::Token(one), Permissions::Token(other)) if one.hash == other.hash)
     }
 
+    /// Whether both come from the same token, or both from open access.
+    pub(crate) fn is_same_as(&self, other: &Self) -> bool {
+        self.has_token_of(other) || matches!((&self.0, &other.0), (Permissions::Everything, Permissions::Everything))
+    }
+
     /// The token's name in the file; `None` without a token.
     #[must_use]
     pub fn name(&self) -> Option<&str> {

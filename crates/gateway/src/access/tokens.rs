@@ -16,6 +16,7 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
+use jumpgate_types::api::Caller;
 use jumpgate_types::base::text;
 use ring::digest::{SHA256, digest};
 use thiserror::Error;
@@ -134,6 +135,36 @@ impl Access {
     pub(crate) fn grants(&self) -> impl Iterator<Item = Grant> {
         let of_tokens = self.tokens.iter().flatten().map(|token| Permissions::Token(Arc::clone(token)));
         of_tokens.chain(self.is_open().then_some(Permissions::Everything)).map(Grant)
+    }
+
+    /// Names the token of `grant` for another node.
+    pub(crate) fn caller_of(&self, grant: &Grant) -> Caller {
+        let namesakes: Vec<Grant> = self.grants_named(grant.name()).collect();
+        let position = namesakes.iter().position(|known| known.is_same_as(grant)).unwrap_or(namesakes.len());
+        Caller {
+            name: grant.name().map(str::to_owned),
+            namesakes: namesakes.len() as u32,
+            position: position as u32,
+            is_admin: grant.may(Role::Admin).is_ok(),
+        }
+    }
+
+    /// The permissions of another node's client. The nodes' files may differ, so it has none unless they agree on its token.
+    pub(crate) fn grant_of(&self, caller: &Caller) -> Grant {
+        let namesakes: Vec<Grant> = self.grants_named(caller.name.as_deref()).collect();
+        match namesakes.get(caller.position as usize) {
+            Some(grant)
+                if namesakes.len() == caller.namesakes as usize
+                    && grant.may(Role::Admin).is_ok() == caller.is_admin =>
+            {
+                grant.clone()
+            }
+            _ => Grant::none(),
+        }
+    }
+
+    fn grants_named(&self, name: Option<&str>) -> impl Iterator<Item = Grant> {
+        self.grants().filter(move |grant| grant.name() == name)
     }
 
     /// The number of tokens, with the passwords.

@@ -3,7 +3,7 @@
 //! Both are JSON, because people and programs see them in the feed. A viewer of `files/` gets each upload's name, size,
 //! tag and type. Readers trust nothing in a manifest, because any client may write under `files/`.
 
-use jumpgate_types::api::{ContentType, HeadersJson, Value};
+use jumpgate_types::api::{ContentType, HeadersJson, Key, Value};
 use jumpgate_types::base::{Blob, Version, limits};
 use serde::{Deserialize, Serialize};
 
@@ -107,9 +107,14 @@ impl Manifest {
         (json(self), content_type(FILE_TYPE))
     }
 
+    /// Whether `kind` is the content type of manifests.
+    pub(crate) fn has_type(kind: Option<&ContentType>) -> bool {
+        kind.map(ContentType::as_str) == Some(FILE_TYPE)
+    }
+
     /// The manifest in a stored value; `None` if the value is something else, or inconsistent.
-    pub(super) fn read(bytes: &[u8], kind: Option<&ContentType>) -> Option<Self> {
-        if kind.map(ContentType::as_str) != Some(FILE_TYPE) {
+    pub(crate) fn read(bytes: &[u8], kind: Option<&ContentType>) -> Option<Self> {
+        if !Self::has_type(kind) {
             return None;
         }
         let manifest: Self = serde_json::from_slice(bytes).ok()?;
@@ -131,6 +136,15 @@ impl Manifest {
             && self.segments.iter().all(is_segment)
             && size == self.size
             && size <= FILE_BYTES_MAX
+    }
+}
+
+/// Whether this value, under this key below `files/`, is a file's manifest or a folder's marker.
+pub(crate) fn is_file_or_folder(key: &Key, bytes: &[u8], kind: Option<&ContentType>) -> bool {
+    if key.as_bytes().ends_with(b"/") {
+        Marker::date(bytes, kind).is_some()
+    } else {
+        Manifest::read(bytes, kind).is_some()
     }
 }
 

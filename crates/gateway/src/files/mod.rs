@@ -99,6 +99,7 @@ pub use collect::Collector;
 pub use download::{Download, open};
 pub use error::FileError;
 pub use list::{FolderEntry, Listing, list};
+pub(crate) use manifest::is_file_or_folder;
 pub use manifest::{Conditions, Entry, Manifest, Segment, Tags};
 pub use path::{FilePath, FolderPath, PathError, TreePath};
 pub use record::{Replacing, imported_record};

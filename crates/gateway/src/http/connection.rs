@@ -1,5 +1,7 @@
 //! The state of one HTTP connection.
 
+use std::net::SocketAddr;
+use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -17,12 +19,14 @@ const KEPT_STREAM_BYTES: usize = 2 << 10;
 /// last of them ends.
 pub(crate) struct HttpConnection {
     pub(crate) shared: Arc<Shared>,
-    /// The origins of the cluster's nodes.
+    /// The origins whose pages have permissions.
     pub(crate) origins: Arc<Origins>,
     /// The connection exceeds the limit, and serves only health checks and metrics.
     pub(crate) is_spare: bool,
     /// The client needs a certificate and has shown none, so it gets only health checks.
     pub(crate) lacks_certificate: bool,
+    /// The client's address with its port, and the descriptor of its socket. Set before the first request.
+    pub(crate) socket: Option<(SocketAddr, RawFd)>,
     /// Whether the connection has shown a valid token.
     is_authenticated: AtomicBool,
     is_upgraded: AtomicBool,
@@ -56,6 +60,7 @@ impl HttpConnection {
             origins,
             is_spare,
             lacks_certificate: false,
+            socket: None,
             is_authenticated: AtomicBool::new(false),
             is_upgraded: AtomicBool::new(false),
             growth: Mutex::new(Growth { allowed, beyond }),
@@ -104,7 +109,7 @@ impl HttpConnection {
         self.requests.fetch_sub(1, Ordering::Relaxed);
     }
 
-    fn is_http2(&self) -> bool {
+    pub(crate) fn is_http2(&self) -> bool {
         self.requests_peak.load(Ordering::Relaxed) > 0
     }
 

@@ -1,66 +1,137 @@
-//! Lets pages of the cluster's other nodes read the cluster's state.
+//! Tells browsers which pages of other origins may use a gateway (CORS).
 //!
-//! If a dashboard's node stops, the page has to find the new leader through another node. So pages from the nodes'
-//! advertised origins may read the cluster's state and `/healthz`: no keys, no values, no operations. There are no
-//! cookies, so pages of other origins gain nothing.
+//! | a page of | may |
+//! |---|---|
+//! | an origin in `[gateway] origins` | use every route that isn't below `/v1/admin` |
+//! | another node of the cluster | read the cluster's state and `/healthz`, so that a dashboard finds the new leader |
+//! | any other origin | read no answer. `checks::hosts` refuses its writes and feeds |
+//!
+//! There are no cookies, so a page has only the rights of the token that it sends.
 
-use hyper::body::Incoming;
 use warp::http::header::{
-    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_MAX_AGE,
-    ACCESS_CONTROL_REQUEST_METHOD, HeaderValue, ORIGIN, VARY,
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
+    ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS,
+    ACCESS_CONTROL_REQUEST_METHOD, HeaderName, HeaderValue, ORIGIN, VARY,
 };
 use warp::http::{Method, Request, StatusCode, Uri};
 use warp::reply::Response;
 
-/// The readable paths.
-const READABLE: [&str; 3] = ["/v1/cluster", "/v1/cluster/map", "/healthz"];
+use super::request::target::is_below;
 
-/// The origins of the cluster's nodes, as browsers write them.
+/// The paths that pages of other nodes may read.
+const READABLE: [&str; 3] = ["/v1/cluster", "/v1/cluster/map", "/healthz"];
+/// Why a page gets no permission. A browser hides the answer from the page, but shows its headers to the developer.
+const REFUSAL: HeaderName = HeaderName::from_static("jumpgate-cors");
+const WHO_MAY: HeaderValue =
+    HeaderValue::from_static("refused; only pages in [gateway] origins may read answers, and none below /v1/admin");
+
+/// The origins whose pages have permissions, as browsers write them.
 #[derive(Debug)]
-pub(crate) struct Origins(Vec<HeaderValue>);
+pub(crate) struct Origins {
+    of_nodes: Vec<HeaderValue>,
+    /// Those of `[gateway] origins`.
+    named: Vec<String>,
+}
+
+/// What an answer tells the browser.
+pub(crate) enum Permission {
+    /// The request has no page, and the answer would be the same with one.
+    Needless,
+    /// The request has no page, but caches must not give its answer to one.
+    WithoutPage,
+    /// The page of another node may read the answer.
+    OfNode(HeaderValue),
+    /// A page of a named origin may read the answer, with its headers.
+    Named(HeaderValue),
+    Refused,
+}
 
 impl Origins {
-    /// The origins of `urls`, without invalid ones.
+    /// The origins of the nodes' `urls`, without invalid ones.
     pub(crate) fn new<'a>(urls: impl Iterator<Item = &'a str>) -> Self {
-        Self(urls.filter_map(origin_of).filter_map(|origin| HeaderValue::try_from(origin).ok()).collect())
+        let of_nodes = urls.filter_map(origin_of).filter_map(|origin| HeaderValue::try_from(origin).ok()).collect();
+        Self { of_nodes, named: Vec::new() }
     }
 
-    /// All origins, separated by spaces, for a content security policy.
+    /// Adds those of `[gateway] origins`.
+    pub(crate) fn with_named(self, named: Vec<String>) -> Self {
+        Self { named, ..self }
+    }
+
+    /// The nodes' origins, separated by spaces, for a content security policy.
     pub(crate) fn list(&self) -> String {
-        let texts: Vec<&str> = self.0.iter().filter_map(|origin| origin.to_str().ok()).collect();
+        let texts: Vec<&str> = self.of_nodes.iter().filter_map(|origin| origin.to_str().ok()).collect();
         texts.join(" ")
     }
 
-    /// The header for a request, if its page may read the answer.
-    pub(crate) fn allow_origin<B>(&self, request: &Request<B>) -> Option<AllowOrigin> {
-        let origin = request.headers().get(ORIGIN)?;
-        let known = self.0.iter().find(|known| *known == origin)?;
-        READABLE.contains(&request.uri().path()).then(|| AllowOrigin(known.clone()))
+    /// Whether `[gateway] origins` lets pages of `origin` use `path`.
+    pub(crate) fn admits(&self, origin: &HeaderValue, path: &str) -> bool {
+        self.named.iter().any(|named| named == origin) && !is_below("/v1/admin", path)
     }
 
-    /// The answer to a browser's preflight request, which it sends before a request with a token.
-    pub(crate) fn preflight(&self, request: &Request<Incoming>) -> Option<Response> {
-        let asks = request.method() == Method::OPTIONS && request.headers().contains_key(ACCESS_CONTROL_REQUEST_METHOD);
-        let allow_origin = asks.then(|| self.allow_origin(request)).flatten()?;
-        let mut response = Response::default();
-        *response.status_mut() = StatusCode::NO_CONTENT;
-        allow_origin.insert_into(&mut response);
-        let headers = response.headers_mut();
-        headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET"));
-        headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("authorization"));
-        headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("600"));
-        Some(response)
+    /// What the page that has sent `request` may do with the answer.
+    pub(crate) fn permission<B>(&self, request: &Request<B>) -> Permission {
+        let without_page = if self.named.is_empty() { Permission::Needless } else { Permission::WithoutPage };
+        let Some(origin) = request.headers().get(ORIGIN) else { return without_page };
+        let path = request.uri().path();
+        if self.admits(origin, path) {
+            Permission::Named(origin.clone())
+        } else if self.of_nodes.contains(origin) && READABLE.contains(&path) {
+            Permission::OfNode(origin.clone())
+        } else if request.method().is_safe() {
+            Permission::Refused
+        } else {
+            // The gateway's own pages send their origin with writes, too.
+            without_page
+        }
     }
 }
 
-/// Permits pages of one origin to read an answer.
-pub(crate) struct AllowOrigin(HeaderValue);
+/// The method about which a browser asks in a preflight request, before it sends the page's own request.
+pub(crate) fn preflight_method<B>(request: &Request<B>) -> Option<&HeaderValue> {
+    if request.method() == Method::OPTIONS { request.headers().get(ACCESS_CONTROL_REQUEST_METHOD) } else { None }
+}
 
-impl AllowOrigin {
-    /// Adds the header, also to failures: the dashboard shows them.
-    pub(crate) fn insert_into(self, response: &mut Response) {
-        response.headers_mut().insert(ACCESS_CONTROL_ALLOW_ORIGIN, self.0);
-        response.headers_mut().append(VARY, HeaderValue::from_static("origin"));
+impl Permission {
+    /// The answer to `request`, if that is a preflight which succeeds. It needs no token: browsers send none.
+    pub(crate) fn preflight<B>(&self, request: &Request<B>) -> Option<Response> {
+        preflight_method(request)?;
+        let (methods, allowed_headers) = match self {
+            Self::OfNode(_) => ("GET", Some(HeaderValue::from_static("authorization"))),
+            Self::Named(_) => {
+                ("GET, HEAD, PUT, POST, PATCH, DELETE", request.headers().get(ACCESS_CONTROL_REQUEST_HEADERS).cloned())
+            }
+            Self::Needless | Self::WithoutPage | Self::Refused => return None,
+        };
+        let mut response = Response::default();
+        *response.status_mut() = StatusCode::NO_CONTENT;
+        let headers = response.headers_mut();
+        headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static(methods));
+        if let Some(allowed_headers) = allowed_headers {
+            headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, allowed_headers);
+        }
+        headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("600"));
+        Some(response)
+    }
+
+    /// Adds its headers, also to failures: pages show them.
+    pub(crate) fn insert_into(&self, response: &mut Response) {
+        let headers = response.headers_mut();
+        match self {
+            Self::Needless => return,
+            Self::WithoutPage => {}
+            Self::OfNode(origin) => {
+                headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+            }
+            Self::Named(origin) => {
+                headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+                headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));
+            }
+            Self::Refused => {
+                headers.insert(REFUSAL, WHO_MAY);
+            }
+        }
+        headers.append(VARY, HeaderValue::from_static("origin"));
     }
 }
 
@@ -86,7 +157,7 @@ mod tests {
         assert_eq!(origins.list(), "http://127.0.0.1:7401 https://store.example http://[::1]");
         let granted = |origin: &str, path: &str| {
             let request = Request::builder().uri(path).header(ORIGIN, origin).body(()).expect("a request");
-            origins.allow_origin(&request).is_some()
+            matches!(origins.permission(&request), Permission::OfNode(_))
         };
         assert!(granted("http://127.0.0.1:7401", "/v1/cluster"));
         assert!(granted("https://store.example", "/v1/cluster/map"));

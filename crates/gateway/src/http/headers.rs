@@ -7,6 +7,8 @@ use warp::reply::Response;
 
 /// The number of nodes that hold a write.
 pub(crate) const COPIES: HeaderName = HeaderName::from_static("jumpgate-copies");
+/// The gateway has obeyed `?sync=always`. Releases up to 0.6.0 ignore the parameter, and never send this.
+pub(crate) const SYNC: HeaderName = HeaderName::from_static("jumpgate-sync");
 /// Milliseconds until the value expires.
 pub(crate) const EXPIRES_IN: HeaderName = HeaderName::from_static("jumpgate-expires-in");
 /// The value may be outdated, as the request allowed.

@@ -18,7 +18,7 @@
 //! | `answers/` | the answers that handlers build |
 //! | `problem` | every failure, as RFC 9457 problem+json |
 //! | `connection` | the state of one connection |
-//! | `cors` | what pages of the cluster's other nodes may read |
+//! | `cors` | what pages of other origins may do |
 //! | `headers`, `entity_tags`, `paths` | names and values that several parts use |
 //!
 //! The parts are private, so no other protocol can use them.
@@ -33,8 +33,7 @@
 //!
 //! # Not supported
 //!
-//! Answers with several ranges: the client gets the whole value, as RFC 9110 allows. WebSockets over HTTP/2. CORS for
-//! pages outside the cluster.
+//! Answers with several ranges: the client gets the whole value, as RFC 9110 allows. WebSockets over HTTP/2.
 
 mod answers;
 mod checks;

@@ -2,6 +2,8 @@
 
 use jumpgate_types::api::Scope;
 
+use crate::shared::json_commands::Form;
+
 /// The feed over WebSockets, below the root of a scope.
 pub(crate) const FEED: &str = "/feed";
 /// The feed as server-sent events.
@@ -32,6 +34,12 @@ pub(crate) const RESTORE_STRING: &str = "/strings/restore";
 pub(crate) const STRING_PARTS: &str = "/strings/parts";
 /// Applies the commands of a Redis. This route exists only for databases.
 pub(crate) const FOLLOW: &str = "/follow";
+/// A Redis command as JSON. These three routes don't exist below `/v1/binary`.
+const COMMAND: &str = "/redis";
+/// Several such commands.
+const PIPELINE: &str = "/redis/pipeline";
+/// The same as a transaction.
+const TRANSACTION: &str = "/redis/multi-exec";
 /// The libraries of functions. This route exists only directly below `/v1`.
 pub(crate) const FUNCTIONS: &str = "/functions";
 /// A part of a partition's snapshot. This route exists only directly below `/v1`.
@@ -62,6 +70,17 @@ pub(crate) fn is_posted_listing(path: &str) -> bool {
                 | (Scope::Text, BACKUP_PART | BACKUP_DONE)
         )
     )
+}
+
+/// The form of the Redis commands that a path takes, if it takes any.
+pub(crate) fn form_of_commands(path: &str) -> Option<Form> {
+    let (Scope::Text | Scope::Database(_), route) = Scope::split(path)? else { return None };
+    match route.strip_suffix('/').unwrap_or(route) {
+        COMMAND => Some(Form::Single),
+        PIPELINE => Some(Form::Pipeline),
+        TRANSACTION => Some(Form::Transaction),
+        _ => None,
+    }
 }
 
 /// Whether a path needs no token.

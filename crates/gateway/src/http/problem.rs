@@ -4,14 +4,16 @@
 //! which may change. Answers to writes also have an `outcome`.
 
 mod collections;
+mod redis_commands;
 
 use std::borrow::Cow;
 
 use jumpgate_commands::level::needs_upgrade;
 use jumpgate_types::api::batch::BatchResultJson;
 use jumpgate_types::api::json::ProblemJson;
-use jumpgate_types::api::{Error, KeyError, Outcome};
-use jumpgate_types::base::{Level, Version};
+use jumpgate_types::api::{Error, KeyError, Outcome, Scope};
+use jumpgate_types::base::{Feature, Version};
+use serde::Serialize;
 use warp::http::header::{
     ALLOW, CONNECTION, CONTENT_RANGE, CONTENT_TYPE, ETAG, HeaderName, HeaderValue, LOCATION, RETRY_AFTER,
     WWW_AUTHENTICATE,
@@ -34,6 +36,16 @@ pub(crate) struct Problem {
     detail: Cow<'static, str>,
     outcome: Outcome,
     extra: Extra,
+    /// Whether the detail is repeated as `error`, which is all that Upstash's libraries read.
+    has_error_member: bool,
+}
+
+#[derive(Serialize)]
+struct ProblemBody<'a> {
+    #[serde(flatten)]
+    problem: &'a ProblemJson,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<&'a str>,
 }
 
 /// A header that some failures have.
@@ -71,10 +83,9 @@ pub(crate) const CHANGE_TYPE: HeaderValue = HeaderValue::from_static(jumpgate_ty
 /// The value of `Retry-After`: longer than a failover.
 const RETRY_AFTER_SECONDS: u32 = 1;
 
-/// The answer to a read of a missing key. It is frequent (a cache miss), so it isn't serialized each time. A test
-/// compares it with the serialized form.
-const NO_SUCH_KEY: &str =
-    r#"{"type":"urn:jumpgate:problem:not-found","title":"Not found","status":404,"detail":"there is no such key"}"#;
+/// The details of a read of a missing key. Newcomers look in one key space for what they have stored in another.
+const NOT_IN_MAIN: &str = "there is no such key here; Redis' databases are below /v1/db/{n}/";
+const NOT_IN_DATABASE: &str = "there is no such key in this database; the main key space is below /v1/";
 
 impl Problem {
     const fn new(
@@ -84,7 +95,7 @@ impl Problem {
         detail: Cow<'static, str>,
         extra: Extra,
     ) -> Self {
-        Self { status, name, title, detail, outcome: Outcome::Definite, extra }
+        Self { status, name, title, detail, outcome: Outcome::Definite, extra, has_error_member: false }
     }
 
     /// The request is malformed. `detail` says where and what would be right.
@@ -104,7 +115,8 @@ impl Problem {
 
     /// The page that sends the request has another origin.
     pub(crate) fn foreign_origin() -> Self {
-        let detail = "a page of another origin may neither write nor watch here";
+        let detail = "a page of another host may write or watch only if [gateway] origins names it, \
+                      and never below /v1/admin";
         Self::new(StatusCode::FORBIDDEN, "foreign-origin", "Foreign origin", detail.into(), Extra::Nothing)
     }
 
@@ -154,6 +166,19 @@ impl Problem {
         Self { extra: Extra::Degraded, ..Self::no_such_key() }
     }
 
+    /// Lets the problem of a key that is missing in `scope` say where the other kind of key space is.
+    pub(crate) fn naming_other_space(self, scope: Scope) -> Self {
+        let detail = if matches!(scope, Scope::Database(_)) { NOT_IN_DATABASE } else { NOT_IN_MAIN };
+        Self { detail: Cow::Borrowed(detail), ..self }
+    }
+
+    /// A write of a value would destroy the file or folder whose entry has the version `current`.
+    pub(crate) fn holds_file(current: Version) -> Self {
+        let detail = "this key belongs to a file or folder of /v1/files/, which a value would destroy; \
+                      upload there, or delete it first, or name its version in If-Match";
+        Self::new(StatusCode::CONFLICT, "conflict", "Not possible now", detail.into(), Extra::CurrentVersion(current))
+    }
+
     /// No route has this path.
     pub(crate) fn no_such_path() -> Self {
         let detail = "there is nothing at this path; values are below /v1/kv/";
@@ -166,10 +191,13 @@ impl Problem {
         Self { detail: detail.into(), ..Self::no_such_path() }
     }
 
-    /// The cluster's level is below the one that a route needs.
-    pub(crate) fn level_too_low(needed: Level) -> Self {
-        let what =
-            if needed <= Level::THIRD { "collections, databases and binary keys work" } else { "this route works" };
+    /// The cluster's level lacks the feature that a route needs.
+    pub(crate) fn level_too_low(needed: Feature) -> Self {
+        let what = if needed == Feature::Databases {
+            "collections, databases and binary keys work"
+        } else {
+            "this route works"
+        };
         let detail = needs_upgrade(what).detail;
         Self::new(StatusCode::BAD_REQUEST, "level-too-low", "The upgrade is not finished", detail, Extra::Nothing)
     }
@@ -315,6 +343,11 @@ impl Problem {
         Self::new(status, "internal", "Internal error", detail, Extra::Nothing)
     }
 
+    /// Whether the cluster has failed, so that the answer says nothing about the stored data.
+    pub(crate) fn is_server_error(&self) -> bool {
+        self.status.is_server_error()
+    }
+
     /// Whether the same request may succeed in a moment.
     pub(crate) fn is_transient(&self) -> bool {
         self.status == StatusCode::SERVICE_UNAVAILABLE
@@ -324,7 +357,9 @@ impl Problem {
     pub(crate) fn into_response(self, method: &Method) -> Response {
         let is_write = matches!(*method, Method::PUT | Method::POST | Method::DELETE | Method::PATCH);
         let body = if self.name == "not-found" && !is_write {
-            NO_SUCH_KEY.into()
+            // A cache miss is frequent, and its details need no escapes. A test compares this with the serialized form.
+            let start = r#"{"type":"urn:jumpgate:problem:not-found","title":"Not found","status":404,"detail":""#;
+            [start, &self.detail, "\"}"].concat().into()
         } else {
             let outcome = is_write.then(|| outcome_name(self.outcome).to_owned());
             let problem = ProblemJson {
@@ -334,7 +369,9 @@ impl Problem {
                 detail: self.detail.into_owned(),
                 outcome,
             };
-            serde_json::to_vec(&problem).expect("a problem of strings and numbers is always JSON").into()
+            let error = self.has_error_member.then_some(&*problem.detail);
+            let body = serde_json::to_vec(&ProblemBody { problem: &problem, error });
+            body.expect("a problem of strings and numbers is always JSON").into()
         };
         let mut response = Response::new(body);
         *response.status_mut() = self.status;
@@ -493,18 +530,23 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn prebuilt_not_found_answer_equals_the_serialized_one() {
-        let problem = ProblemJson {
-            kind: "urn:jumpgate:problem:not-found".to_owned(),
-            title: "Not found".to_owned(),
-            status: 404,
-            detail: "there is no such key".to_owned(),
-            outcome: None,
-        };
-        assert_eq!(serde_json::to_string(&problem).expect("strings are JSON"), NO_SUCH_KEY);
-        let made = Problem::no_such_key();
-        assert_eq!((made.title, &*made.detail), ("Not found", "there is no such key"));
+    #[tokio::test]
+    async fn prebuilt_not_found_answer_equals_the_serialized_one() {
+        let database = Scope::Database(jumpgate_types::api::Database::new(0).expect("a database"));
+        let in_scope = |scope| Problem::no_such_key().naming_other_space(scope);
+        for made in [Problem::no_such_key(), in_scope(Scope::Text), in_scope(database)] {
+            let problem = ProblemJson {
+                kind: "urn:jumpgate:problem:not-found".to_owned(),
+                title: made.title.to_owned(),
+                status: 404,
+                detail: made.detail.to_string(),
+                outcome: None,
+            };
+            let mut body = std::pin::pin!(made.into_response(&Method::GET).into_body());
+            let frame = std::future::poll_fn(|context| hyper::body::Body::poll_frame(body.as_mut(), context)).await;
+            let sent = frame.expect("a body").expect("it is in memory").into_data().expect("bytes");
+            assert_eq!(sent, serde_json::to_vec(&problem).expect("strings are JSON"));
+        }
     }
 
     #[test]

@@ -1,7 +1,9 @@
 //! The warp filters: which handler answers which path.
 //!
-//! The most frequent request, a GET of a value, needs no filter ([`read_value`]). Other requests for values have their
-//! own filter, which comes first. A route's future is as large as that of its largest handler, and is moved several
+//! The most frequent request, a GET of a value, needs no filter ([`read_value`]), and nor do Redis commands
+//! ([`run_commands`]). Other requests for values have their own filter, which comes first.
+//!
+//! A route's future is as large as that of its largest handler, and is moved several
 //! times. So the futures of all other routes are boxed, to keep reads and writes of values fast.
 
 use std::convert::Infallible;
@@ -10,8 +12,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Buf;
 use futures_util::Stream;
-use jumpgate_types::api::Scope;
-use jumpgate_types::base::Level;
+use jumpgate_types::api::{Error, Scope};
+use jumpgate_types::base::Feature;
 use warp::Filter;
 use warp::http::Method;
 use warp::http::header::{CONNECTION, HeaderValue};
@@ -24,12 +26,12 @@ use super::connection::HttpConnection;
 use super::handlers::feed::{sse, websocket};
 use super::handlers::{
     admin, backup, batch, delete_prefix, files, follow, functions, held, key_usage, kv, list, local, members,
-    memory_use, restore, search, settings, strings,
+    memory_use, redis_commands, restore, search, settings, strings,
 };
-use super::headers::finalize;
+use super::headers::{SYNC, finalize};
 use super::paths::{
     BACKUP_DONE, BACKUP_PART, BATCH, BUSIEST, EVENTS, FEED, FOLLOW, FUNCTIONS, HELD, LIST, MEMBERS, MERGE, READ_STRING,
-    RESTORE, RESTORE_STRING, SEARCH, STRING_PARTS, USAGE,
+    RESTORE, RESTORE_STRING, SEARCH, STRING_PARTS, USAGE, form_of_commands,
 };
 use super::problem::Problem;
 use super::request::body::Body;
@@ -45,6 +47,9 @@ pub(crate) fn routes(
     let values = warp::path("v1").and(warp::path("kv")).and(call()).then(move |call: Arc<Call>, mut body: Body<_>| {
         let connection = Arc::clone(&for_values);
         async move {
+            if call.asks_for_sync() {
+                return Box::pin(synced(&connection, &call, body)).await;
+            }
             let reply = kv_or_listing(&connection.shared, &call, &mut body, call.path() == "/v1/kv").await;
             finish(&connection.shared, &call, body, reply).await
         }
@@ -52,7 +57,10 @@ pub(crate) fn routes(
     let others = call().and(handshake()).then(move |call: Arc<Call>, mut body: Body<_>, handshake| {
         let connection = Arc::clone(&for_others);
         Box::pin(async move {
-            let reply = other(&connection, &call, &mut body, handshake).await;
+            if call.asks_for_sync() {
+                return Box::pin(synced(&connection, &call, body)).await;
+            }
+            let reply = other(&connection, &connection.shared, &call, &mut body, handshake).await;
             finish(&connection.shared, &call, body, reply).await
         })
     });
@@ -76,9 +84,37 @@ pub(crate) async fn read_value(connection: Arc<HttpConnection>, call: Call) -> R
     closing_if_last(&connection, response_of(&connection.shared, &call, reply).await)
 }
 
-/// Everything but `/v1/kv`. `local` answers 404 to unknown paths.
+/// Answers Redis commands as [`routes`] would.
+pub(crate) async fn run_commands<S, B, E>(connection: Arc<HttpConnection>, call: Call, mut body: Body<S>) -> Response
+where
+    S: Stream<Item = Result<B, E>> + Send + Unpin + 'static,
+    B: Buf,
+{
+    let reply = redis_commands::handle(&connection, &connection.shared, &call, &mut body).await;
+    closing_if_last(&connection, finish(&connection.shared, &call, body, reply).await)
+}
+
+/// A write with `?sync=always`, at any route. Its answer says that the parameter was obeyed.
+async fn synced<S, B>(connection: &Arc<HttpConnection>, call: &Call, mut body: Body<S>) -> Response
+where
+    S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
+    B: Buf,
+{
+    let shared = &connection.shared;
+    if shared.process.accepts_loss {
+        let why = "sync=always can't be kept, because [cluster] accept_loss_up_to lets a recovery drop synced writes";
+        return finish(shared, call, body, Err(Error::Conflict(why.to_owned()).into())).await;
+    }
+    let reply = other(connection, shared.syncing_always(), call, &mut body, None).await;
+    let mut response = finish(shared, call, body, reply).await;
+    response.headers_mut().insert(SYNC, HeaderValue::from_static("always"));
+    response
+}
+
+/// Any route. `local` answers 404 to unknown paths.
 async fn other<S, B>(
     connection: &Arc<HttpConnection>,
+    shared: &Arc<Shared>,
     call: &Call,
     body: &mut Body<S>,
     handshake: Option<Ws>,
@@ -87,31 +123,31 @@ where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
 {
-    let shared = &connection.shared;
     let path = call.path();
     let (scope, route) = Scope::split(path).unwrap_or_default();
     let is_text = scope == Scope::Text;
     if !is_text || is_below(MEMBERS, route) || is_below(RESTORE, route) || route == HELD || path == local::KEYS {
-        require_level(shared, Level::THIRD)?;
+        // Binary keys, collections and the census came with databases.
+        require_feature(shared, Feature::Databases)?;
     }
     match route.strip_suffix('/').unwrap_or(route) {
         BATCH => batch::handle(shared, call, body).await,
         _ if route == HELD => held::handle(shared, call).await,
         RESTORE => restore::handle(shared, call, body, restore::Route::Restore).await,
         MERGE => {
-            require_level(shared, Level::FOURTH)?;
+            require_feature(shared, Feature::MergingImports)?;
             restore::handle(shared, call, body, restore::Route::Merge).await
         }
         STRING_PARTS => {
-            require_level(shared, Level::FIFTH)?;
+            require_feature(shared, Feature::LeanImports)?;
             restore::handle(shared, call, body, restore::Route::Strings).await
         }
         _ if path == memory_use::PATH => {
-            require_level(shared, Level::FIFTH)?;
+            require_feature(shared, Feature::MemoryUse)?;
             memory_use::handle(shared, call).await
         }
         string @ (READ_STRING | RESTORE_STRING) => {
-            require_level(shared, Level::FOURTH)?;
+            require_feature(shared, Feature::LongStrings)?;
             if string == READ_STRING {
                 strings::read(shared, call, body).await
             } else {
@@ -119,17 +155,18 @@ where
             }
         }
         _ if is_text && matches!(route, BACKUP_PART | BACKUP_DONE) => {
-            require_level(shared, Level::FOURTH)?;
+            require_feature(shared, Feature::Backups)?;
             backup::handle(shared, call, body, route).await
         }
         FOLLOW if scope.space().database().is_some() => {
-            require_level(shared, Level::FIFTH)?;
+            require_feature(shared, Feature::FollowingImports)?;
             follow::handle(shared, call, body).await
         }
         FUNCTIONS if is_text => {
-            require_level(shared, Level::FOURTH)?;
+            require_feature(shared, Feature::Functions)?;
             functions::handle(shared, call, body).await
         }
+        _ if form_of_commands(path).is_some() => redis_commands::handle(connection, shared, call, body).await,
         _ if route == SEARCH => search::handle(shared, call, body).await,
         _ if route == USAGE => key_usage::usage(shared, call, body).await,
         _ if route == BUSIEST => key_usage::busiest(shared, call).await,
@@ -150,13 +187,13 @@ where
 }
 
 /// Refuses a route that the cluster doesn't have yet.
-fn require_level(shared: &Shared, level: Level) -> Result<(), Problem> {
-    if shared.core.level() >= level {
+fn require_feature(shared: &Shared, feature: Feature) -> Result<(), Problem> {
+    if shared.core.level().has(feature) {
         return Ok(());
     }
     // A node that is starting doesn't know the level. An export must not conclude that there are no databases.
     let is_known = shared.core.serves_reads();
-    Err(if is_known { Problem::level_too_low(level) } else { Problem::not_ready("this node can't answer reads yet") })
+    Err(if is_known { Problem::level_too_low(feature) } else { Problem::not_ready("this node can't answer reads yet") })
 }
 
 /// Adds `Connection: close` if the node is about to stop or the connection exceeds the limit. A WebSocket handshake
@@ -188,9 +225,9 @@ fn handshake() -> impl Filter<Extract = (Option<warp::ws::Ws>,), Error = Infalli
 }
 
 /// Completes an answer, and discards the rest of the request's body.
-async fn finish<S, B>(shared: &Shared, call: &Call, body: Body<S>, reply: HandlerResult) -> Response
+async fn finish<S, B, E>(shared: &Shared, call: &Call, body: Body<S>, reply: HandlerResult) -> Response
 where
-    S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
+    S: Stream<Item = Result<B, E>> + Send + Unpin + 'static,
     B: Buf,
 {
     let response = response_of(shared, call, reply).await;
@@ -204,8 +241,9 @@ async fn response_of(shared: &Shared, call: &Call, reply: HandlerResult) -> Resp
         Ok(response) => compress::for_client(&shared.pool, &call.method, &call.headers, response).await,
         refused => refused,
     };
-    let mut response =
-        reply.unwrap_or_else(|problem| problem.with_weak_tag_hint(&call.headers).into_response(&call.method));
+    let mut response = reply.unwrap_or_else(|problem| {
+        problem.with_weak_tag_hint(&call.headers).at(&call.method, call.path()).into_response(&call.method)
+    });
     finalize(&call.method, &mut response);
     response
 }

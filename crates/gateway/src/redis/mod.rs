@@ -7,10 +7,11 @@
 //!
 //! | folder | job |
 //! |---|---|
-//! | `protocol` | parses and writes RESP |
+//! | `protocol` | parses and writes RESP, and the JSON of commands over HTTP |
 //! | `connection` | reads and writes a client's socket, and keeps its session |
 //! | `execution` | runs commands, and knows no socket or session |
 //! | `inspection` | lists clients, logs slow commands, and feeds monitors |
+//! | `other_nodes` | asks other nodes about their clients and scripts |
 //! | `own_slots` | the keys that a node lists and announces to cluster clients |
 //! | `pubsub` | keeps subscriptions, and finds the subscribers of each message |
 //! | `sentinel` | the Sentinel port, which tells clients where to connect |
@@ -26,12 +27,13 @@
 //! - The values and answers that commands build are charged to the node's memory pool before they are allocated. If the pool
 //!   refuses, nothing changes.
 //! - A client without a token gets no memory from the pool, except for the connection itself.
-//! - Web pages can't send commands: an HTTP request closes the connection before its body is parsed.
+//! - Web pages can't send commands to a Redis port: an HTTP request closes the connection before its body is parsed.
 
 mod backlog;
 mod connection;
 mod execution;
 mod inspection;
+mod other_nodes;
 mod own_slots;
 mod protocol;
 mod pubsub;
@@ -39,6 +41,7 @@ mod sentinel;
 
 pub(crate) use connection::{REFUSAL, serve};
 pub(crate) use execution::ServerState;
+pub use pubsub::EventFlags;
 pub(crate) use sentinel::Sentinel;
 
 /// The port that a client has connected to.
@@ -65,7 +68,15 @@ pub(crate) mod fuzzing {
     use jumpgate_commands::edit::{Context, State};
     use jumpgate_commands::table::{Handler, find};
 
-    use super::protocol::Parser;
+    use super::protocol::{JsonCommands, Parser};
+    use crate::shared::json_commands::Form;
+
+    /// The words of each command in the body of a request; `None` if it is refused.
+    #[must_use]
+    pub fn json_commands(json: &[u8], is_pipeline: bool) -> Option<Vec<Vec<String>>> {
+        let commands = JsonCommands::read(json, if is_pipeline { Form::Pipeline } else { Form::Single }).ok()?;
+        Some((0..commands.len()).map(|nth| commands.words(nth).iter().map(ToString::to_string).collect()).collect())
+    }
 
     /// Parses a stream in pieces of `piece_bytes`. Returns each command, and its effect on a missing key.
     #[must_use]

@@ -19,9 +19,9 @@ pub(super) struct OwnSlots {
 }
 
 impl OwnSlots {
-    /// This node's, as of now.
-    pub(super) fn of(shared: &Shared) -> Self {
-        let ranges = servers(shared).and_then(|servers| {
+    /// Those of these [`servers`], as of now.
+    pub(super) fn of(shared: &Shared, servers: Option<SlotSet>) -> Self {
+        let ranges = servers.and_then(|servers| {
             let own = shared.core.slot_map()?.ranges.into_iter().filter(|range| servers.contains(range.node));
             Some(own.map(|range| (range.first, range.last)).collect())
         });

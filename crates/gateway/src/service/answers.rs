@@ -1,6 +1,6 @@
 //! Answers on their way from a core to a gateway. Requests that were submitted together share one [`Completion`].
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -61,6 +61,8 @@ pub struct LaterAnswer {
 struct Places {
     places: Mutex<SmallVec<[Place; 1]>>,
     is_extended: AtomicBool,
+    /// Whether the answer may come after the request's deadline, at a time that only the answering side knows.
+    is_unlimited: bool,
 }
 
 #[derive(Debug)]
@@ -91,7 +93,7 @@ impl Completion {
     /// A completion with memory for `count` requests.
     #[must_use]
     pub fn with_capacity(count: usize) -> Self {
-        let places = Places { places: Mutex::new(SmallVec::with_capacity(count)), is_extended: AtomicBool::new(false) };
+        let places = Places { places: Mutex::new(SmallVec::with_capacity(count)), ..Places::default() };
         Self { places: Arc::new(places), unanswered: 0 }
     }
 
@@ -100,9 +102,20 @@ impl Completion {
     #[must_use]
     #[inline]
     pub fn of_one() -> (Self, Answer) {
+        Self::of_one_with(false)
+    }
+
+    /// Like [`Self::of_one`], for an answer that the gateway awaits however long it takes.
+    pub(crate) fn without_time_limit() -> (Self, Answer) {
+        Self::of_one_with(true)
+    }
+
+    #[inline]
+    fn of_one_with(is_unlimited: bool) -> (Self, Answer) {
         let places = Arc::new(Places {
             places: Mutex::new(SmallVec::from_buf([Place::Open(None)])),
             is_extended: AtomicBool::new(false),
+            is_unlimited,
         });
         (Self { places: Arc::clone(&places), unanswered: 1 }, Answer::Later(LaterAnswer { places, nth: 0 }))
     }
@@ -179,6 +192,28 @@ impl LaterAnswer {
         self.places.is_extended.load(Ordering::Relaxed)
     }
 
+    /// Whether the gateway must wait for the answer however long it takes.
+    pub(crate) fn is_unlimited(&self) -> bool {
+        self.places.is_unlimited
+    }
+
+    /// Waits for the answer, and also takes the charge for its memory.
+    pub(crate) async fn with_charge(&mut self) -> (CoreResult, Option<Charge>) {
+        let (result, charge) = poll_fn(|context| self.poll_outcome(context)).await;
+        (result, charge.map(|charge| *charge))
+    }
+
+    #[inline(always)]
+    fn poll_outcome(&self, context: &Context<'_>) -> Poll<(CoreResult, Option<Box<Charge>>)> {
+        match &mut self.places.lock()[self.nth] {
+            Place::Open(waker) => {
+                *waker = Some(context.waker().clone());
+                Poll::Pending
+            }
+            Place::Answered(outcome) => Poll::Ready(outcome.take().expect("an answer is awaited after it was taken")),
+        }
+    }
+
     /// The answer, if it has come.
     pub fn try_take(&mut self) -> Option<Result<Response, Error>> {
         match &mut self.places.lock()[self.nth] {
@@ -192,13 +227,7 @@ impl Future for LaterAnswer {
     type Output = Result<Response, Error>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        match &mut self.places.lock()[self.nth] {
-            Place::Open(waker) => {
-                *waker = Some(context.waker().clone());
-                Poll::Pending
-            }
-            Place::Answered(outcome) => Poll::Ready(outcome.take().expect("an answer is awaited after it was taken").0),
-        }
+        self.poll_outcome(context).map(|(result, _charge)| result)
     }
 }
 

@@ -16,7 +16,7 @@ const WAITING_BYTES_MAX: usize = 128 << 20;
 /// The queue of publications between a core and its gateway.
 #[derive(Debug)]
 pub struct Deliveries {
-    /// The most bytes that may wait. A single publication may be larger.
+    /// The most bytes that may wait. A single publication may be larger, and one large message doesn't count.
     bytes_max: usize,
     waiting: Mutex<Waiting>,
     arrival: Notify,
@@ -38,6 +38,8 @@ struct Waiting {
     /// The pool can't refuse this charge, because the memory is already allocated. The gateway makes room by
     /// disconnecting only the subscribers that lag.
     charge: Charge,
+    /// The size of the large message that doesn't count against the limit, or 0. Others may follow it at once.
+    exempt_bytes: usize,
     /// How many publications and gaps have left the queue.
     taken: u64,
 }
@@ -59,7 +61,8 @@ impl Deliveries {
     /// An empty queue, whose publications count in `pool`.
     #[must_use]
     pub fn new(pool: &Arc<Pool>) -> Self {
-        let waiting = Waiting { publications: VecDeque::new(), charge: pool.charge(Purpose::Unread), taken: 0 };
+        let waiting =
+            Waiting { publications: VecDeque::new(), charge: pool.charge(Purpose::Unread), exempt_bytes: 0, taken: 0 };
         Self {
             bytes_max: pool.charge_bytes_max(Purpose::Unread).min(WAITING_BYTES_MAX),
             waiting: Mutex::new(waiting),
@@ -93,8 +96,15 @@ impl Deliveries {
     fn push(&self, next: Option<Delivered>) {
         let mut waiting = self.lock();
         let mut bytes = waiting.charge.bytes() + next.as_ref().map_or(0, |next| next.publication.bytes());
+        if let Some(Delivered { publication, .. }) = &next
+            && publication.is_large()
+            && waiting.exempt_bytes == 0
+        {
+            waiting.exempt_bytes = publication.bytes();
+        }
         waiting.publications.push_back(next);
-        if bytes > self.bytes_max && waiting.publications.len() > 1 {
+        if bytes - waiting.exempt_bytes > self.bytes_max && waiting.publications.len() > 1 {
+            waiting.exempt_bytes = 0;
             // The queue is replaced by one gap, which gets the number of the last publication.
             (waiting.taken, waiting.publications, bytes) = (waiting.arrived() - 1, [None].into(), 0);
         }
@@ -122,7 +132,11 @@ impl Deliveries {
         let mut waiting = self.lock();
         let next = waiting.publications.pop_front()?;
         waiting.taken += 1;
-        let bytes = waiting.charge.bytes() - next.as_ref().map_or(0, |next| next.publication.bytes());
+        let taken_bytes = next.as_ref().map_or(0, |next| next.publication.bytes());
+        if taken_bytes == waiting.exempt_bytes {
+            waiting.exempt_bytes = 0;
+        }
+        let bytes = waiting.charge.bytes() - taken_bytes;
         waiting.charge.set(bytes);
         shrink_if_sparse(&mut waiting.publications);
         Some((waiting.taken, next))
@@ -169,5 +183,11 @@ mod tests {
         assert_eq!([take(), take(), take()], [Some((5, false)), Some((6, true)), None]);
         send(1, 4 * third);
         assert_eq!((take(), pool.used_bytes()), (Some((7, true)), 0));
+
+        let large = jumpgate_types::base::limits::STRING_BYTES_MAX;
+        [1, large, 1].into_iter().for_each(|bytes| send(1, bytes));
+        assert_eq!([take(), take(), take()], [Some((8, true)), Some((9, true)), Some((10, true))]);
+        send(2, large);
+        assert_eq!([take(), take()], [Some((12, false)), None], "only one large message is exempt");
     }
 }

@@ -21,14 +21,16 @@ use std::time::Duration;
 pub use answers::{Answer, Completion, LaterAnswer, stopped};
 pub(crate) use deliveries::Delivered;
 pub use deliveries::Deliveries;
+use jumpgate_commands::strings::StringSink;
 pub use jumpgate_requests::blocking::Faults;
+pub use jumpgate_requests::journal_sync::{SyncObstacle, SyncOutcome, SyncRequest, SyncScope};
 pub use jumpgate_requests::lane::Place;
 use jumpgate_types::api::{
     AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Database, Error, FeedCursor, FeedPart,
     HashSlotMap, JournalStatus, KeptStatus, Key, LastCopies, LayoutStatus, Location, NodeAnswer, NodeQuestion,
-    PartitionMap, Request, Unanswered, Value,
+    PartitionMap, Request, RivalCluster, Unanswered, Value,
 };
-use jumpgate_types::base::{Blob, FollowerMode, KeyHash, Level, NodeId, PartitionId, Seq, Slot, SlotSet, StringSink};
+use jumpgate_types::base::{Blob, FollowerMode, KeyHash, Level, NodeId, PartitionId, Seq, Slot, SlotSet};
 use jumpgate_types::redis::{TopicCount, TopicKind};
 pub(crate) use long_answers::SHORT_BYTES_MAX;
 pub use long_answers::{LongAnswer, ReceiverRoom};
@@ -114,6 +116,11 @@ pub trait Core: Send + Sync + 'static {
         Box::pin(async { None })
     }
 
+    /// All clusters that claim these nodes, this node's own first. Empty if there is only one. Cheap.
+    fn rivals(&self) -> Vec<RivalCluster> {
+        Vec::new()
+    }
+
     /// What a founding waits for, and the kept files that are set aside. Cheap.
     fn kept(&self) -> KeptStatus {
         KeptStatus::default()
@@ -122,6 +129,17 @@ pub trait Core: Send + Sync + 'static {
     /// The journals of the cluster's nodes, as of now. Cheap.
     fn journal(&self) -> JournalStatus {
         JournalStatus::default()
+    }
+
+    /// Waits until every write that the partitions of `request` have acknowledged before this call is on disks. Callers
+    /// share their syncs. Dropping the future ends the wait.
+    fn sync_journals(&self, _request: SyncRequest) -> BoxFuture<'static, SyncOutcome> {
+        Box::pin(async { SyncOutcome::NoJournal })
+    }
+
+    /// Why a write to `partition` couldn't be confirmed now, as far as this node knows. Cheap.
+    fn sync_obstacle(&self, _partition: PartitionId) -> Option<SyncObstacle> {
+        Some(SyncObstacle::NoJournal)
     }
 
     /// Lets this node's journal write all its copies anew. Returns false if it has none.
@@ -164,7 +182,22 @@ pub trait Core: Send + Sync + 'static {
         Box::pin(async { Vec::new() })
     }
 
-    /// Gives this node the function with which its gateway answers when any node calls [`Core::ask_nodes`]. The
+    /// Asks the gateway of another node, and waits for at most `wait`, or until that node is down.
+    fn ask_node(
+        &self,
+        _slot: Slot,
+        _question: NodeQuestion,
+        _wait: Duration,
+    ) -> BoxFuture<'_, Result<NodeAnswer, Unanswered>> {
+        Box::pin(async { Err(Unanswered::Down) })
+    }
+
+    /// The names of the configured nodes, by their slots.
+    fn node_names(&self) -> &[String] {
+        &[]
+    }
+
+    /// Gives this node the function with which its gateway answers the questions of any node. The
     /// gateway must call this inside a Tokio runtime, where the answers then run. The node keeps the first function.
     fn set_answerer(&self, _answerer: Answerer) {}
 
@@ -220,7 +253,8 @@ pub trait Core: Send + Sync + 'static {
     /// The results of health checks. Cheap.
     fn health(&self) -> Health;
 
-    /// Whether the node is ready and has had all its copies since it started. Then the next node may be restarted.
+    /// Whether the node is ready and has had all its copies since it started, also in its journal. Then the next node
+    /// may be restarted.
     fn is_filled(&self) -> bool {
         self.health().ready
     }

@@ -1,12 +1,15 @@
-//! What HTTP's routes tell of a node's Redis clients. The module `redis` provides it, so that `http` needn't use that module.
+//! What HTTP's routes and other nodes learn of a node's Redis clients. The module `redis` provides it, so that they needn't use
+//! that module.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_types::api::KeySpace;
+use jumpgate_types::api::{KeySpace, RedisAnswer, RedisQuestion, SettingValue};
 use jumpgate_types::base::Blob;
 use serde::Serialize;
 
+use super::Shared;
 use crate::access::Grant;
 use crate::service::BoxFuture;
 
@@ -24,6 +27,12 @@ pub(crate) trait RedisClients: Send + Sync {
     /// The keys of `space` that commands name most often during the next `time`, with their numbers of commands. `None`
     /// if too many counts are under way.
     fn busiest_keys(&self, space: KeySpace, time: Duration) -> BoxFuture<'_, Option<Vec<(Blob, u64)>>>;
+
+    /// Changes a setting of keyspace notifications or of the slow log at this node.
+    fn change_setting<'a>(&'a self, shared: &'a Shared, value: SettingValue) -> BoxFuture<'a, ()>;
+
+    /// Answers another node.
+    fn answer(&self, shared: Arc<Shared>, question: RedisQuestion) -> BoxFuture<'_, RedisAnswer>;
 }
 
 /// What the connections of one application's process, or of one host, have in common.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use jumpgate_types::api::{
     Consistency, Error, Key, LAST_BACKUP, LastBackup, Operation, Precondition, PutMode, Response,
 };
-use jumpgate_types::base::Level;
+use jumpgate_types::base::Feature;
 
 use super::clock::millis_now;
 use super::submit::attempt;
@@ -27,7 +27,7 @@ fn key() -> Key {
 impl Shared {
     /// The last backup. If the record can't be read at once, returns the result of an earlier read.
     pub(crate) async fn last_backup(&self) -> Option<LastBackup> {
-        if self.core.level() < Level::FOURTH {
+        if !self.core.level().has(Feature::Backups) {
             return None;
         }
         let (core, known) = (Arc::clone(&self.core), Arc::clone(&self.last_backup));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jumpgate_commands::internal::long_string::{read_step, value_in};
 use jumpgate_types::api::{Consistency, Error, Key, Operation, Response};
-use jumpgate_types::base::Level;
+use jumpgate_types::base::Feature;
 use jumpgate_types::redis::{Access, Attempt, Protocol, Run};
 use tokio::task::spawn_blocking;
 
@@ -23,7 +23,7 @@ impl Shared {
     pub(crate) fn string_bytes_max(&self) -> usize {
         self.options
             .string_bytes_max
-            .filter(|_| self.core.level() >= Level::FOURTH)
+            .filter(|_| self.core.level().has(Feature::LongStrings))
             .unwrap_or(self.options.value_bytes_max)
     }
 

@@ -53,6 +53,8 @@ pub struct GatewayOptions {
     /// Accepted host names besides IP literals and `localhost`. `name`, `name:port` and `http://name:port` all mean
     /// the name.
     pub hosts: Vec<String>,
+    /// The origins whose pages may read, write and watch, exactly as browsers write them.
+    pub origins: Vec<String>,
     /// The gateways of all nodes, to pass operators' requests to the leader.
     pub peers: Vec<PeerGateway>,
     /// Where clients reach the nodes as a Redis Cluster, in the order of `cluster.toml`.
@@ -81,6 +83,8 @@ pub struct GatewayOptions {
     pub redis_standalone_reads_without_quorum: bool,
     /// Whether a node lists, counts and announces only the keys of its own hash slots at the cluster port.
     pub redis_own_slots_only: bool,
+    /// Whether commands about clients and settings concern all nodes at the standalone port.
+    pub redis_one_server: bool,
     /// What `HELLO` calls the server.
     pub redis_server_name: &'static str,
     /// Time for a request's headers, from their first byte, or from the start of a new connection.
@@ -237,6 +241,7 @@ impl Default for GatewayOptions {
             database_queues: Default::default(),
             at_most_once_lists: Vec::new(),
             hosts: Vec::new(),
+            origins: Vec::new(),
             peers: Vec::new(),
             redis_addresses: Vec::new(),
             redis_standalone_addresses: Vec::new(),
@@ -251,6 +256,7 @@ impl Default for GatewayOptions {
             redis_reads_without_quorum: true,
             redis_standalone_reads_without_quorum: false,
             redis_own_slots_only: false,
+            redis_one_server: false,
             redis_server_name: "jumpgate",
             header_timeout: Duration::from_secs(5),
             idle_timeout: Duration::from_secs(75),

@@ -2,10 +2,13 @@
 //! `redis-server`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use jumpgate_commands::connection::Shutdown;
 use jumpgate_commands::renames::Renames;
+use jumpgate_types::api::SyncedSpaces;
+use jumpgate_types::redis::SaveTimes;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
@@ -30,9 +33,36 @@ pub struct ProcessOptions {
     pub loading: Option<CancellationToken>,
     /// Whether a follower forwards all requests, because the client's token is valid only at this gateway.
     pub never_redirects: bool,
+    /// The key spaces whose writes are acknowledged only once they are on disks.
+    pub synced_spaces: SyncedSpaces,
+    /// Whether Redis' `appendfsync` is `always`, if `redis-server` has started with that. Together with `appendonly`, it
+    /// makes all writes wait for the disk. Clients can change both.
+    pub is_fsync_always: Option<Arc<AtomicBool>>,
+    /// Whether `accept_loss_up_to` is set, so that no sync makes a write safe.
+    pub accepts_loss: bool,
+    /// `[redis] http`: whether HTTP's routes for Redis commands are on.
+    pub redis_over_http: bool,
 }
 
 impl ProcessOptions {
+    /// Whether any write may have to wait for disks, now or after a `CONFIG SET`.
+    pub(crate) fn may_sync(&self) -> bool {
+        self.synced_spaces != SyncedSpaces::NONE || self.is_fsync_always.is_some()
+    }
+
+    /// The key spaces whose writes wait for disks at the moment.
+    pub(crate) fn spaces_synced_now(&self) -> SyncedSpaces {
+        if self.has_fsync_always() && self.redis_server.as_ref().is_some_and(|server| server.is_append_only()) {
+            SyncedSpaces::ALL
+        } else {
+            self.synced_spaces
+        }
+    }
+
+    pub(crate) fn has_fsync_always(&self) -> bool {
+        self.is_fsync_always.as_ref().is_some_and(|is_always| is_always.load(Ordering::Relaxed))
+    }
+
     pub(crate) fn is_loading(&self) -> bool {
         self.loading.as_ref().is_some_and(|loading| !loading.is_cancelled())
     }
@@ -73,6 +103,9 @@ pub trait RedisProcess: Send + Sync {
     /// Redis' settings about files, for `CONFIG GET`.
     fn settings(&self) -> Vec<(&'static str, String)>;
 
+    /// Whether `appendonly` is set. Cheap.
+    fn is_append_only(&self) -> bool;
+
     /// `CONFIG SET appendonly`
     fn set_append_only(self: Arc<Self>, is_append_only: bool) -> BoxFuture<'static, Result<(), String>>;
 
@@ -107,4 +140,8 @@ pub struct SaveStatus {
     pub changes: u64,
     /// Whether a save also writes the append-only file.
     pub is_append_only: bool,
+    /// The attempts that are no rewrites.
+    pub plain_saves: SaveTimes,
+    /// The rewrites.
+    pub rewrites: SaveTimes,
 }

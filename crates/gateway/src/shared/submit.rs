@@ -145,7 +145,7 @@ pub(super) async fn attempt(
         .await
 }
 
-fn millis(timeout: Duration) -> u32 {
+pub(super) fn millis(timeout: Duration) -> u32 {
     u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX)
 }
 
@@ -176,6 +176,9 @@ pub(crate) async fn wait_longer(
     ends: Instant,
     timeout: Duration,
 ) -> Result<api::Response, Error> {
+    if later.is_unlimited() {
+        return later.await;
+    }
     if later.is_extended()
         && let Ok(result) = tokio::time::timeout_at(ends + EXTENSIONS_MAX * EXTENSION, &mut later).await
     {

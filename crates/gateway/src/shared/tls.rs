@@ -168,6 +168,7 @@ impl TlsIdentity {
     }
 
     /// The configuration for a protocol without ALPN.
+    #[cfg(feature = "ftp")]
     pub(crate) fn server(&self) -> ServerConfig {
         ServerConfig::clone(&self.server)
     }

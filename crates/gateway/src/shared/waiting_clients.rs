@@ -6,8 +6,8 @@ use jumpgate_types::api::{Database, KeySpace};
 
 use crate::telemetry::traffic::Gauge;
 
-/// A number of clients for each key space.
-#[derive(Debug, Default)]
+/// A number of clients for each key space. A clone shares the numbers.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ClientCounts {
     main: Arc<Gauge>,
     databases: [Arc<Gauge>; Database::COUNT as usize],

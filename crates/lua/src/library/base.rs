@@ -63,7 +63,7 @@ fn collectgarbage(stack: &mut Stack<'_>) -> Result<Return> {
     match OPTIONS[option] {
         "collect" => {
             stack.collect_garbage();
-            stack.meter().look_at_clock()?;
+            stack.meter().look(0)?;
             stack.return_number(0)
         }
         // As if the step had ended a cycle, so that loops which wait for that end.

@@ -77,7 +77,7 @@ fn execute(stack: &mut Stack<'_>) -> Result<bool> {
         words => words?,
     };
     let meter = stack.meter();
-    meter.look_at_clock()?;
+    meter.look(0)?;
     let reply = stack.host().call(words).map_err(|Halted| meter.stop(Stop::Halted))?;
     let protocol = stack.run().protocol;
     reply::push(stack, &reply, protocol)?;
@@ -117,7 +117,7 @@ fn command(stack: &mut Stack<'_>) -> Result<Words> {
 
 fn acl_check_cmd(stack: &mut Stack<'_>) -> Result<Return> {
     let words = command(stack)?;
-    stack.meter().look_at_clock()?;
+    stack.meter().look(0)?;
     match stack.host().permits(&words) {
         Some(is_permitted) => stack.return_boolean(is_permitted),
         None => Err(refuse(stack, "Invalid command passed to redis.acl_check_cmd()")),

@@ -2,14 +2,19 @@
 
 use super::*;
 
-#[test]
-fn scripts_get_the_answers_of_redis() {
+/// The scripts of answers.txt, each with its answer.
+pub(super) fn cases() -> Vec<(String, &'static str)> {
     let is_comment = |line: &&str| line.is_empty() || line.starts_with("# ");
     let lines: Vec<&str> = include_str!("answers.txt").lines().filter(|line| !is_comment(line)).collect();
+    lines.chunks(2).map(|case| (case[0].replace('¶', "\n"), case[1].trim_start())).collect()
+}
+
+#[test]
+fn scripts_get_the_answers_of_redis() {
     let mut runner = Runner::new(true);
     // The second time they are compiled already.
-    for case in lines.chunks(2).chain(lines.chunks(2)) {
-        assert_eq!(runner.answer(&case[0].replace('¶', "\n")), case[1].trim_start(), "{}", case[0]);
+    for (text, answer) in cases().into_iter().chain(cases()) {
+        assert_eq!(runner.answer(&text), answer, "{text}");
     }
 }
 

@@ -8,7 +8,7 @@ use super::*;
 use crate::MemorySource;
 
 /// Ways to catch the error of `f`, and to go on for ever.
-const CATCHERS: [&str; 6] = [
+pub(super) const CATCHERS: [&str; 6] = [
     "f()",
     "while true do pcall(f) end",
     "while true do xpcall(f, function() while true do end end) end",
@@ -31,9 +31,9 @@ fn a_script_has_half_a_second() {
     assert_eq!(runner.answer("while true do end"), "-ERR Error running script: it took longer than 500 ms");
 }
 
-#[test]
-fn a_script_ends_in_time_whatever_it_does() {
-    for text in [
+/// Scripts that take very long, each in another way.
+pub(super) fn endless_scripts() -> Vec<String> {
+    let texts = [
         "local function f() return f() end f()",
         "while true do redis.call('ping') end",
         "xpcall(error, function() while true do end end)",
@@ -53,8 +53,14 @@ fn a_script_ends_in_time_whatever_it_does() {
         "local t = {} for i = 1, 60 do t[i] = t end cmsgpack.pack(t)",
         "cjson.encode_sparse_array(false, 0) cjson.encode({[2^31 - 1] = 1})",
         &format!("{SPARSE} while true do table.foreachi(sparse, redis.debug) end"),
-    ] {
-        hurried().fails(text, "it took longer than 20 ms");
+    ];
+    texts.map(str::to_owned).to_vec()
+}
+
+#[test]
+fn a_script_ends_in_time_whatever_it_does() {
+    for text in endless_scripts() {
+        hurried().fails(&text, "it took longer than 20 ms");
     }
 }
 
@@ -182,29 +188,38 @@ fn a_result_has_at_most_128_levels() {
     }
 }
 
+/// Scripts that recurse in C for as long as they can. Below `depth` they also call a function that recurses.
+pub(super) fn recursing_scripts(depth: usize) -> Vec<String> {
+    let mut texts = Vec::new();
+    for recurse in ["string.gsub('a', 'a', f)", "load(f)", "table.sort({1, 2}, f)", "coroutine.wrap(f)()"] {
+        for work in [
+            "cjson.encode(loop)",
+            "cjson.decode(('{\"a\":'):rep(1e4))",
+            "cmsgpack.unpack(('\\145'):rep(1e4))",
+            "assert(loadstring(('f(function() '):rep(1e3)))",
+        ] {
+            let text = format!(
+                "cjson.encode_max_depth(1e9) cjson.decode_max_depth(1e9)
+                    local loop, depth, failed = {{}}, 0, 0 loop.a = loop
+                    local function f()
+                        depth = depth + 1
+                        if depth > {depth} and not pcall(function() {work} end) then failed = 1 end
+                        {recurse}
+                    end
+                    pcall(f) return failed"
+            );
+            texts.push(text);
+        }
+    }
+    texts
+}
+
 #[test]
 fn the_deepest_recursion_fits_into_the_stack_of_a_thread() {
     let deepest = || {
         let mut runner = Runner { memory_bytes_max: 64 * MIB, ..Runner::new(true) };
-        for recurse in ["string.gsub('a', 'a', f)", "load(f)", "table.sort({1, 2}, f)", "coroutine.wrap(f)()"] {
-            for work in [
-                "cjson.encode(loop)",
-                "cjson.decode(('{\"a\":'):rep(1e4))",
-                "cmsgpack.unpack(('\\145'):rep(1e4))",
-                "assert(loadstring(('f(function() '):rep(1e3)))",
-            ] {
-                let text = format!(
-                    "cjson.encode_max_depth(1e9) cjson.decode_max_depth(1e9)
-                    local loop, depth, failed = {{}}, 0, 0 loop.a = loop
-                    local function f()
-                        depth = depth + 1
-                        if depth > 190 and not pcall(function() {work} end) then failed = 1 end
-                        {recurse}
-                    end
-                    pcall(f) return failed"
-                );
-                assert_eq!(runner.answer(&text), ":1", "{text}");
-            }
+        for text in recursing_scripts(190) {
+            assert_eq!(runner.answer(&text), ":1", "{text}");
         }
     };
     // A quarter of 2 MiB is left to the caller.

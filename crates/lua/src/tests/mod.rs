@@ -5,10 +5,12 @@
 //! | `answers.rs` | scripts get Redis' answers, and those of jumpgate 0.2 go on running |
 //! | `isolation.rs` | a script leaves nothing behind |
 //! | `limits.rs` | a script ends in time, keeps to its memory, and can't crash the process |
+//! | `short.rs` | under a shard's lock, a script gets the same answers or is stopped early |
 
 mod answers;
 mod isolation;
 mod limits;
+mod short;
 
 use std::time::Duration;
 
@@ -16,13 +18,15 @@ use jumpgate_commands::script::{Halted, Host, Interpreter, ScriptCall, ScriptErr
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{Failure, Protocol, Reply, Words};
 
-use crate::{LuaInterpreter, digest};
+use crate::{LuaInterpreter, ShortLua, digest};
 
 const MIB: usize = 1 << 20;
 
 /// An interpreter, and the settings for its calls.
 struct Runner {
     lua: LuaInterpreter,
+    /// If there is one, it runs the scripts instead, with so many steps.
+    short: Option<(ShortLua, usize)>,
     is_strict: bool,
     memory_bytes_max: usize,
     host: EchoHost,
@@ -65,7 +69,7 @@ impl Runner {
     /// Has so much time that no test depends on the machine's speed.
     fn new(is_strict: bool) -> Self {
         let lua = LuaInterpreter::with_time_max(Duration::from_secs(600));
-        Self { lua, is_strict, memory_bytes_max: 4 * MIB, host: EchoHost::default() }
+        Self { lua, short: None, is_strict, memory_bytes_max: 4 * MIB, host: EchoHost::default() }
     }
 
     fn run(&mut self, text: &str) -> Result<Reply, ScriptError> {
@@ -79,7 +83,10 @@ impl Runner {
             has_strict_globals: self.is_strict,
             memory_bytes_max: self.memory_bytes_max,
         };
-        self.lua.run(&call, &mut self.host)
+        match &mut self.short {
+            Some((lua, steps_max)) => lua.run(&call, &mut self.host, *steps_max).0,
+            None => self.lua.run(&call, &mut self.host),
+        }
     }
 
     /// The answer as answers.txt writes it.

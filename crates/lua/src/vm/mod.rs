@@ -230,11 +230,18 @@ unsafe extern "C-unwind" fn hook(state: *mut lua_State, event: *mut ffi::lua_Deb
     unsafe {
         let shared = Shared::of(state);
         let meter = &shared.meter;
-        let goes_on = if (*event).event == ffi::LUA_HOOKCOUNT { meter.look_at_clock() } else { meter.spend_call() };
+        let goes_on = if (*event).event == ffi::LUA_HOOKCOUNT {
+            meter.look(ffi::lua_gethookcount(state) as usize)
+        } else {
+            meter.spend_call()
+        };
         if goes_on.is_err() {
             raise_stop(state);
         }
         if meter.needs_collection() {
+            if meter.spend_bytes(meter.allocated()).is_err() {
+                raise_stop(state);
+            }
             ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0);
             meter.note_collection();
         }

@@ -481,7 +481,11 @@ impl<'a> Stack<'a> {
         }
     }
 
+    /// Collects all garbage, unless the run is stopped or has too few steps left for that.
     pub(crate) fn collect_garbage(&mut self) {
+        if self.meter().spend_bytes(self.meter().allocated()).is_err() {
+            return;
+        }
         // SAFETY: Borrowed strings are on the stack, and stay.
         unsafe { ffi::lua_gc(self.state, ffi::LUA_GCCOLLECT, 0) };
         self.meter().note_collection();
@@ -557,7 +561,7 @@ unsafe extern "C-unwind" fn read_piece(_: *mut lua_State, reader: *mut c_void, l
     // SAFETY: `Stack::compile` passes its reader, and Lua a place for the length.
     let (reader, length) = unsafe { (&mut *reader.cast::<Reader<'_>>(), &mut *length) };
     let mut piece = mem::take(&mut reader.first);
-    if piece.is_empty() && reader.meter.look_at_clock().is_ok() {
+    if piece.is_empty() && reader.meter.look(reader.rest.len().min(PIECE_BYTES)).is_ok() {
         (piece, reader.rest) = reader.rest.split_at(reader.rest.len().min(PIECE_BYTES));
     }
     *length = piece.len();

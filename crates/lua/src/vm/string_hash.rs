@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Vm, ffi};
-use crate::meter::Meter;
+use crate::meter::{Limits, Meter};
 
 /// The start of Lua's `TString`, which lies right before a string's bytes.
 #[repr(C)]
@@ -28,7 +28,7 @@ fn hash(vm: &Vm, text: &[u8]) -> u32 {
 
 #[test]
 fn every_byte_of_a_string_counts() {
-    let vm = Vm::new(Meter::new(None, None));
+    let vm = Vm::new(Meter::new(Limits::LONG, None, None));
     for length in [31, 32, 100, 256, 257, 288, 1000] {
         for at in 0..length {
             let mut text = vec![b'x'; length];
@@ -47,7 +47,7 @@ fn every_byte_of_a_string_counts() {
 fn jobs_that_differ_only_in_an_id_spread_over_the_table() {
     const JOBS: usize = 20_000;
     for padding in [40, 100, 2000].map(|bytes| "x".repeat(bytes)) {
-        let (vm, mut chains) = (Vm::new(Meter::new(None, None)), vec![0; JOBS.next_power_of_two()]);
+        let (vm, mut chains) = (Vm::new(Meter::new(Limits::LONG, None, None)), vec![0; JOBS.next_power_of_two()]);
         for id in 0..JOBS {
             let job = format!(r#"{{"class":"{padding}","id":"{id:08}","args":"{padding}"}}"#);
             chains[hash(&vm, job.as_bytes()) as usize % JOBS.next_power_of_two()] += 1;

@@ -19,7 +19,7 @@ use jumpgate_commands::blocking::SETTLED_AT_ONCE;
 use jumpgate_commands::internal::hold_renewal;
 use jumpgate_types::api::{Error, Idempotency, Key, Operation, Request, Response};
 use jumpgate_types::base::rule::{Rule, requires};
-use jumpgate_types::base::{Instant, Level};
+use jumpgate_types::base::{Feature, Instant, Level};
 use jumpgate_types::redis::{Access, Attempt, Blocking, ErrorCode, Protocol, Reply, Run, Settlement, Step};
 use rustc_hash::FxHashMap;
 
@@ -119,7 +119,7 @@ impl Settler {
         {
             self.held.remove(&oldest.settlement.hold);
         }
-        let expects_try = self.level >= Level::FIFTH && now < self.popped_at[1] + 2 * AWAITS_TRY_FOR;
+        let expects_try = self.level.has(Feature::LeanPops) && now < self.popped_at[1] + 2 * AWAITS_TRY_FOR;
         let may_wait = expects_try && settlement.delivered.is_some();
         self.sends_at = self.sends_at.min(if may_wait { now + AWAITS_TRY_FOR } else { now });
         self.waiting.push_back(Pending { settlement, since: now, address });
@@ -136,7 +136,7 @@ impl Settler {
         let may_ride = |it: &&Pending| it.settlement.delivered.is_some() && now < it.since + RIDES_WITHIN;
         let riders = self.waiting.iter().take(RIDERS_MAX).take_while(may_ride);
         let settlements: Vec<Settlement> = riders.map(|it| it.settlement.clone()).collect();
-        if settlements.is_empty() || self.level < Level::FIFTH {
+        if settlements.is_empty() || !self.level.has(Feature::LeanPops) {
             return false;
         }
         self.riding.extend(self.waiting.drain(..settlements.len()).map(|pending| (once, pending)));
@@ -241,7 +241,8 @@ impl Settler {
         {
             self.send_alone(now, pending);
         }
-        let old = self.held.iter().filter(|(_, since)| self.level >= Level::FIFTH && now >= **since + RENEWED_EVERY);
+        let renews = self.level.has(Feature::HoldRenewal);
+        let old = self.held.iter().filter(|(_, since)| renews && now >= **since + RENEWED_EVERY);
         self.unrenewed = old.map(|(hold, _)| hold.clone()).collect();
         self.unrenewed.sort_unstable();
         self.renews_at = if self.held.is_empty() { Instant::FAR } else { now + RENEWED_EVERY };

@@ -18,7 +18,7 @@ use std::time::Duration;
 use jumpgate_commands::blocking::{Demand, Wants};
 use jumpgate_commands::command::DataCommand;
 use jumpgate_types::api::{Error, Key, Operation, Outcome, Request, Response};
-use jumpgate_types::base::{Instant, Level, NodeId};
+use jumpgate_types::base::{Feature, Instant, Level, NodeId};
 use jumpgate_types::redis::{
     Access, Attempt, BlockedClient, Blocking, Call, ErrorCode, Failure, Protocol, Reply, Run, Settlement, Step, Ticket,
     TicketId, Tried,
@@ -149,10 +149,16 @@ impl Waiter {
         self.spare = lane;
     }
 
+    /// Lets a new command wait no longer than until `deadline`. It tries once even if that has passed.
+    pub fn end_by(&mut self, deadline: Instant) {
+        self.deadline = self.deadline.min(deadline);
+        self.may_wait_first = false;
+    }
+
     /// Lets a new command begin with a wait, if it can. Call this if the command will probably find nothing, and the node
     /// has a quorum.
     pub fn expect_nothing(&mut self, level: Level) {
-        if self.may_wait_first && level >= Level::FIFTH {
+        if self.may_wait_first && level.has(Feature::LeanPops) {
             (self.state, self.is_admitted) = (State::Waiting, true);
         }
     }
@@ -167,10 +173,14 @@ impl Waiter {
         has_only_waited
     }
 
-    /// When the client's time is over; [`Instant::FAR`] if never.
+    /// When the client's time is over; [`Instant::FAR`] if never. It isn't over while a try waits for a busy primary,
+    /// because nil would say that the keys are empty.
     #[must_use]
-    pub const fn deadline(&self) -> Instant {
-        self.deadline
+    pub fn deadline(&self) -> Instant {
+        match &self.state {
+            State::Trying(lane) if lane.is_uncounted() => Instant::FAR,
+            _ => self.deadline,
+        }
     }
 
     /// A key of the command's partition.
@@ -203,6 +213,12 @@ impl Waiter {
         self.tries > 0
     }
 
+    /// Whether the last try has failed, so that the command's keys may have members although it has got none.
+    #[must_use]
+    pub fn has_failed_try(&self) -> bool {
+        matches!(self.state, State::Failed) || self.is_repeating()
+    }
+
     /// Whether the command can end now without losing a job: no try has popped, or a hold lets the jobs be put back.
     #[must_use]
     pub const fn can_stop(&self) -> bool {
@@ -213,7 +229,7 @@ impl Waiter {
     pub fn poll(&mut self, now: Instant, gateway: Gateway<'_>, numbering: &mut impl Numbering) -> Action {
         // A client that was woken in time is served, unless that try fails.
         let is_fresh = matches!(self.state, State::Due);
-        if now >= self.deadline && self.can_stop() && !is_fresh {
+        if now >= self.deadline() && self.can_stop() && !is_fresh {
             return Action::Reply(Reply::NullList);
         }
         loop {
@@ -363,22 +379,31 @@ impl Waiter {
 #[cfg(test)]
 mod tests {
     use jumpgate_types::api::KeySpace;
+    use jumpgate_types::api::cause::Cause;
     use jumpgate_types::redis::Words;
 
     use super::*;
     use crate::lane::OpenRuns;
 
+    /// The waiter of a `BRPOP` that begins `now`, with a timeout of so many `seconds`.
+    fn brpop(now: Instant, seconds: &str) -> Waiter {
+        let call = Call::from(["brpop", "jobs", seconds].into_iter().collect::<Words>());
+        let command = DataCommand::of_call(&call, KeySpace::Main).expect("a command");
+        let (wants, id) = (command.wants().expect("it blocks"), TicketId { gateway: 1, number: 1 });
+        Waiter::new(now, &command, &wants, id, true).expect("it has a key")
+    }
+
+    fn gateway() -> Gateway<'static> {
+        static ACCESS: Access = Access::ALL;
+        let client = Client { access: &ACCESS, protocol: Protocol::default(), patience: None, is_there: true };
+        Gateway { client, node: NodeId::default(), waiters: 1 }
+    }
+
     #[test]
     fn waits_that_begin_within_one_tick_are_renewed_together() {
-        let call = Call::from(["brpop", "jobs", "0"].into_iter().collect::<Words>());
-        let command = DataCommand::of_call(&call, KeySpace::Main).expect("a command");
-        let wants = command.wants().expect("it blocks");
-        let client = Client { access: &Access::ALL, protocol: Protocol::default(), patience: None, is_there: true };
         let renewed_at = |ms: u32| {
             let now = Instant::ZERO + Duration::from_millis(ms.into());
-            let id = TicketId { gateway: 1, number: 1 };
-            let mut waiter = Waiter::new(now, &command, &wants, id, true).expect("it has a key");
-            let request = waiter.wait(now, Gateway { client, node: NodeId::default(), waiters: 1 });
+            let request = brpop(now, "0").wait(now, gateway());
             ms + request.timeout_ms - TRAVEL.as_millis() as u32
         };
         assert_eq!([200, 237, 299, 300].map(renewed_at), [1200, 1200, 1200, 1300]);
@@ -386,12 +411,8 @@ mod tests {
 
     #[test]
     fn a_first_try_without_a_quorum_is_refused_also_if_its_time_ends_during_a_pause() {
-        let call = Call::from(["brpop", "jobs", "0"].into_iter().collect::<Words>());
-        let command = DataCommand::of_call(&call, KeySpace::Main).expect("a command");
-        let (wants, id) = (command.wants().expect("it blocks"), TicketId { gateway: 1, number: 1 });
-        let mut waiter = Waiter::new(Instant::ZERO, &command, &wants, id, true).expect("it has a key");
-        let client = Client { access: &Access::ALL, protocol: Protocol::default(), patience: None, is_there: true };
-        let (gateway, mut runs) = (Gateway { client, node: NodeId::default(), waiters: 1 }, OpenRuns::new(1));
+        let mut waiter = brpop(Instant::ZERO, "0");
+        let (gateway, mut runs) = (gateway(), OpenRuns::new(1));
         assert!(matches!(waiter.poll(Instant::ZERO, gateway, &mut runs), Action::Try(_)));
         waiter.on_answer(Instant::ZERO, Err(Error::NoQuorum(String::new())), &mut runs);
         let action = waiter.poll(Instant::ZERO + 2 * TIMEOUT, gateway, &mut runs);
@@ -402,11 +423,23 @@ mod tests {
     }
 
     #[test]
+    fn a_try_that_waits_behind_other_writes_outlasts_the_timeout_and_one_that_fails_does_not() {
+        let mut waiter = brpop(Instant::ZERO, "1");
+        let (gateway, mut runs) = (gateway(), OpenRuns::new(1));
+        assert!(matches!(waiter.poll(Instant::ZERO, gateway, &mut runs), Action::Try(_)));
+
+        let late = Instant::ZERO + TIMEOUT;
+        waiter.on_answer(late, Err(Cause::kept_busy("")), &mut runs);
+        let action = waiter.poll(late, gateway, &mut runs);
+        assert!(matches!(action, Action::Try(_)), "{action:?}");
+
+        waiter.on_answer(late, Err(Error::Busy(String::new())), &mut runs);
+        assert!(matches!(waiter.poll(late, gateway, &mut runs), Action::Reply(Reply::NullList)));
+    }
+
+    #[test]
     fn a_client_without_a_place_tries_at_once_then_after_pauses_and_before_its_end() {
-        let call = Call::from(["brpop", "jobs", "1"].into_iter().collect::<Words>());
-        let command = DataCommand::of_call(&call, KeySpace::Main).expect("a command");
-        let (wants, id) = (command.wants().expect("it blocks"), TicketId { gateway: 1, number: 1 });
-        let mut waiter = Waiter::new(Instant::ZERO, &command, &wants, id, true).expect("it has a key");
+        let mut waiter = brpop(Instant::ZERO, "1");
         let pauses = [(0, 0), (1, 10), (2, 930), (3, 951)].map(|(tries, ms)| {
             (waiter.state, waiter.renewal, waiter.tries) = (State::Waiting, RENEWED_EVERY, tries);
             let now = Instant::ZERO + Duration::from_millis(ms);

@@ -12,7 +12,7 @@ use jumpgate_collections::{Collection, Head, LongString};
 use jumpgate_core::replica::Replica;
 use jumpgate_core::store::{Stored, Table};
 use jumpgate_types::api::{CollectionId, Key};
-use jumpgate_types::base::{Level, PartitionId, Slot};
+use jumpgate_types::base::{Feature, PartitionId, Slot};
 
 use crate::world::World;
 
@@ -56,7 +56,9 @@ impl World {
     /// Checks the copies that `slot` has changed since the last check.
     pub(crate) fn check_collections(&mut self, slot: Slot) -> Result<(), String> {
         let process = &self.nodes[slot.index()];
-        let Some(node) = process.node.as_ref().filter(|node| node.view().level >= Level::THIRD) else { return Ok(()) };
+        let Some(node) = process.node.as_ref().filter(|node| node.view().level.has(Feature::Collections)) else {
+            return Ok(());
+        };
         let shards = node.shards().iter().zip(&process.use_counts_seen);
         for copy in shards.flat_map(|(shard, seen)| shard.used_since(*seen)) {
             let (partition, state) = (copy.partition(), (process.lives, copy.committed()));

@@ -84,6 +84,13 @@ impl Consensus {
 
     /// Checks the founding of a cluster.
     pub(crate) fn handle_founding(&self, processes: &[Process], cluster: ClusterId) -> Result<(), String> {
+        // A process that wakes from a pause may act on announcements of founders that have since given up. Its cluster
+        // can never elect a leader.
+        let founders = all_living(processes).filter(|node| node.view().cluster == cluster);
+        let is_alive = |voter| living(processes, voter).is_some();
+        if founders.filter_map(|node| node.control().raft()).any(|raft| !is_quorum(raft.membership(), is_alive)) {
+            return Ok(());
+        }
         let other = all_living(processes).find(|node| {
             let theirs = node.view().cluster;
             let is_member = |voter| living(processes, voter).is_some_and(|voter| voter.view().cluster == theirs);

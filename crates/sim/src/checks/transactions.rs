@@ -1,7 +1,7 @@
 //! Checks of atomic batches against the table of their partition's primary.
 
 use jumpgate_types::api::Request;
-use jumpgate_types::base::{Level, PartitionId, Slot};
+use jumpgate_types::base::{Feature, PartitionId, Slot};
 
 use super::replica;
 use crate::transactions::{check_sum, journal, keys};
@@ -19,7 +19,7 @@ impl World {
     /// copies the one that is called back is nearly always a former primary.
     pub(crate) fn note_call_back(&mut self) {
         self.count("called back");
-        self.clients.transactions.may_be_torn |= self.level() < Level::THIRD && self.options.nodes > 3;
+        self.clients.transactions.may_be_torn |= !self.level().has(Feature::CopyHistories) && self.options.nodes > 3;
     }
 
     /// Checks that the accounts keep their sum wherever `slot` has served them since the last check.

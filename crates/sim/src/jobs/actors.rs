@@ -9,7 +9,7 @@ use jumpgate_core::node::{Submitted, View};
 use jumpgate_requests::blocking::{self, Action, Doubts, Settler, Unconfirmed, Verdict, Waiter, is_refusal};
 use jumpgate_requests::lane::{Client, Lane, OpenRuns, Queued};
 use jumpgate_types::api::{Idempotency, Key, Request};
-use jumpgate_types::base::{Blob, Instant, Level, RequestId, ShardId, Slot};
+use jumpgate_types::base::{Blob, Feature, Instant, RequestId, ShardId, Slot};
 use jumpgate_types::redis::{Access, Call, Protocol, Reply, Settlement, Step, TicketId};
 
 use super::account::Account;
@@ -213,7 +213,7 @@ impl JobQueue {
         }
         for slot in world.running() {
             let process = &world.nodes[slot.index()];
-            let view = world.node(slot).map(|node| node.view()).filter(|view| view.level >= Level::THIRD);
+            let view = world.node(slot).map(|node| node.view()).filter(|view| view.level.has(Feature::Collections));
             let Some(view) = view.filter(|_| process.paused_until <= world.now) else { continue };
             let gateway = self.gateways.entry(slot).or_insert_with(|| Gateway {
                 life: process.lives,

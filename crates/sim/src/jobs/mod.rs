@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jumpgate_types::api::{Database, Key, KeySpace};
-use jumpgate_types::base::{Generation, Level, Rng, Slot};
+use jumpgate_types::base::{Feature, Generation, Rng, Slot};
 
 use self::account::Account;
 use self::actors::{Gateway, Worker, Writer};
@@ -97,7 +97,7 @@ impl World {
             rng,
         }));
         self.push(self.now, Event::Jobs);
-        if self.level() >= Level::THIRD {
+        if self.level().has(Feature::Collections) {
             self.run(CALM_FOR);
         }
         self.jobs.iter_mut().for_each(|jobs| jobs.phase = Phase::Rough);

@@ -187,7 +187,8 @@ fn the_files_of_a_run_that_ended_at_once_make_no_cluster_wait() {
 
 #[test]
 fn an_operator_chooses_between_a_forced_run_and_that_of_the_nodes_it_has_left_out() {
-    let options = WorldOptions { replicas: Some(3), ..options(3) };
+    // From level 7 on the recorded force shows the same.
+    let options = WorldOptions { replicas: Some(3), releases: vec![Level::SIXTH; 3], ..options(3) };
     assert_needed(Rule::ForcedRunsLeap, "doesn't wait", &options, |operator| {
         (operator.world.histories.is_blind, operator.world.histories.has_accepted_loss) = (true, true);
         operator.cut_all_and_start_without(set(&[1, 2]));

@@ -1,8 +1,10 @@
 //! The traps of a recovery from journals. Each story goes well, and goes wrong if its rule is broken.
 
+use std::cell::Cell;
+
 use jumpgate_types::api::{AdminAction, Response};
 use jumpgate_types::base::rule::Rule;
-use jumpgate_types::base::{Instant, PartitionId};
+use jumpgate_types::base::{ClusterId, Instant, Level, PartitionId};
 
 use super::*;
 use crate::disk::Disk;
@@ -219,7 +221,7 @@ fn a_volume_that_was_rolled_back_does_not_continue() {
         operator.work(8);
         operator.kill(&[0]);
         *operator.disk(0) = snapshot;
-        operator.world.histories.writes.distrust(operator.world.now, Slot(0), None);
+        operator.world.distrust_disk(Slot(0), None);
         operator.reboot_with_late(&[1]);
     });
 }
@@ -256,6 +258,45 @@ fn a_partition_awaits_a_survivor_that_the_founders_hear() {
         operator.expect(waiting < operator.world.options.partitions.into(), "the other partitions wait, too");
         operator.world.network.calm();
         operator.expect_all_served();
+    });
+}
+
+#[test]
+fn a_founder_that_is_cut_off_before_the_founding_command_joins_the_next_cluster() {
+    assert_needed(Rule::FoundersLeaveFailedFoundings, "removed or absent", &two_copies(3), |operator| {
+        operator.reboot_without(&[]);
+        let is_member = |world: &World| world.node(Slot(1)).is_some_and(|node| node.view().cluster != ClusterId::NONE);
+        assert!(operator.world.run_until(SERVES_WITHIN, is_member));
+        // The other two elect a leader, which waits for this node's report.
+        operator.kill(&[0]);
+        operator.work(1);
+        operator.split_off(&[1]);
+        operator.kill(&[2]);
+        operator.start(&[0, 2]);
+        operator.work(8);
+        operator.world.network.calm();
+        operator.await_promises();
+    });
+}
+
+#[test]
+fn a_survivor_that_goes_deaf_is_no_rival_of_the_next_cluster() {
+    const RIVAL: &str = "an ancestor is named as a rival";
+    assert_needed(Rule::ClaimedLeadersExpire, RIVAL, &two_copies(3), |operator| {
+        operator.world.nodes[0].journal.loads_for = SECOND / 2;
+        operator.split_off(&[0]);
+        operator.kill(&[2]);
+        operator.start(&[2]);
+        operator.work(8);
+        // The first node leaves its cluster when it hears that the others run a successor.
+        let offers = |world: &World| world.counts.get("memory offered").copied();
+        let before = offers(operator.world);
+        operator.world.network.calm();
+        assert!(operator.world.run_until(SERVES_WITHIN, |world| offers(world) > before));
+        operator.deafen(Slot(1));
+        operator.work(10);
+        let has_rival = operator.world.full_status(Slot(0)).is_some_and(|answer| !answer.rivals.is_empty());
+        operator.expect(!has_rival, RIVAL);
     });
 }
 
@@ -447,7 +488,8 @@ fn a_running_node_that_has_left_the_in_sync_set_keeps_its_newer_files() {
 
 #[test]
 fn newer_files_stay_although_their_node_dies_while_it_replaces_them() {
-    let complaints = tell(&three_copies_of_seven(), 0, &|operator| {
+    let has_died_in_time = Cell::new(false);
+    let story = |operator: &mut Operator<'_>| {
         let (left, last) = operator.leave_with_newer_files();
         operator.work(1);
         operator.start(&last);
@@ -459,14 +501,23 @@ fn newer_files_stay_although_their_node_dies_while_it_replaces_them() {
             report.has_newer_files && report.on_disk.as_ref().is_some_and(|(_, whole)| whole.contains(PartitionId(0)))
         };
         assert!(operator.work_until(2 * SERVES_WITHIN, is_hidden));
-        assert_eq!(operator.disk(left.index()).set_aside, 0);
+        has_died_in_time.set(operator.disk(left.index()).set_aside == 0);
         operator.world.kill(left);
         operator.start(&[left.0]);
         let is_kept =
             operator.work_until(2 * SERVES_WITHIN, |world| world.nodes[left.index()].journal.disk.set_aside > 0);
         operator.expect(is_kept, "no file is set aside");
-    });
-    assert_eq!(complaints, "");
+    };
+    // The older file outlasts that moment if it has a stand-in's copy that the owners' disks still lack. At level 7 such
+    // a stand-in isn't dismissed.
+    let options = WorldOptions { releases: vec![Level::SIXTH; 7], ..three_copies_of_seven() };
+    for seed in 0..12 {
+        assert_eq!(tell(&options, seed, &story), "", "seed {seed}");
+        if has_died_in_time.get() {
+            return;
+        }
+    }
+    panic!("in no seed the node dies before its older file is set aside");
 }
 
 #[test]
@@ -561,7 +612,7 @@ fn a_last_holder_with_an_older_volume_does_not_pass_for_a_new_copy() {
         }
         operator.work_ms(900);
         *operator.disk(holders[1].into()) = older;
-        operator.world.histories.writes.distrust(operator.world.now, Slot(holders[1]), None);
+        operator.world.distrust_disk(Slot(holders[1]), None);
         operator.expect_first_partition_to_wait_after_a_cut();
     });
     assert_eq!(complaints, "");
@@ -576,6 +627,26 @@ fn a_second_power_cut_loses_no_more_than_the_first_while_snapshots_are_slow() {
         operator.expect_all_served();
         operator.work_ms(2200);
         operator.world.histories.is_gentle = true;
+        operator.reboot_without(&[]);
+        operator.expect_all_served();
+    });
+}
+
+#[test]
+fn the_time_reported_after_a_second_power_cut_is_no_later_than_the_loss_of_the_first() {
+    assert_needed(Rule::EarlierLossesCount, "that the last start has lost", &two_copies(3), |operator| {
+        let hang = |operator: &mut Operator<'_>, slots: [usize; 2]| {
+            for slot in slots {
+                operator.world.nodes[slot].journal.hangs_until = operator.world.now + Duration::from_millis(1500);
+            }
+            operator.work_ms(1400);
+        };
+        // The partitions of the first two nodes lose more than the others.
+        hang(operator, [0, 1]);
+        operator.reboot_without(&[]);
+        operator.work_until(SERVES_WITHIN, |world| world.unserved().is_empty());
+        // They get new checkpoints, while those of the last two nodes keep theirs from just before the first cut.
+        hang(operator, [1, 2]);
         operator.reboot_without(&[]);
         operator.expect_all_served();
     });

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use jumpgate_types::api::{Operation, Request};
-use jumpgate_types::base::{Level, Rng, Slot};
+use jumpgate_types::base::{Feature, Rng, Slot};
 
 use super::{PATIENCE, WHOLE_WITHIN, ask_closely, record, run_closely};
 use crate::network::Cut;
@@ -16,7 +16,7 @@ use crate::world::World;
 /// Returns false if the cluster has no reserves, or no majority without the copies that are to be cut off.
 pub(super) fn call_back(world: &mut World, rng: &mut Rng) -> bool {
     let Some((primary, mut others)) = world.copies_of(&journal()) else { return false };
-    if world.level() < Level::SECOND || others.is_empty() || others.len() > (world.options.nodes - 1) / 2 {
+    if !world.level().has(Feature::Reserves) || others.is_empty() || others.len() > (world.options.nodes - 1) / 2 {
         return false;
     }
     let successor = others.swap_remove(rng.below(others.len() as u64) as usize);

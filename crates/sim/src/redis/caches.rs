@@ -14,7 +14,7 @@ use std::time::Duration;
 use jumpgate_commands::tracking::{TrackingTable, committed_in, committed_step};
 use jumpgate_core::node::{Path, Submitted};
 use jumpgate_types::api::{Consistency, Key, Operation, Request, Response};
-use jumpgate_types::base::{Instant, Level, RequestId, Seq, ShardId, Slot};
+use jumpgate_types::base::{Feature, Instant, RequestId, Seq, ShardId, Slot};
 use jumpgate_types::redis::{Access, Attempt, Protocol, Run};
 
 use super::ledger::Ledger;
@@ -167,7 +167,7 @@ impl World {
     }
 
     fn on_cache_answer(&mut self, slot: Slot, answer: Answer) {
-        let can_confirm = self.node(slot).is_some_and(|node| node.view().level >= Level::FIFTH);
+        let can_confirm = self.node(slot).is_some_and(|node| node.view().level.has(Feature::TrackingBarrier));
         let now = self.now;
         let Some(client) = self.caching_client(slot) else { return };
         let Some(read) = &mut client.read else { return };

@@ -9,7 +9,7 @@ use jumpgate_core::replica::Replica;
 use jumpgate_requests::lane::{self, Lane, Numbering, OpenRuns, Patience, Place, Queued};
 use jumpgate_types::api::{Error, Key, KeySpace, Operation, Outcome, Request, Response};
 use jumpgate_types::base::{
-    Blob, ClusterId, EvictInDatabases, Generation, Instant, Level, RequestId, Rng, ShardId, Slot, WhenFull,
+    Blob, ClusterId, EvictInDatabases, Feature, Generation, Instant, RequestId, Rng, ShardId, Slot, WhenFull,
 };
 use jumpgate_types::redis::{Access, Attempt, ErrorCode, Failure, Protocol, Reply, Seen, Step, Watch, Words};
 
@@ -335,7 +335,7 @@ impl World {
         let favourite =
             (spaces[rng.below(spaces.len() as u64) as usize], Slot(rng.below(self.nodes.len() as u64) as u8));
         let (clients, gateways) = ((0..CLIENTS).map(|_| Client::default()).collect(), BTreeMap::new());
-        let was_upgraded = self.level() < Level::THIRD;
+        let was_upgraded = !self.level().has(Feature::Runs);
         let collection_share = [1, 4, 6][rng.below(3) as usize];
         self.redis = Some(RedisClients {
             clients,
@@ -377,12 +377,13 @@ impl World {
             let any = Slot(redis.rng.below(self.nodes.len() as u64) as u8);
             let slot = if redis.rng.below(2) == 0 { redis.favourite.1 } else { any };
             let process = &self.nodes[slot.index()];
-            if process.paused_until > self.now || process.node.as_ref().is_none_or(|it| it.view().level < Level::THIRD)
+            if process.paused_until > self.now
+                || process.node.as_ref().is_none_or(|it| !it.view().level.has(Feature::Runs))
             {
                 return self.redis_next(client, Duration::ZERO);
             }
             let mut nodes = self.nodes.iter().filter_map(|process| process.node.as_ref());
-            let fields_expire = nodes.all(|node| node.view().level >= Level::FOURTH);
+            let fields_expire = nodes.all(|node| node.view().level.has(Feature::FieldExpiry));
             redis.connect(client, (slot, process.lives), fields_expire, &mut self.turns.poison);
         }
         let Some(connection) = &redis.clients[client].connection else { return };
@@ -393,7 +394,7 @@ impl World {
             return self.push(at, Event::RedisClient { client });
         }
         let local = process.clock.show(self.now);
-        let view = process.node.as_ref().map(Node::view).filter(|view| view.level >= Level::FOURTH);
+        let view = process.node.as_ref().map(Node::view).filter(|view| view.level.has(Feature::Patience));
         let place = view.and_then(|view| {
             let partition = view.partition_of(connection.lane.key().as_bytes())?;
             Some(Place {

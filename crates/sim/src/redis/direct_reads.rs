@@ -25,7 +25,7 @@ fn read_step(node: &mut Node, now: Instant, run: &Run, step: &Step) -> Option<Re
     let key = |name| Key::in_space(run.key.space(), name).ok().filter(|_| run.access.reaches(name));
     let (keys, mut strings) = (words.map(key).collect::<Option<Vec<Key>>>()?, Vec::new());
     let count = node.read_strings(now, &keys, &mut |string| {
-        strings.push(string.map_or(Reply::Null, |string| Reply::Text(string.bytes().into())));
+        strings.push(string.map_or(Reply::Null, |string| Reply::Text(string.to_vec().into())));
         true
     });
     if is_list { Some(Reply::List(strings)) } else { strings.pop() }.filter(|_| count == keys.len())

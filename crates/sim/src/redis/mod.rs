@@ -36,6 +36,7 @@ mod turns;
 mod workload;
 
 pub(super) use clients::RedisClients;
-pub use scripts::{command, script};
+pub(super) use scripts::ShortPrograms;
+pub use scripts::{ScriptBudget, command, script};
 pub(super) use turns::{Poison, Turns};
 pub(super) use workload::{is_redis_key, spaces};

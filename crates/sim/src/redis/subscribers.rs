@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use jumpgate_types::api::Key;
-use jumpgate_types::base::{Blob, ClusterId, Level, PartitionId, Slot};
+use jumpgate_types::base::{Blob, ClusterId, Feature, PartitionId, Slot};
 use jumpgate_types::redis::{Coverage, Delivery, Publication, TopicCount, TopicKind};
 
 use super::caches::CachingClient;
@@ -80,7 +80,7 @@ impl World {
         let drawn = redis.rng.below(16 * self.nodes.len() as u64) as usize;
         let Some(process) = self.nodes.get_mut(drawn).filter(|it| it.paused_until <= self.now) else { return };
         let (slot, local) = (Slot(drawn as u8), process.clock.show(self.now));
-        let Some(node) = process.node.as_mut().filter(|node| node.view().level >= Level::THIRD) else { return };
+        let Some(node) = process.node.as_mut().filter(|node| node.view().level.has(Feature::PubSub)) else { return };
         // Those of one node keep their caches.
         let wants_key_events = redis.rng.below(4) == 0 || drawn == 1;
         redis.subscribers.entry(slot).or_default().has_wanted_key_events |= wants_key_events;
@@ -91,7 +91,7 @@ impl World {
 
     pub(crate) fn on_delivery(&mut self, slot: Slot, delivery: Delivery) {
         self.note(|| format!("subscribers at {slot} get {delivery:?}"));
-        let takes_subscribers = self.node(slot).is_some_and(|node| node.view().level >= Level::THIRD);
+        let takes_subscribers = self.node(slot).is_some_and(|node| node.view().level.has(Feature::PubSub));
         let Some(redis) = self.redis.as_mut().filter(|redis| redis.cluster != ClusterId::NONE) else { return };
         let (Some(subscriber), messages) = (redis.subscribers.get_mut(&slot), &redis.ledger.messages) else { return };
         let checked = match delivery {

@@ -207,7 +207,7 @@ fn a_primary_reads_without_a_request_while_it_has_a_lease() {
         let values: Vec<_> = found.into_iter().map(|found| found.map(|value| value.map(|value| value.bytes))).collect();
         let mut strings = Vec::new();
         here.read_strings(now, &keys, &mut |string| {
-            strings.push(string.map(|it| jumpgate_types::base::Blob::from(it.bytes())));
+            strings.push(string.map(|it| jumpgate_types::base::Blob::from(it.to_vec())));
             true
         });
         assert!(strings.iter().eq(values.iter().flatten()), "{strings:?}");

@@ -83,3 +83,27 @@ fn the_rules_that_every_cut_needs_are_noticed_when_broken() {
         killing_seed(rule, 150, |seed| !cut_power(seed).complaints.is_empty());
     }
 }
+
+#[test]
+#[ignore = "takes long: run with --include-ignored"]
+fn synced_writes_outlast_power_cuts_outages_and_overlapping_faults() {
+    let run = |seed: u64| {
+        let nodes = 3 + seed as usize / 3 % 3;
+        let mut power_cuts = PowerCuts::of(nodes);
+        let mut majorities = Majorities::of(nodes);
+        let mut overlaps = Overlaps::of(nodes);
+        for world in [&mut power_cuts.world, &mut majorities.world, &mut overlaps.world] {
+            world.syncs_writes = true;
+        }
+        match seed % 3 {
+            0 => power_cuts.run(seed),
+            1 => majorities.run(seed),
+            _ => overlaps.run(seed),
+        }
+    };
+    let outcomes: Vec<Outcome> = (0..18).map(run).collect();
+    outcomes.iter().zip(0..).for_each(|(outcome, seed)| assert_eq!(outcome.complaints, [""; 0], "seed {seed}"));
+    for what in ["synced write acknowledged", "synced write read from the disks", "writes lost"] {
+        assert!(count(&outcomes, what) > 0, "no seed has had this: {what}");
+    }
+}

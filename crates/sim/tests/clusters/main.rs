@@ -28,6 +28,7 @@ mod outcasts;
 mod paths;
 mod patience;
 mod runs;
+mod short_scripts;
 mod simulation;
 mod stopping;
 mod support;

@@ -5,9 +5,10 @@ use std::time::Duration;
 use jumpgate_core::node::Node;
 use jumpgate_sim::{World, WorldOptions, is_whole};
 use jumpgate_types::api::{AdminAction, AdminRequest};
-use jumpgate_types::base::rule::{Rule, with_broken};
+use jumpgate_types::base::rule::Rule;
 use jumpgate_types::base::{PartitionRecord, Slot};
 
+use crate::killing_seeds::killing_seed;
 use crate::support::{PATIENCE, formed};
 
 fn is_voter(node: &Node, slot: Slot) -> bool {
@@ -98,9 +99,8 @@ fn comes_back_after_it_was_set_aside(seed: u64) -> bool {
 
 #[test]
 fn a_demoted_node_that_returns_accepts_the_same_leader_again() {
-    assert!(comes_back_after_it_was_set_aside(44));
-    let broken = with_broken(Rule::HeartbeatNumbersRise, || comes_back_after_it_was_set_aside(44));
-    assert!(!broken, "heartbeat numbers that start again went unnoticed");
+    let seed = killing_seed(Rule::HeartbeatNumbersRise, 20, |seed| !comes_back_after_it_was_set_aside(seed));
+    assert!(comes_back_after_it_was_set_aside(seed));
 }
 
 /// It has heard a leader on the pulse plane, and received nothing on the stream plane.

@@ -462,8 +462,8 @@ fn run(seeds: std::ops::Range<u64>, nodes: usize) {
             let lines: Vec<&str> = story.lines().collect();
             let end = lines[lines.len().saturating_sub(200)..].join("\n");
             panic!(
-                "{end}\nseed {seed} with {nodes} nodes: {:#?}\nagain: cargo run -p jumpgate-sim --example simulate \
-                 -- {seed} 1 {nodes}",
+                "{end}\nseed {seed} with {nodes} nodes: {:#?}\nagain: cargo run --profile test -p jumpgate-sim \
+                 --example simulate -- {seed} 1 {nodes}",
                 outcome.complaints
             );
         }

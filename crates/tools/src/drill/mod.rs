@@ -7,7 +7,7 @@
 //! The drill fails if an acknowledged value is lost or altered, if a key can't be read after a fault, or if the copies
 //! aren't in sync again after a repair.
 //!
-//! The drills in `deploy/` are this command with hidden options ([`Script`]).
+//! `deploy/drill.sh` and the scripts in `tests/drills` are this command with hidden options ([`Script`]).
 //!
 //! | file | what it holds |
 //! |---|---|

@@ -306,7 +306,8 @@ async fn until_healthy(drill: &Drill, observers: &[Client]) -> Result<Duration, 
 /// Fails unless every node takes part and every partition is full. The strict steps drain, add and remove nodes: for
 /// them a drain has to be over, and nodes outside of the cluster don't count.
 async fn check_health(client: &Client, is_strict: bool) -> Result<(), Error> {
-    let ClusterStatus { leader, nodes, partitions, .. } = client.status().await?;
+    let answer = client.full_status().await?;
+    let ClusterStatus { leader, nodes, partitions, .. } = answer.status;
     let takes_part = |node: &NodeStatus| {
         let votes = node.voter && node.learning == 0 && matches!(node.role, Role::Leader | Role::Follower);
         if is_strict { (votes || node.outside && node.learning == 0) && !node.draining } else { votes }
@@ -317,6 +318,9 @@ async fn check_health(client: &Client, is_strict: bool) -> Result<(), Error> {
     }
     if partitions.total == 0 || partitions.full < partitions.total {
         return Err(format!("{} of {} partitions have all copies", partitions.full, partitions.total).into());
+    }
+    if let Some(disk) = answer.journal.awaited_disks.first() {
+        return Err(format!("the journal of {} has yet to write its new copies", disk.node).into());
     }
     Ok(())
 }

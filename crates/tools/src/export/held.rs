@@ -47,16 +47,7 @@ impl Exporter {
                 self.is_degraded |= held.is_degraded;
                 held.items
             }
-            Err(error) if is_unknown_scope(&error) => match self.client.held_jobs(prefix).await {
-                // Release 0.3.0 looks only into the partition of database 0.
-                Ok(items) => {
-                    self.may_lack_held |= space != KeySpace::Database(Database::FIRST);
-                    items
-                }
-                // Below level 3 no job is held.
-                Err(error) if is_unknown_scope(&error) => Vec::new(),
-                Err(error) => return Err(error.into()),
-            },
+            Err(error) if is_unknown_scope(&error) => self.read_all_held(space, prefix).await?,
             Err(error) => return Err(error.into()),
         };
         self.held = by_list(items, space);

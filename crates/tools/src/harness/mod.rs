@@ -1,5 +1,5 @@
-//! Starts, signals, kills, pauses, cuts off and restarts nodes. `jumpgate drill`, the drills in `deploy/`, the tests of
-//! processes and `tools/faults` all do that through this module.
+//! Starts, signals, kills, pauses, cuts off and restarts nodes. `jumpgate drill`, the shell drills, the tests of
+//! processes and `tests/drills/faults` all do that through this module.
 //!
 //! | file | what it holds |
 //! |---|---|

@@ -18,7 +18,8 @@ use jumpgate_types::base::limits;
 
 use super::collections::Chunk;
 use super::lines::{Content, Line, Outlet};
-use super::record::{Record, Written};
+use super::mistaken_text::Written;
+use super::record::Record;
 use super::redis_keys::Choice;
 use super::strings;
 use crate::atomic_file::unnamed_file;

@@ -102,7 +102,7 @@ async fn send(
         of_record(part.key_base64.len(), memory_of(part), part.ttl_ms.is_some())
     };
     let send = |parts: Vec<ExpiringPart>, overdraws| async move {
-        to.client.import_collections(scope, &parts, to.merge, remembers, overdraws, to.is_level_5).await
+        to.client.import_collections(scope, &parts, to.merge, remembers, overdraws, to.has_lean_imports).await
     };
     to.send_overdrawing(parts, bytes, send).await
 }

@@ -12,7 +12,7 @@ use jumpgate_types::api::stream_members::StreamMember;
 use jumpgate_types::api::{
     ClusterStatus, CollectionKind, Database, DatabaseSettings, Key, KeyError, KeySpace, MemoryLimits,
 };
-use jumpgate_types::base::{Level, limits};
+use jumpgate_types::base::{Feature, Level, expiry_size, limits};
 
 use super::collections::part;
 use super::memory::{LEDGER_ENTRY_BYTES, OVERDRAFT_PART};
@@ -120,7 +120,7 @@ impl DryRun {
         let (ttl_ms, length) =
             (record.options.ttl.map(milliseconds), record.value.len() + strings::length(&record.pieces));
         self.rules.check(&record.key, record.key.level(), ttl_ms, length).map_err(NotStored::refused)?;
-        let in_pieces = !record.pieces.is_empty() && self.rules.level >= Level::FIFTH;
+        let in_pieces = !record.pieces.is_empty() && self.rules.level.has(Feature::LeanImports);
         let rows = record.pieces.iter().map(|piece| of_row(piece.value.len(), false));
         self.count(&record.key, ttl_ms, if in_pieces { TREE_BYTES + rows.sum::<usize>() } else { length });
         Ok(())
@@ -132,7 +132,7 @@ impl DryRun {
             (self.open_bytes, self.open_names) = Default::default();
         }
         let largest = part.members.iter().map(size_as_value).max().unwrap_or(0);
-        self.rules.check(key, Level::THIRD, part.ttl_ms, largest).map_err(NotStored::refused)?;
+        self.rules.check(key, Feature::Collections.level(), part.ttl_ms, largest).map_err(NotStored::refused)?;
         for (member, number) in part.members.iter().zip(part.offset + 1..) {
             check_member(member).map_err(NotStored::refused)?;
             if part.kind != CollectionKind::List && name_of(member).is_some_and(|name| !self.open_names.insert(name)) {
@@ -150,7 +150,9 @@ impl DryRun {
     fn count(&mut self, key: &Key, ttl_ms: Option<u64>, bytes: usize) {
         let need = self.needs.entry(key.space()).or_default();
         need.keys += 1;
-        need.bytes += of_record(key.as_bytes().len(), bytes, ttl_ms.is_some()) as u64;
+        let key_bytes = key.as_bytes().len();
+        let expiry = if ttl_ms.is_some() { expiry_size::added_bytes(self.rules.level, key_bytes) } else { 0 };
+        need.bytes += (of_record(key_bytes, bytes, false) + expiry) as u64;
     }
 
     fn total(&self) -> Need {
@@ -177,7 +179,7 @@ impl DryRun {
             let evicts = status.is_some_and(|status| status.nodes.iter().any(|node| node.evicted_keys.is_some()));
             if may_overdraw && !evicts {
                 // Releases before 0.6.0 count their last changes as data, also after a flush.
-                let held = if self.rules.level < Level::SIXTH { held.max(limit / 8) } else { held };
+                let held = if self.rules.level.has(Feature::ExactDataSize) { held } else { held.max(limit / 8) };
                 let is_short = needed + held > limit + limit / OVERDRAFT_PART;
                 objections.extend(is_short.then(|| "it may not fit into [limits] memory".to_owned()));
             } else if needed + held > limit - limit / 8 {
@@ -232,7 +234,8 @@ impl DryRun {
 impl Rules {
     /// Refuses a write to `key` that needs this `level`, and whose value or largest member has so many `bytes`.
     fn check(&self, key: &Key, level: Level, ttl_ms: Option<u64>, bytes: usize) -> Result<(), String> {
-        let default = if self.level >= Level::FOURTH { limits::STRING_BYTES_MAX } else { limits::VALUE_BYTES_DEFAULT };
+        let default =
+            if self.level.has(Feature::LongStrings) { limits::STRING_BYTES_MAX } else { limits::VALUE_BYTES_DEFAULT };
         let (name, value_bytes) = (key.name(), self.string_bytes.unwrap_or(default));
         Err(if level > self.level {
             format!(
@@ -278,7 +281,8 @@ struct Room {
     limit: u64,
 }
 
-/// About what a table accounts for these members. tests/redis_clients/import_export.py compares it with a cluster's figure.
+/// About what a table accounts for these members. tests/redis/moving/import_export.py compares it with a cluster's
+/// figure.
 pub(super) fn memory_of(Part { kind, offset, more, members, .. }: &Part) -> usize {
     let size = |member: &Member| match member {
         Member::Plain(value) => value.len(),

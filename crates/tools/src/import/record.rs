@@ -19,19 +19,21 @@ use jumpgate_types::api::json::{Keyed, from_base64, is_doubtful, whole_number};
 use jumpgate_types::api::members::{Member, check_deadlines};
 use jumpgate_types::api::string_parts::Piece;
 use jumpgate_types::api::{
-    CollectionKind, Consistency, ContentType, Database, HeadersJson, Key, KeySpace, Match, Precondition, PutMode,
-    Scope, UPLOADS,
+    CollectionKind, Consistency, ContentType, Database, FILES, HeadersJson, Key, KeySpace, Match, Precondition,
+    PutMode, Scope, UPLOADS,
 };
 use jumpgate_types::base::limits;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::collections::Chunk;
+use super::mistaken_text::Written;
 use super::outcome::{NotStored, Stored, is_kept};
 use super::strings;
 use crate::MergeUpload;
 use crate::backup::survey::may_be_manifest;
 use crate::failure::is_unknown_scope;
+use crate::output::{note, one_line};
 
 /// The most JSON that an operation needs beside its key, value and content type: names, quotes, a number, an
 /// idempotency key.
@@ -52,15 +54,6 @@ pub(super) struct Record {
     pub(super) chunk: Option<Chunk>,
     /// A long string without its runs of zeros, instead of `value`.
     pub(super) pieces: Vec<Piece>,
-}
-
-/// How a value was written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Written {
-    Text,
-    Base64,
-    /// Base64 that was probably meant as text.
-    DoubtfulBase64,
 }
 
 /// The fields of an object, or the cells of a row.
@@ -157,7 +150,7 @@ pub(super) fn parse(object: &[u8], database: Option<Database>) -> Result<Record,
     if !object.starts_with(b"{") {
         return Err(format!("not a record: {FORM}"));
     }
-    Record::of(serde_json::from_slice(object).map_err(|error| not_a_record(object, &error))?, database)
+    Record::of(serde_json::from_slice(object).map_err(|error| not_a_record(object, &error))?, object, database)
 }
 
 /// Says why an object is not a record.
@@ -178,24 +171,24 @@ fn not_a_record(object: &[u8], error: &serde_json::Error) -> String {
 }
 
 impl Record {
-    pub(super) fn of(mut line: Fields, database: Option<Database>) -> Result<Self, String> {
+    /// The record with these fields. `object` is the JSON that had them, and empty for a row of a table.
+    pub(super) fn of(mut line: Fields, object: &[u8], database: Option<Database>) -> Result<Self, String> {
         let key = if line.library.is_some() { Request::libraries_key() } else { line.key(database)? };
         let chunk = line.take_chunk(&key)?;
         let (value, written) = match (line.value, line.text) {
+            _ if chunk.is_some() && line.offset.is_none() => (Vec::new(), Written::of_members(object)),
             _ if chunk.is_some() => (Vec::new(), Written::Text),
             (Some(value), None) => {
                 let wrong = |reason: &str| {
                     format!("the value of {key} is {reason}; for text write \"text\" instead of \"value\"")
                 };
                 let bytes = from_base64(&value).map_err(|reason| wrong(&reason))?;
-                match is_doubtful(&value, &bytes) {
-                    // Exports have padding.
-                    true if !value.len().is_multiple_of(4) => {
-                        return Err(wrong("not base64: it has no padding, and looks like text"));
-                    }
-                    true => (bytes, Written::DoubtfulBase64),
-                    false => (bytes, Written::Base64),
+                // Exports have padding.
+                if !value.len().is_multiple_of(4) && is_doubtful(&value, &bytes) {
+                    return Err(wrong("not base64: it has no padding, and looks like text"));
                 }
+                let written = Written::of_base64(&value, &bytes, object);
+                (bytes, written)
             }
             (None, Some(text)) => (text.into_bytes(), Written::Text),
             (Some(_), Some(_)) => return Err(format!("{key} has a value and a text; write one of them")),
@@ -310,6 +303,21 @@ impl Record {
         }
     }
 
+    /// Whether a gateway answers its put with `status` because the key belongs to a file or a folder now.
+    pub(super) fn is_refused_for_file(&self, status: u16) -> bool {
+        status == 409 && self.options.mode == PutMode::Upsert && self.key.as_bytes().starts_with(FILES.as_bytes())
+    }
+
+    /// An import replaces whatever a key holds. A gateway allows that for a file if the put names its version.
+    async fn replace_file(&self, client: &Client, value: Bytes) -> Result<(), ClientError> {
+        let present = client.get(&self.key, Consistency::Linearizable).await?;
+        let mut options = self.options.clone();
+        options.precondition.if_match = present.map(|present| Match::Versions(vec![present.version]));
+        client.put(&self.key, value, &options).await?;
+        note(&one_line(&format!("{} was a file or a folder, and is a value now", self.key)));
+        Ok(())
+    }
+
     /// Stores a string in one request.
     pub(super) async fn put(&self, client: &Client) -> Result<Stored, NotStored> {
         let value = if self.pieces.is_empty() { self.value.clone() } else { strings::joined(&self.pieces) };
@@ -319,6 +327,9 @@ impl Record {
         let stored = match stored {
             // Below level 4, `[limits] value` may still allow it.
             Err(error) if is_long && is_unknown_scope(&error) => put().await,
+            Err(ClientError::Refused { problem, .. }) if self.is_refused_for_file(problem.status) => {
+                self.replace_file(client, value.clone()).await
+            }
             stored => stored,
         };
         match stored {

@@ -16,7 +16,8 @@ use jumpgate_types::base::limits;
 
 use super::collections::Chunk;
 use super::lines::{Content, Outlet};
-use super::record::{Record, Written};
+use super::mistaken_text::Written;
+use super::record::Record;
 use crate::Failure;
 use crate::clock::unix_ms;
 use crate::key_options::space_name;

@@ -57,12 +57,13 @@ pub(super) async fn store(to: &Destination, records: Vec<Record>) -> Results {
     let mut whole = store_whole(&to.client, &whole, &to.shortcuts).await.into_iter();
     let mut results: Vec<_> = records.iter().map(|record| is_whole(&record).then(|| whole.next()).flatten()).collect();
     let is_open = |result: &Option<Result<Stored, NotStored>>| match result {
-        Some(Err(NotStored { cause: Cause::Full | Cause::Unknown, .. })) => to.is_level_5,
+        Some(Err(NotStored { cause: Cause::Full | Cause::Unknown, .. })) => to.has_lean_imports,
         result => result.is_none(),
     };
     let (places, open): (Vec<usize>, Vec<&Record>) =
         records.iter().enumerate().filter(|(nth, _)| is_open(&results[*nth])).unzip();
-    let newer = if to.is_level_5 { store_in_parts(to, &open).await } else { put_one_by_one(&to.client, &open).await };
+    let newer =
+        if to.has_lean_imports { store_in_parts(to, &open).await } else { put_one_by_one(&to.client, &open).await };
     for (nth, newer) in places.into_iter().zip(newer) {
         // A refusal says nothing about an earlier attempt.
         let is_in_doubt = matches!(results[nth], Some(Err(NotStored { cause: Cause::Unknown, .. })));
@@ -126,12 +127,16 @@ async fn put_strings(client: &Client, records: &[&Record]) -> Results {
         let ops: Vec<_> = records.iter().map(|record| record.to_op(record.options.mode)).collect();
         match client.batch_in(Scope::of(&records[0].key), &ops, &BatchOptions::default()).await {
             Ok(results) => {
-                let classify = |(result, record): (BatchResultJson, &&Record)| match result {
-                    result if result.is_done() => Ok(Stored::Now),
-                    result if is_kept(record.options.mode, result.status) => Ok(Stored::Before(None)),
-                    result => Err(NotStored::of_result(result)),
-                };
-                return results.into_iter().zip(records).map(classify).collect();
+                let mut outcomes = Vec::with_capacity(records.len());
+                for (result, record) in results.into_iter().zip(records) {
+                    outcomes.push(match result {
+                        result if result.is_done() => Ok(Stored::Now),
+                        result if is_kept(record.options.mode, result.status) => Ok(Stored::Before(None)),
+                        result if record.is_refused_for_file(result.status) => record.put(client).await,
+                        result => Err(NotStored::of_result(result)),
+                    });
+                }
+                return outcomes;
             }
             Err(error) if is_about_batch(&error) => {}
             Err(error) => return all_failed(records, &error),

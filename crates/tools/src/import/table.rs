@@ -183,8 +183,9 @@ impl Layout {
             let cell = if self.is_padded { cell.trim_matches(' ') } else { cell };
             let filled = Some(cell.trim()).filter(|cell| !cell.is_empty());
             let number = || {
-                let parse =
-                    |cell: &str| cell.parse().map_err(|_| format!("{cell:?} is no whole number of milliseconds"));
+                let parse = |cell: &str| {
+                    whole_number(cell).ok_or_else(|| format!("{cell:?} is no whole number of milliseconds"))
+                };
                 filled.map(parse).transpose()
             };
             match column {
@@ -203,8 +204,19 @@ impl Layout {
             // A database would take the empty key, but in a table it is a mistake.
             return Err(KeyError::Empty.to_string());
         }
-        Record::of(fields, database)
+        Record::of(fields, b"", database)
     }
+}
+
+/// A whole number, also as `86400000.0`: pandas writes that if a column has empty cells.
+fn whole_number(cell: &str) -> Option<u64> {
+    let Some((whole, fraction)) = cell.split_once(['.', ',']) else { return cell.parse().ok() };
+    // In one country or another, `60.000` and `60,000` are sixty thousand.
+    let may_be_thousands = whole.len() <= 3 && fraction.len() == 3;
+    if may_be_thousands || fraction.is_empty() || fraction.bytes().any(|digit| digit != b'0') {
+        return None;
+    }
+    whole.parse().ok()
 }
 
 fn reader<R: Read>(source: R, delimiter: u8) -> csv::Reader<R> {

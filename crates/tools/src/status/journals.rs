@@ -16,14 +16,17 @@ pub(super) fn lines(FullStatus { status, journal, .. }: &FullStatus) -> Vec<Stri
     let JournalStatus { nodes, behind_ms, loss_at_start, majority_suffices, .. } = journal;
     let mut lines = Vec::new();
     if !nodes.is_empty() && !status.cluster_id.is_empty() {
-        let reach = behind_ms.first().map_or("some partitions are on no disk".to_owned(), |behind_ms| {
+        // A node that has just joined knows nothing yet of the other disks.
+        let unconfirmed = "this node can't confirm that every partition is on a disk";
+        let reach = behind_ms.first().map_or(unconfirmed.to_owned(), |behind_ms| {
             let but = if journal.waiting.is_some() { ", except in the partitions that wait" } else { "" };
             format!("every write older than {} is on a disk{but}", milliseconds(*behind_ms))
         });
         let size = |it: &NodeJournal| {
             format!("{} {}{}", it.node, BinaryBytes(it.bytes), if it.is_rewriting { " (rewriting)" } else { "" })
         };
-        lines.push(format!("journal: {reach}; {}", nodes.iter().map(size).collect::<Vec<_>>().join(", ")));
+        let when = if status.quorum { "" } else { "by the nodes' last reports, " };
+        lines.push(format!("journal: {when}{reach}; {}", nodes.iter().map(size).collect::<Vec<_>>().join(", ")));
         let idle: Vec<&str> =
             status.nodes.iter().filter(|node| !node.voter && !node.outside).map(|it| &*it.name).collect();
         let needs = match (majority_suffices, idle.is_empty()) {

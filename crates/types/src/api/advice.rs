@@ -8,8 +8,8 @@ mod short_copies;
 pub use no_quorum::{has_restarted, without_quorum};
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterStatus, FullStatus, Location, NodeJournal, PartitionMap, Role};
-use crate::base::Level;
+use super::{ClusterStatus, FullStatus, Location, NodeJournal, PartitionMap, RivalCluster, Role};
+use crate::base::{Feature, Level};
 
 /// The data that no running node has in sync: the member `damage` of `/v1/cluster`.
 ///
@@ -53,13 +53,26 @@ impl Damage {
 /// escaped.
 #[must_use]
 pub fn lines(answer: &FullStatus) -> Vec<String> {
-    let FullStatus { status, kept, journal, .. } = answer;
+    let FullStatus { status, kept, journal, rivals, .. } = answer;
+    if !rivals.is_empty() {
+        // Any other cure could favour the wrong cluster.
+        let mut lines = vec![format!("warning: {}", RivalCluster::describe_all(rivals))];
+        let is_founded = status.partitions.total > 0;
+        if is_founded && journal.nodes.is_empty() {
+            lines.push("choose now, and restart no node: without a journal, it may join either cluster".to_owned());
+        } else if is_founded && !Level(status.level).has(Feature::Succession) {
+            lines.push(
+                "choose now, and restart no node: until the upgrade is finished, it may join either cluster".to_owned(),
+            );
+        }
+        return lines;
+    }
     let mut lines = Vec::from_iter(kept.waiting.iter().map(|why| format!("waiting: {why}")));
     lines.extend(damage(answer));
     lines.extend(without_quorum(status, journal).iter().flat_map(|text| text.lines().map(str::to_owned)));
     for NodeJournal { node, trouble, lost_partitions, .. } in &journal.nodes {
         lines.extend(trouble.iter().map(|why| format!("warning: the journal of {node} falls behind: {why}")));
-        if *lost_partitions > 0 && Level(status.level) < Level::SIXTH {
+        if *lost_partitions > 0 && !Level(status.level).has(Feature::Revivals) {
             lines.push(format!(
                 "the journal of {node} has {lost_partitions} lost partitions: to get them back, stop all nodes and start them again"
             ));

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use super::ContentType;
-use crate::base::{Blob, Level, limits};
+use crate::base::{Blob, Feature, Level, limits};
 
 /// The headers by name, in JSON.
 pub type HeadersJson = BTreeMap<String, String>;
@@ -26,7 +26,7 @@ const KEPT: [(&str, char); 4] =
 
 impl ContentType {
     /// The first level whose nodes keep headers.
-    pub const HEADERS_SINCE: Level = Level::SECOND;
+    pub const HEADERS_SINCE: Level = Feature::StoredHeaders.level();
 
     /// The names of the headers that are kept, in lower case.
     pub fn header_names() -> impl Iterator<Item = &'static str> {

@@ -3,7 +3,7 @@
 use bincode::{Decode, Encode};
 
 use super::{ContentType, Key};
-use crate::base::{Blob, Level, PartitionId, Version};
+use crate::base::{Blob, Feature, Level, PartitionId, Version};
 
 /// One committed change. A client receives the changes of a key in the order of their versions. After it resumes, it
 /// may receive a change again.
@@ -29,7 +29,7 @@ impl EventKind {
     pub const fn level(self) -> Level {
         match self {
             Self::Put | Self::Delete | Self::Expire => Level::FIRST,
-            Self::Evict => Level::SECOND,
+            Self::Evict => Feature::EvictionEvents.level(),
         }
     }
 }

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::redis::JournalActivity;
+
 /// What one node knows about the files of `[cluster] journal`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -10,7 +12,7 @@ pub struct JournalStatus {
     /// The nodes that are up and have a journal.
     pub nodes: Vec<NodeJournal>,
     /// Every write older than the first of these ages is on one disk, every write older than the second is on two, and
-    /// so on. Empty while some partition is on no disk.
+    /// so on. Empty while some partition isn't known to be on a disk.
     pub behind_ms: Vec<u64>,
     /// Set if the cluster was founded with journals, after its nodes had died.
     pub loss_at_start: Option<LossAtStart>,
@@ -30,6 +32,10 @@ pub struct JournalStatus {
     /// How long ago a partition last lost all its copies in memory. `behind_ms` says nothing about its last writes before that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub in_doubt_ms: Option<u64>,
+    /// The nodes whose journals have yet to write some of their copies. `jumpgate status` says `all full` only without
+    /// any. Releases before 0.7.0 name none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub awaited_disks: Vec<AwaitedDisk>,
 }
 
 /// The journal of one node.
@@ -51,6 +57,28 @@ pub struct NodeJournal {
     pub lost_partitions: u32,
     /// Whether the node has found writes in its files that the cluster has gone on without. It sets those files aside.
     pub has_newer_files: bool,
+    /// What the journal is doing. Only its own node knows that.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub activity: JournalActivity,
+}
+
+/// A node whose journal has yet to write some of its copies.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AwaitedDisk {
+    /// The node's name.
+    pub node: String,
+    /// How many copies it has in sync that aren't known to be on its disk.
+    pub copies: u32,
+}
+
+impl AwaitedDisk {
+    /// The disk of `node`, which lacks so many `copies`.
+    #[must_use]
+    pub const fn new(node: String, copies: u32) -> Self {
+        Self { node, copies }
+    }
 }
 
 /// The partitions without a primary in a cluster with journals.
@@ -117,6 +145,7 @@ impl JournalStatus {
         waiting: None,
         revived: Vec::new(),
         in_doubt_ms: None,
+        awaited_disks: Vec::new(),
     };
 
     /// Whether there is nothing to tell.

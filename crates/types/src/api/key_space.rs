@@ -24,7 +24,7 @@ use bincode::{Decode, Encode};
 
 use super::{CollectionId, Key, KeyError};
 use crate::base::{DATABASES, DatabaseLimit, DatabaseLimits, EvictInDatabases, WhenFull};
-use crate::base::{Level, limits};
+use crate::base::{Feature, Level, limits};
 
 const BINARY: u8 = 0xFD;
 const IN_DATABASE: u8 = 0xFE;
@@ -273,7 +273,7 @@ impl Key {
     /// The first level at which all nodes know this form of key.
     #[must_use]
     pub const fn level(&self) -> Level {
-        if self.is_text() { Level::FIRST } else { Level::THIRD }
+        if self.is_text() { Level::FIRST } else { Feature::BinaryKeys.level() }
     }
 }
 

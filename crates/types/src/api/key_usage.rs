@@ -10,10 +10,10 @@ use super::CollectionKind;
 
 /// What a table accounts for a small record beyond its key and its value.
 pub const RECORD_OVERHEAD_BYTES: usize = 60;
-/// What a table accounts for a key's place in the expiry index, beside a second copy of the key.
+/// What a key's place in the expiry index takes in releases before 0.7.0, beside a second copy of the key.
 const EXPIRY_BYTES: usize = 96;
 
-/// The memory of a string, or of a collection's head.
+/// The memory of a string, or of a collection's head. From 0.7.0 on, one that expires takes less.
 #[must_use]
 pub const fn record_bytes(key_bytes: usize, value_bytes: usize, expires: bool) -> usize {
     RECORD_OVERHEAD_BYTES + key_bytes + value_bytes + if expires { key_bytes + EXPIRY_BYTES } else { 0 }
@@ -46,7 +46,7 @@ pub struct LargeKey {
     /// The type of a collection; `None` for a string.
     #[serde(rename = "type")]
     pub kind: Option<CollectionKind>,
-    /// The number of a collection's members.
+    /// The number of a collection's members, or the bytes of a file.
     pub length: Option<u64>,
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::Level;
+use crate::base::{Feature, Level};
 
 /// The member `memory` of `/v1/limits`: how much memory one node may use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +63,7 @@ impl MemoryLimits {
     /// These limits as they are reported in a cluster of `level`, while `data_bytes` is in force.
     #[must_use]
     pub fn at_level(self, level: Level, data_bytes: u64) -> Self {
-        if level >= Level::FIFTH {
+        if level.has(Feature::MemoryBudget) {
             Self { data_bytes, ..self }
         } else {
             self.with_budget(None).with_limit_in_force(data_bytes)

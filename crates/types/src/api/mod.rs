@@ -28,11 +28,13 @@
 //! | `advice` | what is wrong with a cluster, and the command that mends it |
 //! | `layout` | [`LayoutStatus`]: the zones and chosen primaries in force |
 //! | `journal` | [`JournalStatus`]: how far the disks are behind |
+//! | `synced_spaces` | [`SyncedSpaces`]: the key spaces whose writes wait for disks |
 //! | `kept` | [`KeptStatus`]: the files that nodes write when all of them stop |
 //! | `backup` | [`LastBackup`]: when the last backup was taken |
 //! | `memory_limits` | [`MemoryLimits`]: how much memory a node may use |
 //! | `settings` | [`NodeSettings`]: settings that change while a node runs |
 //! | `node_question` | [`NodeQuestion`]: what one gateway asks of all |
+//! | `redis_question` | [`RedisQuestion`]: what it asks another about its Redis clients and scripts |
 //! | `key_usage` | the largest and the busiest keys |
 //! | `census` | [`ClusterCensus`]: the numbers of keys, and [`DatabaseStatus`] |
 //! | `hash_slot_map` | [`HashSlotMap`]: the nodes that serve hash slots, for clients of Redis Cluster |
@@ -68,14 +70,17 @@ pub mod members;
 mod memory_limits;
 mod node_question;
 pub mod redis;
+mod redis_question;
 mod request;
 mod response;
+mod rivals;
 mod scope;
 mod settings;
 mod status;
 mod stream_id;
 pub mod stream_members;
 pub mod string_parts;
+mod synced_spaces;
 
 pub use admin::{AdminAction, AdminReport, AdminRequest, LastCopies, Prospect, Recovered};
 pub use backup::{LAST_BACKUP, LastBackup};
@@ -88,20 +93,26 @@ pub use error::{Error, Outcome, Retry};
 pub use feed::{EventKind, FeedEvent, FeedPart};
 pub use hash_slot_map::{HashSlotMap, HashSlotRange};
 pub use idempotency::{Done, Fingerprint, Idempotency, IdempotencyKey};
-pub use journal::{JournalStatus, LossAtStart, NodeJournal, WaitingPartitions};
+pub use journal::{AwaitedDisk, JournalStatus, LossAtStart, NodeJournal, WaitingPartitions};
 pub use kept::{KeptStatus, SetAsideStatus};
 pub use key::{ContentType, FILES, Key, KeyError, RESERVED, UPLOADS};
 pub use key_space::{Database, KeySpace};
 pub use layout::{ChosenPrimary, LayoutStatus, ZoneStatus};
 pub use memory_limits::{MemoryLimits, MemoryUse};
 pub use node_question::{NodeAnswer, NodeQuestion, Unanswered};
+pub use redis_question::{Caller, ClientFilter, RedisAnswer, RedisQuestion, RemoteCommand};
 pub use request::{BatchPart, Change, Consistency, Match, Operation, Precondition, PutMode, Request, Returns};
 pub use response::{Item, Page, Response, Value};
+pub use rivals::RivalCluster;
 pub use scope::Scope;
-pub use settings::{ClusterSettings, EvictionPolicy, MemoryOverride, NodeSettings, OverrideStamp, SettingChange};
+pub use settings::{
+    ClusterSettings, EvictionPolicy, MemoryOverride, MemoryValue, NodeSettings, Override, OverrideStamp, SettingChange,
+    SettingValue,
+};
 pub use status::{
     ClusterStatus, DatabaseSettings, FullStatus, HealingStatus, HeldBackStatus, Location, NodeStatus, PartitionCounts,
     PartitionMap, PartitionState, PeerStatus, RedisPorts, Role, TimingStatus, TrafficStatus, UpgradeStatus,
     VerificationStatus,
 };
 pub use stream_id::StreamId;
+pub use synced_spaces::SyncedSpaces;

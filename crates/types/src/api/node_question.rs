@@ -1,15 +1,18 @@
-//! What one node's gateway asks of all nodes' gateways, for an operator. Since level 6.
+//! What one node's gateway asks of other nodes' gateways. Since level 6.
 //!
-//! The questions travel over the stream plane, which is authenticated. The asking gateway has checked the operator's
+//! The questions travel over the stream plane, which is authenticated. The asking gateway has checked its client's
 //! token.
 
 use bincode::{Decode, Encode};
 
-use super::{Database, MemoryOverride, NodeSettings};
-use crate::base::Blob;
+use super::{
+    Database, MemoryOverride, NodeSettings, Override, OverrideStamp, RedisAnswer, RedisQuestion, SettingValue,
+    SyncedSpaces,
+};
+use crate::base::{Blob, Feature};
 
-/// A question for every node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+/// A question for a node.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum NodeQuestion {
     /// How the node's settings differ from its file.
     Settings,
@@ -24,6 +27,26 @@ pub enum NodeQuestion {
         /// How long the node counts.
         millis: u32,
     },
+    /// Which writes wait for disks at the node.
+    SyncedSpaces,
+    /// About its Redis clients or scripts.
+    Redis(Box<RedisQuestion>),
+    /// Like [`Self::Settings`], after the node has taken these values of one `CONFIG SET`.
+    Set(Vec<SettingValue>, OverrideStamp),
+    /// The latest override of each setting.
+    Overrides,
+}
+
+impl NodeQuestion {
+    /// What a cluster needs before its nodes can be asked this.
+    #[must_use]
+    pub const fn feature(&self) -> Feature {
+        match self {
+            Self::Settings | Self::Reload | Self::Override(_) | Self::BusiestKeys { .. } => Feature::NodeQuestions,
+            Self::SyncedSpaces => Feature::SyncQuestion,
+            Self::Redis(_) | Self::Set(..) | Self::Overrides => Feature::OneServer,
+        }
+    }
 }
 
 /// One node's answer.
@@ -33,6 +56,29 @@ pub enum NodeAnswer {
     Settings(Box<NodeSettings>),
     /// The names of keys, each with the number of its commands.
     BusiestKeys(Vec<(Blob, u64)>),
+    /// Which writes wait for disks at the node.
+    SyncedSpaces {
+        /// The key spaces of those writes.
+        spaces: SyncedSpaces,
+        /// Whether the node has `accept_loss_up_to`. As the leader, it may then give up writes that others have synced.
+        accepts_loss: bool,
+    },
+    /// To a question about Redis clients or scripts.
+    Redis(Box<RedisAnswer>),
+    /// The latest override of each setting.
+    Overrides(Vec<Override>),
+}
+
+impl NodeAnswer {
+    /// What a cluster needs before its nodes can answer this.
+    #[must_use]
+    pub const fn feature(&self) -> Feature {
+        match self {
+            Self::Settings(_) | Self::BusiestKeys(_) => Feature::NodeQuestions,
+            Self::SyncedSpaces { .. } => Feature::SyncQuestion,
+            Self::Redis(_) | Self::Overrides(_) => Feature::OneServer,
+        }
+    }
 }
 
 /// Why a node's answer is missing.
@@ -40,7 +86,7 @@ pub enum NodeAnswer {
 pub enum Unanswered {
     /// The node is down, or isn't in the cluster.
     Down,
-    /// The cluster's level has no questions.
+    /// The cluster's level doesn't have the question.
     LevelTooLow,
     /// The node was asked, but no answer came in time.
     Silent,

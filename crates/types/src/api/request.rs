@@ -6,7 +6,7 @@ use bincode::{Decode, Encode};
 
 use super::redis::{Attempt, Run};
 use super::{ContentType, Decimal, Idempotency, Key};
-use crate::base::{Blob, Level, Version};
+use crate::base::{Blob, Feature, Level, Version};
 
 /// An operation and its deadline.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -141,9 +141,9 @@ impl Change {
     pub const fn level(&self) -> Level {
         match self {
             Self::Ttl(_) | Self::Add(_) | Self::Append(_) | Self::Put { .. } | Self::Delete | Self::AddWhole(_) => {
-                Level::SECOND
+                Feature::AtomicChanges.level()
             }
-            Self::Rewrite { .. } => Level::THIRD,
+            Self::Rewrite { .. } => Feature::ExactExpiry.level(),
         }
     }
 
@@ -181,10 +181,10 @@ impl Operation {
             Self::List { .. } => Level::FIRST,
             Self::Change { key, .. } if !key.is_text() => key.level(),
             Self::Change { change, .. } => change.level(),
-            Self::Run(..) => Level::THIRD,
+            Self::Run(..) => Feature::Runs.level(),
             Self::Batch(parts) => {
                 // A constant function can't use an iterator.
-                let (mut level, mut rest) = (Level::SECOND, parts.as_slice());
+                let (mut level, mut rest) = (Feature::Batches.level(), parts.as_slice());
                 while let [part, others @ ..] = rest {
                     if part.key.level().0 > level.0 {
                         level = part.key.level();

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::{Database, Key, KeyError, KeySpace, RESERVED};
-use crate::base::{Level, limits};
+use crate::base::{Feature, Level, limits};
 
 /// The keys that a listing or a feed shows. Each scope has the same routes below its [root](Self::root).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -68,7 +68,7 @@ impl Scope {
     /// The first level at which a cluster has this scope.
     #[must_use]
     pub const fn level(self) -> Level {
-        if matches!(self, Self::Text) { Level::FIRST } else { Level::THIRD }
+        if matches!(self, Self::Text) { Level::FIRST } else { Feature::Databases.level() }
     }
 
     /// The longest name that any cluster accepts in it.

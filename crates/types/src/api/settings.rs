@@ -6,6 +6,7 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::Database;
+use crate::base::{EvictInDatabases, WhenFull};
 
 /// The answer of `/v1/cluster/settings` and `/v1/admin/reload`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,6 +14,9 @@ use super::Database;
 pub struct ClusterSettings {
     /// All configured nodes, in the order of cluster.toml.
     pub nodes: Vec<NodeSettings>,
+    /// Whether `[redis] one_server` is in force, so that the values of `CONFIG SET` outlast a node's restart.
+    #[serde(default)]
+    pub is_one_server: bool,
 }
 
 /// How one node's settings in force differ from its file, as the node has last read it.
@@ -80,6 +84,59 @@ pub struct MemoryOverride {
     pub policy: Option<EvictionPolicy>,
     /// Of two overrides of one setting, the one with the later stamp stays, whichever arrives last.
     pub stamp: OverrideStamp,
+}
+
+/// A setting that `CONFIG SET` can change, with a value. Since level 7.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum SettingValue {
+    /// `[limits] memory`
+    Memory(MemoryValue),
+    /// `[limits] when_full`
+    WhenFull(WhenFull),
+    /// `[limits] evict_in_databases`
+    EvictInDatabases(EvictInDatabases),
+    /// `[database.N] memory`, in bytes.
+    DatabaseMemory(Database, Option<u64>),
+    /// `[database.N] when_full`
+    DatabaseWhenFull(Database, Option<WhenFull>),
+    /// `[redis] keyspace_events`, with the letters in Redis' order.
+    KeyspaceEvents(Option<String>),
+    /// `slowlog-log-slower-than`, in microseconds.
+    SlowLogSlowerThan(i64),
+    /// `slowlog-max-len`
+    SlowLogLength(i64),
+}
+
+/// A value of `[limits] memory`. Since level 7.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum MemoryValue {
+    /// `"auto"`
+    Auto,
+    /// A share of the node's memory.
+    Percent(u8),
+    /// A fixed size.
+    Bytes(u64),
+}
+
+impl SettingValue {
+    /// Whether it is a limit or a rule of memory. The other settings belong to the gateway.
+    #[must_use]
+    pub const fn concerns_memory(&self) -> bool {
+        !matches!(self, Self::KeyspaceEvents(_) | Self::SlowLogSlowerThan(_) | Self::SlowLogLength(_))
+    }
+}
+
+/// The latest `CONFIG SET` of one setting that a node has heard of. Since level 7.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Override {
+    /// The setting, and its new value.
+    pub value: SettingValue,
+    /// The value in the node's file; `None` if no file has this setting.
+    pub replaced: Option<SettingValue>,
+    /// When it was sent.
+    pub stamp: OverrideStamp,
+    /// Whether the node runs with it. If not, it only shows that earlier overrides are outdated.
+    pub is_in_force: bool,
 }
 
 /// When an operator sent a `CONFIG SET`, and through which node.

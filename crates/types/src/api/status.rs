@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::advice::Damage;
-use super::{DatabaseStatus, JournalStatus, KeptStatus, LastBackup, LayoutStatus};
+use super::{DatabaseStatus, JournalStatus, KeptStatus, LastBackup, LayoutStatus, RivalCluster};
 
 /// The answer of `/v1/cluster`.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -36,6 +36,9 @@ pub struct FullStatus {
     /// The zones and the chosen primaries. Left out if there are none, also in the nodes' files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layout: Option<LayoutStatus>,
+    /// The clusters that claim these nodes, that of the answering node first. Left out if there is only one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rivals: Vec<RivalCluster>,
 }
 
 /// The table `[database.N]` of one database.
@@ -82,6 +85,7 @@ impl FullStatus {
             database_settings: Vec::new(),
             redis_ports: None,
             layout: None,
+            rivals: Vec::new(),
         }
     }
 

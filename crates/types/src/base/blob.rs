@@ -52,9 +52,6 @@ impl<'a> BlobRef<'a> {
     }
 }
 
-/// Takes the string of one key after the other, or `None` for a missing key. Returns whether it has room for more.
-pub type StringSink<'a> = dyn FnMut(Option<BlobRef<'_>>) -> bool + 'a;
-
 impl std::ops::Deref for Blob {
     type Target = [u8];
 

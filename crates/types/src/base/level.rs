@@ -2,7 +2,8 @@
 //!
 //! A cluster has one [`Level`], stored in its control log. A node knows every level up to its newest one and tells the
 //! others ([`SupportedLevels`]). A message, log command or rule of a later release is used only once the cluster has
-//! its level, because until then nodes of the earlier release may still be running.
+//! its level, because until then nodes of the earlier release may still be running. Code asks whether a level has
+//! a [`Feature`](super::Feature).
 
 use std::fmt;
 
@@ -70,7 +71,15 @@ impl Level {
                 "CONFIG SET of maxmemory, and `jumpgate reload` for all nodes",
                 "zones, and chosen primaries for databases",
             ],
-            Self::SEVENTH => &["every node follows the rules of 0.7.0, because earlier releases can no longer join"],
+            Self::SEVENTH => &[
+                "every node follows the rules of 0.7.0, because earlier releases can no longer join",
+                "an expiry counts for 64 bytes less, so more keys fit into a memory limit",
+                "a node with a journal keeps its data if `init --force` has made a second cluster",
+                "clients that wait for the disks, as with WAITAOF, need one sync instead of a second",
+                "a copy that moves stays on its old node until the new one has it in its journal",
+                "`jumpgate status` names the nodes that lack the others' `sync = \"always\"`",
+                "scripts may have the flag `allow-key-locking`, as those of Upstash's rate limiters do",
+            ],
             _ => &[],
         }
     }

@@ -14,6 +14,7 @@
 //! | `blob` | [`Blob`], shared bytes |
 //! | [`zero_copy`] | passes large values through the encoding without a copy |
 //! | `level` | [`Level`]: which rules and messages a cluster uses; [`SupportedLevels`]: which levels a node knows |
+//! | `feature` | [`Feature`]: what each level adds, by name |
 //! | `priority` | [`Priority`], priorities of messages between nodes |
 //! | `time` | [`Instant`] |
 //! | `duration` | [`parse_duration`], durations as people write them |
@@ -24,6 +25,7 @@
 //! | `mover` | [`Mover`], moves blocks of memory out of sparse pages |
 //! | `options` | [`Options`] of all cores |
 //! | `database_limits` | [`DatabaseLimits`]: the memory and the eviction rule of each database |
+//! | [`expiry_size`] | the memory that is accounted for an expiry |
 //! | `rule` | rules that simulations break on purpose |
 //! | `limits` | limits of the formats, checked at compile time |
 
@@ -31,6 +33,8 @@ mod blob;
 mod capacity;
 mod database_limits;
 mod duration;
+pub mod expiry_size;
+mod feature;
 mod hash_slot;
 mod ids;
 mod level;
@@ -48,11 +52,12 @@ pub mod text;
 mod time;
 pub mod zero_copy;
 
-pub use blob::{Blob, BlobRef, StringSink, borrow_decode_bytes, decode_bytes, encode_bytes, touch};
+pub use blob::{Blob, BlobRef, borrow_decode_bytes, decode_bytes, encode_bytes, touch};
 pub use capacity::shrink_if_sparse;
 pub(crate) use database_limits::DATABASES;
 pub use database_limits::{DatabaseLimit, DatabaseLimits};
 pub use duration::parse_duration;
+pub use feature::Feature;
 pub use hash_slot::{HASH_SLOTS, KeyHash, hash_slot};
 pub use ids::{
     ChangeNumber, ClusterId, Epoch, Generation, Incarnation, LogIndex, NodeId, PartitionId, Position, RequestId, Seq,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bincode::{Decode, Encode};
 
-use super::{DatabaseLimits, Level, NodeId, Slot};
+use super::{DatabaseLimits, Feature, Level, NodeId, Slot};
 
 /// The times that decide how fast a failure is detected. They depend on each other: a lease must end before the promise
 /// not to vote does. Otherwise an old leader could answer a read after a new one was elected.
@@ -56,7 +56,7 @@ pub enum FollowerMode {
 }
 
 /// What a primary does with a write that needs memory when that runs short.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum WhenFull {
     /// Refuses the write once any node with a copy of the partition is full.
     #[default]
@@ -66,7 +66,7 @@ pub enum WhenFull {
 }
 
 /// Which keys of the numbered databases [`WhenFull::Evict`] may remove.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum EvictInDatabases {
     /// Only keys with an expiry time. So a cache in one database never evicts a queue in another.
     #[default]
@@ -90,6 +90,20 @@ pub struct MemorySettings {
     pub evict_in_databases: EvictInDatabases,
     /// See [`Options::databases`].
     pub databases: DatabaseLimits,
+}
+
+impl MemorySettings {
+    /// The settings for a node that doesn't know its limits yet, and whose process may use `process_bytes`. It evicts
+    /// nothing, and reports no shortage of its own that would make other nodes evict or refuse.
+    #[must_use]
+    pub fn suspended(self, process_bytes: u64) -> Self {
+        Self {
+            memory_bytes_max: self.memory_bytes_max.max(process_bytes),
+            when_full: WhenFull::Refuse,
+            databases: DatabaseLimits::NONE,
+            ..self
+        }
+    }
 }
 
 /// The options of every core of one process. The server takes them from the configuration, the simulator from a seed.
@@ -148,7 +162,7 @@ pub struct Options {
     pub key_bytes_max: usize,
     /// The memory for keys, values and their overhead on this node, at least. See also [`Self::memory_bytes_max_at`].
     pub memory_bytes_max: u64,
-    /// The limit that replaces `memory_bytes_max` while the cluster is below [`Level::FOURTH`], if any.
+    /// The limit that replaces `memory_bytes_max` while the cluster lacks [`Feature::AutomaticMemoryLimit`], if any.
     pub earlier_memory_bytes_max: Option<u64>,
     /// The node may exceed `memory_bytes_max` while all data of the cluster, counted once, is below this size. Zero forbids that.
     pub memory_budget_bytes: u64,
@@ -213,7 +227,9 @@ impl Options {
     /// The least memory for keys, values and their overhead in a cluster of `level`.
     #[must_use]
     pub fn memory_bytes_max_at(&self, level: Level) -> u64 {
-        self.earlier_memory_bytes_max.filter(|_| level < Level::FOURTH).unwrap_or(self.memory_bytes_max)
+        self.earlier_memory_bytes_max
+            .filter(|_| !level.has(Feature::AutomaticMemoryLimit))
+            .unwrap_or(self.memory_bytes_max)
     }
 
     /// Whether the node, or some database, evicts keys.

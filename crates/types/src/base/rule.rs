@@ -528,12 +528,36 @@ rules! {
     PromisesRuleOutGenerations,
     /// A founding waits for an operator although the absent node is back with its copies.
     AbsentNodesJoinFoundings,
+    /// A founder stays alone in a cluster that never began, while the others have founded the next one.
+    FoundersLeaveFailedFoundings,
     /// Nodes are added before most disks know that, and a majority of the earlier nodes founds a second cluster.
     VoterChangesAwaitPromises,
     /// The files of a run that ended at once make the cluster wait for an operator.
     HigherRunsWin,
     /// The nodes that an operator has left out outrank the forced run, and nobody is asked.
     ForcedRunsLeap,
+    /// A restarted node gives up its files for any cluster that lets it in.
+    FilesYieldOnlyToSuccessors,
+    /// A member that has lost its leader for a while leaves for a forced cluster.
+    MembersYieldOnlyToSuccessors,
+    /// A node that hears nothing any more passes for a running rival, because its last claim named a leader.
+    ClaimedLeadersExpire,
+    /// A node that has joined a founding at its last moment gives up its files, which nobody has looked at.
+    LateJoinersJudgeTheFounding,
+    /// A cluster that one node has forced from its old files passes for the successor of the healthy one.
+    ForcesNeedMajority,
+    /// After a restart, a forced cluster passes for one that was never forced.
+    FoundingsHandOnTheForce,
+    /// A cluster that was forced below level 7 passes for one that was never forced.
+    LeapsShowUnrecordedForces,
+    /// Nodes found their cluster again while a forced one serves.
+    NoFoundingBesideRivals,
+    /// When all nodes restart, the files of a forced node win against those of the majority, and nobody is asked.
+    FirstLeadersCompareForces,
+    /// Two clusters that both have leaders never hear of each other.
+    MembersCallAbsentNodes,
+    /// A node rejoins the cluster that an operator has just told it to give up.
+    GivenUpClustersAreShunned,
     /// Restarted nodes found a cluster while a survivor still reads its journal, and the survivor's newest writes are lost.
     FoundersAwaitSurvivors,
     /// Which keys are evicted depends only on the node's setting, and not on that of their database.
@@ -574,6 +598,20 @@ rules! {
     TakenCopiesStayCurrent,
     /// A partition waits for ever, although a node with a current copy has returned.
     CurrentCopiesRevive,
+    /// A restarted node lets the next one stop before its own copies are on its disk.
+    ReadinessAwaitsTheDisk,
+    /// A node that was ready ceases to be so whenever it gets a new copy.
+    ReadinessOutlastsNewCopies,
+    /// After a power cut no node is ready until its disk has its refilled copies.
+    FoundersAwaitNoDisk,
+    /// The status says `all full` while some copies are on no disk.
+    FullStatusAwaitsDisks,
+    /// A rolling restart waits for ever for a disk that has failed.
+    TroubledDisksAreNotAwaited,
+    /// The old copies of a partition that moves are dropped before any new one is on a disk.
+    StandInsAwaitDisks,
+    /// A stand-in waits for ever for a node whose journal was turned off.
+    AbsentJournalsAreReported,
     /// A partition continues from a journal, although a last holder with every write in its memory is heard.
     PartitionsAwaitHeardSurvivors,
     /// A survivor drops its copies in memory if it has to leave a second cluster before that has taken them.
@@ -586,6 +624,20 @@ rules! {
     ConfirmationsAwaitRecordedExits,
     /// `WAITAOF` confirms the last writes to a partition that waits for its holders.
     WaitingPartitionsCastDoubt,
+    /// A write is confirmed by a checkpoint from after a revival that has dropped it.
+    RevivalsCastDoubt,
+    /// A confirmation skips a holder whose journal doesn't have its new copy yet.
+    ConfirmationsAwaitNewHolders,
+    /// A write is confirmed although the journals of all its holders are behind.
+    ConfirmationsNeedACurrentDisk,
+    /// A node answers a request for a sync with a checkpoint from before that request.
+    SyncAnswersAwaitLaterCheckpoints,
+    /// The late answer to one request for a sync passes for the answer to a later one.
+    SyncAnswersNameTheirRequest,
+    /// A client that one round of syncs hasn't satisfied waits for the timers.
+    SyncRoundsAreRepeated,
+    /// A checkpoint that clients wait for waits itself, until a timer tells the backups what is committed.
+    WaitersHastenCommitNotices,
     /// Restarted nodes without a majority answer no reads.
     LoadedCopiesAnswerReads,
     /// Files with writes that the cluster has gone on without are deleted.

@@ -1,12 +1,12 @@
-//! Applies the commands that [found a cluster](crate::founding), and the one that raises its level.
+//! Applies the commands that [found a cluster](crate::recovery::founding), and the one that raises its level.
 
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{
-    ChangeNumber, Epoch, KeyHash, Level, LogIndex, NodeId, PartitionId, PartitionRecord, SlotSet,
+    ChangeNumber, Epoch, Feature, KeyHash, Level, LogIndex, NodeId, PartitionId, PartitionRecord, SlotSet,
 };
 
 use super::{ControlState, NodeEntry};
-use crate::control::{Origin, Promise, Recovery, Restoration, Roster, Settings};
+use crate::control::{Force, Origin, Promise, Recovery, Restoration, Roster, Settings};
 
 impl ControlState {
     pub(super) fn on_found_empty(
@@ -16,7 +16,7 @@ impl ControlState {
         slots: SlotSet,
         founders: &[NodeId],
     ) -> bool {
-        let key_hash = if self.level >= Level::SECOND { KeyHash::Crc16 } else { KeyHash::Xxh3 };
+        let key_hash = if self.level.has(Feature::HashSlots) { KeyHash::Crc16 } else { KeyHash::Xxh3 };
         self.found(epoch, settings, key_hash, slots, founders)
     }
 
@@ -86,13 +86,27 @@ impl ControlState {
 
     pub(super) fn on_promise(&mut self, promise: Promise) -> bool {
         // Snapshots of lower levels can't store a promise.
-        self.level >= Level::FIFTH && std::mem::replace(&mut self.promise, promise) != promise
+        self.level.has(Feature::Promises) && std::mem::replace(&mut self.promise, promise) != promise
+    }
+
+    /// The last forced founding of this cluster or of an ancestor. Levels below 7 record none.
+    #[must_use]
+    pub const fn force(&self) -> Option<Force> {
+        self.force
+    }
+
+    pub(super) fn on_set_force(&mut self, force: Option<Force>) -> bool {
+        if !self.level.has(Feature::Succession) || self.settings.is_some() || self.force == force {
+            return false;
+        }
+        self.force = force;
+        true
     }
 
     pub(super) fn on_found_from_journal(&mut self, epoch: Epoch, restoration: &Restoration) -> bool {
         let Restoration { settings, slots, founders, in_sync, complete, found, key_hash, origin } = restoration;
         // Below level 4 the command is ignored, because snapshots of those levels can't store the origin.
-        let is_founded = self.level >= Level::FOURTH && self.found(epoch, *settings, *key_hash, *slots, founders);
+        let is_founded = self.level.has(Feature::Journals) && self.found(epoch, *settings, *key_hash, *slots, founders);
         if is_founded {
             self.origin = Some(Box::new(origin.clone()));
         }

@@ -4,13 +4,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use jumpgate_types::base::{Epoch, Level, NodeId, PartitionId, PartitionRecord, PartitionTable, SlotSet};
+use jumpgate_types::base::{Epoch, Feature, NodeId, PartitionId, PartitionRecord, PartitionTable, SlotSet};
 
 use super::{ControlState, take_from_reserve};
 use crate::control::{JournalProgress, LastSets, Point, Restoration, Revival, Source};
 
 /// The last revival of each partition that has had one in this cluster, with the epoch that it has begun.
 pub type Revived = Arc<BTreeMap<PartitionId, (Epoch, Revival)>>;
+
+/// The revivals of a `later` state that an `earlier` one doesn't know, each with the epoch that it has begun.
+pub(crate) fn revivals_between<'a>(earlier: &'a Revived, later: &'a Revived) -> impl Iterator<Item = (Epoch, Revival)> {
+    let known_epoch = |partition| earlier.get(&partition).map_or(Epoch::ZERO, |(epoch, _)| *epoch);
+    later.values().copied().filter(move |(epoch, revival)| known_epoch(revival.partition) != *epoch)
+}
 
 impl ControlState {
     /// The last sets; `None` below level 6, and before the cluster is founded.
@@ -26,14 +32,14 @@ impl ControlState {
     }
 
     pub(super) fn are_last_sets_sound(&self) -> bool {
-        let partitions = if self.level >= Level::SIXTH { self.table.len() } else { 0 };
+        let partitions = if self.level.has(Feature::LastSets) { self.table.len() } else { 0 };
         self.last_sets.is_sound(partitions)
             && self.revived.iter().all(|(partition, (_, revival))| partition.index() < partitions && revival.is_sound())
     }
 
     /// Follows the records that differ from those `before` the last command.
     pub(super) fn update_last_sets(&mut self, before: &PartitionTable) {
-        if self.level < Level::SIXTH || self.settings.is_none() {
+        if !self.level.has(Feature::LastSets) || self.settings.is_none() {
             return;
         }
         let mut changed: Vec<usize> = self.table.changed_since(before).collect();
@@ -61,7 +67,7 @@ impl ControlState {
         restoration: &Restoration,
         last_sets: &LastSets,
     ) -> bool {
-        let is_founded = self.level >= Level::SIXTH && self.on_found_from_journal(epoch, restoration);
+        let is_founded = self.level.has(Feature::LastSets) && self.on_found_from_journal(epoch, restoration);
         if is_founded {
             self.last_sets = last_sets.clone();
         }
@@ -77,6 +83,7 @@ impl ControlState {
                 self.last_sets.note_progress(node.slot, progress, self.applied);
             }
         }
+        self.dismiss_waiting_stand_ins();
         let now = self.last_sets.point(self.applied);
         for partition in (0..self.partitions()).map(PartitionId) {
             if self.last_sets.of(partition).wait.is_some_and(|wait| wait.since_ms.is_none()) {

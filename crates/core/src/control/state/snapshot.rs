@@ -3,7 +3,7 @@
 //! | first byte | format |
 //! |---|---|
 //! | 0, 1 | that of release 0.1.0, which begins with the tag of `settings`; the level is 1 |
-//! | 2 | the level, then the fields of release 0.1.0, the partitions' reserves and the hash of keys; from level 4 on also the origin, from level 5 on the promise, and from level 6 on the last sets, revivals and layout |
+//! | 2 | the level, then the fields of release 0.1.0, the partitions' reserves and the hash of keys; from level 4 on also the origin, from level 5 on the promise, from level 6 on the last sets, revivals and layout, and from level 7 on the force |
 //!
 //! A state is written in the oldest format that can hold it. So during an upgrade, nodes of the earlier release can
 //! still join.
@@ -12,7 +12,7 @@ use bincode::de::Decoder;
 use bincode::enc::Encoder;
 use bincode::error::{AllowedEnumVariants, DecodeError, EncodeError};
 use bincode::{Decode, Encode};
-use jumpgate_types::base::{KeyHash, Level, Reserve};
+use jumpgate_types::base::{Feature, KeyHash, Level, Reserve};
 
 use super::ControlState;
 
@@ -35,25 +35,30 @@ impl Encode for ControlState {
             last_sets,
             revived,
             layout,
+            force,
         } = self;
-        if *level > Level::FIRST {
+        // Each level appends its fields together, so one feature stands for all of that level.
+        if level.has(Feature::Upgrades) {
             (WITH_LEVEL, level).encode(encoder)?;
         }
         (settings, roster, nodes).encode(encoder)?;
         (table, applied, recovery, targets).encode(encoder)?;
-        if *level > Level::FIRST {
+        if level.has(Feature::Reserves) {
             let reserves = (0_u16..).zip(table.iter()).map(|(number, record)| (number, record.reserve));
             let reserves: Vec<_> = reserves.filter(|(_, reserve)| *reserve != Reserve::default()).collect();
             (reserves, key_hash).encode(encoder)?;
         }
-        if *level >= Level::FOURTH {
+        if level.has(Feature::Journals) {
             origin.encode(encoder)?;
         }
-        if *level >= Level::FIFTH {
+        if level.has(Feature::Promises) {
             promise.encode(encoder)?;
         }
-        if *level >= Level::SIXTH {
+        if level.has(Feature::LastSets) {
             (last_sets, revived, layout).encode(encoder)?;
+        }
+        if level.has(Feature::Succession) {
+            force.encode(encoder)?;
         }
         Ok(())
     }
@@ -89,7 +94,7 @@ impl Decode<()> for ControlState {
             targets: Decode::decode(decoder)?,
             ..Self::default()
         };
-        if level > Level::FIRST {
+        if level.has(Feature::Reserves) {
             for (number, reserve) in Vec::<(u16, Reserve)>::decode(decoder)? {
                 if usize::from(number) >= state.table.len() {
                     return Err(DecodeError::Other("a reserve of a partition that isn't there"));
@@ -98,14 +103,17 @@ impl Decode<()> for ControlState {
             }
             state.key_hash = Decode::decode(decoder)?;
         }
-        if level >= Level::FOURTH {
+        if level.has(Feature::Journals) {
             state.origin = Decode::decode(decoder)?;
         }
-        if level >= Level::FIFTH {
+        if level.has(Feature::Promises) {
             state.promise = Decode::decode(decoder)?;
         }
-        if level >= Level::SIXTH {
+        if level.has(Feature::LastSets) {
             (state.last_sets, state.revived, state.layout) = Decode::decode(decoder)?;
+        }
+        if level.has(Feature::Succession) {
+            state.force = Decode::decode(decoder)?;
         }
         Ok(state)
     }

@@ -1,5 +1,6 @@
 //! The effects of log commands.
 
+mod dismissal;
 mod reserve;
 mod target_primary;
 

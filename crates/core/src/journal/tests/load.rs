@@ -3,7 +3,7 @@
 use jumpgate_types::base::PartitionId;
 
 use super::{DiskFault, NodeFiles, both_journals, check, empty, killed, list, run_name, stopped};
-use crate::journal::plan::VERSION_LEAP_MICROS;
+use crate::journal::VERSION_LEAP_MICROS;
 use crate::journal::{Flaw, Loaded};
 use crate::keep::KeptData;
 

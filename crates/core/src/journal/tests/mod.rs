@@ -3,7 +3,6 @@
 //! | file | the decisions of |
 //! |---|---|
 //! | `load` | the loader: which copies a node takes from its files, and what it reports about them |
-//! | `plan` | the planner: whose files a cluster is founded with, and whether an operator must agree |
 //! | `writer` | the writer: what is written when, which files go, and what follows a disk error |
 //!
 //! The files are those that release 0.4.0 wrote, in `tests/upgrades/0.4.0`: three nodes and four partitions, in two
@@ -18,7 +17,6 @@
 //! A byte offset in a case is the beginning of a block, unless the case's name says otherwise.
 
 mod load;
-mod plan;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,7 +55,7 @@ pub(crate) fn list(parts: impl IntoIterator<Item = impl ToString>, separator: &s
 }
 
 /// The recorded run that had this cluster id.
-fn run_name(cluster: ClusterId) -> &'static str {
+pub(crate) fn run_name(cluster: ClusterId) -> &'static str {
     match cluster.0 >> 108 {
         0x7e804 => "killed",
         0x6f553 => "stopped",
@@ -97,7 +95,7 @@ pub(crate) fn stopped(node: u8) -> NodeFiles {
 }
 
 /// The journals of both runs, without the kept file.
-fn both_journals(node: u8) -> NodeFiles {
+pub(crate) fn both_journals(node: u8) -> NodeFiles {
     killed(node).and(stopped(node)).without_kept()
 }
 
@@ -147,13 +145,13 @@ impl NodeFiles {
     }
 
     /// Adds the `.behind` file.
-    fn behind(mut self) -> Self {
+    pub(crate) fn behind(mut self) -> Self {
         self.disk.is_behind = true;
         self
     }
 
     /// The files after a process has loaded them, and was killed before it found a cluster.
-    fn restarted(mut self) -> Self {
+    pub(crate) fn restarted(mut self) -> Self {
         self.load();
         self
     }

@@ -80,6 +80,8 @@ impl Copies for Shard {
         self.is_in_sync.then_some(&mut self.replica)
     }
 
+    fn hasten_commit_notices(&mut self, _: Instant, _: bool) {}
+
     fn table_bytes(&self) -> u64 {
         0
     }
@@ -248,6 +250,10 @@ fn new_state(briefing: &mut Briefing) {
     briefing.state = Some(Arc::default());
 }
 
+fn ask_for_checkpoint(briefing: &mut Briefing) {
+    briefing.checkpoint_after = NOW;
+}
+
 fn suspect_state(briefing: &mut Briefing) {
     briefing.state = Some(Arc::new(RecordedState { has_suspect_files: true, ..RecordedState::default() }));
 }
@@ -274,6 +280,8 @@ fn changes_are_written_at_once_and_checkpoints_every_second() {
     let cases: [(_, &[Event], _); _] = [
         ("half a second passes", &[Run(500)], "none"),
         ("two seconds pass", &[Run(2000)], "1: Checkpoint(p0) Checkpoint(p0)"),
+        ("clients ask for a checkpoint, and get one", &[Brief(ask_for_checkpoint), Run(10)], "1: Checkpoint(p0)"),
+        ("they get no second one", &[Brief(ask_for_checkpoint), Run(900)], "1: Checkpoint(p0)"),
         ("a write", &[Put, Run(10)], "1: Effect Commit"),
         ("the writes of one step share a commit", &[Put, Put, Run(10)], "1: Effect Effect Commit"),
         ("a new identity is written at once", &[Brief(|briefing| briefing.me.incarnation.0 += 1), Run(10)], "1: Life"),
@@ -289,6 +297,18 @@ fn changes_are_written_at_once_and_checkpoints_every_second() {
         ("a held partition is never released", &[SyncedElsewhere, Run(100)], "none"),
     ];
     check(cases, |events| Process::settled().written_by(events));
+}
+
+#[test]
+fn scans_leave_little_to_sync_while_clients_wait() {
+    for (has_waiters, scanned_mib) in [(false, 4), (true, 1)] {
+        let mut process = Process::settled();
+        (0..64).for_each(|number| process.put(&format!("key-{number}"), vec![7; 64 << 10].into()));
+        process.briefing.has_waiters = has_waiters;
+        let process = process.after(&[Run(100), Break(SyncsHang), Rewrite, Run(1000)]);
+        let newest = process.files.disk.files.values().last().expect("it has a file");
+        assert_eq!(newest.len() >> 20, scanned_mib, "with waiters: {has_waiters}");
+    }
 }
 
 #[test]

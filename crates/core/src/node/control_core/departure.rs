@@ -15,7 +15,8 @@ use jumpgate_types::api::Prospect;
 use jumpgate_types::base::rule::{Rule, is_enforced};
 use jumpgate_types::base::{Instant, NodeId};
 
-use super::{ControlCore, Ending, HostAction, Phase};
+use super::{ControlCore, Phase};
+use crate::recovery::{Ending, HostAction};
 
 /// How long a node waits to be let go, unless its last copies are being copied. Handing over takes two seconds. The
 /// rest is for a cluster that needs this node's vote until a node that has just restarted has got its own.
@@ -67,6 +68,11 @@ impl Departure {
     pub(super) const fn looks_at(&self) -> Instant {
         self.looks_at
     }
+
+    /// Whether this process will write a kept file in a moment.
+    pub(super) const fn is_about_to_keep(&self) -> bool {
+        matches!(self.step, Step::Settling(_))
+    }
 }
 
 impl ControlCore {
@@ -75,11 +81,6 @@ impl ControlCore {
         let begun = Departure { step: Step::HandingOver, since: now, looks_at: now, useful_at: now, reports_at: now };
         self.departure.get_or_insert(begun);
         self.advance(now);
-    }
-
-    /// Whether this process will write a kept file in a moment.
-    pub(super) fn is_about_to_keep(&self) -> bool {
-        self.departure.as_ref().is_some_and(|departure| matches!(departure.step, Step::Settling(_)))
     }
 
     pub(super) fn advance_departure(&mut self, now: Instant) {
@@ -92,7 +93,7 @@ impl ControlCore {
                 // With a journal, the old file is deleted only after the new journal has all partitions on the disk,
                 // which takes longer.
                 let patience = DELETION_AWAITED_FOR * if self.options.journal_queue_bytes.is_some() { 3 } else { 1 };
-                let waits = settles || self.keeper.awaits_deletion() && waited < patience;
+                let waits = settles || self.recovery.awaits_deletion() && waited < patience;
                 (!waits).then_some(Step::Lingering(ENDS_AFTER, Ending::Keep(why)))
             }
             Step::Lingering(time, ending) => (waited >= time).then(|| self.exit(ending)),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_types::api::{ChosenPrimary, LayoutStatus, ZoneStatus};
-use jumpgate_types::base::{Instant, Level, NodeId, SlotSet, Term, WhenFull};
+use jumpgate_types::base::{Feature, Instant, NodeId, SlotSet, Term, WhenFull};
 
 use super::{ControlCore, ControlOutput, Phase};
 use crate::control::{Command, ControlState};
@@ -66,7 +66,7 @@ impl ControlCore {
         if !self.layouts.reports.are_needed && !self.view.targets.layout().is_empty() {
             Arc::make_mut(&mut self.layouts.reports).are_needed = true;
         }
-        if !self.layouts.reports.are_needed || self.options.speaks < Level::SIXTH || self.member().is_none() {
+        if !self.layouts.reports.are_needed || !self.options.speaks.has(Feature::Layouts) || self.member().is_none() {
             return;
         }
         if now >= self.layouts.tells_at || self.layouts.told_in != self.view.term {
@@ -91,7 +91,7 @@ impl ControlCore {
         // A node without a vote is no peer, but may be up.
         let registered = view.up.iter().filter_map(|slot| view.registered(slot).filter(|_| view.peer(slot).is_none()));
         for to in view.peers.iter().copied().flatten().chain(registered) {
-            if to != self.me && self.releases.of(to).newest >= Level::SIXTH {
+            if to != self.me && self.releases.of(to).newest.has(Feature::Layouts) {
                 self.outputs
                     .push_back(ControlOutput::Stream { to, message: ControlMessage::Layout(Box::new(report.clone())) });
             }
@@ -133,7 +133,7 @@ impl ControlCore {
     /// See [`LayoutReports::next`]. `None` before the founding, too.
     fn next_layout(&self, state: &ControlState) -> Option<(Layout, Vec<String>)> {
         state.settings()?;
-        if state.level() < Level::SIXTH {
+        if !state.level().has(Feature::Layouts) {
             let refusal = (!self.layouts.own.is_empty()).then(|| NEEDS_LEVEL.to_owned());
             return Some((Layout::default(), Vec::from_iter(refusal)));
         }

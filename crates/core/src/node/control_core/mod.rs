@@ -25,16 +25,9 @@
 //! - A process without a cluster, or a learner, is in no quorum.
 
 mod departure;
-mod durability;
-mod host;
-mod journal;
-mod keeper;
 mod layout;
-mod majority;
-mod outage;
-mod readers;
+mod recovery;
 mod releases;
-mod revival;
 mod status;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -42,37 +35,31 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use departure::Departure;
-pub use host::{Ending, HostAction};
-use journal::JournalWatch;
 use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, Error};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{
-    ClusterId, Generation, InSyncChange, Incarnation, Instant, Level, MemorySettings, NodeId, Options, Rng, Slot,
-    SlotSet,
+    ChangeNumber, ClusterId, Feature, Generation, InSyncChange, Incarnation, Instant, Level, MemorySettings, NodeId,
+    Options, PartitionRecord, Rng, Slot, SlotSet,
 };
 use jumpgate_types::codec::datagram::{self, Datagram};
 use jumpgate_types::codec::{CodecError, Envelope, Keyring, NameHash};
-use keeper::Keeper;
 use layout::LayoutWatch;
-use majority::MajorityWatch;
-use outage::OutageWatch;
-use readers::ReaderWatch;
-use revival::Revivals;
 
 use super::datagrams::{PulseOutbox, ReplayGuard};
+use super::health::adaptive_timeouts::longest_lease;
 use super::health::measurements::Measurements;
 use super::load::LoadWatch;
 use super::member::{ADMIN_REQUESTS_MAX, Member, PendingRequest, slots_of};
 use super::message::{ControlMessage, PulseMessage};
-use super::releases::Releases;
 use super::room::RoomWatch;
 use super::{ControlEvent, ControlOutput, Load, Resident, Shortage, SpareMemory, View};
-use crate::control::{ControlState, FillingReport, Fullness, GossipView, HeldBackReport};
-use crate::founding::{Announcement, Bootstrap, BootstrapOutput, found_without, is_placeholder};
-use crate::journal::Holdings;
-use crate::keep::KeptData;
-use crate::placement::KeyPlaces;
+use crate::control::Releases;
+use crate::control::{ControlState, FillingReport, Fullness, GossipView, HeldBackReport, Settings};
+use crate::journal::{Holdings, LoadedCopy};
+use crate::placement::{KeyPlaces, PartitionSet, PlacementMap};
 use crate::raft::Raft;
+use crate::recovery::founding::{Announcement, Bootstrap, BootstrapOutput, found_without, is_placeholder};
+use crate::recovery::{HostAction, Message, Pulse, Recovery};
 
 /// The control core of one node.
 #[derive(Debug)]
@@ -85,15 +72,8 @@ pub struct ControlCore {
     pulses: PulseOutbox,
     replays: ReplayGuard,
     releases: Arc<Releases>,
-    keeper: Keeper,
-    journals: JournalWatch,
-    majority: MajorityWatch,
-    outages: OutageWatch,
-    revivals: Revivals,
-    readers: ReaderWatch,
+    recovery: Recovery,
     layouts: LayoutWatch,
-    /// The last instant at which acknowledged writes may have been cut off from their cluster before they were on its disks.
-    in_doubt_at: Option<Instant>,
     /// The stop that a signal has begun.
     departure: Option<Departure>,
     actions: VecDeque<HostAction>,
@@ -109,6 +89,8 @@ pub struct ControlCore {
     room: RoomWatch,
     /// Whether a node has reported its memory since the last view.
     has_news_of_memory: bool,
+    /// Whether recovery has asked for a new view.
+    is_view_outdated: bool,
     rejected: BTreeMap<&'static str, u64>,
     rejected_messages: BTreeMap<&'static str, u64>,
     rng: Rng,
@@ -148,14 +130,8 @@ impl ControlCore {
             pulses: PulseOutbox::new(name),
             replays: ReplayGuard::new(options.slots),
             releases: Arc::default(),
-            keeper: Keeper::default(),
-            journals: JournalWatch::default(),
-            majority: MajorityWatch::new(now),
-            outages: OutageWatch::default(),
-            revivals: Revivals::default(),
-            readers: ReaderWatch::default(),
+            recovery: Recovery::new(now, longest_lease(&options.timing)),
             layouts: LayoutWatch::default(),
-            in_doubt_at: None,
             departure: None,
             actions: VecDeque::new(),
             tells_levels_at: now,
@@ -167,6 +143,7 @@ impl ControlCore {
             load: LoadWatch::default(),
             room: RoomWatch::new(options.slots),
             has_news_of_memory: false,
+            is_view_outdated: false,
             rejected: BTreeMap::new(),
             rejected_messages: BTreeMap::new(),
             rng,
@@ -205,7 +182,7 @@ impl ControlCore {
                     }
                 }
             }
-            Ok(Admitted::Hello(from)) => self.on_hello(from),
+            Ok(Admitted::Hello(from)) => self.on_hello(now, from),
             // A rejected datagram has no other effect, so a flood of them costs little.
             Err(reason) => return self.reject(reason),
         }
@@ -223,22 +200,13 @@ impl ControlCore {
         if let ControlMessage::Readable(told) = message {
             // Its sender's cluster doesn't matter, and must not draw this process in.
             if envelope.to == self.me && self.concerns_me(&Envelope { cluster: ClusterId::NONE, ..*envelope }).is_ok() {
-                let (holdings, evidence) = *told;
-                self.readers.handle_readable(now, envelope.from, Holdings { evidence, ..holdings });
+                self.on_recovery_message(now, envelope.from, Message::Readable(told));
             }
             return;
         }
         let taken = self.check_envelope(now, envelope).and_then(|()| {
             self.member().filter(|member| member.cluster() == envelope.cluster).ok_or("outside")?;
-            if let ControlMessage::Layout(report) = message {
-                return self.on_layout_report(envelope.from, *report);
-            }
-            let message = self.on_journal_message(now, envelope.from, message);
-            let (Some(message), Phase::Member(member)) = (message, &mut self.phase) else { return Ok(()) };
-            let mut out = Vec::new();
-            let taken = member.handle_message(now, &self.options, envelope.from, message, &mut out);
-            self.outputs.extend(out);
-            taken
+            self.on_message(now, envelope.from, message)
         });
         if let Err(reason) = taken {
             *self.rejected_messages.entry(reason).or_default() += 1;
@@ -258,15 +226,25 @@ impl ControlCore {
 
     /// Handles an operator's request. The answer is a [`ControlOutput::Admin`] with the same `ticket`, now or later.
     pub fn handle_admin(&mut self, now: Instant, ticket: u64, request: &AdminRequest) {
+        if let AdminAction::InitForce { without } = &request.action
+            && let Some(report) =
+                self.with_recovery(now, |recovery, facts, out| recovery.give_way(facts, without, request.dry_run, out))
+        {
+            self.outputs.push_back(ControlOutput::Admin { ticket, result: Ok(report) });
+            return self.advance(now);
+        }
         let mut out = Vec::new();
-        let plan = (request.action == AdminAction::AcceptLoss).then(|| self.plan_accepted_loss(now)).flatten();
+        let mut plan = None;
+        if request.action == AdminAction::AcceptLoss {
+            plan = self.recovery.plan_accepted_loss(&self.facts(now), |partition| self.view.server_of(partition));
+        }
         match &mut self.phase {
             Phase::Member(member) => match plan {
                 Some(plan) => member.handle_accepted_loss(now, ticket, plan, request.dry_run, &mut out),
                 None => member.handle_admin(now, &self.options, ticket, request, &mut out),
             },
             Phase::Bootstrapping(bootstrap) => {
-                let has_file = self.keeper.report().data != KeptData::Nothing;
+                let has_file = self.recovery.has_data();
                 out.extend(self.founding.handle(now, &self.options, has_file, bootstrap, ticket, request));
             }
             Phase::Ended => {
@@ -298,7 +276,9 @@ impl ControlCore {
     /// Notes the load of this node's tables, for the status of all nodes.
     pub fn handle_load(&mut self, now: Instant, load: Load) {
         self.has_news_of_memory = true;
-        self.load.hide_tightness(self.view.level < Level::FIFTH && !self.view.filled && self.view.has_all_nodes());
+        self.load.hide_tightness(
+            !self.view.level.has(Feature::FillingTightNodes) && !self.view.filled && self.view.has_all_nodes(),
+        );
         self.view.elsewhere_bytes.store(load.elsewhere_bytes, Ordering::Relaxed);
         let event = self.load.handle(now, load, self.view.memory_bytes_max(&self.options), self.options.when_full);
         self.outputs.extend(event.map(ControlOutput::Event));
@@ -347,8 +327,7 @@ impl ControlCore {
 
     /// Handles the passing of time. It may be called at any time.
     pub fn handle_timeout(&mut self, now: Instant) {
-        self.propose_from_reports(now);
-        self.inform_bootstrap(now);
+        self.with_recovery(now, Recovery::handle_timeout);
         match &mut self.phase {
             Phase::Bootstrapping(bootstrap) => bootstrap.handle_timeout(now),
             Phase::Member(member) => member.handle_timeout(now),
@@ -365,6 +344,7 @@ impl ControlCore {
             Phase::Member(member) => member.poll_timeout(),
             Phase::Ended => Instant::FAR,
         };
+        let own = own.min(self.recovery.sync_rounds().poll_timeout());
         own.min(self.tells_levels_at).min(self.departure.as_ref().map_or(Instant::FAR, Departure::looks_at))
     }
 
@@ -498,8 +478,8 @@ impl ControlCore {
     /// Checks that a message is for this process, its cluster and its generation.
     ///
     /// The check also changes the phase: only members address a process by its incarnation and with a cluster id, so a
-    /// process without a cluster that gets such a message was let in, and becomes a learner of that cluster. So does a
-    /// member that gets a message of a later generation.
+    /// process without a cluster that gets such a message was let in, and becomes a learner of that cluster, unless that
+    /// is a rival of its files. So does a member that gets a message of a later generation.
     fn check_envelope(&mut self, now: Instant, envelope: &Envelope) -> Result<(), &'static str> {
         self.concerns_me(envelope)?;
         let Envelope { cluster, generation, from, .. } = *envelope;
@@ -514,6 +494,9 @@ impl ControlCore {
             bootstrap.handle_announcement(now, from, Announcement::Member { cluster, generation });
             self.drain_bootstrap(now);
             self.concerns_me(envelope)?;
+        }
+        if matches!(self.phase, Phase::Bootstrapping(_)) && !self.recovery.may_join(&self.facts(now), from, cluster) {
+            return Err("other_cluster");
         }
         let (requests, holds) = match &mut self.phase {
             Phase::Member(member) if forbids(Rule::MessagesNameGeneration, member.generation() > generation) => {
@@ -530,7 +513,7 @@ impl ControlCore {
         let mut called = Member::learner(&self.options, self.me, cluster, generation, now, rng);
         called.keep_requests(requests);
         called.keep_holding(holds);
-        called.keep_report(self.keeper.report(), self.keeper.journal_report());
+        called.keep_reports(&self.recovery);
         self.phase = Phase::Member(Box::new(called));
         Ok(())
     }
@@ -562,13 +545,44 @@ impl ControlCore {
     }
 
     /// Answers a hello, and remembers nothing about it.
-    fn on_hello(&mut self, from: NodeId) {
+    fn on_hello(&mut self, now: Instant, from: NodeId) {
         let announcement = match &self.phase {
             Phase::Bootstrapping(bootstrap) => bootstrap.announcement(),
             Phase::Member(member) => member.announcement(),
             Phase::Ended => return,
         };
         self.pulses.push(ClusterId::NONE, from, PulseMessage::Announce(announcement));
+        // A member of another cluster sends only hellos.
+        if let Some(claim) = self.recovery.claim_for(&self.facts(now), from) {
+            self.pulses.push(ClusterId::NONE, from, claim.into());
+        }
+    }
+
+    /// Handles a control message from inside the cluster. The error is the reason for a refusal, as metrics name it.
+    fn on_message(&mut self, now: Instant, from: NodeId, message: ControlMessage) -> Result<(), &'static str> {
+        let message = match message {
+            ControlMessage::Layout(report) => return self.on_layout_report(from, *report),
+            ControlMessage::AskJournal { at, clock_ms, has_journal } => {
+                Message::AskJournal { at, clock_ms, has_journal }
+            }
+            ControlMessage::JournalNote(note) => Message::JournalNote(note),
+            ControlMessage::Spares(report) => Message::Spares(report),
+            ControlMessage::SyncJournal { at } => Message::SyncJournal { at },
+            ControlMessage::JournalSynced { asked_at, partitions } => Message::JournalSynced { asked_at, partitions },
+            message => {
+                let Phase::Member(member) = &mut self.phase else { return Ok(()) };
+                let mut out = Vec::new();
+                let taken = member.handle_message(now, &self.options, from, message, &mut out);
+                self.outputs.extend(out);
+                return taken;
+            }
+        };
+        self.on_recovery_message(now, from, message);
+        Ok(())
+    }
+
+    fn on_recovery_message(&mut self, now: Instant, from: NodeId, message: Message) {
+        self.with_recovery(now, |recovery, facts, out| recovery.handle_message(facts, from, message, out));
     }
 
     fn on_pulse(&mut self, now: Instant, envelope: &Envelope, message: PulseMessage) {
@@ -576,10 +590,23 @@ impl ControlCore {
         let is_outside = envelope.cluster == ClusterId::NONE;
         match message {
             PulseMessage::Speaks(levels) => return self.on_supported_levels(now, from, levels),
-            PulseMessage::Folder(note) => return self.keeper.handle_note(now, from, note),
-            PulseMessage::Standing(standing) => return self.on_standing(now, from, standing),
-            PulseMessage::Hearing(hearing) => return self.on_hearing(now, from, hearing),
-            PulseMessage::Announce(announcement) if is_outside => self.note_announcement(now, from, announcement),
+            PulseMessage::Folder(note) => return self.recovery.handle_pulse(now, from, Pulse::Folder(note)),
+            PulseMessage::Standing(standing) => {
+                return self.recovery.handle_pulse(now, from, Pulse::Standing(standing));
+            }
+            PulseMessage::Hearing(hearing) => return self.recovery.handle_pulse(now, from, Pulse::Hearing(hearing)),
+            PulseMessage::Claim(claim) => return self.recovery.handle_pulse(now, from, Pulse::Claim(claim)),
+            PulseMessage::Announce(announcement) if is_outside => {
+                self.with_recovery(now, |recovery, facts, out| {
+                    recovery.handle_announcement(facts, from, announcement, out)
+                });
+                let is_searching = !matches!(announcement, Announcement::Member { .. });
+                if is_searching && self.recovery.is_refused_by(&self.facts(now), from) {
+                    // The leader would add and drop it as a learner again and again.
+                    self.on_hello(now, from);
+                    return self.tell_levels(now, ClusterId::NONE, from);
+                }
+            }
             _ => {}
         }
         match (&mut self.phase, message) {
@@ -613,15 +640,17 @@ impl ControlCore {
     fn advance(&mut self, now: Instant) {
         self.maybe_tell_room(now);
         self.advance_departure(now);
-        self.advance_majority(now);
-        self.advance_keeper(now);
-        self.advance_readers(now);
+        self.with_recovery(now, Recovery::advance_founding);
+        self.with_recovery(now, Recovery::advance_reads);
         self.drain_bootstrap(now);
         self.outputs.extend(self.founding.expire(now));
         if let Phase::Member(member) = &mut self.phase {
             let mut out = Vec::new();
-            let peers = (&self.releases, &self.majority.standings, &self.layouts.reports);
+            let peers = (&self.releases, self.recovery.standings(), &self.layouts.reports);
             let starts_anew = member.advance(now, &self.options, peers, &self.load, &mut self.pulses, &mut out);
+            if self.recovery.has_joined_rival(&self.facts(now)) {
+                self.start_anew(now);
+            }
             // Publish the view before any message. A leader answers reads by its view, so its own shards must know a
             // decision before any other node does.
             if is_enforced(Rule::OwnShardsKnowFirst) {
@@ -629,7 +658,7 @@ impl ControlCore {
             }
             self.outputs.extend(out);
             if starts_anew {
-                self.leave_cluster(now);
+                self.with_recovery(now, Recovery::leave_cluster);
             }
         }
         self.maybe_tell_levels(now);
@@ -637,8 +666,14 @@ impl ControlCore {
         let outputs = &mut self.outputs;
         self.pulses.flush(self.me, generation, |to, bytes| outputs.push_back(ControlOutput::Datagram { to, bytes }));
         self.tell_view(now);
-        self.advance_outages(now);
-        self.advance_journals(now);
+        self.with_recovery(now, Recovery::advance_outage);
+        self.with_recovery(now, |recovery, facts, out| {
+            recovery.advance_journals(facts, out);
+            recovery.advance_readiness(facts);
+        });
+        if self.has_sync_work() {
+            self.with_recovery(now, Recovery::advance_sync_rounds);
+        }
         self.advance_layout(now);
         let until = self.member().map_or(Instant::ZERO, Member::lease_until);
         if std::mem::replace(&mut self.lease_told, until) != until {
@@ -669,11 +704,11 @@ impl ControlCore {
                 Some(BootstrapOutput::Founded { cluster, founders }) => {
                     let nodes = founders.iter().filter(|founder| !is_placeholder(**founder)).count();
                     self.outputs.push_back(ControlOutput::Event(ControlEvent::Founded { cluster, nodes }));
-                    self.keeper.note_founding(cluster);
+                    self.recovery.handle_founding(cluster);
                     let rng = self.rng.fork();
                     let mut member = Member::founder(&self.options, self.me, cluster, founders, now, rng);
                     member.keep_requests(self.founding.take());
-                    member.keep_report(self.keeper.report(), self.keeper.journal_report());
+                    member.keep_reports(&self.recovery);
                     self.phase = Phase::Member(Box::new(member));
                 }
                 Some(BootstrapOutput::Reborn { me }) => self.take_identity(me),
@@ -682,9 +717,12 @@ impl ControlCore {
         }
     }
 
-    /// Leaves a cluster in which this process holds no data, and looks for another one.
-    fn leave_cluster(&mut self, now: Instant) {
-        if self.keeper.has_to_reload() { self.end_and_reload(now) } else { self.start_anew(now) }
+    /// Leaves the cluster without telling any other node.
+    fn fall_silent(&mut self) {
+        if let Phase::Member(member) = &mut self.phase {
+            self.outputs.extend(member.give_up_requests());
+        }
+        self.phase = Phase::Ended;
     }
 
     /// Takes a new incarnation and leaves the cluster.
@@ -727,16 +765,13 @@ impl ControlCore {
             self.view.me != self.me || self.view.cluster != self.member().map_or(ClusterId::NONE, Member::cluster);
         let has_changed = match &mut self.phase {
             Phase::Member(member) => std::mem::take(&mut member.changed),
-            Phase::Bootstrapping(_) | Phase::Ended => self.view.is_left_out != self.outages.is_left_out,
+            Phase::Bootstrapping(_) | Phase::Ended => self.view.is_left_out != self.recovery.is_left_out(),
         };
         let has_news = std::mem::take(&mut self.has_news_of_memory);
         let has_changed = has_changed || has_news && self.shortage() != self.view.shortage;
-        let has_other_readers = std::mem::take(&mut self.readers.has_changed);
-        if is_new_phase || has_changed || has_other_readers {
-            self.note_doubts(now);
-            if let Phase::Member(member) = &self.phase {
-                self.revivals.note_state(now, self.me, member.state(), &self.view);
-            }
+        let is_outdated = std::mem::take(&mut self.is_view_outdated);
+        if is_new_phase || has_changed || is_outdated {
+            self.with_recovery(now, |recovery, facts, _| recovery.prepare_view(facts));
             let view = Arc::new(self.make_view(now));
             view.clocks.faults.note_view(now, &self.view, &view);
             if view.up != self.view.up {
@@ -744,11 +779,7 @@ impl ControlCore {
             }
             self.room.retain(|node| view.registered(node.slot) == Some(node));
             let before = std::mem::replace(&mut self.view, view);
-            self.note_exits(now, &before);
-            self.note_revivals(&before);
-            // Order any renaming of kept files before the shards get this view. Once they acknowledge a write in a new
-            // cluster, the old file must not look current any more.
-            self.update_file_state(now);
+            self.with_recovery(now, |recovery, facts, out| recovery.handle_view(facts, &before.facts(now), out));
             self.shard_view = self.make_shard_view();
             self.outputs.push_back(ControlOutput::View(Arc::clone(&self.shard_view)));
         }
@@ -758,7 +789,7 @@ impl ControlCore {
     fn maybe_tell_room(&mut self, now: Instant) {
         let (view, me) = (&self.view, self.me);
         let report = self.room.update(now, view, &self.load.load(), view.memory_limit(&self.options));
-        let Some(report) = report.filter(|_| view.level >= Level::FOURTH && view.me == me) else { return };
+        let Some(report) = report.filter(|_| view.level.has(Feature::RoomReports) && view.me == me) else { return };
         for to in view.up.without(me.slot).iter().filter_map(|slot| view.registered(slot)) {
             self.pulses.push(view.cluster, to, PulseMessage::Room(report));
         }
@@ -777,11 +808,11 @@ impl ControlCore {
 
     fn make_view(&self, now: Instant) -> View {
         let slots = self.options.slots;
-        let carried = self.revivals.carried();
+        let carried = self.recovery.carried();
         let Some(member) = self.member() else {
             let has_ended = matches!(self.phase, Phase::Ended);
-            let level = if has_ended { self.keeper.ended_at_level() } else { Level::FIRST };
-            let is_left_out = self.outages.is_left_out;
+            let level = if has_ended { self.recovery.ended_at_level() } else { Level::FIRST };
+            let is_left_out = self.recovery.is_left_out();
             let peers = vec![None; slots];
             return View { me: self.me, peers, has_ended, is_left_out, level, carried, ..View::default() };
         };
@@ -819,12 +850,61 @@ impl ControlCore {
             filled: self.view.filled && self.view.me == self.me,
             clocks: Arc::clone(member.measurements().clocks()),
             revived: Arc::clone(state.revived()),
-            awaited: self.awaited(state),
+            awaited: if self.options.journal_queue_bytes.is_some() {
+                self.recovery.awaited(state)
+            } else {
+                PartitionSet::default()
+            },
             carried,
             readers: None,
         };
         let filled = view.filled || view.holds_its_share();
         View { filled, ..view }
+    }
+
+    /// The view for the shards and gateways. It differs from the core's own while restarted nodes help with degraded
+    /// reads.
+    fn make_shard_view(&self) -> Arc<View> {
+        let readers = self.recovery.readers().filter(|readers| readers.nodes.get(&self.me.slot) == Some(&self.me));
+        if readers.is_none() || self.view.leader.is_some() {
+            return Arc::clone(&self.view);
+        }
+        let view = match (&self.phase, self.recovery.holdings()) {
+            (Phase::Member(_), _) if self.view.settings.is_some() => View::clone(&self.view),
+            (Phase::Bootstrapping(_), Some(holdings)) => self.view_of_loaded(holdings),
+            _ => return Arc::clone(&self.view),
+        };
+        Arc::new(View { readers: readers.cloned(), ..view })
+    }
+
+    /// A view without a cluster in which this process has its whole loaded copies in sync.
+    fn view_of_loaded(&self, holdings: &Holdings) -> View {
+        let own = SlotSet::EMPTY.with(self.me.slot);
+        let partitions = holdings.copies.len() as u16;
+        let record = |copy: &Option<LoadedCopy>| PartitionRecord {
+            in_sync: if copy.is_some_and(|copy| copy.is_whole) { own } else { SlotSet::EMPTY },
+            change: ChangeNumber::ZERO.next(),
+            ..PartitionRecord::default()
+        };
+        View {
+            registered: SlotSet::first(self.options.slots)
+                .iter()
+                .map(|slot| own.contains(slot).then_some(self.me))
+                .collect(),
+            up: own,
+            degraded_from: Some(Instant::ZERO),
+            level: holdings.state.level,
+            settings: Some(Settings {
+                partitions,
+                replicas: self.options.replicas,
+                min_copies: self.options.min_copies,
+            }),
+            keys: Some(KeyPlaces::new(holdings.state.offer.key_hash, partitions)),
+            targets: PlacementMap::derive(partitions, own, 1),
+            table: holdings.copies.iter().map(record).collect(),
+            goes_on: true,
+            ..View::clone(&self.view)
+        }
     }
 }
 

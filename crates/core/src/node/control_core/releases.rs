@@ -5,17 +5,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jumpgate_types::base::{ClusterId, Instant, Level, NodeId, Slot, SupportedLevels};
+use jumpgate_types::base::{ClusterId, Feature, Instant, Level, NodeId, Slot, SupportedLevels};
 
-use super::majority::TELL_STANDING_EVERY;
 use super::{ControlCore, ControlOutput, Phase};
 use crate::control::ControlState;
-use crate::founding::Activity;
 use crate::node::ControlEvent;
 use crate::node::message::PulseMessage;
 
 /// How often a member repeats its announcement. Datagrams get lost, and restarted nodes forget what they knew.
 const TELL_LEVELS_EVERY: Duration = Duration::from_secs(2);
+/// How often it is repeated without a leader, together with the standing that a founding needs.
+const TELL_STANDING_EVERY: Duration = Duration::from_millis(200);
 /// How often it is repeated before the cluster is founded. The first leader waits for the levels of all founders.
 const FOUNDERS_TELL_LEVELS_EVERY: Duration = Duration::from_millis(50);
 /// How soon this node announces its levels after it has heard those of a new process. The delay lets one round answer
@@ -57,8 +57,8 @@ impl ControlCore {
         }
         let (cluster, listeners) = match &self.phase {
             Phase::Member(member) => (member.cluster(), member.peers(self.options.slots)),
-            Phase::Ended => match self.majority.loading.as_ref().filter(|_| self.standing(now).is_some()) {
-                Some((_, listeners)) => (ClusterId::NONE, listeners.iter().copied().map(Some).collect()),
+            Phase::Ended => match self.recovery.loading_listeners(&self.facts(now)) {
+                Some(listeners) => (ClusterId::NONE, listeners.iter().copied().map(Some).collect()),
                 None => return self.tells_levels_at = Instant::FAR,
             },
             Phase::Bootstrapping(bootstrap) => {
@@ -71,7 +71,7 @@ impl ControlCore {
             self.tell_levels(now, cluster, node);
         }
         let is_founded = self.state().is_some_and(|state| state.settings().is_some());
-        let is_leaderless = self.standing(now).is_some_and(|standing| standing.activity == Activity::Leaderless);
+        let is_leaderless = self.recovery.is_leaderless(&self.facts(now));
         let pause = if is_leaderless { TELL_STANDING_EVERY } else { TELL_LEVELS_EVERY };
         self.tells_levels_at = now + if is_founded { pause } else { FOUNDERS_TELL_LEVELS_EVERY };
     }
@@ -80,14 +80,12 @@ impl ControlCore {
     /// [`ClusterId::NONE`] if either of them has no cluster.
     pub(super) fn tell_levels(&mut self, now: Instant, cluster: ClusterId, node: NodeId) {
         // Release 0.1.0 doesn't know this message.
-        if self.options.speaks > Level::FIRST {
+        if self.options.speaks.has(Feature::Upgrades) {
             let levels = self.levels();
             self.pulses.push(cluster, node, PulseMessage::Speaks(levels));
         }
-        let is_understood = self.options.speaks.min(self.releases.of(node).newest) >= Level::THIRD;
-        if let Some(note) = self.keeper.note().filter(|_| is_understood) {
-            self.pulses.push(cluster, node, PulseMessage::Folder(note));
+        for pulse in self.recovery.pulses_for(&self.facts(now), node) {
+            self.pulses.push(cluster, node, pulse.into());
         }
-        self.tell_standing(now, cluster, node);
     }
 }

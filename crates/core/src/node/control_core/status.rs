@@ -12,11 +12,11 @@ use jumpgate_types::base::{ClusterId, Instant, NodeId, PartitionId, Slot, SlotSe
 
 use super::Phase;
 use crate::control::{NodeKind, PeerReport};
-use crate::founding::is_placeholder;
 use crate::node::ControlCore;
 use crate::node::member::node_kind;
 use crate::node::supervisor::Upgrade;
 use crate::raft::{Raft, RaftRole};
+use crate::recovery::founding::is_placeholder;
 
 /// A node that no node has heard for this long is shown as dead.
 const DEAD_AFTER: Duration = Duration::from_secs(1);

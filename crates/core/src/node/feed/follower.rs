@@ -10,6 +10,7 @@ use jumpgate_types::base::rule::{Rule, forbids, requires};
 use jumpgate_types::base::{Instant, NodeId, PartitionId, RequestId, Seq, Version};
 use jumpgate_types::redis::Publication;
 
+use super::long_spans::LongSpans;
 use super::{
     ASK_AGAIN_AFTER, COUNTER_SANE_MAX, FeedBody, FeedMessage, PartitionEvents, PartitionPublications, RENEW_EVERY,
 };
@@ -53,6 +54,7 @@ pub(crate) struct Follower {
     places: Vec<Option<Seq>>,
     /// Partitions with missing changes, and the highest number known to be committed.
     behind: BTreeMap<PartitionId, Seq>,
+    long_spans: LongSpans,
     cursor: FeedCursor,
     text: Arc<str>,
     /// The highest version shown.
@@ -114,6 +116,7 @@ impl Default for Follower {
             shards: BTreeMap::new(),
             places: Vec::new(),
             behind: BTreeMap::new(),
+            long_spans: LongSpans::default(),
             cursor: FeedCursor::default(),
             text: Arc::from(""),
             floor: Version::ZERO,
@@ -162,7 +165,10 @@ impl Follower {
         let are_whole = self.headless.is_empty() && self.streams.values().all(|stream| stream.ahead.is_empty());
         let is_whole = self.is_live && self.behind.is_empty() && are_whole;
         self.ask_at = now + if is_whole { RENEW_EVERY } else { ASK_AGAIN_AFTER };
-        for partition in self.behind.keys().copied() {
+        if self.long_spans.poll_loss(now, &self.places, |node| is_up(view, node)) {
+            return out.push(FollowerOutput::Cut);
+        }
+        for partition in self.behind.keys().copied().filter(|partition| !self.long_spans.awaits(*partition)) {
             if let Some(from) = view.primary(partition) {
                 out.push(FollowerOutput::Fetch { from, partition, after: self.places[partition.index()] });
             }
@@ -191,7 +197,7 @@ impl Follower {
         if self.places.is_empty() {
             self.places = vec![None; view.table.len()];
         }
-        let is_up = |node: NodeId| view.registered(node.slot) == Some(node) && view.up.contains(node.slot);
+        let is_up = |node: NodeId| is_up(view, node);
         let gone: BTreeSet<NodeId> = self.streams.keys().map(|(node, _)| *node).filter(|node| !is_up(*node)).collect();
         self.streams.retain(|(node, _), _| !gone.contains(node));
         self.headless.retain(|(node, _)| is_up(*node));
@@ -209,8 +215,14 @@ impl Follower {
         out: &mut Vec<FollowerOutput>,
     ) {
         let FeedMessage { shard, session, number, body } = message;
-        if view.registered(from.slot) != Some(from) || !view.up.contains(from.slot) {
+        if !is_up(view, from) {
             return;
+        }
+        if let FeedBody::LongSpan(span) = body {
+            // It may have overtaken its announcement, and the spans before that.
+            self.expect_long_span(from, span.partition, span.last);
+            self.on_publications(from, span, out);
+            return self.maybe_live(view, out);
         }
         if let FeedBody::Heads { shards, heads, closed } = body {
             let is_sane = number == 0 && shard < shards && closed.0 < COUNTER_SANE_MAX;
@@ -245,7 +257,8 @@ impl Follower {
             FeedBody::Events(events) => self.on_events(from, events, out),
             FeedBody::Renewed { renewal, .. } => stream.renewal = stream.renewal.max(renewal),
             FeedBody::Published(spans) => spans.into_iter().for_each(|span| self.on_publications(from, span, out)),
-            FeedBody::Closed(_) | FeedBody::Heads { .. } => {}
+            FeedBody::LongSpanFollows { partition, last } => self.expect_long_span(from, partition, last),
+            FeedBody::Closed(_) | FeedBody::Heads { .. } | FeedBody::LongSpan(_) => {}
         }
         self.advance_cursor();
         self.maybe_live(view, out);
@@ -269,7 +282,29 @@ impl Follower {
         }
     }
 
+    fn expect_long_span(&mut self, from: NodeId, partition: PartitionId, last: Seq) {
+        if self.places.get(partition.index()).is_some_and(|place| place.is_some_and(|place| place < last)) {
+            self.long_spans.expect(from, partition, last);
+        }
+    }
+
     fn on_publications(&mut self, from: NodeId, span: PartitionPublications, out: &mut Vec<FollowerOutput>) {
+        let partition = span.partition;
+        if !self.long_spans.awaits(partition) {
+            return self.deliver(from, span, out);
+        }
+        self.long_spans.add(from, span);
+        while let Some(place) = self.places[partition.index()]
+            && let Some((from, span)) = self.long_spans.take_next(partition, place)
+        {
+            self.deliver(from, span, out);
+        }
+        if self.long_spans.is_full() {
+            out.push(FollowerOutput::Cut);
+        }
+    }
+
+    fn deliver(&mut self, from: NodeId, span: PartitionPublications, out: &mut Vec<FollowerOutput>) {
         let PartitionPublications { partition, after, last, is_answer, publications } = span;
         // The partition had no primary when the feed became live, and its history since then isn't kept.
         if self.is_live && is_answer && after > Seq::ZERO && self.places.get(partition.index()) == Some(&None) {
@@ -389,6 +424,10 @@ impl Follower {
         };
         view.up.iter().all(|slot| view.registered(slot).is_some_and(sends))
     }
+}
+
+fn is_up(view: &View, node: NodeId) -> bool {
+    view.registered(node.slot) == Some(node) && view.up.contains(node.slot)
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use jumpgate_types::api::EventKind;
 use jumpgate_types::base::{ClusterId, Incarnation, PartitionRecord, Slot, SlotSet};
+use jumpgate_types::redis;
 
 use super::*;
 
@@ -168,4 +169,78 @@ fn unknown_senders_and_invalid_numbers_change_nothing() {
     assert_eq!(out, []);
     assert_eq!(bench.take(0, message(1, 1, events(9, 5, 6, false))), []);
     assert_eq!(bench.take(0, heads(2, &[(0, u64::MAX)], u64::MAX)), []);
+}
+
+/// A span of the first partition with one message, whose payload is the number of its `last` effect.
+fn span(after: u64, last: u64) -> PartitionPublications {
+    let message = redis::Message { is_sharded: false, channel: vec![].into(), payload: vec![last as u8].into() };
+    let publications = vec![(Seq(last), Publication::Message(message))];
+    PartitionPublications {
+        partition: PartitionId(0),
+        after: Seq(after),
+        last: Seq(last),
+        is_answer: false,
+        publications,
+    }
+}
+
+fn published(number: u64, after: u64, last: u64) -> FeedMessage {
+    message(1, number, FeedBody::Published(vec![span(after, last)]))
+}
+
+fn announcement(number: u64, last: u64) -> FeedMessage {
+    message(1, number, FeedBody::LongSpanFollows { partition: PartitionId(0), last: Seq(last) })
+}
+
+fn long_span(after: u64, last: u64) -> FeedMessage {
+    message(1, 0, FeedBody::LongSpan(span(after, last)))
+}
+
+fn deliveries(lasts: &[u64]) -> Vec<FollowerOutput> {
+    lasts.iter().map(|last| FollowerOutput::Deliver(span(0, *last).publications.remove(0).1)).collect()
+}
+
+#[test]
+fn spans_keep_their_order_wherever_long_spans_arrive() {
+    let stream = [published(1, 5, 6), announcement(2, 7), published(3, 7, 8), announcement(4, 9), published(5, 9, 10)];
+    for (first_at, second_at) in (0..=5).flat_map(|first| (0..=6).map(move |second| (first, second))) {
+        let mut messages = stream.to_vec();
+        messages.insert(first_at, long_span(6, 7));
+        messages.insert(second_at, long_span(8, 9));
+        let mut bench = Bench::live();
+        let outputs: Vec<_> = messages.into_iter().flat_map(|message| bench.take(0, message)).collect();
+        assert_eq!(outputs, deliveries(&[6, 7, 8, 9, 10]), "at {first_at} and {second_at}");
+        let fetch = FollowerOutput::Fetch { from: node(0), partition: PartitionId(0), after: Some(Seq(10)) };
+        assert_eq!(bench.take(0, published(6, 11, 12)), [fetch], "a real gap is noticed again");
+    }
+}
+
+#[test]
+fn subscribers_are_cut_if_a_long_span_is_lost() {
+    let waiting = || {
+        let mut bench = Bench::live();
+        assert_eq!([bench.take(0, announcement(1, 6)), bench.take(0, published(2, 6, 7))], [[], []]);
+        bench
+    };
+    let renew = |bench: &mut Bench, seconds| {
+        let mut out = Vec::new();
+        bench.follower.on_asked(Instant::ZERO + Duration::from_secs(seconds), &bench.view, &mut out);
+        out
+    };
+    let mut bench = waiting();
+    assert_eq!([renew(&mut bench, 1), renew(&mut bench, 12)], [[], []]);
+    assert_eq!(renew(&mut bench, 14), [FollowerOutput::Cut]);
+
+    let mut bench = waiting();
+    bench.view.registered[0] = None;
+    assert_eq!(renew(&mut bench, 1), [FollowerOutput::Cut], "its sender is gone");
+
+    let mut bench = waiting();
+    let large = redis::Message { is_sharded: false, channel: vec![].into(), payload: vec![0; 100 << 20].into() };
+    let large = |last: u64| {
+        let publications = vec![(Seq(last), Publication::Message(large.clone()))];
+        message(1, 0, FeedBody::LongSpan(PartitionPublications { publications, ..span(last - 1, last) }))
+    };
+    assert!(bench.take(0, large(8)).is_empty());
+    assert!(bench.take(0, large(9)) == [FollowerOutput::Cut], "too much waits");
 }

@@ -29,18 +29,21 @@
 //!
 //! Redis' subscribers have a feed of their own, with the same numbers, gaps and streams. That feed carries *publications* in
 //! place of values, and has no cursors. An [`Interest`] renews it, and says whether key events are wanted besides messages.
+//! A span with a message that fits into no frame travels beside the stream, as a long message.
 //!
 //! | file | has |
 //! |---|---|
 //! | `broadcaster` | the sending side, in each shard |
 //! | `follower` | the receiving side, for a node's viewers |
 //! | `publisher`, `listener` | the sending and the receiving side for publications |
+//! | `long_spans` | keeps a partition's order while such a span is on its way |
 //! | `audience` | how many subscribers each node has reported |
 
 mod audience;
 mod broadcaster;
 mod follower;
 mod listener;
+mod long_spans;
 mod publisher;
 
 use std::time::Duration;
@@ -114,6 +117,15 @@ pub enum FeedBody {
         /// Whether the sender has all reports up to [`Interest::report`].
         has_reports: bool,
     },
+    /// Stands in the stream for a [`Self::LongSpan`], which later messages overtake. Since level 7.
+    LongSpanFollows {
+        /// The span's partition.
+        partition: PartitionId,
+        /// The number of its last effect.
+        last: Seq,
+    },
+    /// A span with a [large message](Publication::is_large). Its number in the stream means nothing. Since level 7.
+    LongSpan(PartitionPublications),
 }
 
 impl FeedBody {
@@ -137,6 +149,13 @@ pub struct PartitionPublications {
     pub is_answer: bool,
     /// The publications that the receiver wants, with the numbers of their effects.
     pub publications: Vec<(Seq, Publication)>,
+}
+
+impl PartitionPublications {
+    /// The size of its publications in memory.
+    pub(crate) fn bytes(&self) -> usize {
+        self.publications.iter().map(|(_, publication)| publication.bytes()).sum()
+    }
 }
 
 /// Begins or renews a node's subscription to publications.

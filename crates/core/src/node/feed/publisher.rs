@@ -77,8 +77,8 @@ impl Publisher {
     pub(crate) fn handle_fetch(&mut self, node: NodeId, replica: &Replica, after: Option<Seq>) -> Vec<Addressed> {
         let Some(peer) = self.peers.get(&node) else { return Vec::new() };
         let (span, _) = committed_after(replica, after.unwrap_or_default(), peer.coverage);
-        let body = FeedBody::Published(vec![PartitionPublications { is_answer: true, ..span }]);
-        self.streams.next_messages(Some(node), self.shard, &body)
+        let body = body_of(PartitionPublications { is_answer: true, ..span });
+        messages_for(&mut self.streams, node, self.shard, body)
     }
 
     /// Tells all nodes of the effects that the primary `replica` has committed after `before`.
@@ -90,7 +90,7 @@ impl Publisher {
                 let (span, bytes) = committed_after(replica, after, peer.coverage);
                 after = span.last;
                 for body in peer.add(span, bytes).into_iter().flatten() {
-                    out.extend(self.streams.next_messages(Some(*node), self.shard, &body));
+                    out.extend(messages_for(&mut self.streams, *node, self.shard, body));
                 }
             }
         }
@@ -137,7 +137,7 @@ impl Peer {
             return [earlier, if self.quiet_bytes < QUIET_BYTES_MAX { None } else { self.take_quiet() }];
         }
         span.after = self.quiet.remove(&span.partition).map_or(span.after, |(after, _)| after);
-        [earlier, Some(FeedBody::Published(vec![span]))]
+        [earlier, Some(body_of(span))]
     }
 
     fn take_quiet(&mut self) -> Option<FeedBody> {
@@ -147,6 +147,23 @@ impl Peer {
         });
         (spans.len() > 0).then(|| FeedBody::Published(spans.collect()))
     }
+}
+
+fn body_of(span: PartitionPublications) -> FeedBody {
+    let is_long = span.publications.iter().any(|(_, publication)| publication.is_large());
+    if is_long { FeedBody::LongSpan(span) } else { FeedBody::Published(vec![span]) }
+}
+
+/// The messages that bring `body` to `node`. A long span is announced in the stream, and travels beside it.
+fn messages_for(streams: &mut Broadcaster, node: NodeId, shard: u16, body: FeedBody) -> Vec<Addressed> {
+    let FeedBody::LongSpan(PartitionPublications { partition, last, .. }) = body else {
+        return streams.next_messages(Some(node), shard, &body);
+    };
+    let mut messages = streams.next_messages(Some(node), shard, &FeedBody::LongSpanFollows { partition, last });
+    if let Some((to, id, announcement)) = messages.first().cloned() {
+        messages.push((to, id, FeedMessage { body, ..announcement }));
+    }
+    messages
 }
 
 /// The publications of the effects after `after` that fit into one message, and the size of those effects. The span

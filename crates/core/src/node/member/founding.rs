@@ -1,19 +1,21 @@
 //! A member's messages during a founding: its report to the first leader, the leader's reason for waiting, and the answers
-//! to operators. [`crate::founding`] has the overview and makes the decisions.
+//! to operators. [`crate::recovery::founding`] has the overview and makes the decisions.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_types::api::{AdminReport, Error, Recovered};
-use jumpgate_types::base::{Instant, Level, NodeId, Options, Slot, SlotSet};
+use jumpgate_types::base::{Feature, Instant, NodeId, Options, SlotSet};
 
-use super::Member;
 use super::operators::{Awaited, Begun, slots_of};
-use crate::founding::plan_loss;
+use super::{Member, compat};
+use crate::control::Force;
 use crate::journal::JournalReport;
 use crate::keep::Report;
 use crate::node::ControlOutput;
 use crate::node::message::ControlMessage;
+use crate::recovery::founding::{WaitReason, plan_loss};
+use crate::recovery::{Recovery, commands_after};
 
 /// How often a founder repeats its report, and the first leader its reason for waiting.
 const REPORT_EVERY: Duration = Duration::from_millis(200);
@@ -23,16 +25,19 @@ const REPORT_EVERY: Duration = Duration::from_millis(200);
 pub(super) struct FounderState {
     report: Arc<Report>,
     journal: Option<Arc<JournalReport>>,
+    force: Option<Force>,
     /// When this founder next sends its report or, if it leads, its reason for waiting.
     report_at: Instant,
     /// The sender and the content of the last [`ControlMessage::FoundingWaits`].
-    waits: Option<(NodeId, SlotSet, String)>,
+    waits: Option<(NodeId, WaitReason)>,
 }
 
 impl Member {
     /// Sets the reports about the files that this process has loaded.
-    pub(in crate::node) fn keep_report(&mut self, report: &Arc<Report>, journal: Option<&Arc<JournalReport>>) {
-        (self.founder.report, self.founder.journal) = (Arc::clone(report), journal.cloned());
+    pub(in crate::node) fn keep_reports(&mut self, recovery: &Recovery) {
+        self.founder.report = Arc::clone(recovery.kept_report());
+        self.founder.journal = recovery.journal_report().cloned();
+        self.founder.force = recovery.loaded_force();
     }
 
     /// Until the cluster is founded, sends the report about this founder's files to the leader, in the newest message
@@ -44,63 +49,60 @@ impl Member {
         let Some(leader) = self.raft.leader() else { return };
         let releases = Arc::clone(&self.supervisor.releases);
         let common = |node: NodeId| releases.of(node).newest.min(options.speaks);
-        let (report, journal) = (&self.founder.report, self.founder.journal.as_deref());
+        let report = &self.founder.report;
+        let journal = self.founder.journal.as_deref();
         if leader == self.me {
-            self.supervisor.handle_report(self.me, Report::clone(report), journal.cloned());
-            if let Some((slots, why)) = self.founding_waits(options) {
+            self.supervisor.handle_report(self.me, Report::clone(report), journal.cloned(), self.founder.force);
+            if let Some(reason) = self.founding_waits() {
                 let others = self.raft.membership().all_members().into_iter().filter(|node| *node != self.me);
-                for to in others.filter(|node| common(*node) >= Level::THIRD) {
-                    let message = ControlMessage::FoundingWaits { slots, why: why.clone() };
+                for to in others.filter(|node| common(*node).has(Feature::KeptReports)) {
+                    let message =
+                        ControlMessage::FoundingWaits { slots: reason.awaited(), why: reason.describe(options) };
                     out.push(ControlOutput::Stream { to, message });
                 }
             }
-        } else if let Some(journal) = journal.filter(|_| common(leader) >= Level::SIXTH) {
-            let evidence = journal.holdings.as_ref().map(|holdings| holdings.evidence.clone()).unwrap_or_default();
-            let message = ControlMessage::EvidenceReport(Box::new((Report::clone(report), journal.clone(), evidence)));
-            out.push(ControlOutput::Stream { to: leader, message });
-        } else if let Some(journal) = journal.filter(|_| common(leader) >= Level::FOURTH) {
-            let message = ControlMessage::JournalReport(Box::new((Report::clone(report), journal.clone())));
-            out.push(ControlOutput::Stream { to: leader, message });
-        } else if common(leader) >= Level::THIRD {
-            out.push(ControlOutput::Stream { to: leader, message: ControlMessage::KeptReport(Report::clone(report)) });
-        } else if releases.of(leader).newest >= Level::SECOND {
-            out.push(ControlOutput::Stream { to: leader, message: ControlMessage::Kept(report.for_second_level()) });
         } else {
-            return;
+            let message = match journal {
+                Some(journal) if common(leader).has(Feature::LastSets) => {
+                    let evidence = journal.holdings.as_ref().map(|holdings| holdings.evidence.clone());
+                    let (report, evidence) = (Report::clone(report), evidence.unwrap_or_default());
+                    Some(match self.founder.force {
+                        Some(force) if common(leader).has(Feature::Succession) => {
+                            ControlMessage::ForceReport(Box::new((report, journal.clone(), evidence, force)))
+                        }
+                        _ => ControlMessage::EvidenceReport(Box::new((report, journal.clone(), evidence))),
+                    })
+                }
+                None if common(leader).has(Feature::KeptReports) => {
+                    Some(ControlMessage::KeptReport(Report::clone(report)))
+                }
+                _ => compat::older_report(report, journal, options.speaks, releases.of(leader).newest),
+            };
+            let Some(message) = message else { return };
+            out.push(ControlOutput::Stream { to: leader, message });
         }
         self.founder.report_at = now + REPORT_EVERY;
     }
 
     pub(super) fn handle_founding_waits(&mut self, from: NodeId, slots: SlotSet, why: String) {
-        self.founder.waits = Some((from, slots, why));
+        self.founder.waits = Some((from, WaitReason::Told { slots, why }));
     }
 
-    /// The nodes that the founding waits for, and why, if the present leader has said so.
-    pub(in crate::node) fn founding_waits(&self, options: &Options) -> Option<(SlotSet, String)> {
-        let leader = self.raft.leader().filter(|_| self.state.settings().is_none())?;
-        if leader == self.me {
-            return self.supervisor.first_leader.obstacle().map(|event| (event.awaited(), event.describe(options)));
+    /// What the founding waits for, if the present leader has said so.
+    pub(in crate::node) fn founding_waits(&self) -> Option<WaitReason> {
+        if self.state.settings().is_some() {
+            return None;
         }
-        let (_, slots, why) = self.founder.waits.as_ref().filter(|(from, ..)| *from == leader)?;
-        Some((*slots, why.clone()))
-    }
-
-    /// The other voters that this node hasn't heard for `time`.
-    pub(in crate::node) fn silent_voters(&self, now: Instant, time: Duration) -> SlotSet {
-        let is_silent = |slot: &Slot| self.measurements.heard_at(*slot).is_none_or(|at| now.since(at) >= time);
-        self.raft
-            .membership()
-            .voters
-            .iter()
-            .map(|node| node.slot)
-            .filter(is_silent)
-            .collect::<SlotSet>()
-            .without(self.me.slot)
+        let leader = self.raft.leader()?;
+        if leader == self.me {
+            return self.supervisor.first_leader.obstacle().cloned().map(WaitReason::Event);
+        }
+        self.founder.waits.as_ref().filter(|(from, _)| *from == leader).map(|(_, reason)| reason.clone())
     }
 
     /// Whether the log has a founding command that this node hasn't applied yet. Other nodes may have applied it.
     pub(in crate::node) fn is_being_founded(&self) -> bool {
-        self.commands_after(self.state.applied())
+        commands_after(&self.raft, self.state.applied())
             .any(|(_, command)| command.is_some_and(|command| command.is_founding()))
     }
 
@@ -132,7 +134,7 @@ impl Member {
     /// On success this function adds the result to `report`.
     pub(super) fn founding_outcome(&self, options: &Options, report: &mut AdminReport) -> Option<Result<(), Error>> {
         if self.state.settings().is_none() {
-            return self.founding_waits(options).map(|(_, why)| Err(Error::Conflict(why)));
+            return self.founding_waits().map(|reason| Err(Error::Conflict(reason.describe(options))));
         }
         report.recovered = self.state.recovery().map(Recovered::from);
         let with = if report.recovered.is_some() { " with kept data" } else { ", new and empty" };

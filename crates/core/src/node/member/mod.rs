@@ -10,13 +10,13 @@
 //! | `operators` | operators' requests |
 //! | `founding` | the messages between the founders and the first leader |
 //! | `stopping`, `handover` | a planned stop of this process; the transfer of leadership |
-//! | `recorded` | the state that goes into kept files and journals |
 //! | `recovery`, `restarts` | going on without a majority: by an operator's order, or because the lost voters have restarted |
+//! | `compat` | messages for nodes of earlier releases |
 
+mod compat;
 mod founding;
 mod handover;
 mod operators;
-mod recorded;
 mod recovery;
 mod restarts;
 mod stopping;
@@ -27,9 +27,10 @@ use std::time::Duration;
 
 use founding::FounderState;
 use handover::Handover;
+use jumpgate_types::base::rule::{Rule, forbids};
 use jumpgate_types::base::{
-    Blob, ClusterId, Epoch, Generation, InSyncChange, Incarnation, Instant, LogIndex, NodeId, Options, Rng, Slot,
-    SlotSet, Term,
+    Blob, ClusterId, Epoch, Feature, Generation, InSyncChange, Incarnation, Instant, LogIndex, NodeId, Options, Rng,
+    Slot, SlotSet, Term,
 };
 use jumpgate_types::codec;
 pub(super) use operators::{ADMIN_REQUESTS_MAX, PendingRequest, slots_of};
@@ -43,17 +44,17 @@ use super::health::measurements::Measurements;
 use super::layout_reports::LayoutReports;
 use super::load::{LoadWatch, kib};
 use super::message::{ControlMessage, PulseMessage};
-use super::releases::Releases;
 use super::supervisor::Supervisor;
 use super::{ControlEvent, ControlOutput, Shortage};
+use crate::control::Releases;
 use crate::control::{
     Command, ControlState, Fullness, FullnessReport, GOSSIP_EVERY, GossipEntry, GossipView, HeldBackReport, LeaseGrant,
     LeaseGranter, LeaseHolder, NodeKind,
 };
-use crate::founding::{Announcement, KeptEvent, Standings, is_placeholder};
-use crate::journal::Holdings;
 use crate::raft::PulseMessage::{PreVote, Vote};
 use crate::raft::{self, Entry, LogPosition, Membership, Payload, Raft, RaftOptions, RaftRole, Snapshot};
+use crate::recovery::founding::{Announcement, KeptEvent, Standings, is_placeholder};
+use crate::recovery::{Liveness, MemberFacts};
 
 /// The log is compacted when it has more entries. Each compaction writes the whole state, about 100 KiB, so a smaller
 /// limit would cost more than it saves.
@@ -239,6 +240,19 @@ impl Member {
         &self.gossip
     }
 
+    /// What recovery may know of this member.
+    pub(super) fn facts(&self) -> MemberFacts<'_> {
+        MemberFacts {
+            cluster: self.cluster,
+            generation: self.generation,
+            raft: &self.raft,
+            state: &self.state,
+            gossip: &self.gossip,
+            lease_until: self.lease_until(),
+            liveness: self,
+        }
+    }
+
     /// The nodes that are short of memory, by the last report of each registered node. `own` is this node's fullness.
     pub(super) fn shortage(&self, own: Fullness) -> Shortage {
         let mut shortage = Shortage::default();
@@ -313,7 +327,8 @@ impl Member {
             | PulseMessage::Folder(_)
             | PulseMessage::Room(_)
             | PulseMessage::Standing(_)
-            | PulseMessage::Hearing(_) => {
+            | PulseMessage::Hearing(_)
+            | PulseMessage::Claim(_) => {
                 return false;
             }
         }
@@ -361,17 +376,24 @@ impl Member {
             }
             ControlMessage::ConfirmRecovery { number } => self.confirm_recovery(now, from, number, out),
             ControlMessage::NotRecovered { why } => self.handle_not_recovered(why, out),
-            ControlMessage::Kept(data) => self.supervisor.handle_report(from, data.into(), None),
-            ControlMessage::KeptReport(report) => self.supervisor.handle_report(from, report, None),
-            ControlMessage::JournalReport(reports) => self.supervisor.handle_report(from, reports.0, Some(reports.1)),
+            ControlMessage::Kept(data) => self.supervisor.handle_report(from, data.into(), None, None),
+            ControlMessage::KeptReport(report) => self.supervisor.handle_report(from, report, None, None),
+            ControlMessage::JournalReport(reports) => {
+                self.supervisor.handle_report(from, reports.0, Some(reports.1), None)
+            }
             ControlMessage::EvidenceReport(reports) => {
-                let (kept, mut journal, evidence) = *reports;
-                journal.holdings = journal.holdings.map(|holdings| Holdings { evidence, ..holdings });
-                self.supervisor.handle_report(from, kept, Some(journal));
+                let (kept, journal, evidence) = *reports;
+                self.supervisor.handle_report(from, kept, Some(journal.with_evidence(evidence)), None);
+            }
+            ControlMessage::ForceReport(reports) => {
+                let (kept, journal, evidence, force) = *reports;
+                self.supervisor.handle_report(from, kept, Some(journal.with_evidence(evidence)), Some(force));
             }
             // The control core answers these.
             ControlMessage::AskJournal { .. }
             | ControlMessage::JournalNote(_)
+            | ControlMessage::SyncJournal { .. }
+            | ControlMessage::JournalSynced { .. }
             | ControlMessage::Spares(_)
             | ControlMessage::Readable(_)
             | ControlMessage::Layout(_) => {}
@@ -457,7 +479,7 @@ impl Member {
         self.answer_requests(now, options, out);
         self.maybe_compact();
         self.maybe_gossip(now, load, pulses);
-        self.maybe_call(now, options.slots, pulses);
+        self.maybe_call(now, options, pulses);
         if self.is_removed {
             let roster = self.state.roster();
             let is_requested = roster.leaving.contains(self.me.slot) || !roster.slots.contains(self.me.slot);
@@ -567,6 +589,7 @@ impl Member {
             | Command::Recover { .. }
             | Command::AcceptLoss
             | Command::Promise(_)
+            | Command::SetForce(_)
             | Command::NoteJournals { .. }
             | Command::Revive(_)
             | Command::Stopping { .. } => {}
@@ -710,6 +733,18 @@ impl Member {
     /// Whether all applied entries are committed.
     pub(super) fn has_applied_in_order(&self) -> bool {
         self.state.applied() <= self.raft.commit_index()
+    }
+}
+
+impl Liveness for Member {
+    fn silent_voters(&self, now: Instant, time: Duration) -> SlotSet {
+        let is_silent = |slot: &Slot| self.measurements.heard_at(*slot).is_none_or(|at| now.since(at) >= time);
+        let voters = self.raft.membership().voters.iter().map(|node| node.slot);
+        voters.filter(is_silent).collect::<SlotSet>().without(self.me.slot)
+    }
+
+    fn should_make_way_for_kept_files(&self, now: Instant, options: &Options) -> bool {
+        self.is_leader() && self.are_last_copies_kept(now, options, stopping::ENDED_AFTER)
     }
 }
 
@@ -900,15 +935,24 @@ impl Member {
     }
 
     /// Announces this node to all configured addresses if it has heard no leader for long, because all nodes that it
-    /// knew may be gone. After a forced recovery it does so while any node is missing, even with a leader: the missing
-    /// node may be alive, and may have begun a generation of its own.
-    fn maybe_call(&mut self, now: Instant, slots: usize, out: &mut PulseOutbox) {
-        let may_be_two = self.state.recovery().is_some() && self.state.up().len() < slots;
-        if self.raft.leader().is_some() && !may_be_two {
+    /// knew may be gone. With a leader, it calls the nodes that have been down for long: such a node may be alive, and
+    /// an operator may have made it begin a generation or a cluster of its own.
+    fn maybe_call(&mut self, now: Instant, options: &Options, out: &mut PulseOutbox) {
+        let configured = SlotSet::first(options.slots);
+        let absent = configured.difference(self.state.up());
+        let seeks_rivals = options.speaks.has(Feature::Succession) && self.state.settings().is_some();
+        let called = if self.raft.leader().is_none() || self.state.recovery().is_some() && !absent.is_empty() {
+            configured
+        } else if forbids(Rule::MembersCallAbsentNodes, seeks_rivals) {
+            absent
+        } else {
+            SlotSet::EMPTY
+        };
+        if called.is_empty() {
             self.call_at = now + CALLS_AFTER;
         } else if now >= self.call_at {
             self.call_at = now + CALL_EVERY;
-            for slot in (0..slots).map(|slot| Slot(slot as u8)).filter(|slot| *slot != self.me.slot) {
+            for slot in called.without(self.me.slot).iter() {
                 let any_process = NodeId::new(slot, Incarnation::default());
                 out.push(ClusterId::NONE, any_process, PulseMessage::Announce(self.announcement()));
             }

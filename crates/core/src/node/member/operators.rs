@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use jumpgate_types::api::{AdminAction, AdminReport, AdminRequest, Database, Error};
 use jumpgate_types::base::{
-    Generation, Instant, Level, LogIndex, NodeId, Options, PartitionId, Slot, SlotSet, SupportedLevels, Term,
+    Feature, Generation, Instant, Level, LogIndex, NodeId, Options, PartitionId, Slot, SlotSet, SupportedLevels, Term,
 };
 
 use super::Member;
@@ -288,7 +288,7 @@ impl Member {
         let partitions = self.state.table().len() as u16;
         let found = Database::all().filter(|database| concerned(KeyPlaces::of_database(*database, partitions)));
         let found: Vec<String> = found.map(|database| database.number().to_string()).collect();
-        (self.state.level() >= Level::THIRD && !found.is_empty()).then(|| found.join(", "))
+        (self.state.level().has(Feature::Databases) && !found.is_empty()).then(|| found.join(", "))
     }
 
     fn begin_accept_loss(&mut self, now: Instant, options: &Options, dry_run: bool) -> Begun {

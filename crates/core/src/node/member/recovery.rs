@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use jumpgate_types::api::{Error, Recovered};
 use jumpgate_types::base::rule::{Rule, forbids, requires};
-use jumpgate_types::base::{Blob, Epoch, Instant, Level, LogIndex, NodeId, Options, PartitionId, Term};
+use jumpgate_types::base::{Blob, Epoch, Feature, Instant, LogIndex, NodeId, Options, PartitionId, Term};
 use jumpgate_types::codec;
 
 use super::operators::{Awaited, Begun, PendingRequest, report};
@@ -91,7 +91,8 @@ impl Member {
     /// Whether `node`, if alive, continues after a recovery: it is a voter, or it lost its vote while cut off and may
     /// have data. The second case needs level 2, because older nodes refuse such a plan.
     fn can_survive(&self, node: NodeId) -> bool {
-        let is_registered = || self.state.level() >= Level::SECOND && self.state.node(node.slot).node == Some(node);
+        let is_registered =
+            || self.state.level().has(Feature::ConfirmedRecovery) && self.state.node(node.slot).node == Some(node);
         self.raft.membership().all_voters().contains(&node) || is_registered()
     }
 
@@ -153,12 +154,17 @@ impl Member {
             "every partition continues with the survivors' data; data that only the other nodes held is lost"
                 .to_owned(),
         );
+        if let Some(needed) = self.state.settings().map(|settings| usize::from(settings.min_copies))
+            && alive.len() < needed
+        {
+            steps.push(format!("writes need {needed} nodes, so they are refused until more nodes have joined"));
+        }
         if options.journal_queue_bytes.is_none() {
             steps.push("if the other nodes return, they start over empty".to_owned());
         }
         steps.extend(after.recovery().into_iter().flat_map(|found| self.name_databases(found)));
         steps.extend(self.warn_of_journals(now, &alive, options));
-        steps.extend(options.journal_queue_bytes.map(|_| crate::founding::warn_of_left_out(&dead)));
+        steps.extend(options.journal_queue_bytes.map(|_| crate::recovery::founding::warn_of_left_out(&dead)));
         let mut report = report(steps);
         if dry_run {
             report.recovered = after.recovery().map(Recovered::from);
@@ -179,14 +185,17 @@ impl Member {
     /// A warning for the operator if lost voters have restarted and may have loaded journals. A recovery uses only the
     /// survivors' memory, and would set those journals aside.
     fn warn_of_journals(&self, now: Instant, alive: &[NodeId], options: &Options) -> Option<String> {
-        options.journal_queue_bytes.filter(|_| self.state.level() >= Level::FOURTH)?;
+        options.journal_queue_bytes.filter(|_| self.state.level().has(Feature::Journals))?;
         let dead = self.raft.membership().all_voters().into_iter().filter(|node| !alive.contains(node));
-        let restarted = dead.filter(|node| self.newcomer_heard_at(now, node.slot).is_some());
-        let names = restarted.map(|node| options.name(node.slot)).collect::<Vec<_>>().join(", ");
-        (!names.is_empty()).then(|| {
+        let (restarted, silent): (Vec<_>, Vec<_>) =
+            dead.partition(|node| self.newcomer_heard_at(now, node.slot).is_some());
+        let names = restarted.iter().map(|node| options.name(node.slot)).collect::<Vec<_>>().join(", ");
+        // If all nodes run, `recover` itself chooses this operation.
+        let advice = if silent.is_empty() { "" } else { ". To use them, answer no, and run `jumpgate recover`" };
+        (!restarted.is_empty()).then(|| {
             format!(
-                "THE JOURNALS OF {names} ARE SET ASIDE, although they may have what is lost here. To use them, answer no, \
-                 and run `jumpgate recover`"
+                "if {names} still have old files, THE JOURNALS OF {names} ARE SET ASIDE, although they may have what is \
+                 lost here{advice}"
             )
         })
     }
@@ -236,7 +245,7 @@ impl Member {
         }
         match self.longest(&survivors) {
             Some((best, _)) if best != self.me => {
-                let message = if self.state.level() >= Level::SECOND {
+                let message = if self.state.level().has(Feature::ConfirmedRecovery) {
                     ControlMessage::AskRecovery { survivors: alive, confirms: None }
                 } else {
                     ControlMessage::Recover { survivors: alive }

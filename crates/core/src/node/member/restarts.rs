@@ -24,6 +24,7 @@ use jumpgate_types::base::{Instant, NodeId, Options, Slot, SlotSet};
 use super::Member;
 use crate::control::Command;
 use crate::node::{ControlEvent, ControlOutput};
+use crate::recovery::commands_after;
 
 /// A process without a cluster announces itself every 50 ms. After this time without an announcement, it counts as
 /// gone.
@@ -103,7 +104,8 @@ impl Member {
     /// Whether a promise is in force, or an entry that isn't applied here may have put one in force.
     pub(super) fn may_have_promised(&self) -> bool {
         let is_promise = |(_, command): (_, Option<Command>)| matches!(command, Some(Command::Promise(_)));
-        self.state.promise().electorate.is_in_force() || self.commands_after(self.state.applied()).any(is_promise)
+        self.state.promise().electorate.is_in_force()
+            || commands_after(&self.raft, self.state.applied()).any(is_promise)
     }
 
     /// Whether another process has taken the place of `voter`.

@@ -16,13 +16,14 @@ use super::Member;
 use crate::control::is_settled;
 use crate::node::ControlOutput;
 use crate::node::message::ControlMessage;
+use crate::recovery::Liveness;
 
 /// How often a node repeats that it stops, until that is committed.
 const TELL_EVERY: Duration = Duration::from_millis(100);
 /// How long a stopping node waits for a leader. An election takes less.
 const LEADER_AWAITED_FOR: Duration = Duration::from_secs(1);
 /// A stopping node that has been silent for this long counts as ended.
-const ENDED_AFTER: Duration = Duration::from_secs(1);
+pub(super) const ENDED_AFTER: Duration = Duration::from_secs(1);
 
 impl Member {
     /// Whether this process was told to stop.
@@ -90,13 +91,8 @@ impl Member {
         self.are_last_copies_kept(now, options, self.raft.timing().down)
     }
 
-    /// Whether this leader should leave its cluster, so that a founding can read the kept files that it waits for.
-    pub(in crate::node) fn should_make_way_for_kept_files(&self, now: Instant, options: &Options) -> bool {
-        self.is_leader() && self.are_last_copies_kept(now, options, ENDED_AFTER)
-    }
-
     /// Whether no staying node is up, and some partition depends on stopping nodes that have been `silent_for` so long.
-    fn are_last_copies_kept(&self, now: Instant, options: &Options, silent_for: Duration) -> bool {
+    pub(super) fn are_last_copies_kept(&self, now: Instant, options: &Options, silent_for: Duration) -> bool {
         let stopping = self.state.stopping();
         if !options.keeps || options.journal_queue_bytes.is_some() || self.state.up() != stopping {
             return false;

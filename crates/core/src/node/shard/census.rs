@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jumpgate_types::api::{CensusScope, ClusterCensus, Database, DatabaseStatus, KeyCounts, KeySpace};
-use jumpgate_types::base::{Instant, Level, PartitionId, RequestId, Slot, SlotSet};
+use jumpgate_types::base::{Feature, Instant, PartitionId, RequestId, Slot, SlotSet};
 
 use super::context::Context;
 use super::outbox::Outbox;
@@ -75,13 +75,13 @@ impl ShardCore {
     /// Begins a census. After `wait` at the latest, its result is a [`ShardOutput::Census`] with the returned number.
     /// `None` without a cluster, and below level 3.
     pub fn handle_census(&mut self, now: Instant, scope: CensusScope, wait: Duration) -> Option<RequestId> {
-        let settings = self.context.view.settings.filter(|_| self.context.view.level >= Level::THIRD)?;
+        let settings = self.context.view.settings.filter(|_| self.context.view.level.has(Feature::Census))?;
         Some(self.begin_census(now, Round::new(scope, settings.partitions, now + wait)))
     }
 
     /// Like [`Self::handle_census`], for the keys of the main key space whose hash slots the nodes in `servers` have.
     pub fn handle_census_of(&mut self, now: Instant, servers: SlotSet, wait: Duration) -> Option<RequestId> {
-        let settings = self.context.view.settings.filter(|_| self.context.view.level >= Level::THIRD)?;
+        let settings = self.context.view.settings.filter(|_| self.context.view.level.has(Feature::Census))?;
         let mut round = Round::new(CensusScope::Main, 0, now + wait);
         for partition in (0..settings.partitions).map(PartitionId) {
             if servers.contains(self.context.view.server_of(partition)) {
@@ -118,7 +118,7 @@ impl Censuses {
 
     fn ask(&mut self, now: Instant, id: RequestId, context: &Context, outbox: &mut Outbox) {
         // Since the census began, this node may have joined a cluster at a lower level.
-        let Some(round) = self.rounds.get_mut(&id).filter(|_| context.view.level >= Level::THIRD) else { return };
+        let Some(round) = self.rounds.get_mut(&id).filter(|_| context.view.level.has(Feature::Census)) else { return };
         round.ask_again_at = now + ASK_AGAIN_AFTER;
         let message = NodeMessage::AskCensus { id, wanted: round.wanted.clone() };
         let readers = context.view.readers.as_ref().map_or(SlotSet::EMPTY, |readers| readers.told);

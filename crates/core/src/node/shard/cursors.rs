@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use jumpgate_types::api::Key;
 use jumpgate_types::base::rule::{Rule, forbids};
-use jumpgate_types::base::{Level, PartitionId, Rng};
+use jumpgate_types::base::{Feature, PartitionId, Rng};
 
 use super::context::Context;
 use super::outbox::Outbox;
@@ -150,7 +150,7 @@ impl Cursors {
     #[inline]
     pub(super) fn share(&mut self, partition: PartitionId, context: &Context, outbox: &mut Outbox) {
         while let Some((cursor, after)) = self.unshared.pop() {
-            let is_shared = forbids(Rule::CopiesKnowCursors, context.view.level >= Level::FOURTH);
+            let is_shared = forbids(Rule::CopiesKnowCursors, context.view.level.has(Feature::SharedCursors));
             let Some(record) = context.view.record(partition).filter(|_| is_shared) else { continue };
             for to in record.members().without(context.view.me.slot).iter().filter_map(|slot| context.view.peer(slot)) {
                 let message = ShardMessage::Cursor { cursor, after: after.clone() };

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use jumpgate_types::api::{Key, Operation};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
-use jumpgate_types::base::{Instant, Level, NodeId, PartitionId, RequestId, Slot, SlotSet};
+use jumpgate_types::base::{Feature, Instant, NodeId, PartitionId, RequestId, Slot, SlotSet};
 
 use super::candidates::{Candidate, Candidates, Oldest};
 use super::context::Context;
@@ -344,7 +344,7 @@ impl Evictor {
         let id = outbox.new_id();
         let me = context.view.me;
         let message = NodeMessage::AskOldest { id, short };
-        let asks_peers = context.view.level >= Level::THIRD && is_enforced(Rule::OtherNodesEvict);
+        let asks_peers = context.view.level.has(Feature::ClusterEviction) && is_enforced(Rule::OtherNodesEvict);
         let peers = if asks_peers { context.view.up.without(me.slot) } else { SlotSet::EMPTY };
         let mut unheard = SlotSet::EMPTY.with(me.slot);
         for to in peers.iter().filter_map(|slot| context.view.peer(slot)) {

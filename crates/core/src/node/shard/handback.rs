@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_types::base::rule::{Rule, is_enforced, requires};
-use jumpgate_types::base::{Instant, Level, PartitionId, Slot};
+use jumpgate_types::base::{Feature, Instant, PartitionId, Slot};
 
 use super::ShardCore;
 use crate::node::View;
@@ -89,7 +89,7 @@ fn leaving_to(view: &View, partition: PartitionId) -> Option<Slot> {
     let there = record.in_sync.intersection(view.up);
     let others = there.difference(view.stopping);
     let ends_last = || {
-        let waits = view.level >= Level::SECOND && view.up != view.stopping;
+        let waits = view.level.has(Feature::OrderedStop) && view.up != view.stopping;
         there.lowest().filter(|slot| waits && *slot < view.me.slot)
     };
     let successor = view.targets.owners(partition).iter().find(|slot| others.contains(*slot));

@@ -1,6 +1,7 @@
 //! The changes of a shard's copies, until the [journal](crate::journal) takes them.
 
-use jumpgate_types::base::{ClusterId, Epoch, Level, PartitionId, Position};
+use jumpgate_types::base::rule::{Rule, forbids};
+use jumpgate_types::base::{ClusterId, Epoch, Feature, Instant, PartitionId, Position};
 
 use super::ShardCore;
 use crate::journal::Copies;
@@ -31,7 +32,7 @@ impl ShardCore {
 
     /// Lets the journal continue the loaded copy at `index`, which ended at `last`.
     pub(super) fn maybe_tap_restored(&mut self, index: usize, last: Position) {
-        if self.context.options.journal_queue_bytes.is_some() && self.context.view.level >= Level::FOURTH {
+        if self.context.options.journal_queue_bytes.is_some() && self.context.view.level.has(Feature::Journals) {
             self.replicas[index].tap_restored(last);
         }
     }
@@ -74,6 +75,22 @@ impl Copies for ShardCore {
             && view.record(partition).is_some_and(|record| record.in_sync.contains(view.me.slot))
             && self.replicas.owns(partition);
         self.replicas.get_mut(index).filter(|replica| is_in_sync && replica.holds_all())
+    }
+
+    fn hasten_commit_notices(&mut self, now: Instant, is_hastened: bool) {
+        if !forbids(Rule::WaitersHastenCommitNotices, is_hastened != self.hastens_commit_notices) {
+            return;
+        }
+        self.hastens_commit_notices = is_hastened;
+        let Some(options) = self.replica_options() else { return };
+        let mut hastened = Vec::new();
+        for (index, replica) in self.replicas.iter_mut().enumerate() {
+            replica.set_options(&options);
+            if is_hastened && replica.hasten_commit_notice(now) {
+                hastened.push(index);
+            }
+        }
+        hastened.into_iter().for_each(|index| self.replicas.schedule(now, index));
     }
 
     fn give_spare(&mut self, partition: PartitionId, epoch: Epoch, copy: KeptCopy) -> bool {

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
-use jumpgate_types::base::{ClusterId, Instant, Level, PartitionId, PartitionRecord, Position};
+use jumpgate_types::base::{ClusterId, Feature, Instant, PartitionId, PartitionRecord, Position};
 
 use super::ShardCore;
-use crate::control::Source;
+use crate::control::{Source, revivals_between};
 use crate::node::View;
 use crate::replica::{KeptCopy, Replica};
 
@@ -125,8 +125,10 @@ impl ShardCore {
             }
             let Some(copy) = self.kept_copies.given.remove(&partition) else { continue };
             let last = copy.last;
-            let changes = self.replicas[index].change(|replica| replica.restore(copy));
-            self.replicas.count_growth(&changes);
+            self.change_size(index, |replica| {
+                replica.set_level(view.level);
+                replica.restore(copy);
+            });
             self.kept_copies.corrected_for = None;
             if view.cluster == ClusterId::NONE {
                 self.kept_copies.lent.insert(partition, last);
@@ -148,7 +150,7 @@ impl ShardCore {
     /// Prepares the replicas that were named as primaries by revivals since the view `before`. Call it before they get their records.
     pub(super) fn begin_revived(&mut self, now: Instant, before: &View) {
         let view = Arc::clone(&self.context.view);
-        for (epoch, revival) in before.new_revivals(&view.revived) {
+        for (epoch, revival) in revivals_between(&before.revived, &view.revived) {
             let partition = revival.partition;
             let is_new = self.replicas.of(partition).is_some_and(|replica| replica.status().epoch < epoch);
             if !is_new || revival.node != view.me {
@@ -183,7 +185,7 @@ impl ShardCore {
         if is_decided && view.cluster != ClusterId::NONE {
             self.retain_spares(|view, partition| {
                 has_journal
-                    && view.level >= Level::SIXTH
+                    && view.level.has(Feature::Revivals)
                     && view.record(partition).is_some_and(|record| record.primary.is_none())
             });
         }

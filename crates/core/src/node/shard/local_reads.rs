@@ -1,8 +1,9 @@
 //! The fast way for reads: if this node leads the key's partition, it answers at once, without building a request. Most
 //! reads take this way, and a request would cost more than the read itself.
 
+use jumpgate_collections::{StringRef, StringSink};
 use jumpgate_types::api::{Key, KeySpace, Value};
-use jumpgate_types::base::{Instant, StringSink};
+use jumpgate_types::base::Instant;
 use smallvec::SmallVec;
 
 use super::{ShardCore, validation};
@@ -45,7 +46,7 @@ impl ShardCore {
     }
 
     /// Passes the strings of the first `keys` to `sink`, as for linearizable reads, and returns their number. It stops before
-    /// a key that needs a [request](Self::handle_request), or holds no whole string.
+    /// a key that needs a [request](Self::handle_request), or holds no string.
     pub fn read_strings(&mut self, now: Instant, keys: &[Key], sink: &mut StringSink<'_>) -> usize {
         let mut indices = SmallVec::<[usize; 4]>::with_capacity(keys.len());
         let mut last = (KeySpace::Main, None);
@@ -59,8 +60,14 @@ impl ShardCore {
         }
         let (replicas, mut count) = (&self.replicas, 0);
         let mut pass = |record: Option<&Stored>| {
-            let string = replicas[indices[count]].string(now, &keys[count], record);
-            string.inspect(|_| count += 1).is_ok_and(&mut *sink)
+            let (replica, key) = (&replicas[indices[count]], &keys[count]);
+            if let Ok(string) = replica.string(now, key, record) {
+                count += 1;
+                return sink(string.map(StringRef::Whole));
+            }
+            let Some(long) = record.and_then(|record| replica.long_string(now, key, record)) else { return false };
+            count += 1;
+            sink(Some(StringRef::Long(&long)))
         };
         match indices[..] {
             [] => return 0,

@@ -13,11 +13,11 @@ use jumpgate_backup::snapshot;
 use jumpgate_commands::internal::memory_use::ShardMemory;
 use jumpgate_commands::internal::merge;
 use jumpgate_commands::run::Outcome;
-use jumpgate_commands::source::{DEADLINE_BYTES, MemoryQuota};
+use jumpgate_commands::source::MemoryQuota;
 use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{Change, Consistency, Error, Key, KeySpace, Operation, Response, UPLOADS};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
-use jumpgate_types::base::{Blob, Instant, Options, PartitionId, Slot, SlotSet};
+use jumpgate_types::base::{Blob, Instant, Level, Options, PartitionId, Slot, SlotSet, expiry_size};
 use jumpgate_types::redis::{Attempt, Reply, Run, RunReplies};
 
 use super::ShardCore;
@@ -207,7 +207,7 @@ impl ShardCore {
     /// the processes.
     fn admit_deadlines(&mut self, now: Instant, index: usize, work: &Work) -> Admission {
         let replica = &self.replicas[index];
-        let bytes = deadline_bytes(replica, &work.request.operation);
+        let bytes = deadline_bytes(replica, &work.request.operation, self.context.view.level);
         if bytes == 0 || work.request.once.is_some_and(|once| replica.remembers(&once)) {
             return Admission::Now;
         }
@@ -515,11 +515,11 @@ fn replaced_bytes(replica: &Replica, operation: &Operation) -> u64 {
 }
 
 /// How many bytes `operation` adds by giving an expiry to values in `replica` that have none.
-fn deadline_bytes(replica: &Replica, operation: &Operation) -> u64 {
+fn deadline_bytes(replica: &Replica, operation: &Operation, level: Level) -> u64 {
     let of_change = |key: &Key, change: &Change| {
         let is_new = matches!(change, Change::Ttl(Some(_)))
             && replica.table().read(key).is_some_and(|stored| stored.expires_at().is_none());
-        if is_new { (key.as_bytes().len() + DEADLINE_BYTES) as u64 } else { 0 }
+        if is_new { expiry_size::added_bytes(level, key.as_bytes().len()) as u64 } else { 0 }
     };
     match operation {
         Operation::Change { key, change, .. } => of_change(key, change),

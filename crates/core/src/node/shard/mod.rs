@@ -34,7 +34,9 @@
 //! | `detours` | [`Detours`] | chooses the next hop, and avoids links that may be broken |
 //! | `local_reads` | | reads that the primary answers without building a request |
 //! | `degraded` | | reads without a quorum |
-//! | `runs`, `turn_time` | [`Turns`], [`HoldWork`] | executes Redis commands at their primary; how long a turn may take |
+//! | `runs`, `turn_time` | [`Turns`] | executes Redis commands at their primary; how long a turn may take |
+//! | `hold_work` | [`HoldWork`] | counts the work under one hold of the lock |
+//! | `short_scripts` | [`ShortScripts`] | runs short scripts under the lock, and remembers the long ones |
 //! | `long_runs` | [`Declarations`] | extends the deadlines of large commands |
 //! | `cursors` | [`Cursors`] | where each `SCAN` continues |
 //! | `field_expiry` | [`FieldExpiry`] | removes the expired fields of hashes |
@@ -75,6 +77,7 @@ mod eviction;
 mod feed_events;
 mod field_expiry;
 mod handback;
+mod hold_work;
 mod holds;
 mod in_flight;
 mod journal;
@@ -94,6 +97,7 @@ mod requests;
 mod rings;
 mod runs;
 mod scans;
+mod short_scripts;
 mod sizes;
 mod turn_time;
 mod unresponsive;
@@ -116,6 +120,8 @@ use detours::Detours;
 use eviction::Evictor;
 use feed_events::Feed;
 use field_expiry::FieldExpiry;
+pub use hold_work::HOLD_WORK_MAX;
+use hold_work::HoldWork;
 use holds::Holds;
 pub use in_flight::Path;
 use in_flight::{InFlightRequests, Origin, WaitingRequests, Work};
@@ -134,9 +140,11 @@ use pace::Pace;
 use publications::Publications;
 use replicas::Replicas;
 use rings::Rings;
-pub use runs::{HOLD_WORK_MAX, Turn, TurnId};
-use runs::{HoldWork, Turns};
+use runs::Turns;
+pub use runs::{Turn, TurnId};
 use scans::Scans;
+use short_scripts::ShortScripts;
+pub use short_scripts::{ScriptEnd, ShortInterpreter};
 use sizes::Sizes;
 pub use turn_time::COMMAND_TIME_MAX;
 use unresponsive::Unresponsive;
@@ -250,6 +258,7 @@ pub struct ShardCore {
     // Redis commands.
     turns: Turns,
     hold_work: HoldWork,
+    short_scripts: ShortScripts,
     cursors: Cursors,
     waiters: Waiters,
     holds: Holds,
@@ -261,6 +270,8 @@ pub struct ShardCore {
     rings: Rings,
     snapshot_readers: SnapshotReaders,
     journal: ChangeQueue,
+    /// See [`Copies::hasten_commit_notices`](crate::journal::Copies::hasten_commit_notices).
+    hastens_commit_notices: bool,
 
     // Copies and memory.
     scans: Scans,
@@ -304,6 +315,7 @@ impl ShardCore {
             sweep_at: Instant::ZERO,
             turns: Turns::default(),
             hold_work: HoldWork::default(),
+            short_scripts: ShortScripts::default(),
             cursors: Cursors::new(seed ^ 0x5ca9).within(memory_bytes),
             waiters: Waiters::default(),
             holds: Holds::default(),
@@ -313,6 +325,7 @@ impl ShardCore {
             rings: Rings::default(),
             snapshot_readers: SnapshotReaders::default(),
             journal: ChangeQueue::default(),
+            hastens_commit_notices: false,
             scans: Scans::new(options.filling_bytes_max, options.moving_bytes_per_second),
             unresponsive: Unresponsive::default(),
             verifier: Verifier::new(seed),

@@ -5,6 +5,7 @@
 
 use std::hint::black_box;
 use std::sync::Arc;
+use std::time::Duration;
 
 use jumpgate_types::api::{Error, Key};
 use jumpgate_types::base::rule::{Rule, is_enforced};
@@ -78,10 +79,10 @@ impl ShardCore {
             to_empty = room.to_empty;
         }
         let replica = &mut self.replicas[index];
-        replica.set_level(self.context.view.level);
         replica.collect_garbage();
         let reply_bytes = replica.waiting_reply_bytes();
         let changes = replica.change(|replica| {
+            replica.set_level(self.context.view.level);
             act(replica, &mut out);
             if !to_empty.is_empty() {
                 replica.empty_learners(now, to_empty, &mut out);
@@ -200,7 +201,7 @@ impl ShardCore {
     /// The options of this shard's replicas; `None` without a cluster.
     pub(super) fn replica_options(&self) -> Option<Arc<ReplicaOptions>> {
         let settings = self.context.view.settings?;
-        let options = ReplicaOptions {
+        let mut options = ReplicaOptions {
             tail_effects_max: self.context.options.tail_effects_max,
             large_table_bytes: LARGE_TABLE_WINDOWS.saturating_mul(self.context.options.filling_bytes_max as usize),
             min_copies: settings.min_copies,
@@ -214,6 +215,9 @@ impl ShardCore {
             },
             ..ReplicaOptions::new(self.context.view.me)
         };
+        if self.hastens_commit_notices {
+            options.commit_notice_after = Duration::ZERO;
+        }
         #[cfg(any(test, feature = "sim"))]
         let options = if self.has_tiny_steps { options.with_tiny_steps() } else { options };
         Some(Arc::new(options))
@@ -238,6 +242,9 @@ impl ShardCore {
     /// registered for one of its members. A record that [can wait](can_wait) leaves its replica stale for now.
     pub(super) fn update_records(&mut self, now: Instant, before: &View) {
         let view = Arc::clone(&self.context.view);
+        if before.level != view.level {
+            (0..self.replicas.len()).for_each(|index| self.change_size(index, |replica| replica.set_level(view.level)));
+        }
         let wanted = view.settings.map_or(0, |settings| usize::from(settings.replicas));
         let slots = 0..before.registered.len().max(view.registered.len());
         let slots = slots.map(|index| Slot(index as u8));
@@ -267,6 +274,12 @@ impl ShardCore {
                 self.tell_record(now, partition);
             }
         }
+    }
+
+    /// Calls `act`, which changes no more than the table of the replica at `index`, and counts the table's new size.
+    pub(super) fn change_size(&mut self, index: usize, act: impl FnOnce(&mut Replica)) {
+        let changes = self.replicas[index].change(act);
+        self.replicas.count_growth(&changes);
     }
 
     /// Gives some of the stale replicas their records.

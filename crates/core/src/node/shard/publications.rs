@@ -8,7 +8,7 @@ use std::ops::Bound;
 #[cfg(feature = "sim")]
 use jumpgate_types::base::rule::is_enforced;
 use jumpgate_types::base::rule::{Rule, requires};
-use jumpgate_types::base::{Blob, Instant, Level, NodeId, PartitionId, RequestId, Seq, ShardId, Slot, Version};
+use jumpgate_types::base::{Blob, Feature, Instant, NodeId, PartitionId, RequestId, Seq, ShardId, Slot, Version};
 use jumpgate_types::redis::{Coverage, Delivery, TopicCount, TopicKind};
 
 use super::context::Context;
@@ -177,7 +177,7 @@ impl Publications {
     /// Renews the subscription at all nodes that are up, or ends it if it isn't needed any more or has stalled.
     pub(super) fn renew(&mut self, now: Instant, context: &Context, outbox: &mut Outbox) {
         let Some(id) = self.listener.follower.id() else { return };
-        if !self.listener.is_wanted(now) || context.view.level < Level::THIRD {
+        if !self.listener.is_wanted(now) || !context.view.level.has(Feature::PubSub) {
             self.listener.follower.end();
             let last = if self.listener.is_wanted(now) { Delivery::Cut } else { Delivery::Live(Coverage::Nothing) };
             return outbox.push(ShardOutput::Delivery(last));
@@ -270,7 +270,7 @@ fn send(messages: Vec<Addressed>, outbox: &mut Outbox) {
 
 /// Tells all shards of all nodes that are up how many subscribers this node has.
 fn send_reports(reports: Vec<TopicReport>, context: &Context, outbox: &mut Outbox) {
-    if context.view.level >= Level::THIRD {
+    if context.view.level.has(Feature::PubSub) {
         reports
             .into_iter()
             .for_each(|report| outbox.broadcast(&context.view, context.view.up, NodeMessage::Topics(report)));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use jumpgate_types::api::{Consistency, Error, Operation, Request, Response, Value};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
-use jumpgate_types::base::{Epoch, Instant, Level, NodeId, PartitionId, RequestId, ShardId, Slot, SlotSet, limits};
+use jumpgate_types::base::{Epoch, Feature, Instant, NodeId, PartitionId, RequestId, ShardId, Slot, SlotSet, limits};
 use jumpgate_types::codec::encoded_bytes;
 use jumpgate_types::codec::frame::MESSAGE_BYTES_MAX;
 use jumpgate_types::redis::Attempt;
@@ -216,7 +216,7 @@ impl ShardCore {
         request.timeout_ms = u32::try_from(theirs.as_millis()).unwrap_or(u32::MAX).max(1);
         let forward = Box::new(Forward { id, hops: work.hops + 1, epoch, request });
         let view = &self.context.view;
-        let of_peer = || view.clocks.of_peer(now, to.slot).filter(|_| view.level >= Level::SECOND);
+        let of_peer = || view.clocks.of_peer(now, to.slot).filter(|_| view.level.has(Feature::ForwardTimestamps));
         let at = if to == view.me { Some(now) } else { of_peer() };
         let message = match at {
             Some(Instant(at)) => ShardMessage::Asked { at, forward },

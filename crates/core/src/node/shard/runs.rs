@@ -3,14 +3,17 @@
 //!
 //! ```text
 //! run ─┬─ only reads ─▶ a draft on committed data ─▶ answered in the call
-//!      ├─ short ──────▶ a draft ─────────────────────────────────────────────▶ ordered, and answered when committed
-//!      └─ a script, or too long ─▶ Turn ─▶ another thread makes the draft ─▶ handle_turn_end ─┘
-//!                                                    └─▶ handle_turn_query, for each key
+//!      ├─ short ──────▶ a draft ────────────────────────────────────▶ ordered, and answered when committed
+//!      └─ too long ───▶ Turn ─▶ another thread makes the draft ─▶ handle_turn_end ─┘
+//!                                         └─▶ handle_turn_query, for each key
 //! ```
+//!
+//! Scripts can be [short](super::short_scripts), too.
 //!
 //! During a turn, the partition's other writes [wait](super::write_queues). Reads, acks and other partitions go on.
 //! A turn that takes too long, or outlasts its epoch, is dropped and has changed nothing.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,31 +25,32 @@ use jumpgate_commands::args::Args;
 use jumpgate_commands::edit::Record;
 use jumpgate_commands::internal::{hold_renewal, memory_use};
 use jumpgate_commands::packed::Packing;
+use jumpgate_commands::renames::Renames;
 use jumpgate_commands::run::{self, Outcome};
+use jumpgate_commands::script::Interpreter;
 use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query, ValueSize};
 use jumpgate_types::api::cause::Cause;
 use jumpgate_types::api::{CollectionId, Error, Idempotency, Key, KeySpace, Operation, Response};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
-use jumpgate_types::base::{Epoch, Instant, Level, Options, PartitionId, RequestId, limits};
+use jumpgate_types::base::{Epoch, Feature, Instant, Options, PartitionId, RequestId, limits};
 use jumpgate_types::redis::{Attempt, Failure, Run, RunReplies, Step};
 
 use super::context::Context;
 use super::cursors::Cursors;
 use super::field_expiry::removes_fields;
+use super::hold_work::HOLD_WORK_MAX;
 use super::in_flight::{Work, blocking_step};
 use super::memory::Admission;
 use super::memory_refusals::has_refusal;
 use super::outbox::Outbox;
 use super::pace;
+use super::short_scripts::{SCRIPT_BYTES_MAX, ShortInterpreter};
 use super::turn_time::{CLOCK_FACTOR, COMMAND_TIME_MAX, Overruns, SHORT_SCRIPT_TIME, with_keys};
 use super::{ShardCore, ShardOutput};
 use crate::node::feed::Audience;
 use crate::placement::KeyPlaces;
 use crate::replica::{DraftedRun, ReadView, Reads, Replica, RunClock};
 
-/// The most work that runs may do while the shard's lock is held once: a few milliseconds. The unit is one search for a
-/// key. Runs beyond this limit are executed in turns.
-pub const HOLD_WORK_MAX: usize = 4096;
 /// Copying this many bytes counts as one unit of work.
 const BYTES_PER_WORK: usize = 1024;
 /// The same without a quorum. There are no turns then, and a string of 8 MiB must be readable even if it is in pieces.
@@ -107,40 +111,6 @@ impl Turn {
     }
 }
 
-/// The work that the shard has done during the current hold of its lock, in the unit of [`HOLD_WORK_MAX`].
-#[derive(Debug, Default)]
-pub(super) struct HoldWork {
-    done: usize,
-    /// The work of the earlier holds in this [round](super::write_queues).
-    earlier: usize,
-    /// The most work during any earlier hold.
-    #[cfg(any(test, feature = "sim"))]
-    peak: usize,
-}
-
-impl HoldWork {
-    /// Begins to count for a new hold of the lock.
-    pub(super) fn reset(&mut self) {
-        #[cfg(any(test, feature = "sim"))]
-        {
-            self.peak = self.peak.max(self.done);
-        }
-        self.earlier = self.earlier.saturating_add(std::mem::take(&mut self.done));
-    }
-
-    pub(super) const fn begin_round(&mut self) {
-        self.earlier = 0;
-    }
-
-    pub(super) const fn in_round(&self) -> usize {
-        self.earlier.saturating_add(self.done)
-    }
-
-    pub(super) const fn add(&mut self, work: usize) {
-        self.done += work;
-    }
-}
-
 /// The turns of a shard's partitions.
 #[derive(Debug, Default)]
 pub(super) struct Turns {
@@ -182,7 +152,7 @@ impl Turns {
     fn time_for(&self, now: Instant, partition: PartitionId, run: &Run, context: &Context) -> Duration {
         match begins_with_script(run) {
             // Below level 4, queued writers give up after 1.5 s, so scripts get less time.
-            true if context.view.level < Level::FOURTH => SHORT_SCRIPT_TIME,
+            true if !context.view.level.has(Feature::LongScripts) => SHORT_SCRIPT_TIME,
             true => self.overruns.script_time(now, partition, context.options.script_time_max),
             false => COMMAND_TIME_MAX,
         }
@@ -232,6 +202,21 @@ impl ShardCore {
     pub fn handle_time_of_day(&mut self, now: Instant, unix_micros: u64) {
         self.context.set_time_of_day(now, unix_micros);
         self.correct_loaded_deadlines(now);
+    }
+
+    /// Lets short scripts run under the shard's lock. Without an interpreter, every script takes a turn.
+    pub fn set_interpreter(&mut self, interpreter: Box<dyn ShortInterpreter>) {
+        self.short_scripts.interpreter = Some(interpreter);
+    }
+
+    /// Sets the names by which those scripts call commands.
+    pub fn set_renames(&mut self, renames: Arc<Renames>) {
+        self.short_scripts.renames = Some(renames);
+    }
+
+    /// Frees the interpreter's memory if it has run no script for a while.
+    pub fn forget_idle_scripts(&mut self, now: Instant) {
+        self.short_scripts.forget_if_idle(now);
     }
 
     /// The work since [`Self::catch_up_with`], for drafts and for applying effects. The unit is one search for a key.
@@ -307,7 +292,7 @@ impl ShardCore {
         let mut reads = Reads::new(clock, ReadView::Ordered).noting_keys(self.context.evicts_any);
         let mut outcome = match attempt {
             Attempt::LookUp => Ok(Outcome::default()),
-            _ if work.has_script() => Err(Halt::TooLong),
+            _ if work.has_script() => self.draft_with_scripts(partition, &run, environment, &mut reads),
             _ => self.draft(partition, &run, environment, &mut reads),
         };
         match &mut outcome {
@@ -435,13 +420,14 @@ impl ShardCore {
     ) -> Environment {
         let Options { value_bytes_max, string_bytes_max, .. } = *self.context.options;
         let is_read = attempt.is_read();
-        let packs = self.context.view.level >= Level::FOURTH;
+        let has_long_strings = self.context.view.level.has(Feature::LongStrings);
+        let packs = self.context.view.level.has(Feature::PackedRuns);
         Environment {
             level: self.context.view.level,
             unix_micros: clock.unix_micros,
             random: self.cursors.random_bits(),
             value_bytes_max,
-            string_bytes_max: if packs { string_bytes_max } else { value_bytes_max },
+            string_bytes_max: if has_long_strings { string_bytes_max } else { value_bytes_max },
             packing: packs.then(|| self.packing()),
             key_bytes_max: self.context.options.key_bytes_max,
             run_bytes_max: if packs { limits::PACKED_RUN_BYTES_MAX } else { limits::RUN_CHANGES_BYTES_MAX },
@@ -462,8 +448,36 @@ impl ShardCore {
     }
 
     /// Executes `run` on a draft, under the lock. Fails with [`Halt::TooLong`] if this hold of the lock has too little
-    /// work left.
+    /// work left, or if the run begins with a script.
     pub(super) fn draft(
+        &mut self,
+        partition: PartitionId,
+        run: &Run,
+        environment: Environment,
+        reads: &mut Reads,
+    ) -> Result<Outcome, Halt> {
+        self.make_draft::<false>(partition, run, environment, reads)
+    }
+
+    /// Like [`Self::draft`], but also runs scripts if they are short.
+    fn draft_with_scripts(
+        &mut self,
+        partition: PartitionId,
+        run: &Run,
+        environment: Environment,
+        reads: &mut Reads,
+    ) -> Result<Outcome, Halt> {
+        if !self.short_scripts.admits(reads.clock.now, run, self.hold_work.done) {
+            return Err(Halt::TooLong);
+        }
+        let environment = Environment { script_bytes_max: SCRIPT_BYTES_MAX, ..environment };
+        let outcome = self.make_draft::<true>(partition, run, environment, reads)?;
+        // A turn executes all steps. Ordering only the first ones would cost the client another round trip.
+        if outcome.has_halted { Err(Halt::TooLong) } else { Ok(outcome) }
+    }
+
+    #[inline]
+    fn make_draft<const RUNS_SCRIPTS: bool>(
         &mut self,
         partition: PartitionId,
         run: &Run,
@@ -476,15 +490,20 @@ impl ShardCore {
         if PREFETCHED_STEPS.start <= run.steps.len() {
             prefetch(replica, run);
         }
+        let hold_work = Cell::from_mut(&mut self.hold_work.done);
+        let (mut scripts, renames) =
+            if RUNS_SCRIPTS { self.short_scripts.for_run(reads.clock.now, hold_work) } else { (None, None) };
         let mut source = UnderLock {
             replica,
             cursors: &mut self.cursors,
             audience: self.publications.audience(),
             reads,
             places,
-            hold_work: &mut self.hold_work.done,
+            renames,
+            hold_work,
         };
-        let outcome = run::execute(run, environment, &mut source, None);
+        let interpreter = scripts.as_mut().map(|scripts| scripts as &mut dyn Interpreter);
+        let outcome = run::execute(run, environment, &mut source, interpreter);
         self.cursors.share(partition, &self.context, &mut self.outbox);
         outcome
     }
@@ -693,6 +712,7 @@ fn answer(
             reads.work += work;
             Ok(found)
         }
+        Query::Topics { kind, start, count } => Ok(Found::Topics(audience.page(kind, start.as_ref(), count, None))),
         query => replica.query(&query, reads).map_err(|_| damaged(replica)),
     }
 }
@@ -704,7 +724,9 @@ struct UnderLock<'a> {
     audience: &'a Audience,
     reads: &'a mut Reads,
     places: &'a KeyPlaces,
-    hold_work: &'a mut usize,
+    renames: Option<&'a Renames>,
+    /// A script's interpreter adds to it, too.
+    hold_work: &'a Cell<usize>,
 }
 
 impl DraftSource for UnderLock<'_> {
@@ -712,15 +734,19 @@ impl DraftSource for UnderLock<'_> {
         check_place(self.places, self.replica.partition(), key)
     }
 
+    fn renames(&self) -> Option<&Renames> {
+        self.renames
+    }
+
     fn ask(&mut self, query: Query) -> Result<Found, Halt> {
         let found = answer(self.replica, self.cursors, self.audience, self.reads, query)?;
-        *self.hold_work += std::mem::take(&mut self.reads.work);
+        self.hold_work.set(self.hold_work.get() + std::mem::take(&mut self.reads.work));
         self.spend(0, 0).map(|()| found)
     }
 
     fn read(&mut self, key: &Key) -> Result<Option<Record>, Halt> {
         let record = self.replica.record_for_draft(key, self.reads).map_err(|_| damaged(self.replica));
-        *self.hold_work += std::mem::take(&mut self.reads.work);
+        self.hold_work.set(self.hold_work.get() + std::mem::take(&mut self.reads.work));
         record
     }
 
@@ -734,16 +760,16 @@ impl DraftSource for UnderLock<'_> {
 
     fn spend(&mut self, work: usize, bytes: usize) -> Result<(), Halt> {
         let for_bytes = if self.reads.is_degraded() { bytes / DEGRADED_BYTES_PER_WORK } else { bytes / BYTES_PER_WORK };
-        let all = self.hold_work.saturating_add(work).saturating_add(for_bytes);
+        let all = self.hold_work.get().saturating_add(work).saturating_add(for_bytes);
         if !requires(Rule::HoldsAreBounded, all <= HOLD_WORK_MAX) {
             return Err(Halt::TooLong);
         }
-        *self.hold_work = all;
+        self.hold_work.set(all);
         Ok(())
     }
 
     fn work_left(&self) -> usize {
-        if is_enforced(Rule::HoldsAreBounded) { HOLD_WORK_MAX.saturating_sub(*self.hold_work) } else { usize::MAX }
+        if is_enforced(Rule::HoldsAreBounded) { HOLD_WORK_MAX.saturating_sub(self.hold_work.get()) } else { usize::MAX }
     }
 
     fn should_yield(&mut self) -> bool {

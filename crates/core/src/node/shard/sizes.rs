@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use jumpgate_types::base::rule::{Rule, is_enforced};
-use jumpgate_types::base::{Instant, Level, PartitionId};
+use jumpgate_types::base::{Feature, Instant, PartitionId};
 
 use super::context::Context;
 use super::outbox::Outbox;
@@ -50,7 +50,7 @@ impl Sizes {
 
     /// When [`Self::tell`] is due.
     pub(super) fn due_at(&self, context: &Context, replicas: &Replicas) -> Instant {
-        if context.view.level < Level::FIFTH || replicas.led().is_empty() {
+        if !context.view.level.has(Feature::MemoryBudget) || replicas.led().is_empty() {
             return Instant::FAR;
         }
         let has_news = replicas.table_bytes().abs_diff(self.told_bytes) > self.news_bytes;

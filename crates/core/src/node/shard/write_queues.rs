@@ -17,9 +17,10 @@ use jumpgate_types::base::{Instant, PartitionId};
 use jumpgate_types::redis::Attempt;
 
 use super::ShardCore;
+use super::hold_work::HOLD_WORK_MAX;
 use super::in_flight::{Origin, Work};
 use super::memory::stored_bytes;
-use super::runs::{HOLD_WORK_MAX, LONG_AFTER, kept_busy};
+use super::runs::{LONG_AFTER, kept_busy};
 use crate::replica::Replica;
 
 /// Under one hold of the lock, queued writes are begun until their keys and the hold's work add up to this.

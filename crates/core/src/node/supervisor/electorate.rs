@@ -8,18 +8,18 @@
 use std::collections::BTreeSet;
 
 use jumpgate_types::base::rule::{Rule, requires};
-use jumpgate_types::base::{Instant, Level, NodeId, SlotSet};
+use jumpgate_types::base::{Feature, Instant, NodeId, SlotSet};
 
 use super::{Supervisor, propose};
 use crate::control::{Command, ControlState, Electorate, Promise};
-use crate::founding::{Holders, Standing};
 use crate::raft::Raft;
+use crate::recovery::founding::{Promises, Standing};
 
 impl Supervisor {
     /// Proposes the next step of the electorate, if one is due.
     pub(super) fn steer_electorate(&mut self, now: Instant, raft: &mut Raft, state: &ControlState) {
         let is_busy = self.is_promise_pending(state) || raft.membership().is_joint();
-        if state.settings().is_none() || state.level() < Level::FIFTH || is_busy {
+        if state.settings().is_none() || !state.level().has(Feature::Promises) || is_busy {
             return;
         }
         let Some((from, to)) = self.next_electorate(now, raft, state) else { return };
@@ -88,7 +88,7 @@ impl Supervisor {
             return state.promise().electorate;
         }
         let voters = &raft.membership().voters;
-        let newest = Holders::among(voters.iter().filter_map(|voter| Some((*voter, self.standings.of(*voter)?))));
+        let newest = Promises::among(voters.iter().filter_map(|voter| Some((*voter, self.standings.of(*voter)?))));
         Some(newest.electorate).filter(|electorate| electorate.slots() == slots_of(voters)).unwrap_or_default()
     }
 

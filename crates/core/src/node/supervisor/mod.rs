@@ -2,7 +2,7 @@
 //!
 //! | it sees | it proposes |
 //! |---|---|
-//! | a cluster that isn't founded yet | `RaiseLevel`, `SetLayout` if the founders have one, and the first command, as [`crate::founding`] decides |
+//! | a cluster that isn't founded yet | `RaiseLevel`, `SetLayout` if the founders have one, and the first command, as [`crate::recovery::founding`] decides |
 //! | a node silent for `down`, or with workers that hung for three times as long; its lease has ended | `NodeDown`: one entry, however many partitions it led |
 //! | a node that answers heartbeats but confirms no log entries | `NodeDown` |
 //! | a node that gets little CPU time while most get enough | `NodeDown`, if other nodes have all its data |
@@ -39,7 +39,7 @@ use std::time::Duration;
 use admission::{FailureHistory, ReplacedProcesses, SecondProcesses};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
 use jumpgate_types::base::{
-    Blob, Epoch, InSyncChange, Instant, Level, LogIndex, NodeId, Options, PartitionId, Slot, SlotSet, Term,
+    Blob, Epoch, Feature, InSyncChange, Instant, Level, LogIndex, NodeId, Options, PartitionId, Slot, SlotSet, Term,
 };
 use jumpgate_types::codec;
 pub(super) use upgrade::Upgrade;
@@ -49,13 +49,13 @@ use super::health::measurements::Measurements;
 use super::health::streams::Streams;
 use super::health::{Evidence, Tolerated, acked_lately};
 use super::layout_reports::LayoutReports;
-use super::releases::Releases;
-use crate::control::{Command, ControlState, LeaseGranter};
-use crate::founding::{Decision, FirstLeader, Founder, Founders, Standings, is_placeholder};
+use crate::control::Releases;
+use crate::control::{Command, ControlState, Force, LeaseGranter};
 use crate::journal::JournalReport;
 use crate::keep::Report;
 use crate::placement::Layout;
 use crate::raft::Raft;
+use crate::recovery::founding::{Decision, FirstLeader, Founder, Founders, Standings, is_placeholder};
 
 /// The most changes of in-sync sets in one entry. A returning node causes a change for most partitions.
 const CHANGES_PER_ENTRY: usize = 512;
@@ -343,9 +343,15 @@ impl Supervisor {
     }
 
     /// Takes a founder's report about its files. Only a leader keeps it.
-    pub(super) fn handle_report(&mut self, from: NodeId, kept: Report, journal: Option<JournalReport>) {
+    pub(super) fn handle_report(
+        &mut self,
+        from: NodeId,
+        kept: Report,
+        journal: Option<JournalReport>,
+        force: Option<Force>,
+    ) {
         if self.leadership.is_some() {
-            self.first_leader.handle_report(from, kept, journal);
+            self.first_leader.handle_report(from, kept, journal, force);
         }
     }
 
@@ -399,26 +405,28 @@ impl Supervisor {
         }
         let founders = self.founders(now, raft, state, options);
         let Some(common) = founders.common_level(options) else { return };
-        let is_first_level = state.level() == Level::FIRST && leadership.raised_to.is_none();
+        let is_first_level = !state.level().has(Feature::KeptFiles) && leadership.raised_to.is_none();
         let has_files = !self.first_leader.with_files(&founders).is_empty();
         // Level 2 keeps release 0.1.0 out. As the next leader, it would ignore the files and found an empty cluster.
-        if is_first_level && has_files && self.all_know_level(raft, options, Level::SECOND) {
-            self.raise_level(now, raft, Level::SECOND);
+        if is_first_level && has_files && self.all_know_level(raft, options, Feature::KeptFiles.level()) {
+            self.raise_level(now, raft, Feature::KeptFiles.level());
         }
         let raised_to = self.leadership.as_ref().and_then(|leadership| leadership.raised_to);
-        let (level, command) = match self.first_leader.decide(now, &founders, common, raised_to, options) {
+        let (level, force, command) = match self.first_leader.decide(now, &founders, common, raised_to, options) {
             Decision::Wait { news } => return self.events.extend(news.map(ControlEvent::Kept)),
-            Decision::Propose { level, command } => (level, command),
+            Decision::Propose { level, force, command } => (level, force, command),
             Decision::Promise(promise) => {
-                if state.level() >= Level::FIFTH || self.raise_level(now, raft, Level::FIFTH).is_some() {
+                if state.level().has(Feature::Promises)
+                    || self.raise_level(now, raft, Feature::Promises.level()).is_some()
+                {
                     self.propose_promise(now, raft, promise);
                 }
                 return;
             }
         };
         let has_data = !matches!(command, Command::Found { .. });
-        let has_layouts = [level, raised_to, Some(state.level())].into_iter().max() >= Some(Some(Level::SIXTH));
-        let layout = match has_layouts {
+        let final_level = [level, raised_to].into_iter().flatten().fold(state.level(), Level::max);
+        let layout = match final_level.has(Feature::Layouts) {
             true => {
                 self.layouts.for_founding(founders.voters.iter().map(|founder| founder.node), raft.term(), has_data)
             }
@@ -431,6 +439,10 @@ impl Supervisor {
         }
         // The layout comes before the founding, too, so that no copy is placed without it.
         if layout != **state.layout() && propose(now, raft, &Command::SetLayout(layout)).is_none() {
+            return;
+        }
+        let records_force = final_level.has(Feature::Succession) && force != state.force();
+        if records_force && propose(now, raft, &Command::SetForce(force)).is_none() {
             return;
         }
         let founding = propose(now, raft, &command);

@@ -13,9 +13,9 @@ use jumpgate_types::base::{Instant, Level, LogIndex, NodeId, Options, Slot};
 
 use super::{Supervisor, propose};
 use crate::control::{Command, ControlState};
-use crate::founding::is_placeholder;
 use crate::node::ControlEvent;
 use crate::raft::Raft;
+use crate::recovery::founding::is_placeholder;
 
 /// A process that wants to join also announces its levels. If they don't arrive within this time, it counts as release
 /// 0.1.0.

@@ -4,7 +4,7 @@
 //! While a proposal is undecided, commits need the copies of both sets, because either may be in force.
 
 use jumpgate_types::base::rule::{Rule, forbids};
-use jumpgate_types::base::{Instant, Level, PartitionRecord, Slot, SlotSet};
+use jumpgate_types::base::{Feature, Instant, PartitionRecord, Slot, SlotSet};
 
 use super::{Primary, PrimaryState};
 use crate::replica::peer_copies::{PeerCopy, ScanPermit, ScanWaits, StreamContext};
@@ -65,7 +65,8 @@ impl Replica {
         // An expelled copy doesn't count towards `min_copies`, and filling it may take minutes. If writes are refused
         // for lack of copies and it answers again, propose an empty change: any change without an expulsion makes it a
         // counting learner.
-        let is_short = context.level >= Level::THIRD && record.copies() < usize::from(context.options.min_copies);
+        let is_short = context.level.has(Feature::ExpelledCopiesReturn)
+            && record.copies() < usize::from(context.options.min_copies);
         let answers_again = |(slot, member): &(Slot, PeerCopy)| {
             let is_current = member.stands_under(record.change) && member.matched >= context.tail.last().seq;
             member.is_filled() && is_current && !record.counting.contains(*slot)

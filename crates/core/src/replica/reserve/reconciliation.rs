@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jumpgate_types::api::Key;
 use jumpgate_types::base::rule::{Rule, forbids};
-use jumpgate_types::base::{Epoch, Instant, Level, NodeId, Seq, Slot, SlotSet, Version};
+use jumpgate_types::base::{Epoch, Feature, Instant, Level, NodeId, Seq, Slot, SlotSet, Version};
 
 use super::state::{Reserve, Uncommitted};
 use crate::replica::dedup::InDoubtWrites;
@@ -76,7 +76,7 @@ pub(in crate::replica) struct Newer {
 
 impl Reconciliation {
     pub(super) fn new(reserve: &Reserve, log: &EffectLog, level: Level) -> Self {
-        let compares = forbids(Rule::ReserveComparesHistories, level >= Level::THIRD);
+        let compares = forbids(Rule::ReserveComparesHistories, level.has(Feature::CopyHistories));
         Self {
             nodes: Vec::new(),
             history: reserve.newest_history(log),

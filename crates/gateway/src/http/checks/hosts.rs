@@ -2,7 +2,7 @@
 //!
 //! A web page can make a visitor's browser send requests to a gateway that only the browser reaches. Two headers that
 //! a page can't forge prevent that. `Host` still names the attacker's domain after DNS rebinding (421). `Origin`
-//! names the page that writes or watches (403). Programs send no `Origin`.
+//! names the page that writes or watches (403, unless `[gateway] origins` names it). Programs send no `Origin`.
 //!
 //! Health checks and metrics answer under any name, because monitoring uses addresses, container names, or no name.
 //!
@@ -12,9 +12,10 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use warp::http::header::{HOST, HeaderName, ORIGIN, UPGRADE};
-use warp::http::{Method, Request, Version};
+use warp::http::header::{HOST, HeaderName, HeaderValue, ORIGIN, UPGRADE};
+use warp::http::{Request, Version};
 
+use crate::http::cors::{Origins, preflight_method};
 use crate::http::paths::{EVENTS, is_monitoring, route_of};
 use crate::http::problem::Problem;
 
@@ -48,7 +49,7 @@ impl Hosts {
     }
 
     /// Checks target, `Host` and `Origin`.
-    pub(crate) fn check<B>(&self, request: &Request<B>) -> Result<(), Problem> {
+    pub(crate) fn check<B>(&self, request: &Request<B>, origins: &Origins) -> Result<(), Problem> {
         // `CONNECT host:port` has a target without a path. No route serves it, and warp's path filter panics on it.
         if request.uri().path_and_query().is_none() {
             return Err(Problem::bad_request("the request's target is not a path"));
@@ -74,7 +75,12 @@ impl Hosts {
         let Some(origin) = request.headers().get(ORIGIN) else {
             return Ok(());
         };
-        let may_change = !matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
+        if origins.admits(origin, request.uri().path()) {
+            return Ok(());
+        }
+        // A preflight gets the refusal of the request that it announces, because the browser never sends that one.
+        let method = preflight_method(request).map_or(request.method().as_str().as_bytes(), HeaderValue::as_bytes);
+        let may_change = !matches!(method, b"GET" | b"HEAD" | b"OPTIONS");
         let watches = request.headers().contains_key(UPGRADE) || route_of(request.uri().path()).starts_with(EVENTS);
         if !may_change && !watches {
             return Ok(());
@@ -119,7 +125,7 @@ fn host_of(authority: &str) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use warp::http::HeaderName;
+    use warp::http::{HeaderName, Method};
 
     use super::*;
 
@@ -129,7 +135,7 @@ mod tests {
         for (name, value) in headers {
             request = request.header(name, *value);
         }
-        match hosts.check(&request.body(()).expect("a request")) {
+        match hosts.check(&request.body(()).expect("a request"), &Origins::new(std::iter::empty())) {
             Ok(()) => 200,
             Err(problem) => problem.into_response(method).status().as_u16(),
         }

@@ -29,7 +29,7 @@ pub(super) fn admit<B>(
     if request.headers().contains_key(UNSUPPORTED_CODING) {
         return Err(Problem::unknown_coding());
     }
-    hosts.check(request)?;
+    hosts.check(request, &connection.origins)?;
     let (options, path) = (&connection.shared.options, request.uri().path());
     if connection.is_spare && !paths::is_monitoring(path) && !paths::is_for_operators(path) {
         options.traffic.connections_refused.add();

@@ -6,7 +6,7 @@ use warp::http::Method;
 use warp::http::header::{AUTHORIZATION, HeaderMap, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 
 use crate::access::Role;
-use crate::http::paths::{BATCH, FEED, is_posted_listing, route_of};
+use crate::http::paths::{BATCH, FEED, form_of_commands, is_posted_listing, route_of};
 use crate::http::problem::Problem;
 use crate::http::request::target::is_below;
 
@@ -16,12 +16,13 @@ pub(crate) const SUBPROTOCOL: &str = "jumpgate.feed";
 const SUBPROTOCOL_TOKEN: &str = "bearer.";
 const SCHEME: &str = "bearer ";
 
-/// The minimum role for a request. Handlers check keys. A batch needs `read` here, because each of its operations is
-/// checked by itself.
+/// The minimum role for a request. Handlers check keys. A batch and Redis commands need `read` here, because each
+/// operation is checked by itself.
 pub(crate) fn role_of(method: &Method, path: &str) -> Role {
     let reads = matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS)
         || route_of(path) == BATCH
-        || is_posted_listing(path);
+        || is_posted_listing(path)
+        || method == Method::POST && form_of_commands(path).is_some();
     if is_below("/v1/admin", path) {
         Role::Admin
     } else if reads {
@@ -73,6 +74,8 @@ mod tests {
             (Method::POST, "/v1/db/2/batch", Role::Read),
             (Method::POST, "/v1/db/2/list", Role::Read),
             (Method::POST, "/v1/search", Role::Read),
+            (Method::POST, "/v1/db/2/redis/pipeline", Role::Read),
+            (Method::POST, "/v1/kv/redis", Role::Write),
             (Method::POST, "/v1/db/2/kv/list", Role::Write),
             (Method::GET, "/v1/cluster", Role::Read),
             (Method::GET, "/v1/admin/transfer", Role::Admin),

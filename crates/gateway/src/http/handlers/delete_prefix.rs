@@ -20,7 +20,7 @@ use crate::http::request::call::Call;
 use crate::shared::{Arrival, GRACE, Shared, no_quorum, wait};
 
 /// The allowed parameters. Ignoring a misspelled one could delete more than was meant.
-const PARAMETERS: [&str; 4] = ["prefix", "limit", "cursor", "timeout"];
+const PARAMETERS: [&str; 5] = ["prefix", "limit", "cursor", "timeout", "sync"];
 /// Deletes under way at once.
 const DELETES_AT_ONCE: usize = 250;
 /// The most bytes of a key in a cursor. Only keys of databases are longer.
@@ -40,6 +40,7 @@ pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
     let after = cursor_of(scope, query)?;
     let timeout = call.timeout(&shared.options)?;
     call.redirect(shared)?;
+    shared.check_syncable(scope.space()).await?;
     let begun = Instant::now();
     let _charge = shared.pages.reserve_in(scope, limit, false, timeout).await?;
     let left = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
@@ -59,6 +60,7 @@ pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
         },
         complete => Some(page.items[complete - 1].key.clone()),
     };
+    shared.sync_what_was_read(scope.space(), call.arrival, timeout.saturating_sub(begun.elapsed())).await?;
     let is_over = progress.complete == page.items.len() && resume.is_none();
     // The cursor for "from the start". Many languages treat an empty string as no cursor, so the cursor is a NUL byte,
     // which sorts before every key with the prefix unless the prefix begins with NUL.

@@ -9,15 +9,20 @@ use std::time::Duration;
 
 use bytes::Buf;
 use futures_util::Stream;
+use futures_util::future::try_join_all;
 use jumpgate_commands::internal::listed_row_bytes;
 use jumpgate_types::api::json::to_base64;
 use jumpgate_types::api::key_usage::{BusiestKeys, BusyKey, KeyUsage, LargeKey, PrefixUsage, record_bytes};
-use jumpgate_types::api::{Item, NodeAnswer, NodeQuestion, Page, Unanswered, collection_length};
-use jumpgate_types::base::Blob;
+use jumpgate_types::api::{
+    Consistency, Item, Key, NodeAnswer, NodeQuestion, Operation, Page, Response, Unanswered, collection_length,
+};
+use jumpgate_types::base::{Blob, Level, expiry_size};
 use warp::http::Method;
 
+use super::file_guard::{READS_AT_ONCE, is_below_files};
 use super::list::{PageRequest, cursor_of, fetch_page, prefix_of, read_form};
 use crate::access::Role;
+use crate::files::Manifest;
 use crate::http::answers::{HandlerResult, ONLY_READ, json, other_method};
 use crate::http::problem::Problem;
 use crate::http::request::body::Body;
@@ -73,15 +78,37 @@ async fn measure_page(shared: &Shared, call: &Call, query: Query<'_>) -> Handler
     if page.degraded {
         return Err(Problem::not_ready("this node has no quorum"));
     }
+    let file_sizes = file_sizes(shared, &page, timeout).await?;
     call.confirm(shared)?;
-    json(&measure(&page))
+    json(&measure(&page, &file_sizes, shared.core.level()))
 }
 
-fn measure(page: &Page) -> KeyUsage {
+/// The sizes of the files whose manifests are in `page`. Their chunks have internal keys, which no page shows.
+async fn file_sizes(shared: &Shared, page: &Page, timeout: Duration) -> Result<BTreeMap<Key, u64>, Problem> {
+    let is_file = |item: &&Item| is_below_files(&item.key) && Manifest::has_type(item.content_type.as_ref());
+    let keys: Vec<Key> = page.items.iter().filter(is_file).map(|item| item.key.clone()).collect();
+    let mut sizes = BTreeMap::new();
+    for keys in keys.chunks(READS_AT_ONCE) {
+        let reads = keys.iter().map(|key| {
+            shared.submit(Operation::Get { key: key.clone(), consistency: Consistency::Linearizable }, timeout)
+        });
+        for (key, answer) in keys.iter().zip(try_join_all(reads).await?) {
+            if let Response::Value(value) = answer
+                && let Some(manifest) = Manifest::read(&value.bytes, value.content_type.as_ref())
+            {
+                sizes.insert(key.clone(), manifest.size);
+            }
+        }
+    }
+    Ok(sizes)
+}
+
+fn measure(page: &Page, file_sizes: &BTreeMap<Key, u64>, level: Level) -> KeyUsage {
     let mut usage = KeyUsage::default();
     usage.cursor = page.next_after.as_ref().map(|key| to_base64(key.as_bytes()));
     usage.keys = page.items.len() as u64;
-    let mut sizes: Vec<(&Item, u64)> = page.items.iter().map(|item| (item, memory_of(item))).collect();
+    let bytes_of = |item: &Item| memory_of(item, level) + file_sizes.get(&item.key).unwrap_or(&0);
+    let mut sizes: Vec<(&Item, u64)> = page.items.iter().map(|item| (item, bytes_of(item))).collect();
     let mut by_prefix: BTreeMap<&[u8], [u64; 2]> = BTreeMap::new();
     for (item, item_bytes) in &sizes {
         usage.bytes += item_bytes;
@@ -104,6 +131,7 @@ fn measure(page: &Page) -> KeyUsage {
     let large = |(item, bytes): (&Item, u64)| {
         let kind = item.collection();
         let length = kind.and(item.value.as_deref()).map(collection_length);
+        let length = length.or_else(|| file_sizes.get(&item.key).copied());
         LargeKey { key: shown(item.key.name()), bytes, kind, length }
     };
     usage.largest = sizes.into_iter().take(KeyUsage::LARGEST_MAX).map(large).collect();
@@ -111,8 +139,10 @@ fn measure(page: &Page) -> KeyUsage {
 }
 
 /// About what a node accounts for one copy of `item`.
-fn memory_of(item: &Item) -> u64 {
-    let record = record_bytes(item.key.as_bytes().len(), item.value_bytes as usize, item.expires_in_ms.is_some());
+fn memory_of(item: &Item, level: Level) -> u64 {
+    let key_bytes = item.key.as_bytes().len();
+    let expiry = if item.expires_in_ms.is_some() { expiry_size::added_bytes(level, key_bytes) } else { 0 };
+    let record = record_bytes(key_bytes, item.value_bytes as usize, false) + expiry;
     record as u64 + listed_row_bytes(item)
 }
 
@@ -183,7 +213,8 @@ mod tests {
         for page_keys in 1..=items.len() {
             let mut usage = KeyUsage::default();
             for items in items.chunks(page_keys) {
-                usage.add(measure(&Page { items: items.to_vec(), next_after: None, degraded: false }));
+                let page = Page { items: items.to_vec(), next_after: None, degraded: false };
+                usage.add(measure(&page, &BTreeMap::new(), Level::NEWEST));
             }
             let found: Vec<_> = usage.distinct_prefixes().into_iter().map(|found| (found.prefix, found.keys)).collect();
             let expected = [("celery-task-meta-", 30), ("rq:", 11), ("rq:job:", 10)];

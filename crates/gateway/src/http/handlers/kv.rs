@@ -6,7 +6,7 @@ use jumpgate_types::api::{self, Change, Consistency, Operation, PutMode, Returns
 use jumpgate_types::base::limits::TTL_MS_MAX;
 use warp::http::Method;
 
-use super::patch;
+use super::{file_guard, patch};
 use crate::access::Role;
 use crate::http::answers::content::{content_type_of, headers_to_store};
 use crate::http::answers::value::{unexpected, value_response};
@@ -70,8 +70,10 @@ pub(crate) async fn read(shared: &Shared, call: &Call) -> HandlerResult {
             }
             value_response(value, &call.method, call.unusual_headers(), &condition)
         }
-        api::Response::NotFound if consistency == Consistency::Stale => Err(Problem::no_such_key_stale()),
-        api::Response::NotFound => Err(Problem::no_such_key()),
+        api::Response::NotFound if consistency == Consistency::Stale => {
+            Err(Problem::no_such_key_stale().naming_other_space(call.scope()))
+        }
+        api::Response::NotFound => Err(Problem::no_such_key().naming_other_space(call.scope())),
         api::Response::NotFoundDegraded => Err(Problem::no_such_key_degraded()),
         other => Err(unexpected(&other)),
     }
@@ -92,7 +94,7 @@ where
             _ => return Err(ttl_too_long()),
         },
     };
-    let timeout = call.timeout(&shared.options)?;
+    let mut timeout = call.timeout(&shared.options)?;
     let precondition = preconditions(call.unusual_headers())?;
     let content_type = match call.unusual_headers().is_empty() {
         true => content_type_of(&call.headers)?,
@@ -107,6 +109,7 @@ where
     } else {
         returns(shared, call.unusual_headers(), Returns::Before)?
     };
+    let may_be_file = file_guard::is_below_files(&key);
     let operation = if returns == Returns::Nothing {
         Operation::Put { key, value, content_type, ttl_ms, mode, precondition }
     } else {
@@ -114,6 +117,10 @@ where
         Operation::Change { key, change, precondition, returns }
     };
     let idempotency = idempotency_of(&call.headers, &operation)?;
+    if may_be_file {
+        // Boxed to keep the future of other writes small.
+        timeout = Box::pin(file_guard::check(shared, &operation, timeout)).await?;
+    }
     write::answer(shared, shared.submit_write(operation, idempotency, call.arrival, timeout).await?, returns)
 }
 

@@ -5,7 +5,7 @@ use futures_util::future::join;
 use jumpgate_types::api::advice::{self, Damage};
 use jumpgate_types::api::json::{Keyed, to_base64};
 use jumpgate_types::api::{CensusScope, ClusterStatus, Database, FullStatus, Key, KeySpace, Location, TrafficStatus};
-use jumpgate_types::base::Level;
+use jumpgate_types::base::{Feature, Level};
 use serde::Serialize;
 use warp::http::Method;
 use warp::http::header::{ALLOW, HeaderValue};
@@ -35,7 +35,7 @@ pub(crate) const KEYS: &str = "/v1/cluster/keys";
 
 const LIMITS: &str = "/v1/limits";
 
-/// Whether this node has all its copies. A rolling restart waits for this before the next node.
+/// Whether this node has all its copies, also in its journal. A rolling restart waits for this before the next node.
 const FILLED: &str = "/readyz/copies";
 
 /// The route that locates a key, below the root of any scope.
@@ -125,6 +125,7 @@ fn limits(shared: &Shared, call: &Call) -> HandlerResult {
         "value_bytes": shared.options.value_bytes_max,
         "string_bytes": shared.string_bytes_max(),
         "may_write": access.may_write,
+        "may_flush": access.may_flush,
         "databases": call.grant().reach().databases(),
         "prefixes_base64": Vec::from_iter(access.prefixes.iter().map(|prefix| to_base64(prefix))),
         "memory": shared.settings.get().memory.clone().map(|memory| memory.at_level(shared.core.level(), in_force)),
@@ -148,6 +149,7 @@ async fn cluster(shared: &Shared, grant: &Grant) -> HandlerResult {
     status.database_settings = configured.map(|database| database_metrics::settings_of(shared, database)).collect();
     status.redis_ports = clients::ports(shared);
     status.layout = layout;
+    status.rivals = shared.core.rivals();
     json(&ClusterJson {
         advice: advice::lines(&status),
         status,
@@ -162,7 +164,7 @@ fn damage(shared: &Shared, status: &ClusterStatus) -> Option<Damage> {
         return None;
     }
     let locate = |database: Database| Some((database.number(), shared.core.locate(&Key::all_of(database))?));
-    let databases = Database::all().filter(|_| Level(status.level) >= Level::THIRD).filter_map(locate);
+    let databases = Database::all().filter(|_| Level(status.level).has(Feature::Databases)).filter_map(locate);
     Damage::of(status, &shared.core.partition_map(), databases)
 }
 
@@ -193,7 +195,7 @@ fn health_check(shared: &Shared, path: &str) -> HandlerResult {
         "/healthz" => health_answer(shared.core.health().alive, "this node makes no progress"),
         "/readyz" => health_answer(shared.core.health().ready, "this node can't serve yet")
             .map_err(|problem| shared.core.kept().waiting.map_or(problem, Problem::not_ready_because)),
-        FILLED => health_answer(shared.core.is_filled(), "this node doesn't have all of its copies yet"),
+        FILLED => health_answer(shared.core.is_filled(), why_not_filled(shared)),
         "/servez" => health_answer(shared.core.serves_reads(), "this node can't answer reads yet"),
         _ => health_answer(
             shared.core.health().leader,
@@ -233,6 +235,14 @@ pub(crate) fn locate(shared: &Shared, call: &Call) -> HandlerResult {
         || Err(Problem::not_ready("this node knows no cluster yet")),
         |location| json(&Keyed::location(&key, location)),
     )
+}
+
+fn why_not_filled(shared: &Shared) -> &'static str {
+    if shared.core.health().ready && !shared.core.journal().awaited_disks.is_empty() {
+        "this node's journal doesn't have all of its copies yet; `jumpgate status` says how far the disks are"
+    } else {
+        "this node doesn't have all of its copies yet"
+    }
 }
 
 fn health_answer(is_healthy: bool, otherwise: &'static str) -> HandlerResult {

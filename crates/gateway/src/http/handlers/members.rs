@@ -66,7 +66,7 @@ async fn page(shared: &Shared, call: &Call, key: Key, query: Query<'_>) -> Handl
     let page = match internal::page_answer(reply)? {
         PageAnswer::Page(page) => page,
         PageAnswer::Missing if replies.degraded => return Err(Problem::no_such_key_degraded()),
-        PageAnswer::Missing => return Err(Problem::no_such_key()),
+        PageAnswer::Missing => return Err(Problem::no_such_key().naming_other_space(call.scope())),
         PageAnswer::String => return Err(Problem::holds_string(&key)),
         PageAnswer::Replaced => return Err(Problem::replaced()),
     };

@@ -16,12 +16,15 @@
 //! | `/v1/functions` | `functions` |
 //! | `/v1/backup/part`, `/v1/backup/done` | `backup` |
 //! | `/v1/batch` | `batch` |
+//! | `/v1/redis`, `/v1/redis/pipeline`, `/v1/redis/multi-exec` | `redis_commands` |
 //! | `/v1/files/{path}` | `files` |
 //! | `/v1/feed`, `/v1/feed/sse` | `feed` |
 //! | `/v1/admin/…` | `admin`; `relay` passes a request to the leader's gateway |
 //! | the cluster's state, health checks, metrics | `local`, with `database_metrics` |
 //! | `/openapi.json` | `openapi`, through `local` |
 //! | `/` | `dashboard`, through `local` |
+//!
+//! `file_guard` keeps the writes of `kv`, `patch` and `batch` from destroying files.
 //!
 //! The routes of keys, batches and the feed are also below `/v1/db/{n}` and `/v1/binary`: see [`jumpgate_types::api::Scope`].
 
@@ -33,6 +36,7 @@ mod dashboard;
 mod database_metrics;
 pub(super) mod delete_prefix;
 pub(super) mod feed;
+mod file_guard;
 pub(super) mod files;
 pub(super) mod follow;
 pub(super) mod functions;
@@ -46,6 +50,7 @@ pub(super) mod memory_use;
 mod openapi;
 mod patch;
 pub(super) mod queues;
+pub(super) mod redis_commands;
 mod relay;
 pub(super) mod restore;
 pub(super) mod search;

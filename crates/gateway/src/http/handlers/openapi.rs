@@ -5,6 +5,7 @@
 
 use std::sync::LazyLock;
 
+use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 use warp::reply::Response;
 
@@ -30,12 +31,32 @@ const ROUTES: [&str; 17] = [
     "/usage",
     "/busiest",
 ];
+/// The routes that databases have, and binary keys don't.
+const COMMAND_ROUTES: [&str; 3] = ["/redis", "/redis/pipeline", "/redis/multi-exec"];
 /// The schemas that get a second form, whose keys may be binary.
 const WITH_KEYS: [&str; 5] = ["Page", "Matches", "Item", "Batch", "Location"];
 
 pub(super) fn answer() -> Response {
-    static TEXT: LazyLock<String> = LazyLock::new(|| description().to_string());
+    static TEXT: LazyLock<String> =
+        LazyLock::new(|| serde_json::to_string(&BytesFirst(&description())).expect("a value is JSON"));
     compress::answer("application/json", TEXT.as_str())
+}
+
+/// Writes `application/octet-stream` before other content types. Generators of clients take the first type that they
+/// know, and in alphabetical order they would read every file as JSON.
+struct BytesFirst<'a>(&'a Value);
+
+impl Serialize for BytesFirst<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.0 {
+            Value::Object(fields) => {
+                let mut fields = Vec::from_iter(fields);
+                fields.sort_by_key(|(name, _)| *name != "application/octet-stream");
+                serializer.collect_map(fields.into_iter().map(|(name, field)| (name, BytesFirst(field))))
+            }
+            other => other.serialize(serializer),
+        }
+    }
 }
 
 fn description() -> Value {
@@ -47,7 +68,8 @@ fn description() -> Value {
     }
     let database = json!({"$ref": "#/components/parameters/Database"});
     for (root, suffix, tag) in [("/v1/db/{db}", "InDatabase", "databases"), ("/v1/binary", "Binary", "binary keys")] {
-        let routes = ROUTES.map(|route| (route, with_any_keys(&all["paths"][format!("/v1{route}")])));
+        let names = ROUTES.iter().chain(if root.contains("{db}") { &COMMAND_ROUTES[..] } else { &[] });
+        let routes = Vec::from_iter(names.map(|route| (*route, with_any_keys(&all["paths"][format!("/v1{route}")]))));
         let posted = ("/list", posted_listing(&routes[0].1["get"]));
         for (route, mut item) in routes.into_iter().chain([posted]) {
             for operation in item.as_object_mut().into_iter().flat_map(|methods| methods.values_mut()) {

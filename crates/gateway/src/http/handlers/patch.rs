@@ -12,6 +12,7 @@ use warp::http::HeaderMap;
 use warp::http::header::CONTENT_TYPE;
 
 use super::batch::body_bytes_max;
+use super::file_guard;
 use crate::access::Role;
 use crate::http::answers::HandlerResult;
 use crate::http::answers::write::{self, replayed, returns};
@@ -50,6 +51,7 @@ where
     let returns = returns(shared, &call.headers, Returns::After)?;
     let operation = Operation::Change { key: key.clone(), change, precondition, returns };
     let idempotency = idempotency_of(&call.headers, &operation)?;
+    let timeout = file_guard::check(shared, &operation, timeout).await?;
     let answer = shared.submit_write(operation, idempotency, call.arrival, timeout).await?;
     if returns == Returns::After
         && let api::Response::Replayed { version, done, copies } = answer

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use jumpgate_commands::glob::{Pattern, literal_prefix};
 use jumpgate_types::api::{CensusScope, CollectionKind, Database, Item, Key, KeySpace, Page, Scope, collection_length};
-use jumpgate_types::base::{Level, limits};
+use jumpgate_types::base::{Feature, limits};
 use serde::Serialize;
 use tokio::time::{Instant, timeout};
 
@@ -64,7 +64,7 @@ pub(super) async fn named(shared: &Shared, grant: &Grant) -> Vec<Queue> {
 
 /// The queues of `databases` that `grant` may read.
 async fn read(shared: &Shared, grant: &Grant, databases: impl Iterator<Item = Database>) -> Vec<Queue> {
-    let exists = shared.core.level() >= Level::THIRD;
+    let exists = shared.core.level().has(Feature::Databases);
     let databases: Vec<Database> =
         databases.filter(|it| exists && grant.reach().has(KeySpace::Database(*it))).collect();
     let looks = join_all(databases.iter().map(|database| timeout(AWAITED_FOR, look(shared, *database)))).await;

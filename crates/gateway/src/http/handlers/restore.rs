@@ -24,7 +24,7 @@ use jumpgate_types::api::members::{
 };
 use jumpgate_types::api::string_parts::StringPart;
 use jumpgate_types::api::{CollectionKind, Key, KeySpace};
-use jumpgate_types::base::{Level, limits};
+use jumpgate_types::base::{Feature, limits};
 use jumpgate_types::codec;
 use jumpgate_types::redis::{Access, Protocol, Reply, Step};
 use tokio::task::spawn_blocking;
@@ -99,8 +99,10 @@ where
     call.redirect(shared)?;
     let merge = (route == Route::Merge).then(|| Merge::of(call)).transpose()?;
     let overdraws = call.query().switch("overdraft")?;
-    if (overdraws || merge.as_ref().is_some_and(|merge| !merge.remembers)) && shared.core.level() < Level::FIFTH {
-        return Err(Problem::level_too_low(Level::FIFTH));
+    if (overdraws || merge.as_ref().is_some_and(|merge| !merge.remembers))
+        && !shared.core.level().has(Feature::LeanImports)
+    {
+        return Err(Problem::level_too_low(Feature::LeanImports));
     }
     let member_bytes = (2 * shared.string_bytes_max()).min(limits::MEMBER_BYTES_MAX);
     let limit = BodyLimit::Batch(member_bytes * BODY_PERCENT / 100 + 2 * limits::BATCH_BYTES_MIN);
@@ -175,8 +177,8 @@ async fn restore(
     overdraws: bool,
 ) -> Result<PartResult, Problem> {
     let has_deadlines = matches!(&part, AnyPart::Collection(part) if !part.fields_expire_at_ms.is_empty());
-    if has_deadlines && shared.core.level() < Level::FOURTH {
-        return Err(Problem::level_too_low(Level::FOURTH));
+    if has_deadlines && !shared.core.level().has(Feature::FieldExpiry) {
+        return Err(Problem::level_too_low(Feature::FieldExpiry));
     }
     let Envelope { key_base64, offset, count, more, upload, ttl_ms, create } = part.envelope();
     let name = from_base64(key_base64).map_err(|why| Problem::bad_request(format!("key_base64 is {why}")))?;
@@ -202,7 +204,7 @@ async fn restore(
     let staging = upload.map_or_else(|| key.clone(), |upload| staging_key(&key, upload));
     let step = match (part, merge) {
         (AnyPart::Collection(part), Some(_))
-            if more && part.part.kind != CollectionKind::Stream && shared.core.level() >= Level::SIXTH =>
+            if more && part.part.kind != CollectionKind::Stream && shared.core.level().has(Feature::StagedMerges) =>
         {
             stage_step(&key, &staging, &part)?
         }

@@ -23,7 +23,16 @@ pub(crate) async fn report(shared: &Shared, call: &Call) -> HandlerResult {
     }
     // The answer tells the limits of all databases.
     call.may_use_space(shared)?;
-    json(&shared.ask_for_settings(NodeQuestion::Settings, REPORTS_WITHIN).await)
+    let (mut settings, sync_warnings) = tokio::join!(
+        shared.ask_for_settings(NodeQuestion::Settings, REPORTS_WITHIN),
+        shared.compare_sync(REPORTS_WITHIN)
+    );
+    for (name, warning) in sync_warnings {
+        if let Some(node) = settings.nodes.iter_mut().find(|node| node.node == name) {
+            node.warnings.push(warning);
+        }
+    }
+    json(&settings)
 }
 
 pub(crate) async fn reload(shared: &Shared, call: &Call) -> HandlerResult {

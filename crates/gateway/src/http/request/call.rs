@@ -85,6 +85,12 @@ impl Call {
         Query(self.uri.query().unwrap_or_default())
     }
 
+    /// Whether the request may write, and has `?sync=always`. Other values are ignored, as by the releases up to 0.6.0.
+    #[inline]
+    pub(crate) fn asks_for_sync(&self) -> bool {
+        self.uri.query().is_some_and(|query| !self.method.is_safe() && Query(query).has("sync", "always"))
+    }
+
     /// Refuses the request unless the client has the role `needed` for the key with this name in the request's key space.
     pub(crate) fn may_key(&self, shared: &Shared, needed: Role, key: &[u8]) -> Result<(), Problem> {
         self.may_use_space(shared)?;
@@ -138,6 +144,14 @@ impl Call {
         if leadership.followers != FollowerMode::Redirect || leadership.is_leader || shared.process.never_redirects {
             return Ok(());
         }
+        // After a redirect, a browser drops the page's token and hides its origin, so the leader would refuse it.
+        if self
+            .headers
+            .get(header::ORIGIN)
+            .is_some_and(|origin| shared.options.origins.iter().any(|named| named == origin))
+        {
+            return Ok(());
+        }
         let Some(leader_url) = leadership.leader_url else {
             let is_read = (matches!(self.method, Method::GET | Method::HEAD)
                 && !route_of(self.path()).starts_with(FEED))
@@ -173,7 +187,7 @@ pub(crate) fn call() -> impl Filter<
 }
 
 /// A write with this key happens once, however often it is sent.
-const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// Whether clients send this header with an ordinary read or write.
 fn is_usual(name: &HeaderName) -> bool {

@@ -104,6 +104,12 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
+    /// Whether the parameter `name` has this `value`, whatever is wrong with the rest of the query.
+    pub(crate) fn has(self, name: &str, value: &str) -> bool {
+        let is = |encoded, text: &str| decode(encoded, name).is_ok_and(|decoded| *decoded == *text.as_bytes());
+        self.pairs().any(|(key, found)| is(key, name) && is(found, value))
+    }
+
     /// The decoded bytes of the parameter `name`.
     pub(crate) fn bytes(self, name: &str) -> Result<Option<Cow<'a, [u8]>>, Problem> {
         let mut found = None;

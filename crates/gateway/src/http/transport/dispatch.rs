@@ -4,9 +4,10 @@ use std::future::ready;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
 use warp::http::header::{CONNECTION, HeaderName, HeaderValue, UPGRADE};
-use warp::http::{Request, Version};
+use warp::http::{Method, Request, Version};
 use warp::reply::Response;
 
 use super::whole_body::WholeBody;
@@ -15,10 +16,11 @@ use crate::http::checks;
 use crate::http::checks::hosts::Hosts;
 use crate::http::connection::HttpConnection;
 use crate::http::headers::finalize;
+use crate::http::paths::form_of_commands;
 use crate::http::problem::Problem;
-use crate::http::request::body;
+use crate::http::request::body::{self, Body};
 use crate::http::request::call::Call;
-use crate::http::routes::{is_read_of_value, read_value};
+use crate::http::routes::{is_read_of_value, read_value, run_commands};
 use crate::pool::{Charge, Pool, Purpose, Refusal};
 use crate::service::BoxFuture;
 use crate::shared::guard::Login;
@@ -84,12 +86,17 @@ where
                 if is_read_of_value(&call) && request.body().is_end_stream() {
                     return Box::pin(read_value(Arc::clone(&self.connection), call).map(Ok));
                 }
-                request.extensions_mut().insert(Arc::new(call));
                 let is_http2 = request.version() == Version::HTTP_2;
+                if call.method == Method::POST && form_of_commands(call.path()).is_some() && !call.asks_for_sync() {
+                    let stream = WholeBody::new(request.into_body(), is_http2).into_data_stream();
+                    let body = Body::new(stream, &call.headers);
+                    return Box::pin(run_commands(Arc::clone(&self.connection), call, body).map(Ok));
+                }
+                request.extensions_mut().insert(Arc::new(call));
                 Box::pin(self.routes.call(request.map(|body| WholeBody::new(body, is_http2))))
             }
             Err(problem) => {
-                let mut response = problem.into_response(request.method());
+                let mut response = problem.at(request.method(), request.uri().path()).into_response(request.method());
                 finalize(request.method(), &mut response);
                 if self.connection.is_closing() {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));

@@ -22,7 +22,7 @@ use warp::http::{HeaderMap, Request, Version};
 use warp::reply::Response;
 
 use crate::http::connection::HttpConnection;
-use crate::http::cors::AllowOrigin;
+use crate::http::cors::Permission;
 use crate::http::headers::REQUEST_ID;
 use crate::telemetry::traffic::{Route, Verb, next_request_id};
 
@@ -52,7 +52,7 @@ where
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {
         let pending = PendingRequest::new(&self.connection, self.peer, &mut request);
-        let inner = match self.connection.origins.preflight(&request) {
+        let inner = match pending.permission.preflight(&request) {
             Some(response) => Either::Left(ready(Ok(response))),
             None => Either::Right(self.inner.call(request)),
         };
@@ -91,7 +91,7 @@ struct PendingRequest {
     id: HeaderValue,
     /// The path, if the log level includes it.
     path: Option<String>,
-    allow_origin: Option<AllowOrigin>,
+    permission: Permission,
     begun: Instant,
     is_answered: bool,
     is_http2: bool,
@@ -111,14 +111,13 @@ impl PendingRequest {
         if is_http2 {
             connection.on_http2_request();
         }
-        let is_for_nodes = matches!(route, Route::Cluster | Route::Health);
         Self {
             peer,
             route,
             verb: Verb::of(request.method().as_str()),
             id,
             path: tracing::enabled!(Level::DEBUG).then(|| request.uri().path().to_owned()),
-            allow_origin: is_for_nodes.then(|| connection.origins.allow_origin(request)).flatten(),
+            permission: connection.origins.permission(request),
             begun: Instant::now(),
             is_answered: false,
             is_http2,
@@ -131,9 +130,7 @@ impl PendingRequest {
         let took = self.begun.elapsed();
         let status = response.status().as_u16();
         self.connection.shared.options.traffic.on_answer(self.route, self.verb, Some(status), took);
-        if let Some(allow_origin) = self.allow_origin.take() {
-            allow_origin.insert_into(response);
-        }
+        self.permission.insert_into(response);
         self.maybe_log(status, took);
         response.headers_mut().insert(REQUEST_ID, std::mem::replace(&mut self.id, HeaderValue::from_static("")));
     }

@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd as _;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -94,6 +95,7 @@ impl Server {
             .keep_alive_interval(options.ping_interval)
             .keep_alive_timeout(options.ping_interval);
         let origins = Origins::new(options.peers.iter().map(|peer| peer.advertised.as_str()));
+        let origins = origins.with_named(options.origins.clone());
         let allowance = Pool::new(shared.pool.bytes_max() / ALLOWANCE_PART);
         let (hosts, recall) = (Arc::new(Hosts::new(&options.hosts)), watch::Sender::new(()));
         Self { builder, hosts, origins: Arc::new(origins), allowance, recall }
@@ -116,6 +118,7 @@ impl Server {
     ) {
         let shared = Arc::clone(&connection.shared);
         let mut connection = HttpConnection::new(connection, Arc::clone(&self.origins), &self.allowance, is_spare);
+        connection.socket = Some((SocketAddr::new(peer.ip().to_canonical(), peer.port()), stream.as_raw_fd()));
         let needs_certificate = shared.options.tls.as_ref().is_some_and(|tls| tls.requires_certificates());
         let accept_options = tls::AcceptOptions {
             first_byte_timeout: shared.options.header_timeout.min(tls::HANDSHAKE_TIMEOUT),

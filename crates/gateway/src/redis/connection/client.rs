@@ -18,6 +18,7 @@
 //! | `transaction` | `WATCH` and `EXEC` |
 //! | `wait_aof` | the command that waits for disks |
 //! | `process` | `SAVE`, `SHUTDOWN` and `SYNC`; renamed commands, and those during a load |
+//! | `http_request` | a client without a socket, for the commands of one HTTP request |
 //! | `blocked` | a blocking command |
 //! | `subscribed` | a subscriber |
 //! | `tracking` | a client that caches keys |
@@ -30,6 +31,7 @@ mod blocked;
 mod closing;
 mod direct_reads;
 mod dispatch;
+mod http_request;
 mod inspected;
 mod memory;
 mod metrics;
@@ -44,6 +46,7 @@ mod wait_aof;
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
@@ -57,6 +60,7 @@ use jumpgate_types::redis::Failure;
 use tokio::time::Instant;
 
 use self::direct_reads::DirectReads;
+use self::http_request::HttpRequest;
 use self::memory::READ_BYTES;
 use self::socket::Goal;
 use super::outgoing::Outgoing;
@@ -71,8 +75,8 @@ use crate::redis::protocol::{Parser, ProtocolError};
 use crate::redis::pubsub::{Subscriber, Tracker};
 use crate::redis::{Port, Role};
 use crate::shared::Shared;
-use crate::shared::connection::Connection;
 use crate::shared::tls::Socket;
+use crate::tcp_state::stream_of;
 use crate::telemetry::redis::CommandResult;
 use crate::telemetry::traffic::Verb;
 use crate::workers::RareEvent;
@@ -87,7 +91,9 @@ const PIPELINE_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A client and its connection.
 pub(super) struct Client {
     shared: Arc<Shared>,
-    socket: Socket,
+    /// `None` if the client is a `request`.
+    socket: Option<Socket>,
+    request: Option<Box<HttpRequest>>,
     session: Session,
     executor: Executor,
     parser: Parser,
@@ -130,7 +136,7 @@ pub(super) struct Client {
     waited: Duration,
     /// Whether the client has named itself in a `CLIENT KILL`.
     has_killed_itself: bool,
-    /// Whether commands may be renamed, or the data may still be loading.
+    /// Whether commands may be renamed or come over HTTP, or the data may still be loading.
     is_screened: bool,
     /// What the client has said with `REPLCONF`.
     takes_end_mark: bool,
@@ -146,20 +152,31 @@ enum KeepOpen {
 
 impl Client {
     /// Adds a client to the node's list. `waker` wakes the task that serves it.
-    pub(super) fn new(
-        connection: &Connection,
+    pub(super) fn connected(
+        shared: Arc<Shared>,
         server: Arc<ServerState>,
         socket: Socket,
+        addresses: [SocketAddr; 2],
+        port: (Port, Role),
+        waker: Waker,
+    ) -> Self {
+        let mut client = Self::new(shared, server, addresses, port, waker);
+        client.executor.clients().add(&client.session.listed);
+        client.executor.patience.watch(Some(stream_of(&socket).as_raw_fd()), &client.session.listed);
+        client.socket = Some(socket);
+        client
+    }
+
+    fn new(
+        shared: Arc<Shared>,
+        server: Arc<ServerState>,
         [peer, local]: [SocketAddr; 2],
         (port, role): (Port, Role),
         waker: Waker,
     ) -> Self {
-        let shared = Arc::clone(&connection.shared);
         let options = &shared.options;
-        let mut executor = Executor::new(server, (port, role), peer.ip(), options.value_bytes_max);
+        let executor = Executor::new(server, (port, role), peer.ip(), options.value_bytes_max);
         let listed = Arc::new(Listed::new(executor.client, peer, local, waker));
-        executor.clients().add(&listed);
-        executor.patience.watch(&socket, &listed);
         let session = Session::new(
             Arc::clone(&options.guard),
             listed,
@@ -168,7 +185,8 @@ impl Client {
             options.redis_server_name,
         );
         Self {
-            socket,
+            socket: None,
+            request: None,
             session,
             executor,
             parser: Parser::new(COMMAND_BYTES_MAX),
@@ -267,8 +285,11 @@ impl Client {
             self.executor.join_round(self.buffer.len()).await;
         }
         let mut group = self.group.take().unwrap_or_default();
-        // Commands that have waited behind those of a patient client have used up their patience, too.
-        self.executor.gave_up &= self.executor.patience.is_set();
+        // Commands that have waited behind those of a patient client have used up their patience, too. And a synced
+        // pipeline must have no hole.
+        if self.executor.gave_up {
+            self.executor.gave_up = self.executor.patience.is_set() || self.shared.is_synced(self.executor.space);
+        }
         (self.time_slice, self.executor.libraries) = (TimeSlice::begin(), None);
         let read_at = Instant::from_std(self.time_slice.begun());
         let mut taken_bytes = self.buffer.len();

@@ -2,7 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `client` | the loop that reads commands and writes their answers in order |
+//! | `client` | the loop that reads commands and writes their answers in order; it also runs those of HTTP requests |
 //! | `receipts` | popped jobs, until the client's TCP stack has acknowledged their replies |
 //! | `session` | the client's token, names, watched keys and queued commands |
 //! | `acl` | `ACL`, which describes the tokens |
@@ -54,7 +54,7 @@ pub(crate) async fn serve(
         let local = if peer == UNIX_PEER { peer } else { stream.local_addr()? };
         let addresses = [peer, local].map(|it| SocketAddr::new(it.ip().to_canonical(), it.port()));
         let Some(socket) = accept(stream, peer, &shared, allows_plain).await else { return Ok(()) };
-        let serving = Client::new(&connection, server, socket, addresses, port, waker).serve();
+        let serving = Client::connected(Arc::clone(&shared), server, socket, addresses, port, waker).serve();
         serving.await
     };
     let result = tokio::select! {

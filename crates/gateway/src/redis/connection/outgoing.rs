@@ -4,12 +4,13 @@
 //! would wait for ever. So the node executes further commands while answers wait, as long as there is memory for the
 //! answers.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use jumpgate_commands::strings::LongString;
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 
@@ -25,6 +26,8 @@ const CROWDED_BURST_BYTES: usize = 4 << 10;
 const BYTES_MAX: usize = 64 << 20;
 /// The client must accept this many bytes within the write time-out.
 const ACCEPTED_BYTES_MIN: usize = 64 << 10;
+/// The most pieces of a long string in one write: half a MiB.
+const WRITTEN_PIECES_MAX: usize = 128;
 /// The slowest accepted transfer of a command. A client that sends commands at this speed has longer to accept answers.
 pub(super) const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
 
@@ -40,6 +43,8 @@ pub(super) struct Outgoing {
     charge: Charge,
     /// The memory for those that don't fit into `charge`, because other clients' answers wait, too.
     right_of_way: Option<RightOfWay>,
+    /// The memory for long strings, until they have left or `charge` includes them.
+    reserved: Option<Charge>,
     /// This many bytes may wait even if the pool is full.
     burst_bytes: usize,
     /// Whether more answers must wait because other clients use the pool's memory.
@@ -75,6 +80,7 @@ impl Outgoing {
             is_held_back: false,
             charge: pool.charge(Purpose::Unread),
             right_of_way: None,
+            reserved: None,
             burst_bytes: BURST_BYTES_MAX.min(pool.bytes_max() / BURST_PART_MAX),
             is_short: false,
             waits: None,
@@ -120,8 +126,13 @@ impl Outgoing {
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
         loop {
-            if !self.leaving.next().is_empty() {
-                match Pin::new(&mut *socket).poll_write(context, self.leaving.next()) {
+            let next = self.leaving.next();
+            if !next.is_empty() {
+                let written = match self.leaving.next_long_string() {
+                    Some((string, sent)) => poll_write_pieces(socket, context, string, sent),
+                    None => Pin::new(&mut *socket).poll_write(context, next),
+                };
+                match written {
                     Poll::Ready(Ok(0)) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                     Poll::Ready(Ok(count)) => self.on_accepted(count),
                     Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
@@ -143,6 +154,7 @@ impl Outgoing {
             (self.is_held_back, self.is_short, self.waits) = (false, false, None);
             self.charge.set(0);
             self.right_of_way = None;
+            self.reserved = None;
             if self.charge.pool().has_many_connections() {
                 [&mut self.output, &mut self.leaving].into_iter().for_each(Output::release);
             }
@@ -188,8 +200,23 @@ impl Outgoing {
         self.is_short
     }
 
+    /// Reserves `bytes` for long strings in `output`, whose pieces it keeps in memory even if their keys change. Returns whether
+    /// the pool has room.
+    #[cold]
+    pub(super) fn reserve(&mut self, bytes: usize) -> bool {
+        self.reserved.get_or_insert_with(|| self.charge.pool().charge(Purpose::Unread)).add(bytes).is_ok()
+    }
+
     /// Whether more answers may join those that the socket hasn't taken. Only a client that `is_known` gets a part of the pool.
     pub(super) fn has_room(&mut self, is_known: bool) -> bool {
+        let is_charged = self.try_charge(is_known);
+        if is_charged {
+            self.reserved = None;
+        }
+        is_charged
+    }
+
+    fn try_charge(&mut self, is_known: bool) -> bool {
         let bytes = self.len();
         self.is_short = false;
         if bytes <= self.burst_bytes {
@@ -204,7 +231,8 @@ impl Outgoing {
         // way to clients that do read.
         let (pool, more) = (self.charge.pool(), bytes.saturating_sub(self.charge.bytes()));
         let half = pool.charge_bytes_max(Purpose::Unread) / 2;
-        if more == 0 || pool.has_room(Purpose::Unread, more + half) {
+        let reserved = self.reserved.as_ref().map_or(0, Charge::bytes);
+        if more == 0 || pool.has_room(Purpose::Unread, (more + half).saturating_sub(reserved)) {
             self.charge.set(bytes);
             self.right_of_way.iter_mut().for_each(|RightOfWay(charge)| charge.set(0));
             return true;
@@ -216,4 +244,17 @@ impl Outgoing {
         self.is_short = way.is_none_or(|RightOfWay(charge)| charge.resize(more).is_err());
         !self.is_short
     }
+}
+
+/// Writes the next pieces of `string`, of which `sent` bytes have left, with one system call.
+#[inline(never)]
+fn poll_write_pieces(
+    socket: &mut (impl AsyncWrite + Unpin),
+    context: &mut Context<'_>,
+    string: &LongString,
+    sent: usize,
+) -> Poll<io::Result<usize>> {
+    let mut slices = Vec::with_capacity(WRITTEN_PIECES_MAX);
+    slices.extend(string.slices_from(sent).take(WRITTEN_PIECES_MAX).map(IoSlice::new));
+    Pin::new(socket).poll_write_vectored(context, &slices)
 }

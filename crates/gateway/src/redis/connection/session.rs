@@ -148,6 +148,11 @@ impl Session {
         }
     }
 
+    /// Makes this the session of an HTTP request, whose token was checked already. It gets no replies in RESP.
+    pub(super) fn begin_request(&mut self, grant: Grant, space: KeySpace) {
+        (self.grant, self.space, self.replies) = (Some(grant), space, ReplyMode::Off);
+    }
+
     /// Whether the client has any permission.
     pub(super) const fn is_authenticated(&self) -> bool {
         self.grant.is_some()
@@ -471,6 +476,11 @@ impl Session {
     /// The client's permissions.
     pub(super) fn grant(&self) -> Grant {
         self.grant.clone().unwrap_or_else(Grant::none)
+    }
+
+    /// The same without a copy; `None` before the client has logged in.
+    pub(super) const fn login(&self) -> Option<&Grant> {
+        self.grant.as_ref()
     }
 
     /// The key spaces that the client's token reaches.

@@ -7,12 +7,10 @@ use std::time::Duration;
 
 use jumpgate_commands::command::{DataCommand, check_slots};
 use jumpgate_commands::flags::CommandFlags;
-use jumpgate_commands::number;
 use jumpgate_requests::blocking::{Action, Gateway, Waiter};
 use jumpgate_requests::lane::Client;
-use jumpgate_types::api::cause::needs_write_role;
 use jumpgate_types::api::{Error, Key, Request, Response};
-use jumpgate_types::base::{self, Blob};
+use jumpgate_types::base;
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Settlement, TicketId};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
@@ -49,6 +47,17 @@ impl BlockedClients {
     /// The number of clients that wait.
     pub(super) fn count(&self) -> usize {
         lock(&self.waiting).len()
+    }
+
+    /// Ends the wait of `client`, for `CLIENT UNBLOCK`. Returns whether it has waited.
+    pub(super) fn unblock(&self, client: u64, with_error: bool) -> bool {
+        let reply = if with_error {
+            Failure::new(ErrorCode::Custom, "UNBLOCKED client unblocked via CLIENT UNBLOCK").into()
+        } else {
+            Reply::NullList
+        };
+        let blocked = lock(&self.waiting).remove(&client);
+        blocked.is_some_and(|blocked| blocked.unblock.send(reply).is_ok())
     }
 
     /// The number of keys that they wait for, and of those whose deletion would end a wait.
@@ -98,6 +107,9 @@ impl Executor {
         let waiter = command.wants().and_then(|wants| Waiter::new(now, command, &wants, id, may_hold));
         let mut waiter = waiter.ok_or_else(Failure::syntax)?;
         waiter.reuse(self.spare_lane.take());
+        if let Some(deadline) = self.patience.request_deadline() {
+            waiter.end_by(deadline);
+        }
         if self.has_waited && !is_cut_off(core) {
             waiter.expect_nothing(core.level());
         }
@@ -163,24 +175,5 @@ impl Executor {
         let (unblock, unblocked) = oneshot::channel();
         lock(&self.server.blocked.waiting).insert(self.client, Blocked { keys, ends_on_delete, unblock });
         Registration { server: Arc::clone(&self.server), client: self.client, _counted: counted, unblocked }
-    }
-
-    /// `CLIENT UNBLOCK`, with the arguments after these words. It finds only clients of this node.
-    pub(crate) fn unblock(&self, args: &[Blob]) -> Result<Reply, Failure> {
-        let reply = match args {
-            [_] => Reply::NullList,
-            [_, how] if how.eq_ignore_ascii_case(b"timeout") => Reply::NullList,
-            [_, how] if how.eq_ignore_ascii_case(b"error") => {
-                Failure::new(ErrorCode::Custom, "UNBLOCKED client unblocked via CLIENT UNBLOCK").into()
-            }
-            [_, _] => return Err(Failure::generic("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
-            _ => return Err(Failure::wrong_arity("client|unblock")),
-        };
-        let client = number::integer(&args[0]).ok_or_else(number::no_integer)?;
-        if !self.may_write_all() {
-            return Err(Failure::new(ErrorCode::NoPerm, needs_write_role(", and without prefixes")));
-        }
-        let blocked = lock(&self.server.blocked.waiting).remove(&client.cast_unsigned());
-        Ok(Reply::number(blocked.is_some_and(|blocked| blocked.unblock.send(reply).is_ok())))
     }
 }

@@ -1,14 +1,19 @@
 //! `CONFIG`: the node's settings under Redis' names. `CONFIG SET` changes `maxmemory` and `maxmemory-policy` on all
-//! nodes. It changes `notify-keyspace-events`, those of `SLOWLOG`, and `save` and `appendonly` of `redis-server`, too.
-//! For every other setting it names the step that works.
+//! nodes. It changes `notify-keyspace-events` and those of `SLOWLOG`, with `[redis] one_server` on all nodes, too. It also
+//! changes `save`, `appendonly` and `appendfsync` of `redis-server`. For every other setting it names the step that works.
 
+use std::collections::HashSet;
+use std::mem::discriminant;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use jumpgate_commands::glob::Pattern;
 use jumpgate_commands::level::needs_upgrade;
 use jumpgate_commands::number;
-use jumpgate_types::api::{Database, EvictionPolicy, KeySpace, MemoryOverride, NodeQuestion};
-use jumpgate_types::base::{EvictInDatabases, Level};
+use jumpgate_types::api::{
+    Database, EvictionPolicy, KeySpace, MemoryOverride, NodeQuestion, SettingValue, SyncedSpaces,
+};
+use jumpgate_types::base::{EvictInDatabases, Feature};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 
 use super::cluster;
@@ -20,6 +25,7 @@ use crate::redis::inspection::SlowLogSetting;
 use crate::redis::pubsub::EventFlags;
 use crate::redis::{Port, Role};
 use crate::shared::Shared;
+use crate::shared::client_report::RedisClients;
 use crate::shared::live_settings::Settings;
 use crate::shared::node_questions::CHANGES_WITHIN;
 use crate::shared::process::RedisProcess;
@@ -121,6 +127,7 @@ pub(super) async fn answer(
 ) -> Result<Reply, Failure> {
     let Some((subcommand, arguments)) = words.split_first() else { return Err(Failure::wrong_arity("config")) };
     check_count(arguments.len())?;
+    shared.until_overrides_are_known().await;
     match subcommand.to_ascii_lowercase().as_str() {
         "get" if arguments.is_empty() => Err(Failure::wrong_arity("config|get")),
         "get" => Ok(get(&settings(shared, executor), arguments)),
@@ -160,18 +167,23 @@ fn get(settings: &[Setting], patterns: &[String]) -> Reply {
 
 /// Changes all of `pairs`, or none. So everything is checked first, and a change that can't be taken back comes last.
 async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<Reply, Failure> {
-    let (settings, mut flags, mut numbers) = (settings(shared, executor), None, Vec::new());
+    let settings = settings(shared, executor);
+    let mut values = Vec::new();
     let mut save_points = None;
     let mut append_only = None;
+    let mut fsync_always = None;
     let may_persist = shared.process.redis_server.is_some() && is_admin(executor);
+    // With `sync = "always"`, writes wait whatever `appendfsync` says.
+    let may_change_fsync =
+        shared.process.is_fsync_always.is_some() && shared.process.synced_spaces == SyncedSpaces::NONE;
     let unchanged = MemoryOverride { database: executor.space.database(), ..MemoryOverride::default() };
     let mut memory = unchanged;
     for pair in pairs.chunks(2) {
         if pair[0].eq_ignore_ascii_case(EVENTS) {
-            flags = Some(event_flags(executor, &pair[1])?);
+            values.extend(event_flags(executor, &pair[1])?);
         } else if let Some(setting) = SlowLogSetting::ALL.into_iter().find(|it| pair[0].eq_ignore_ascii_case(it.name()))
         {
-            numbers.push((setting, slow_log_value(executor, setting, &pair[1])?));
+            values.extend(slow_log_value(executor, setting, &pair[1])?);
         } else if may_persist && pair[0].eq_ignore_ascii_case("save") {
             save_points = Some(pair[1].as_str());
         } else if may_persist
@@ -179,6 +191,12 @@ async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<R
             && ["yes", "no"].iter().any(|word| pair[1].eq_ignore_ascii_case(word))
         {
             append_only = Some(pair[1].eq_ignore_ascii_case("yes"));
+        } else if may_persist
+            && may_change_fsync
+            && pair[0].eq_ignore_ascii_case("appendfsync")
+            && ["always", "everysec"].iter().any(|word| pair[1].eq_ignore_ascii_case(word))
+        {
+            fsync_always = Some(pair[1].eq_ignore_ascii_case("always"));
         } else if [MEMORY, POLICY].iter().any(|name| pair[0].eq_ignore_ascii_case(name))
             && should_override(shared, executor, check_unchanged(shared, &settings, &pair[0], &pair[1]).is_ok())?
         {
@@ -189,7 +207,7 @@ async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<R
     }
     let steering = if memory == unchanged { None } else { shared.process.steering.as_ref() };
     if let Some(steering) = steering {
-        if shared.core.level() < Level::SIXTH {
+        if !shared.core.level().has(Feature::ConfigSetMemory) {
             return Err(needs_upgrade("CONFIG SET maxmemory works"));
         }
         steering.check(memory).map_err(|why| Failure::generic(format!("CONFIG SET failed: {why}")))?;
@@ -197,26 +215,50 @@ async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<R
     if let Some(server) = &shared.process.redis_server {
         set_persistence(server, save_points, append_only).await?;
     }
+    if let Some((setting, is_always)) = shared.process.is_fsync_always.as_ref().zip(fsync_always) {
+        setting.store(is_always, Ordering::Relaxed);
+    }
     if let Some(steering) = steering {
-        override_on_all_nodes(shared, MemoryOverride { stamp: steering.next_stamp(), ..memory }).await?;
+        let memory = MemoryOverride { stamp: steering.next_stamp(), ..memory };
+        override_on_all_nodes(shared, NodeQuestion::Override(memory)).await?;
     }
-    if let Some(flags) = flags
-        && executor.may_write_all()
-    {
-        executor.hub().set_flags(shared, flags).await;
-    }
-    numbers.into_iter().for_each(|(setting, value)| executor.slow_log().set(setting, value));
+    set_values(shared, executor, values).await?;
     Ok(Reply::OK)
 }
 
-/// The flags in `text`, if the client may set them. They concern the subscribers of all tokens.
-fn event_flags(executor: &Executor, text: &str) -> Result<EventFlags, Failure> {
-    let invalid = || Failure::generic(format!("CONFIG SET failed: '{EVENTS}' takes the letters Ag$lshzxeKEtmdn"));
-    let flags = EventFlags::parse(text).ok_or_else(invalid)?;
-    if !executor.may_write_all() && flags != executor.hub().flags() {
-        return Err(Failure::new(ErrorCode::NoPerm, format!("'{EVENTS}' needs a token that may write all keys")));
+/// Changes settings of keyspace notifications and of the slow log, at this node or at all.
+async fn set_values(shared: &Shared, executor: &Executor, mut values: Vec<SettingValue>) -> Result<(), Failure> {
+    // Of two values for one setting the last one counts.
+    let mut seen = HashSet::new();
+    values.reverse();
+    values.retain(|value| seen.insert(discriminant(value)));
+    // A node that hasn't joined yet doesn't know the cluster's level. The others ask for its overrides later.
+    let is_shared = executor.port == Port::Standalone && (shared.is_one_server() || shared.settings.awaits_overrides());
+    if let Some(steering) = &shared.process.steering
+        && is_shared
+        && !values.is_empty()
+    {
+        return override_on_all_nodes(shared, NodeQuestion::Set(values, steering.next_stamp())).await;
     }
-    Ok(flags)
+    for value in values {
+        executor.server.change_setting(shared, value).await;
+    }
+    Ok(())
+}
+
+/// The flags in `text`, if the client may set them. They concern the subscribers of all tokens, so other clients may only
+/// repeat the present ones.
+fn event_flags(executor: &Executor, text: &str) -> Result<Option<SettingValue>, Failure> {
+    let invalid =
+        || Failure::generic(format!("CONFIG SET failed: '{EVENTS}' takes the letters {}", EventFlags::LETTERS));
+    let flags = EventFlags::parse(text).ok_or_else(invalid)?;
+    if executor.may_write_all() {
+        Ok(Some(SettingValue::KeyspaceEvents(Some(flags.to_string()))))
+    } else if flags == executor.hub().flags() {
+        Ok(None)
+    } else {
+        Err(Failure::new(ErrorCode::NoPerm, format!("'{EVENTS}' needs a token that may write all keys")))
+    }
 }
 
 /// Changes `save` and `appendonly`, or neither.
@@ -246,7 +288,7 @@ async fn set_persistence(
 /// automatic limit stays automatic. But an admin may repeat an earlier change, for a node that has restarted since.
 fn should_override(shared: &Shared, executor: &Executor, is_unchanged: bool) -> Result<bool, Failure> {
     match &shared.process.steering {
-        Some(steering) if is_admin(executor) => Ok(!is_unchanged || !steering.report().overridden.is_empty()),
+        Some(steering) if is_admin(executor) => Ok(!is_unchanged || steering.has_memory_overrides()),
         Some(_) if !is_unchanged => {
             Err(Failure::new(ErrorCode::NoPerm, format!("'{MEMORY}' and '{POLICY}' need a token with the role admin")))
         }
@@ -265,9 +307,9 @@ fn add_override(memory: &mut MemoryOverride, name: &str, text: &str) -> Result<(
     Ok(())
 }
 
-/// Gives `memory` to every running node, because each of them may become the primary.
-async fn override_on_all_nodes(shared: &Shared, memory: MemoryOverride) -> Result<(), Failure> {
-    let nodes = shared.ask_for_settings(NodeQuestion::Override(memory), CHANGES_WITHIN).await.nodes;
+/// Sends `change` to every running node.
+async fn override_on_all_nodes(shared: &Shared, change: NodeQuestion) -> Result<(), Failure> {
+    let nodes = shared.ask_for_settings(change, CHANGES_WITHIN).await.nodes;
     let Some((node, why)) = nodes.iter().find_map(|node| Some((&node.node, node.failure.as_ref()?))) else {
         return Ok(());
     };
@@ -278,17 +320,23 @@ async fn override_on_all_nodes(shared: &Shared, memory: MemoryOverride) -> Resul
     }))
 }
 
-/// The number in `text`, if the client may give it to `setting`.
-fn slow_log_value(executor: &Executor, setting: SlowLogSetting, text: &str) -> Result<i64, Failure> {
+/// The number in `text`, if the client may give it to `setting`. Other clients may only repeat the present one.
+fn slow_log_value(executor: &Executor, setting: SlowLogSetting, text: &str) -> Result<Option<SettingValue>, Failure> {
     let (name, range) = (setting.name(), setting.range());
     let Some(value) = number::integer(text.as_bytes()).filter(|value| range.contains(value)) else {
         let (least, most) = range.into_inner();
         return Err(Failure::generic(format!("CONFIG SET failed: '{name}' takes an integer from {least} to {most}")));
     };
-    if !is_admin(executor) && value != executor.slow_log().setting(setting) {
-        return Err(Failure::new(ErrorCode::NoPerm, format!("'{name}' needs a token with the role admin")));
+    if is_admin(executor) {
+        Ok(Some(match setting {
+            SlowLogSetting::SlowerThan => SettingValue::SlowLogSlowerThan(value),
+            SlowLogSetting::Length => SettingValue::SlowLogLength(value),
+        }))
+    } else if value == executor.slow_log().setting(setting) {
+        Ok(None)
+    } else {
+        Err(Failure::new(ErrorCode::NoPerm, format!("'{name}' needs a token with the role admin")))
     }
-    Ok(value)
 }
 
 /// Only an admin may flush every database.
@@ -353,11 +401,12 @@ fn settings(shared: &Shared, executor: &Executor) -> Vec<Setting> {
     let space = described_space(executor);
     let own = live.databases.of(space);
     let is_append_only = match &shared.process.redis_server {
-        Some(server) => server.save_status().is_append_only,
+        Some(server) => server.is_append_only(),
         None => !shared.core.journal().nodes.is_empty(),
     };
+    let is_synced = shared.is_synced(space) || shared.process.has_fsync_always();
     let mut settings = vec![
-        text("appendfsync", &"everysec", None),
+        text("appendfsync", &if is_synced { "always" } else { "everysec" }, Some("[cluster] sync")),
         text("appendonly", &if is_append_only { "yes" } else { "no" }, Some("[cluster] journal")),
         text("cluster-require-full-coverage", &"no", None),
         text("databases", &databases, None),

@@ -11,7 +11,7 @@ use jumpgate_commands::table::Spec;
 use jumpgate_commands::{internal, run, scripting};
 use jumpgate_requests::lane::{Queued, TIMEOUT};
 use jumpgate_types::api::{ClusterStatus, Database, Key, KeySpace};
-use jumpgate_types::base::Level;
+use jumpgate_types::base::Feature;
 use jumpgate_types::redis::{Failure, Reply, Step, Words};
 use tokio::time::{Instant, timeout};
 
@@ -20,8 +20,9 @@ use super::local_draft::{self, Drafted};
 use super::pipeline::{Pipeline, route_of};
 use super::single_lane::SingleLane;
 use super::{cluster, config, describe, gateway_execution, info, listing, no_quorum, persistence};
+use crate::access::Grant;
 use crate::redis::sentinel::Master;
-use crate::redis::{Port, Role, inspection, own_slots, pubsub};
+use crate::redis::{Port, Role, inspection, pubsub};
 use crate::shared::clock::micros_now;
 use crate::shared::{STATUS_TIMEOUT, Shared};
 
@@ -91,7 +92,7 @@ impl Executor {
     pub(super) async fn require_level(&mut self, shared: &Shared, space: KeySpace) -> Result<(), Failure> {
         if space != KeySpace::Main {
             self.require_cluster(shared).await?;
-            if shared.core.level() < Level::THIRD {
+            if !shared.core.level().has(Feature::Databases) {
                 return Err(needs_upgrade("this port has databases"));
             }
         }
@@ -106,8 +107,16 @@ impl Executor {
         mut key: Option<Key>,
         queued: Queued,
     ) -> Result<Reply, Failure> {
-        if shared.core.level() < Level::THIRD {
-            return Ok(gateway_execution::execute(shared, self, &queued.step).await?);
+        if !shared.core.level().has(Feature::Runs) {
+            // A node that has just started doesn't know the level yet. It would refuse a script's newer commands.
+            if queued.step.has_script() && key.is_some() {
+                self.require_cluster(shared).await?;
+            } else if queued.step.has_script() {
+                self.patience.wait_while(shared, || !self.gave_up && shared.core.key_hash().is_none()).await;
+            }
+            if !shared.core.level().has(Feature::Runs) {
+                return Ok(gateway_execution::execute(shared, self, &queued.step).await?);
+            }
         }
         if key.is_none() && space == KeySpace::Main {
             // The step names no key, so run it here until it uses one: that key chooses the primary. Nothing has
@@ -136,7 +145,12 @@ impl Executor {
     }
 
     /// Executes a command that needs no key.
-    pub(crate) async fn execute_locally(&mut self, shared: &Shared, command: LocalCommand) -> Result<Reply, Failure> {
+    pub(crate) async fn execute_locally(
+        &mut self,
+        shared: &Shared,
+        caller: Option<&Grant>,
+        command: LocalCommand,
+    ) -> Result<Reply, Failure> {
         let is_standalone = self.port == Port::Standalone;
         if matches!(command, LocalCommand::Ping(_)) && is_standalone {
             // Libraries check their connections with `PING` in the middle of their work, so it waits as other commands
@@ -179,11 +193,13 @@ impl Executor {
             LocalCommand::Process(_) => Err(not_in_transaction()),
             LocalCommand::Info(sections) => Ok(info::answer(shared, self, &sections).await),
             LocalCommand::Config(args) => Box::pin(config::answer(shared, self, &args, self.access.may_write)).await,
-            LocalCommand::Slowlog(args) => self.slow_log().answer(&args),
+            LocalCommand::Slowlog(args) => {
+                Box::pin(self.slow_commands(shared, caller.unwrap_or(&Grant::none()), &args)).await
+            }
             LocalCommand::Latency(args) => inspection::latency(&args),
             LocalCommand::PubSub(query) => Ok(pubsub::answer(&*shared.core, self.port, &self.access, query).await),
             LocalCommand::Describe(args) => {
-                describe::describe(&args, !is_standalone && own_slots::servers(shared).is_some())
+                describe::describe(&args, !is_standalone && self.listed_servers(shared).is_some())
             }
             LocalCommand::Cluster(_) if is_standalone => Err(cluster::disabled()),
             LocalCommand::Cluster(args) => cluster::answer(&*shared.core, &shared.options, self.peer, &args),

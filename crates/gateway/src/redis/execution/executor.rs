@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use jumpgate_commands::command::DataCommand;
 use jumpgate_requests::lane::{Lane, Numbering, OpenRuns};
-use jumpgate_types::api::{Database, Error, Idempotency, KeySpace};
-use jumpgate_types::base::{self, Blob, PartitionId, Rng};
+use jumpgate_types::api::{Database, Error, Idempotency, KeySpace, RedisAnswer, RedisQuestion, SettingValue};
+use jumpgate_types::base::{self, Blob, Feature, PartitionId, Rng, Slot, SlotSet};
 use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol};
 use tokio::time::Instant;
 
@@ -28,9 +28,10 @@ use super::time_slice::Rounds;
 use super::window::Window;
 use crate::access::{Grant, Reach};
 use crate::pool::Pool;
-use crate::redis::inspection::{ClientList, Monitors, SlowLog};
-use crate::redis::pubsub::Hub;
-use crate::redis::{Port, Role};
+use crate::redis::inspection::{ClientList, Monitors, SlowLog, SlowLogSetting};
+use crate::redis::other_nodes::{OpenQuestions, OtherNodes, SLOT_BITS, id_at, slot_of};
+use crate::redis::pubsub::{Hub, RedirectTargets};
+use crate::redis::{EventFlags, Port, Role, own_slots};
 use crate::service::{BoxFuture, Core};
 use crate::shared::alarm::Alarm;
 use crate::shared::client_report::{ClientGroup, RedisClients, SlowCommand};
@@ -47,13 +48,15 @@ pub(crate) struct ServerState {
     redirects: Redirects,
     pub(super) idempotency_keys: IdempotencyKeys,
     pub(super) runs: SharedRuns,
-    hub: Arc<Hub>,
+    pub(super) hub: Arc<Hub>,
+    pub(super) redirect_targets: RedirectTargets,
+    questions: OpenQuestions,
     pub(super) blocked: BlockedClients,
     pub(super) holds: SharedHolds,
-    /// The number of the last client.
+    /// The id of the last client.
     last_client: AtomicU64,
     pub(super) clients: ClientList,
-    slow_log: SlowLog,
+    pub(super) slow_log: SlowLog,
     monitors: Arc<Monitors>,
     rounds: Rounds,
     /// For the main key space, and then for each database.
@@ -67,7 +70,7 @@ impl ServerState {
         self.clients.kill_idlest(Instant::now().into_std(), count, kept)
     }
 
-    pub(crate) fn new(pool: &Arc<Pool>) -> Self {
+    pub(crate) fn new(pool: &Arc<Pool>, slot: Slot) -> Self {
         Self {
             pool: Arc::clone(pool),
             cursors: Cursors::default(),
@@ -79,11 +82,12 @@ impl ServerState {
             idempotency_keys: IdempotencyKeys::new(rand::random()),
             runs: SharedRuns(Mutex::new(OpenRuns::new(rand::random()))),
             hub: Arc::default(),
+            redirect_targets: RedirectTargets::default(),
+            questions: OpenQuestions::default(),
             blocked: BlockedClients::new(rand::random()),
             holds: SharedHolds::new(),
-            // Starts at random: behind a balancer, `CLIENT TRACKING … REDIRECT` may name a client of another node, and
-            // that number must not match a client of this node.
-            last_client: AtomicU64::new(rand::random::<u64>() >> 34),
+            // Starts at random: the id of a client of this node's previous process must not match a new client.
+            last_client: AtomicU64::new(id_at(slot, rand::random::<u64>() >> 40)),
             clients: ClientList::default(),
             slow_log: SlowLog::default(),
             monitors: Arc::default(),
@@ -118,6 +122,23 @@ impl RedisClients for ServerState {
 
     fn busiest_keys(&self, space: KeySpace, time: Duration) -> BoxFuture<'_, Option<Vec<(Blob, u64)>>> {
         Box::pin(self.monitors.count_keys(space, time))
+    }
+
+    fn change_setting<'a>(&'a self, shared: &'a Shared, value: SettingValue) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            match value {
+                SettingValue::KeyspaceEvents(letters) => {
+                    self.hub.set_flags(shared, letters.as_deref().and_then(EventFlags::parse)).await;
+                }
+                SettingValue::SlowLogSlowerThan(micros) => self.slow_log.set(SlowLogSetting::SlowerThan, micros),
+                SettingValue::SlowLogLength(length) => self.slow_log.set(SlowLogSetting::Length, length),
+                _ => {}
+            }
+        })
+    }
+
+    fn answer(&self, shared: Arc<Shared>, question: RedisQuestion) -> BoxFuture<'_, RedisAnswer> {
+        Box::pin(self.answer_node(shared, question))
     }
 }
 
@@ -163,9 +184,11 @@ pub(crate) struct Executor {
     /// The port that the client has connected to.
     pub(crate) port: Port,
     pub(super) role: Role,
+    /// Whether the client is an HTTP request, which acts as a client of `port`.
+    pub(crate) is_over_http: bool,
     /// The address that the client has connected from.
     pub(super) peer: IpAddr,
-    /// The client's number on this node.
+    /// The client's id, which names this node.
     pub(crate) client: u64,
     /// The memory of the current command's values and answers, unless the command belongs to a group.
     pub(crate) charge: CommandCharge,
@@ -210,7 +233,7 @@ impl Executor {
         value_bytes_max: usize,
     ) -> Self {
         Self {
-            client: server.last_client.fetch_add(1, Ordering::Relaxed) + 1,
+            client: server.last_client.fetch_add(1 << SLOT_BITS, Ordering::Relaxed) + (1 << SLOT_BITS),
             charge: CommandCharge::new(&server.pool),
             random: Rng::new(rand::random()),
             value_bytes_max,
@@ -231,6 +254,7 @@ impl Executor {
             author: None,
             port,
             role,
+            is_over_http: false,
             patience: ClientPatience::default(),
             peer,
             server,
@@ -245,6 +269,31 @@ impl Executor {
     /// Whether the client may write every key of every key space, and so may change what concerns all clients.
     pub(super) fn may_write_all(&self) -> bool {
         self.access.may_write && self.access.reaches(b"") && self.reach == Reach::EVERYTHING
+    }
+
+    /// The nodes whose keys the client lists and counts; `None` for all. See [`own_slots`].
+    pub(super) fn listed_servers(&self, shared: &Shared) -> Option<SlotSet> {
+        if self.is_over_http { None } else { own_slots::servers(shared) }
+    }
+
+    /// Whether the client's commands find the clients and scripts of other nodes. Any node may get an HTTP request.
+    pub(crate) fn asks_other_nodes(&self, shared: &Shared) -> bool {
+        (self.port == Port::Standalone || self.is_over_http) && shared.core.level().has(Feature::OneServer)
+    }
+
+    /// Whether another node has to be asked about the client with this `id`.
+    pub(crate) fn is_elsewhere(&self, shared: &Shared, id: u64) -> bool {
+        self.asks_other_nodes(shared) && slot_of(id) != slot_of(self.client)
+    }
+
+    /// For a command of this client, whose permissions are `grant`.
+    pub(in crate::redis) fn other_nodes<'a>(&'a self, shared: &'a Shared, grant: &Grant) -> OtherNodes<'a> {
+        let caller = shared.options.guard.access().caller_of(grant);
+        OtherNodes { shared, open: &self.server.questions, caller, arrival: self.arrival }
+    }
+
+    pub(crate) fn redirect_targets(&self) -> &RedirectTargets {
+        &self.server.redirect_targets
     }
 
     /// The subscriptions of the node's clients.

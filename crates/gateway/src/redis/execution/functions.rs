@@ -14,7 +14,7 @@ use jumpgate_commands::loaded_scripts::Request;
 use jumpgate_lua::{LuaInterpreter, digest};
 use jumpgate_requests::lane::TIMEOUT;
 use jumpgate_types::api::cause::needs_write_role;
-use jumpgate_types::base::{Blob, Level};
+use jumpgate_types::base::{Blob, Feature};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Script};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -103,7 +103,7 @@ impl Executor {
             return Ok(Arc::clone(libraries));
         }
         self.require_cluster(shared).await?;
-        if shared.core.level() < Level::FOURTH {
+        if !shared.core.level().has(Feature::Functions) {
             return Ok(Arc::default());
         }
         self.await_quorum(shared).await;
@@ -128,7 +128,7 @@ impl Executor {
         let upper =
             |nth: usize| args.get(nth).filter(|it| it.len() < 16).map(|it| it.to_ascii_uppercase()).unwrap_or_default();
         // Clients of Redis Cluster send a change to every node, and expect each to make it.
-        let may_be_echo = self.port == Port::Cluster && shared.core.level() >= Level::FIFTH;
+        let may_be_echo = self.port == Port::Cluster && shared.core.level().has(Feature::RepeatedFunctionChanges);
         let (change, reply) = match (upper(0).as_slice(), &args[1..]) {
             (b"LIST", options) => return self.current_libraries(shared).await?.list(options),
             (b"STATS", []) => return Ok(self.current_libraries(shared).await?.stats()),
@@ -139,6 +139,7 @@ impl Executor {
             {
                 // Test suites send it whatever their token is.
                 if self.current_libraries(shared).await.is_ok_and(|libraries| libraries.all.is_empty()) {
+                    self.sync_libraries(shared).await?;
                     return Ok(Reply::OK);
                 }
                 (Change::Flush(Vec::new()), Reply::OK)
@@ -147,6 +148,7 @@ impl Executor {
                 if !(may_be_echo && self.check_may_change().is_ok())
                     && self.current_libraries(shared).await?.all.is_empty() =>
             {
+                self.sync_libraries(shared).await?;
                 return Err(Failure::generic("Library not found"));
             }
             (b"DELETE", [name]) => (Change::Delete(String::from_utf8_lossy(name).into_owned()), Reply::OK),
@@ -188,6 +190,13 @@ impl Executor {
         changed.map(|_| reply)
     }
 
+    /// For a change that finds nothing to do. Its answer tells of an earlier change, which may be on no disk yet.
+    async fn sync_libraries(&self, shared: &Shared) -> Result<(), Failure> {
+        let space = Request::key().space();
+        shared.check_syncable(space).await?;
+        Ok(shared.sync_what_was_read(space, self.arrival, TIMEOUT).await?)
+    }
+
     /// Only a client that may write every key may change libraries, because a function runs with its caller's token.
     fn check_may_change(&self) -> Result<(), Failure> {
         let may = self.may_write_all();
@@ -196,7 +205,7 @@ impl Executor {
 
     async fn load_libraries(&mut self, shared: &Shared, codes: Vec<Blob>) -> Result<Vec<Library>, Failure> {
         self.require_cluster(shared).await?;
-        if shared.core.level() < Level::FOURTH {
+        if !shared.core.level().has(Feature::Functions) {
             return Err(needs_upgrade("functions work"));
         }
         self.check_may_change()?;

@@ -8,7 +8,7 @@ use jumpgate_commands::keyspace::KeyspaceCommand;
 use jumpgate_commands::table::{Handler, Spec};
 use jumpgate_requests::lane::{Queued, STEPS_MAX};
 use jumpgate_types::api::{Key, KeySpace};
-use jumpgate_types::base::Level;
+use jumpgate_types::base::{Feature, Level};
 use jumpgate_types::redis::{Digest, Reply, Step};
 
 use super::cluster::has_hash_slots;
@@ -180,7 +180,7 @@ impl Group {
         match &self.path {
             Path::Undecided => has_hash_slots(core)
                 .map(|has_slots| Cluster { has_slots, level: core.level() })
-                .filter(|cluster| cluster.level >= Level::THIRD),
+                .filter(|cluster| cluster.level.has(Feature::Runs)),
             Path::SingleLane(cluster) | Path::Pipeline(cluster, _) => Some(*cluster),
             Path::Gateway(_) => None,
         }

@@ -1,5 +1,7 @@
 //! `INFO`. The section `Keyspace` has the keys of `DBSIZE`, and the others describe the answering node. What a node doesn't measure
-//! is left out.
+//! is left out, unless another field announces it: monitoring scripts index such fields without looking whether they are there.
+
+mod replication;
 
 use std::fmt::{Display, Write as _};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -7,8 +9,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use jumpgate_commands::connection::{REDIS_VERSION, has_section};
 use jumpgate_commands::double;
 use jumpgate_commands::level::needs_upgrade;
-use jumpgate_types::api::{CensusScope, ClusterStatus, Database, KeyCounts, KeySpace, Role};
-use jumpgate_types::base::Level;
+use jumpgate_types::api::{CensusScope, ClusterStatus, KeyCounts, KeySpace};
+use jumpgate_types::base::Feature;
 use jumpgate_types::redis::{Failure, Reply, TopicKind};
 use tokio::time::timeout;
 
@@ -16,8 +18,7 @@ use super::config::{described_space, eviction_policy, listening_port};
 use super::executor::Executor;
 use super::listing::estimated_keys;
 use super::persistence;
-use crate::redis::sentinel::Master;
-use crate::redis::{self, Port, own_slots};
+use crate::redis::Port;
 use crate::shared::{STATUS_TIMEOUT, Shared};
 use crate::telemetry::process;
 use crate::telemetry::redis::CommandCounts;
@@ -61,32 +62,6 @@ impl Info<'_> {
     }
 }
 
-fn replication(info: &mut Info<'_>, shared: &Shared, executor: &Executor, status: &ClusterStatus) {
-    if executor.role == redis::Role::Master {
-        info.add("role", "master");
-        return info.add("connected_slaves", backups(status));
-    }
-    let Master { host, port, is_known } = Master::for_client(shared, executor.peer);
-    info.add("role", "slave");
-    info.add("master_host", host);
-    info.add("master_port", port);
-    info.add("master_link_status", if is_known { "up" } else { "down" });
-    info.add(
-        "master_last_io_seconds_ago",
-        master_heard_s(shared, status).filter(|_| is_known).map_or(-1, u64::cast_signed),
-    );
-    info.add("master_sync_in_progress", 0);
-    info.add("slave_repl_offset", 0);
-    info.add("slave_read_only", 1);
-    info.add("connected_slaves", 0);
-}
-
-/// The seconds since this node has heard the primary of database 0, which Sentinels name as the master.
-fn master_heard_s(shared: &Shared, status: &ClusterStatus) -> Option<u64> {
-    let master = status.nodes.get(shared.core.database_nodes(Database::default()).primary?.index())?;
-    if master.name == status.node { Some(0) } else { master.last_heard_ms.map(|ms| ms / 1000) }
-}
-
 /// The given sections of `INFO`, or the default ones.
 pub(super) async fn answer(shared: &Shared, executor: &mut Executor, sections: &[String]) -> Reply {
     let has_hash_slots = executor.has_hash_slots(&*shared.core).await;
@@ -96,6 +71,7 @@ pub(super) async fn answer(shared: &Shared, executor: &mut Executor, sections: &
     let mut info = Info { asked: sections, text: String::new() };
     if info.begin("Server") {
         server(&mut info, shared, executor, &status, is_cluster);
+        info.add("availability_zone", zone(shared, &status.node).await.unwrap_or_default());
     }
     if info.begin("Clients") {
         info.add("connected_clients", shared.options.traffic.connections.value());
@@ -111,10 +87,14 @@ pub(super) async fn answer(shared: &Shared, executor: &mut Executor, sections: &
         memory(&mut info, shared, described_space(executor)).await;
     }
     if info.begin("Persistence") {
-        info.add("loading", u8::from(has_hash_slots.is_none() || shared.process.is_loading()));
+        let is_loading = has_hash_slots.is_none() || shared.process.is_loading();
+        info.add("loading", u8::from(is_loading));
         persistence::fields(shared, &status.node).iter().for_each(|(name, value)| info.add(name, value));
         if shared.process.redis_server.is_none() {
             info.add("rdb_changes_since_last_save", executor.server.samples.unsaved_changes(shared));
+        }
+        if is_loading {
+            loading(&mut info, executor);
         }
     }
     if info.begin("Stats") {
@@ -122,13 +102,16 @@ pub(super) async fn answer(shared: &Shared, executor: &mut Executor, sections: &
         present_stats(&mut info, shared, executor);
     }
     if info.begin("Replication") {
-        replication(&mut info, shared, executor, &status);
+        replication::fields(shared, executor, &status).iter().for_each(|(name, value)| info.add(name, value));
     }
     if info.begin("CPU")
         && let Some((user, system)) = process::user_and_system_seconds()
     {
         info.add("used_cpu_sys", format_args!("{system:.6}"));
         info.add("used_cpu_user", format_args!("{user:.6}"));
+        // A node starts no other process.
+        info.add("used_cpu_sys_children", "0.000000");
+        info.add("used_cpu_user_children", "0.000000");
     }
     if info.begin("Commandstats") {
         counts.commands.iter().for_each(|(name, counts)| info.add(format_args!("cmdstat_{name}"), command(*counts)));
@@ -169,6 +152,23 @@ fn server(info: &mut Info, shared: &Shared, executor: &Executor, status: &Cluste
     info.add("uptime_in_days", uptime_s / 86_400);
 }
 
+/// The zone of the node `name` in the layout that is in force.
+async fn zone(shared: &Shared, name: &str) -> Option<String> {
+    let layout = timeout(STATUS_TIMEOUT, shared.core.layout()).await.ok()??;
+    Some(layout.zones.into_iter().find(|zone| zone.nodes.iter().any(|node| node == name))?.name)
+}
+
+/// The fields that `loading:1` announces. They are those of a Redis that doesn't know the size of its data.
+fn loading(info: &mut Info<'_>, executor: &Executor) {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    info.add("loading_start_time", now.saturating_sub(executor.server.uptime()).as_secs());
+    info.add("loading_total_bytes", 0);
+    info.add("loading_rdb_used_mem", 0);
+    info.add("loading_loaded_bytes", 0);
+    info.add("loading_loaded_perc", "0.00");
+    info.add("loading_eta_seconds", 1);
+}
+
 /// The fields of the section `Stats` that are no counters.
 fn present_stats(info: &mut Info<'_>, shared: &Shared, executor: &Executor) {
     let [commands, input_bytes, output_bytes] = executor.server.samples.rates(shared);
@@ -177,6 +177,9 @@ fn present_stats(info: &mut Info<'_>, shared: &Shared, executor: &Executor) {
     info.add("instantaneous_output_kbps", format_args!("{:.2}", output_bytes / 1024.0));
     info.add("pubsub_channels", executor.hub().topic_count(TopicKind::Channel));
     info.add("pubsub_patterns", executor.hub().topic_count(TopicKind::Pattern));
+    info.add("pubsubshard_channels", executor.hub().topic_count(TopicKind::ShardChannel));
+    info.add("latest_fork_usec", 0);
+    info.add("total_forks", 0);
     info.add("tracking_total_keys", executor.hub().tracked_keys());
 }
 
@@ -209,7 +212,7 @@ async fn memory(info: &mut Info<'_>, shared: &Shared, space: KeySpace) {
 
 /// `MEMORY STATS`. The keys are those of `INFO`.
 pub(super) async fn memory_stats(shared: &Shared, executor: &Executor) -> Result<Reply, Failure> {
-    if shared.core.level() < Level::FOURTH {
+    if !shared.core.level().has(Feature::MemoryCommands) {
         return Err(needs_upgrade("MEMORY STATS works"));
     }
     let (usage, clients) = (shared.core.usage(), shared.pool.used_bytes() as u64);
@@ -223,7 +226,7 @@ pub(super) async fn memory_stats(shared: &Shared, executor: &Executor) -> Result
         named("dataset.percentage", double::reply(percent(data, data + clients))),
         named("peak.percentage", double::reply(percent(data, usage.memory_peak_bytes))),
     ];
-    let keys = match (executor.port, own_slots::servers(shared)) {
+    let keys = match (executor.port, executor.listed_servers(shared)) {
         (Port::Cluster, _) if !executor.reach.has(KeySpace::Main) => None,
         (Port::Cluster, Some(servers)) => Some(shared.census_of(servers).await.unwrap_or_default().keys),
         (Port::Cluster, None) => shared.census(CensusScope::Main).await.and_then(|census| Some(census.main?.keys)),
@@ -240,19 +243,13 @@ fn percent(part: u64, whole: u64) -> f64 {
     if whole == 0 { 100.0 } else { 100.0 * part as f64 / whole as f64 }
 }
 
-/// The backups that a key should have, as far as there are running nodes for them.
-fn backups(status: &ClusterStatus) -> usize {
-    let running = status.nodes.iter().filter(|node| !matches!(node.role, Role::Dead | Role::Starting));
-    running.count().min(status.replicas.into()).saturating_sub(1)
-}
-
 fn command(CommandCounts { calls, took_ns, failed, rejected }: CommandCounts) -> String {
     let (usec, each) = (took_ns / 1000, took_ns as f64 / 1000.0 / calls.max(1) as f64);
     format!("calls={calls},usec={usec},usec_per_call={each:.2},rejected_calls={rejected},failed_calls={failed}")
 }
 
 async fn keyspace(info: &mut Info<'_>, shared: &Shared, executor: &Executor, status: &ClusterStatus) {
-    match (executor.port, own_slots::servers(shared)) {
+    match (executor.port, executor.listed_servers(shared)) {
         (Port::Cluster, _) if !executor.reach.has(KeySpace::Main) => {}
         (Port::Cluster, Some(servers)) => info.add_keys(0, shared.census_of(servers).await.unwrap_or_default()),
         (Port::Cluster, None) => {

@@ -1,6 +1,6 @@
 //! Commands on all keys of the main key space, which is spread over all partitions.
 //!
-//! Listings and counts may be limited to the node's [own hash slots](own_slots). A flush never is: keys whose slots moved between the
+//! Listings and counts may be limited to the node's [own hash slots](crate::redis::own_slots). A flush never is: keys whose slots moved between the
 //! flushes of two nodes would stay.
 
 use std::time::Duration;
@@ -13,14 +13,14 @@ use jumpgate_types::api::{
     CensusScope, ClusterCensus, ClusterStatus, CollectionKind, Error, Item, Key, KeySpace, Match, Operation, Page,
     Precondition, RESERVED, Request, Response,
 };
-use jumpgate_types::base::{Blob, Level, limits};
+use jumpgate_types::base::{Blob, Feature, SlotSet, limits};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use tokio::time::Instant as Moment;
 
 use super::command_charge::CommandCharge;
 use super::executor::Executor;
 use super::time_slice::TimeSlice;
-use crate::redis::own_slots::{self, OwnSlots};
+use crate::redis::own_slots::OwnSlots;
 use crate::shared::pages::hide_reserved;
 use crate::shared::{GRACE, Shared, no_quorum, wait};
 
@@ -45,8 +45,8 @@ pub(super) async fn answer(
 ) -> Result<Reply, Failure> {
     match command {
         KeyspaceCommand::Scan(options) => scan(shared, executor, options).await,
-        KeyspaceCommand::Keys(pattern) => keys(shared, &pattern, &mut executor.charge).await.map(Reply::List),
-        KeyspaceCommand::Count => count(shared).await,
+        KeyspaceCommand::Keys(pattern) => keys(shared, executor, &pattern).await.map(Reply::List),
+        KeyspaceCommand::Count => count(shared, executor.listed_servers(shared)).await,
         KeyspaceCommand::Random => random(shared, executor).await,
         KeyspaceCommand::Flush | KeyspaceCommand::FlushAll => flush(shared, executor).await,
     }
@@ -64,7 +64,7 @@ async fn page(shared: &Shared, prefix: &[u8], after: Option<Key>, limit: u32) ->
         true => (stored_page(shared, prefix, after, limit).await?, None),
         false => (Page::default(), after),
     };
-    if page.next_after.is_none() && shared.core.level() >= Level::THIRD {
+    if page.next_after.is_none() && shared.core.level().has(Feature::BinaryKeys) {
         let binary = stored_page(shared, &[&KeySpace::BINARY_PREFIX, prefix].concat(), after, limit).await?;
         page.items.extend(binary.items);
         (page.next_after, page.degraded) = (binary.next_after, page.degraded || binary.degraded);
@@ -105,7 +105,7 @@ async fn stored_page(shared: &Shared, prefix: &[u8], after: Option<Key>, limit: 
 async fn scan(shared: &Shared, executor: &mut Executor, options: Scan) -> Result<Reply, Failure> {
     let Scan { cursor, pattern, count, type_name } = options;
     let pattern = pattern.as_deref().unwrap_or(b"*");
-    let slots = OwnSlots::of(shared);
+    let slots = OwnSlots::of(shared, executor.listed_servers(shared));
     let after = match cursor {
         0 => None,
         known => {
@@ -149,13 +149,13 @@ async fn add_matching(
     Ok(())
 }
 
-async fn keys(shared: &Shared, pattern: &[u8], charge: &mut CommandCharge) -> Result<Vec<Reply>, Failure> {
+async fn keys(shared: &Shared, executor: &mut Executor, pattern: &[u8]) -> Result<Vec<Reply>, Failure> {
     let (prefix, pattern) = (glob::literal_prefix(pattern), Pattern::new(pattern));
-    let slots = OwnSlots::of(shared);
+    let slots = OwnSlots::of(shared, executor.listed_servers(shared));
     let (mut after, mut keys) = (None, Vec::new());
     loop {
         let page = own_page(shared, &slots, &prefix, after, limits::PAGE_ITEMS_MAX as u32).await?;
-        add_matching(&mut keys, &page, &pattern, charge).await?;
+        add_matching(&mut keys, &page, &pattern, &mut executor.charge).await?;
         if keys.len() > KEYS_MAX {
             return Err(Failure::generic(format!("more than {KEYS_MAX} keys match; use SCAN")));
         }
@@ -167,7 +167,7 @@ async fn keys(shared: &Shared, pattern: &[u8], charge: &mut CommandCharge) -> Re
 }
 
 async fn random(shared: &Shared, executor: &mut Executor) -> Result<Reply, Failure> {
-    let slots = OwnSlots::of(shared);
+    let slots = OwnSlots::of(shared, executor.listed_servers(shared));
     let mut after = None;
     loop {
         let page = own_page(shared, &slots, b"", after, limits::PAGE_ITEMS_MAX as u32).await?;
@@ -181,13 +181,13 @@ async fn random(shared: &Shared, executor: &mut Executor) -> Result<Reply, Failu
     }
 }
 
-async fn count(shared: &Shared) -> Result<Reply, Failure> {
-    let Some(servers) = own_slots::servers(shared) else { return count_all(shared).await };
+async fn count(shared: &Shared, servers: Option<SlotSet>) -> Result<Reply, Failure> {
+    let Some(servers) = servers else { return count_all(shared).await };
     if let Some(counts) = shared.census_of(servers).await {
         return Ok(Reply::number(counts.keys));
     }
     // There is no census below level 3, or without a quorum.
-    let slots = OwnSlots::of(shared);
+    let slots = OwnSlots::of(shared, Some(servers));
     let (mut after, mut count) = (None, 0);
     while !slots.is_empty() {
         let page = own_page(shared, &slots, b"", after, limits::PAGE_ITEMS_MAX as u32).await?;
@@ -232,8 +232,9 @@ pub(super) fn estimated_keys(status: &ClusterStatus, census: &ClusterCensus) -> 
 
 /// Deletes the listed versions, so newer values stay.
 async fn flush(shared: &Shared, executor: &Executor) -> Result<Reply, Failure> {
+    shared.check_syncable(KeySpace::Main).await?;
     // A merge's ledger is hidden from listings. If it stayed, the next merge would restore nothing.
-    let mut hidden = (shared.core.level() >= Level::FOURTH).then_some(STAGING.as_bytes());
+    let mut hidden = shared.core.level().has(Feature::MergingImports).then_some(STAGING.as_bytes());
     let (mut prefix, mut after, mut moved_at, mut has_begun) = (&b""[..], None, Moment::now(), false);
     loop {
         let page = page(shared, prefix, after.clone(), FLUSHED).await?;
@@ -272,7 +273,10 @@ async fn flush(shared: &Shared, executor: &Executor) -> Result<Reply, Failure> {
             None => after = page.next_after,
         }
         if after.is_none() {
-            let Some(next) = hidden.take() else { return Ok(Reply::OK) };
+            let Some(next) = hidden.take() else {
+                shared.sync_what_was_read(KeySpace::Main, executor.arrival, PAGE_TIMEOUT).await?;
+                return Ok(Reply::OK);
+            };
             prefix = next;
         }
     }

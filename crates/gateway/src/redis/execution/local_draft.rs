@@ -15,7 +15,7 @@ use jumpgate_commands::run::{self, Outcome};
 use jumpgate_commands::script::Interpreter;
 use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
 use jumpgate_types::api::{Key, KeySpace};
-use jumpgate_types::base::Level;
+use jumpgate_types::base::{Feature, Level};
 use jumpgate_types::redis::{Failure, Publication, Reply, Run, Step};
 use tokio::time::Instant;
 
@@ -23,6 +23,7 @@ use super::command_charge::CommandCharge;
 use super::executor::Executor;
 use super::gateway_execution;
 use super::pipeline::route_of;
+use crate::service::Core;
 use crate::shared::Shared;
 use crate::shared::clock::micros_now;
 
@@ -54,6 +55,8 @@ struct Copies {
     /// When its scripts must end.
     ends: Instant,
     renames: Arc<Renames>,
+    /// Knows the numbers of subscribers.
+    core: Arc<dyn Core>,
 }
 
 /// Executes `step` on `records`, without its watches. What it builds counts against the executor's charge.
@@ -85,7 +88,7 @@ pub(super) async fn execute(
         room: MemoryQuota::ANY,
         is_followed: false,
     };
-    let has_runs = environment.level >= Level::THIRD;
+    let has_runs = environment.level.has(Feature::Runs);
     let replaces_primary = !has_runs || !records.is_empty();
     let mut copies = Copies {
         records,
@@ -95,6 +98,7 @@ pub(super) async fn execute(
         refused: None,
         ends,
         renames: Arc::clone(&shared.process.renames),
+        core: Arc::clone(&shared.core),
     };
     let result;
     if has_script {
@@ -168,10 +172,14 @@ impl DraftSource for Copies {
     }
 
     fn ask(&mut self, query: Query) -> Result<Found, Halt> {
-        if let Query::Receivers { .. } = query {
-            return Ok(Found::Number(0));
-        }
-        let (Query::Read(key) | Query::Size(key)) = &query else { return Err(Halt::TooLong) };
+        let key = match &query {
+            Query::Read(key) | Query::Size(key) => key,
+            Query::Receivers { .. } => return Ok(Found::Number(0)),
+            Query::Topics { kind, start, count } => {
+                return Ok(Found::Topics(self.core.topics(*kind, start.as_ref(), *count, false)));
+            }
+            _ => return Err(Halt::TooLong),
+        };
         let Some(record) = self.records.get(key) else {
             self.needed = Some(key.clone());
             return Err(Halt::TooLong);

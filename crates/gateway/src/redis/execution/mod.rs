@@ -15,7 +15,9 @@
 //! | `patience` | how long commands wait for the cluster |
 //! | `gateway_execution` | executes in the gateway what no primary can run, such as `COPY` between hash slots |
 //! | `dispatch` | commands outside of groups; answers `PING`, `TIME`, `WAIT` and the like itself |
-//! | `blocking` | the requests of blocking commands, and `CLIENT UNBLOCK` |
+//! | `blocking` | the requests of blocking commands |
+//! | `client_commands` | `CLIENT LIST`, `KILL` and `UNBLOCK`, and `SLOWLOG`, at this node or at all |
+//! | `node_answers` | answers other nodes about this one's clients and scripts |
 //! | `settlements` | confirms held jobs, or puts them back |
 //! | `multi` | `WATCH`, and whether and how `EXEC` is atomic |
 //! | `scripts`, `local_draft` | known scripts and `SCRIPT`; steps that the gateway executes itself |
@@ -33,6 +35,7 @@
 //! | `long_work` | moves commands and replies with very many parts off the worker thread |
 
 mod blocking;
+mod client_commands;
 mod cluster;
 mod command_charge;
 mod config;
@@ -49,6 +52,7 @@ mod listing;
 mod local_draft;
 mod long_work;
 mod multi;
+mod node_answers;
 mod patience;
 pub(super) mod persistence;
 mod pipeline;

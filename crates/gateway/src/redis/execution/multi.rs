@@ -9,11 +9,11 @@ use jumpgate_commands::internal;
 use jumpgate_commands::keys::crosses_databases;
 use jumpgate_requests::lane::Queued;
 use jumpgate_types::api::{Key, KeySpace};
-use jumpgate_types::base::{Level, limits};
+use jumpgate_types::base::{Feature, limits};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Seen, Step, Watch};
 
 use super::executor::Executor;
-use super::gateway_execution::legacy;
+use super::gateway_execution::compat;
 use super::pipeline::route_of;
 use super::{cluster, not_tried};
 use crate::shared::Shared;
@@ -63,8 +63,9 @@ impl Executor {
             false => check_slots(has_slots, data.iter().flat_map(|command| &command.keys)),
         };
         match together {
-            Ok(()) => Ok(level >= Level::THIRD || legacy::is_atomic(&data, has_slots)),
+            Ok(()) => Ok(level.has(Feature::Runs) || compat::is_atomic(&data, has_slots)),
             // No earlier release ran such a transaction one by one, so no program relies on that.
+            Err(failure) if self.is_over_http => Err(failure),
             Err(failure) if data.iter().any(|command| command.is_script() || !command.spec.exists_at_every_level()) => {
                 Err(failure)
             }
@@ -78,7 +79,8 @@ impl Executor {
     /// A transaction without watches as a step of a group, with a key of its lane. `None` if it needs [`Self::exec`] or isn't
     /// atomic. Below level 6 a primary would merge the changes of several transactions, and the feed would miss some.
     pub(crate) fn step_for_group(&self, shared: &Shared, commands: &mut [Command]) -> Option<(Key, Queued)> {
-        let level = Some(shared.core.level()).filter(|level| *level >= Level::SIXTH && !self.refuses_reads(shared))?;
+        let level = Some(shared.core.level())
+            .filter(|level| level.has(Feature::PipelinedTransactions) && !self.refuses_reads(shared))?;
         for command in &mut *commands {
             let Command::Data(command) = command else { return None };
             let mut unproven = None;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use jumpgate_commands::connection::PersistenceCommand;
 use jumpgate_types::api::{JournalStatus, NodeJournal};
-use jumpgate_types::redis::{Failure, Reply};
+use jumpgate_types::redis::{Failure, Reply, SaveTimes};
 
 use crate::shared::Shared;
 use crate::shared::clock::micros_now;
@@ -21,7 +21,8 @@ pub(super) fn answer(shared: &Shared, command: PersistenceCommand) -> Result<Rep
     let status = shared.core.journal();
     let rewrite = |started| shared.core.rewrite_journal().then(|| Reply::status(started)).ok_or_else(no_journal);
     match (command, &shared.process.redis_server) {
-        (PersistenceCommand::WaitAof { local, .. }, _) => on_disks(&status, local, Duration::ZERO).map(counts),
+        (PersistenceCommand::WaitAof { local, .. }, _) if status.nodes.is_empty() => without_journal(local),
+        (PersistenceCommand::WaitAof { .. }, _) => Ok(disk_counts(0)),
         (PersistenceCommand::LastSave, Some(server)) => Ok(Reply::number(server.save_status().saved_at_s)),
         (PersistenceCommand::LastSave, None) if status.nodes.is_empty() => Err(no_journal()),
         (PersistenceCommand::LastSave, None) => Ok(Reply::number(last_save(&status))),
@@ -58,20 +59,20 @@ fn no_journal() -> Failure {
     Failure::generic(NO_JOURNAL)
 }
 
-/// The numbers of `WAITAOF` for the writes that are older than `age`: whether they are on one disk, and on how many more.
+/// The reply to `WAITAOF` in a cluster without journals.
 ///
 /// # Errors
-/// If a disk is wanted as `local`, and no node has a journal.
-pub(crate) fn on_disks(status: &JournalStatus, local: u64, age: Duration) -> Result<[u64; 2], Failure> {
-    if local > 0 && status.nodes.is_empty() {
+/// If a `local` disk is wanted.
+pub(crate) fn without_journal(local: u64) -> Result<Reply, Failure> {
+    if local > 0 {
         return Err(Failure::generic("WAITAOF cannot be used when numlocal is set but appendonly is disabled."));
     }
-    let disks = status.behind_ms.iter().filter(|behind_ms| Duration::from_millis(**behind_ms) <= age).count() as u64;
-    Ok([disks.min(1), disks.saturating_sub(1)])
+    Ok(disk_counts(0))
 }
 
-pub(crate) fn counts(counts: [u64; 2]) -> Reply {
-    Reply::List(counts.map(|count| Reply::Number(count as i64)).into())
+/// The reply to `WAITAOF` for writes that are on so many `disks`: whether they are on one, and on how many more.
+pub(crate) fn disk_counts(disks: usize) -> Reply {
+    Reply::List([disks.min(1), disks.saturating_sub(1)].map(|count| Reply::Number(count as i64)).into())
 }
 
 /// The Unix time in seconds before which every write is on a disk; 0 if there is none.
@@ -80,38 +81,82 @@ fn last_save(status: &JournalStatus) -> u64 {
     behind_ms.map_or(0, |behind_ms| (micros_now() / 1000).saturating_sub(*behind_ms) / 1000)
 }
 
-/// The fields of `INFO persistence` at the node `name`, after `loading`.
+/// The fields of `INFO persistence` at the node `name`, after `loading`. As in Redis, only `aof_enabled` brings further fields.
 pub(super) fn fields(shared: &Shared, name: &str) -> Vec<(&'static str, String)> {
     let status = shared.core.journal();
     let own = status.nodes.iter().find(|node| node.node == name);
-    let saves = shared.process.redis_server.as_ref().map(|server| server.save_status());
-    let aof_saves = saves.filter(|saves| saves.is_append_only).unwrap_or_default();
-    let flag = |is_set: bool| u8::from(is_set).to_string();
-    let health = |has_failed| if has_failed { "err" } else { "ok" }.to_owned();
-    let is_rewriting = own.is_some_and(|own| own.is_rewriting);
+    let activity = own.map(|own| own.activity).unwrap_or_default();
+    let has_trouble = own.is_some_and(|own| own.trouble.is_some());
+    let saves = match &shared.process.redis_server {
+        Some(server) => server.save_status(),
+        None => rewrites_as_saves(&status, own),
+    };
+    let has_failed_rewrite = has_trouble || saves.is_append_only && saves.has_failed;
     let mut fields = vec![
         ("async_loading", flag(false)),
-        ("rdb_bgsave_in_progress", flag(saves.map_or(is_rewriting, |saves| saves.has_plain_save))),
-        ("aof_enabled", flag(saves.map_or(own.is_some(), |saves| saves.is_append_only))),
-        ("aof_rewrite_in_progress", flag(saves.map_or(is_rewriting, |saves| saves.is_rewriting))),
+        ("rdb_bgsave_in_progress", flag(saves.has_plain_save)),
+        ("rdb_last_save_time", saves.saved_at_s.to_string()),
+        ("rdb_last_bgsave_status", health(saves.has_failed)),
+        ("rdb_last_bgsave_time_sec", seconds(saves.plain_saves.last_took)),
+        ("rdb_current_bgsave_time_sec", running_seconds(saves.has_plain_save, saves.plain_saves)),
+        ("rdb_saves", saves.count.to_string()),
+        ("aof_enabled", flag(saves.is_append_only)),
+        ("aof_rewrite_in_progress", flag(saves.is_rewriting)),
+        ("aof_rewrite_scheduled", flag(saves.has_waiting_rewrite)),
+        ("aof_last_rewrite_time_sec", seconds(saves.rewrites.last_took)),
+        ("aof_current_rewrite_time_sec", running_seconds(saves.is_rewriting, saves.rewrites)),
+        ("aof_last_bgrewrite_status", health(has_failed_rewrite)),
+        ("aof_rewrites", saves.rewrites.count.to_string()),
+        ("aof_last_write_status", health(has_trouble)),
     ];
-    let of_journal = own.map(|own| (own.trouble.is_some(), last_save(&status)));
-    if let Some((has_failed, saved_at_s)) = saves.map(|saves| (saves.has_failed, saves.saved_at_s)).or(of_journal) {
-        fields.extend([("rdb_last_bgsave_status", health(has_failed)), ("rdb_last_save_time", saved_at_s.to_string())]);
+    if shared.process.redis_server.is_some() {
+        fields.push(("rdb_changes_since_last_save", saves.changes.to_string()));
     }
-    if let Some(SaveStatus { changes, count, has_waiting_rewrite, .. }) = saves {
+    // `redis-server` also has a journal for its snapshots.
+    if saves.is_append_only || own.is_some() {
+        let bytes = own.map_or(0, |own| own.bytes);
         fields.extend([
-            ("rdb_changes_since_last_save", changes.to_string()),
-            ("rdb_saves", count.to_string()),
-            ("aof_rewrite_scheduled", flag(has_waiting_rewrite)),
-        ]);
-    }
-    if let Some(NodeJournal { bytes, trouble, .. }) = own {
-        fields.extend([
-            ("aof_last_bgrewrite_status", health(trouble.is_some() || aof_saves.has_failed)),
-            ("aof_last_write_status", health(trouble.is_some())),
             ("aof_current_size", bytes.to_string()),
+            ("aof_base_size", activity.base_bytes.min(bytes).to_string()),
+            ("aof_pending_rewrite", flag(saves.has_waiting_rewrite)),
+            ("aof_buffer_length", activity.buffered_bytes.to_string()),
+            ("aof_pending_bio_fsync", flag(activity.is_syncing)),
+            ("aof_delayed_fsync", activity.delayed_syncs.to_string()),
         ]);
     }
     fields
+}
+
+/// The saves of a node that isn't `redis-server`. There `BGSAVE` and `BGREWRITEAOF` both rewrite its `own` journal.
+fn rewrites_as_saves(status: &JournalStatus, own: Option<&NodeJournal>) -> SaveStatus {
+    let Some(own) = own else { return SaveStatus::default() };
+    SaveStatus {
+        is_rewriting: own.is_rewriting,
+        has_plain_save: own.is_rewriting,
+        count: own.activity.rewrites.count,
+        saved_at_s: last_save(status),
+        has_failed: own.trouble.is_some(),
+        is_append_only: true,
+        plain_saves: own.activity.rewrites,
+        rewrites: own.activity.rewrites,
+        ..SaveStatus::default()
+    }
+}
+
+fn flag(is_set: bool) -> String {
+    u8::from(is_set).to_string()
+}
+
+fn health(has_failed: bool) -> String {
+    if has_failed { "err" } else { "ok" }.to_owned()
+}
+
+/// Whole seconds, or -1 for none.
+fn seconds(time: Option<Duration>) -> String {
+    time.map_or_else(|| "-1".to_owned(), |time| time.as_secs().to_string())
+}
+
+/// A save that `is_under_way` has a time even if it still waits for its turn.
+fn running_seconds(is_under_way: bool, times: SaveTimes) -> String {
+    seconds(if is_under_way { Some(times.running_for.unwrap_or_default()) } else { None })
 }

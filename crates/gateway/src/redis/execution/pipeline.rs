@@ -15,7 +15,7 @@ use jumpgate_commands::flags::CommandFlags;
 use jumpgate_commands::tracking::{committed_in, committed_step};
 use jumpgate_requests::lane::{Lane, Queued, Tally};
 use jumpgate_types::api::{Database, Error, Key, KeySpace, Response};
-use jumpgate_types::base::{Level, PartitionId, Seq, hash_slot, limits};
+use jumpgate_types::base::{Feature, Level, PartitionId, Seq, hash_slot, limits};
 use jumpgate_types::redis::{Failure, Reply, Step};
 use rustc_hash::FxHashMap;
 use tokio::time::Instant;
@@ -127,7 +127,7 @@ pub(super) fn share_lane(one: &Key, other: &Key, has_slots: bool) -> bool {
 /// Whether `command` is executed key by key, if it can be.
 pub(super) fn needs_parts(command: &DataCommand, has_slots: bool, level: Level) -> bool {
     let count = command.keys.len();
-    let is_packed = || level >= Level::FOURTH && !command.is_read();
+    let is_packed = || level.has(Feature::PackedRuns) && !command.is_read();
     count > 1 && (count > limits::RUN_KEYS_MAX && !is_packed() || !has_one_lane(command, has_slots))
 }
 
@@ -412,7 +412,7 @@ pub(crate) async fn ask_committed(
     executor: &mut Executor,
     routes: &BTreeMap<PartitionId, Key>,
 ) -> Option<Vec<(PartitionId, Seq)>> {
-    if shared.core.level() < Level::FIFTH || executor.gave_up || shared.core.is_degraded() {
+    if !shared.core.level().has(Feature::TrackingBarrier) || executor.gave_up || shared.core.is_degraded() {
         return None;
     }
     let mut pipeline = Pipeline::default();

@@ -3,25 +3,33 @@
 //! From level 3 on, `SCRIPT LOAD` also stores the script in the [hidden database](jumpgate_commands::loaded_scripts). A
 //! node looks there for a digest that it doesn't know, and checks once a second whether another node has had a `SCRIPT
 //! FLUSH`.
+//!
+//! A script of `EVAL` is stored only at the node that got it. From level 7 on, a node asks the others for it before it replies
+//! `NOSCRIPT` at a standalone port or over HTTP.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use jumpgate_commands::command::DataCommand;
 use jumpgate_commands::flags::CommandFlags;
 use jumpgate_commands::loaded_scripts::{Request, SCRIPT_BYTES_MAX};
 use jumpgate_commands::script::ScriptOutcome;
 use jumpgate_lua::{LuaInterpreter, digest};
 use jumpgate_requests::lane::{Queued, TIMEOUT};
-use jumpgate_types::base::{Blob, Level};
+use jumpgate_types::api::RemoteCommand;
+use jumpgate_types::base::{Blob, Feature, Slot};
 use jumpgate_types::redis::{Digest, ErrorCode, Failure, Reply, Script};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::executor::Executor;
 use super::single_lane::SingleLane;
+use crate::access::Grant;
+use crate::redis::other_nodes::{self, ITEMS_MAX, OtherNodes, PAGE_BYTES};
 use crate::shared::Shared;
 
 /// The longest run of a script.
@@ -45,9 +53,9 @@ pub(super) struct Scripts {
 #[derive(Clone, Copy)]
 enum Origin {
     Loaded,
-    /// Loaded by a client that may only read, or found in the hidden database.
+    /// Loaded by a client that may only read, or found in the hidden database or at another node.
     Other,
-    /// By `EVAL`. A flush at another node leaves these, because it may have come before them.
+    /// By `EVAL`. A new generation leaves these, because its flush may have come before them.
     Evaluated,
 }
 
@@ -110,6 +118,14 @@ impl Known {
         entry
     }
 
+    /// Forgets the loaded scripts if they were flushed.
+    fn on_generation(&mut self, generation: i64) {
+        if generation > self.generation {
+            self.generation = generation;
+            self.shelves[..Origin::Evaluated as usize].fill_with(Shelf::default);
+        }
+    }
+
     fn is_check_due(&self) -> bool {
         self.checked_at.is_none_or(|at| at.elapsed() >= CHECKED_EVERY)
     }
@@ -131,6 +147,50 @@ impl Scripts {
             found.or_else(|| Some(self.known().add(digest, args.value(1), Origin::Evaluated)))
         };
         attach(command, found, unproven)
+    }
+
+    pub(super) fn forget_all(&self) {
+        self.known().shelves = Default::default();
+    }
+
+    /// A page with the texts of known scripts, for another node that knows this `generation`.
+    pub(super) fn texts(&self, digests: &[Digest], generation: i64) -> Reply {
+        let mut known = self.known();
+        known.on_generation(generation);
+        let mut room = PAGE_BYTES;
+        let mut texts = Vec::new();
+        for (script, _) in digests.iter().filter_map(|digest| known.find(digest)) {
+            if script.text.len() <= room {
+                room -= script.text.len();
+                texts.push(Reply::Text(script.text.clone()));
+            }
+        }
+        Reply::List(texts)
+    }
+
+    /// Learns as many of these scripts as other nodes know. The first text wins, and a silent node knows none.
+    async fn fetch(&self, others: &OtherNodes<'_>, mut missing: BTreeSet<Digest>) {
+        let generation = self.known().generation;
+        let ask = |slot: Slot, missing: &BTreeSet<Digest>| {
+            let command = RemoteCommand::FindScripts { digests: missing.iter().copied().collect(), generation };
+            async move { (slot, others.ask(slot, &command).await.unwrap_or_default()) }
+        };
+        let mut asking: FuturesUnordered<_> = others.slots().iter().map(|slot| ask(slot, &missing)).collect();
+        while !missing.is_empty()
+            && let Some((slot, pages)) = asking.next().await
+        {
+            let mut may_have_more = false;
+            for item in other_nodes::items(pages) {
+                let Reply::Text(text) = item else { continue };
+                let digest = digest(&text);
+                missing.remove(&digest);
+                self.known().add(digest, text, Origin::Other);
+                may_have_more = true;
+            }
+            if may_have_more {
+                asking.push(ask(slot, &missing));
+            }
+        }
     }
 
     /// Notes the reply to a command with these scripts. Unless the cluster has failed, they have ended.
@@ -222,23 +282,61 @@ impl Executor {
             self.require_cluster(shared).await?;
             self.await_quorum(shared).await;
             let found = match self.ask_hidden(shared, Request::Find(&digest)).await {
-                // Its partition is lost, so the client has to send the text.
-                Err(failure) if failure.code == ErrorCode::Generic => return Ok(None),
+                // Its partition is lost, and the loaded scripts with it.
+                Err(failure) if failure.code == ErrorCode::Generic => Some(Reply::Null),
                 found => found?.pop(),
             };
             match found {
                 Some(Reply::Text(text)) => _ = server.scripts.known().add(digest, text, Origin::Other),
-                None if shared.core.level() >= Level::THIRD => {
+                None if shared.core.level().has(Feature::Databases) => {
                     return Err(Failure::new(
                         ErrorCode::Unavailable,
                         "without a quorum, the script can't be looked up",
                     ));
                 }
-                _ => {}
+                _ => self.fetch_from_other_nodes(shared, &[digest]).await,
             }
         }
         server.scripts.resolve(command, &mut unproven, false);
         Ok(unproven)
+    }
+
+    async fn fetch_from_other_nodes(&self, shared: &Shared, digests: &[Digest]) {
+        if !self.asks_other_nodes(shared) {
+            return;
+        }
+        let others = self.other_nodes(shared, &Grant::none());
+        for digests in digests.chunks(ITEMS_MAX) {
+            Box::pin(self.server.scripts.fetch(&others, digests.iter().copied().collect())).await;
+        }
+    }
+
+    /// `SCRIPT EXISTS`. It fetches the texts, because the client relies on them when their node has gone.
+    async fn scripts_exist(&mut self, shared: &Shared, digests: &[Digest]) -> Vec<bool> {
+        self.await_quorum(shared).await;
+        let mut loaded = self.ask_hidden(shared, Request::Exists(digests)).await.unwrap_or_default().into_iter();
+        let is_known = |digest| self.server.scripts.known().find(digest).is_some();
+        let mut found = Vec::new();
+        let mut missing = Vec::new();
+        for digest in digests {
+            let exists = loaded.next() == Some(Reply::Number(1)) || is_known(digest);
+            found.push(exists);
+            if !exists {
+                missing.push(*digest);
+            }
+        }
+        self.fetch_from_other_nodes(shared, &missing).await;
+        digests.iter().zip(found).map(|(digest, exists)| exists || is_known(digest)).collect()
+    }
+
+    /// `SCRIPT FLUSH`
+    async fn flush_scripts(&mut self, shared: &Shared) -> Result<Reply, Failure> {
+        self.server.scripts.forget_all();
+        self.ask_hidden(shared, Request::Flush).await?;
+        if self.asks_other_nodes(shared) {
+            Box::pin(self.other_nodes(shared, &Grant::none()).ask_all(&RemoteCommand::FlushScripts)).await?;
+        }
+        Ok(Reply::OK)
     }
 
     /// The answer to `SCRIPT`, with the arguments after its name.
@@ -248,19 +346,13 @@ impl Executor {
             (b"LOAD", [_, text]) => self.load(shared, text).await,
             (b"EXISTS", [_, names @ ..]) if !names.is_empty() => {
                 let digests: Vec<Digest> = names.iter().map(|name| parse_digest(name).unwrap_or_default()).collect();
-                self.await_quorum(shared).await;
-                let mut shared_ones =
-                    self.ask_hidden(shared, Request::Exists(&digests)).await.unwrap_or_default().into_iter();
-                let known = self.server.scripts.known();
-                let exists = |digest| shared_ones.next() == Some(Reply::Number(1)) || known.find(digest).is_some();
-                Ok(Reply::List(digests.iter().map(exists).map(Reply::number).collect()))
+                Ok(Reply::List(self.scripts_exist(shared, &digests).await.into_iter().map(Reply::number).collect()))
             }
             (b"FLUSH", [_, mode @ ..]) if mode.len() <= 1 => {
                 if !mode.iter().all(|mode| mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async")) {
                     return Err(Failure::generic("SCRIPT FLUSH only support SYNC|ASYNC option"));
                 }
-                self.server.scripts.known().shelves = Default::default();
-                self.ask_hidden(shared, Request::Flush).await.map(|_| Reply::OK)
+                self.flush_scripts(shared).await
             }
             (b"KILL", [_]) => Err(Failure::new(ErrorCode::NotBusy, "No scripts in execution right now.")),
             _ => Err(Failure::generic(
@@ -291,7 +383,7 @@ impl Executor {
 
     /// The replies of the hidden database; none below level 3. It forgets the known scripts if they were flushed.
     pub(super) async fn ask_hidden(&mut self, shared: &Shared, request: Request<'_>) -> Result<Vec<Reply>, Failure> {
-        if shared.core.level() < Level::THIRD || request.is_read() && shared.core.is_degraded() {
+        if !shared.core.level().has(Feature::Databases) || request.is_read() && shared.core.is_degraded() {
             self.server.scripts.known().checked_at = Some(Instant::now());
             return Ok(Vec::new());
         }
@@ -305,11 +397,8 @@ impl Executor {
             _ => return Ok(Vec::new()),
         };
         let mut known = self.server.scripts.known();
-        if let Some(Reply::Number(generation)) = replies.next()
-            && generation > known.generation
-        {
-            known.generation = generation;
-            known.shelves[..Origin::Evaluated as usize].fill_with(Shelf::default);
+        if let Some(Reply::Number(generation)) = replies.next() {
+            known.on_generation(generation);
         }
         known.checked_at = Some(Instant::now());
         Ok(replies.collect())

@@ -4,7 +4,7 @@
 //! its client lists or kills connections, or to find the writes for which a job's confirmation waits.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +12,7 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use jumpgate_commands::number;
-use jumpgate_types::api::{Database, KeySpace};
+use jumpgate_types::api::{ClientFilter, Database, KeySpace};
 use jumpgate_types::base::{self, Blob};
 use jumpgate_types::redis::{Failure, Protocol, Reply};
 
@@ -23,16 +23,19 @@ use crate::shared::client_report::{ClientGroup, ClientKind, shortened};
 /// How much of a client's name and of its library's name the dashboard shows.
 pub(super) const NAME_CHARS_MAX: usize = 64;
 
+/// No address or name of a token is so long. A longer one in a condition is cut, so that it fits into a question.
+const FILTER_BYTES_MAX: usize = 256;
+
 /// A connection that has had a command within this time is in use.
 const IN_USE_FOR: Duration = Duration::from_secs(3);
 
-/// The connections by their numbers.
+/// The connections by their ids.
 #[derive(Default)]
 pub(crate) struct ClientList(Mutex<BTreeMap<u64, Arc<Listed>>>);
 
 /// The entry of one connection.
 pub(crate) struct Listed {
-    /// The client's number on this node.
+    /// The client's id.
     pub(crate) number: u64,
     pub(crate) peer: SocketAddr,
     local: SocketAddr,
@@ -73,23 +76,20 @@ pub(crate) struct Activity {
     pub(crate) watched: usize,
 }
 
-/// The result of `CLIENT KILL`.
-pub(crate) struct Killed {
-    pub(crate) reply: Reply,
-    /// The caller is to close its own connection after the reply.
-    pub(crate) includes_caller: bool,
+/// The arguments of `CLIENT KILL`.
+pub(crate) struct Kill {
+    pub(crate) filters: Vec<ClientFilter>,
+    pub(crate) skips_caller: bool,
+    /// Whether it has the old form, with only an address.
+    is_by_address: bool,
 }
 
-/// A condition of `CLIENT LIST` or `KILL`.
-enum Filter<'a> {
-    Ids(BTreeSet<u64>),
-    Peer(&'a [u8]),
-    Local(&'a [u8]),
-    User(&'a [u8]),
-    Subscribes(bool),
-    /// Replication doesn't use these ports.
-    Replica,
-    SecondsOld(u64),
+/// The connections that meet the conditions of `CLIENT KILL` at one node.
+pub(crate) struct Killed {
+    /// The number of those that were closed.
+    pub(crate) others: usize,
+    /// Whether the caller's is one of them. That stays open for the reply.
+    pub(crate) includes_caller: bool,
 }
 
 impl ClientList {
@@ -128,19 +128,24 @@ impl ClientList {
         lock(&self.0).get(&id).cloned().filter(|client| client.is_visible_to(caller))
     }
 
-    /// `CLIENT LIST`, with the arguments after these words. Names may tell of keys, so only an admin sees other tokens' clients.
-    pub(crate) fn list(&self, caller: &Grant, args: &[Blob]) -> Result<Reply, Failure> {
-        let filter = match args {
-            [] => None,
-            [word, kind] if word.eq_ignore_ascii_case(b"type") => Some(Filter::of_type(kind)?),
-            [word, ids @ ..] if word.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
-                let ids = ids.iter().map(|id| number::integer(id).map(i64::cast_unsigned)).collect::<Option<_>>();
-                Some(Filter::Ids(ids.ok_or_else(|| Failure::generic("Invalid client ID"))?))
+    /// The lines of `CLIENT LIST` from the id `first` on, up to about `bytes_max`. Also returns the id of the next line, if
+    /// there are more. Names may tell of keys, so only an admin sees other tokens' clients.
+    pub(crate) fn lines(
+        &self,
+        caller: &Grant,
+        filters: &[ClientFilter],
+        first: u64,
+        bytes_max: usize,
+    ) -> (String, Option<u64>) {
+        let mut lines = String::new();
+        for client in self.find(filters).iter().filter(|client| client.number >= first && client.is_visible_to(caller))
+        {
+            if lines.len() >= bytes_max {
+                return (lines, Some(client.number));
             }
-            _ => return Err(Failure::syntax()),
-        };
-        let is_visible = |client: &&Arc<Listed>| client.is_visible_to(caller);
-        Ok(Reply::text(self.find(filter.as_slice()).iter().filter(is_visible).map(|it| it.line()).collect::<String>()))
+            lines.push_str(&client.line());
+        }
+        (lines, None)
     }
 
     /// See [`crate::shared::client_report::RedisClients::groups`].
@@ -173,28 +178,17 @@ impl ClientList {
         lock(&self.0).values().filter(|client| client.local.port() == port).count() as u64
     }
 
-    /// `CLIENT KILL`, with the arguments after these words: an address, or pairs of conditions.
-    pub(crate) fn kill(&self, caller: &Listed, args: &[Blob]) -> Result<Killed, Failure> {
-        let (filters, skips_caller) = match args {
-            [] => return Err(Failure::wrong_arity("client|kill")),
-            [address] => (vec![Filter::Peer(address)], false),
-            _ => kill_filters(args)?,
-        };
+    /// Closes the connections that meet all `filters`, except that with the id `caller`.
+    pub(crate) fn kill(&self, filters: &[ClientFilter], caller: Option<u64>) -> Killed {
         let (own, others): (Vec<_>, Vec<_>) =
-            self.find(&filters).into_iter().partition(|it| it.number == caller.number);
+            self.find(filters).into_iter().partition(|client| Some(client.number) == caller);
         others.iter().for_each(|client| client.kill());
-        let includes_caller = !own.is_empty() && !skips_caller;
-        let reply = match (args.len(), others.len() + usize::from(includes_caller)) {
-            (1, 0) => return Err(Failure::generic("No such client")),
-            (1, _) => Reply::OK,
-            (_, count) => Reply::number(count),
-        };
-        Ok(Killed { reply, includes_caller })
+        Killed { others: others.len(), includes_caller: !own.is_empty() }
     }
 
-    fn find(&self, filters: &[Filter<'_>]) -> Vec<Arc<Listed>> {
+    fn find(&self, filters: &[ClientFilter]) -> Vec<Arc<Listed>> {
         let mut clients: Vec<Arc<Listed>> = lock(&self.0).values().cloned().collect();
-        clients.retain(|client| !client.is_killed() && filters.iter().all(|filter| filter.matches(client)));
+        clients.retain(|client| !client.is_killed() && filters.iter().all(|filter| client.meets(filter)));
         clients
     }
 }
@@ -229,6 +223,18 @@ impl Listed {
 
     fn is_visible_to(&self, caller: &Grant) -> bool {
         caller.may(Role::Admin).is_ok() || self.description().grant.as_ref().is_some_and(|it| it.has_token_of(caller))
+    }
+
+    fn meets(&self, filter: &ClientFilter) -> bool {
+        match filter {
+            ClientFilter::Ids(ids) => ids.binary_search(&self.number).is_ok(),
+            ClientFilter::Peer(address) => self.peer.to_string().as_bytes() == &address[..],
+            ClientFilter::Local(address) => self.local.to_string().as_bytes() == &address[..],
+            ClientFilter::User(name) => self.description().user().as_bytes() == &name[..],
+            ClientFilter::Subscribes(subscribes) => self.description().subscribes() == *subscribes,
+            ClientFilter::Replica => false,
+            ClientFilter::SecondsOld(seconds) => self.begun.elapsed().as_secs() >= *seconds,
+        }
     }
 
     /// Whether the connection is to close at once, or has.
@@ -300,55 +306,89 @@ impl Description {
     }
 }
 
-impl Filter<'_> {
-    fn of_type(name: &[u8]) -> Result<Self, Failure> {
-        match name.to_ascii_lowercase().as_slice() {
-            b"normal" => Ok(Self::Subscribes(false)),
-            b"pubsub" => Ok(Self::Subscribes(true)),
-            b"master" | b"primary" | b"replica" | b"slave" => Ok(Self::Replica),
-            _ => Err(Failure::generic(format!("Unknown client type '{:.64}'", String::from_utf8_lossy(name)))),
+impl Kill {
+    /// Parses the arguments after `CLIENT KILL`: an address, or pairs of conditions. Of a repeated one the last counts, as
+    /// in Redis.
+    pub(crate) fn parse(args: &[Blob]) -> Result<Self, Failure> {
+        let text = |value: &Blob| Blob::from(&value[..value.len().min(FILTER_BYTES_MAX)]);
+        match args {
+            [] => return Err(Failure::wrong_arity("client|kill")),
+            [address] => {
+                return Ok(Self {
+                    filters: vec![ClientFilter::Peer(text(address))],
+                    skips_caller: false,
+                    is_by_address: true,
+                });
+            }
+            _ => {}
         }
+        let (mut filters, mut skips_caller) = (BTreeMap::new(), true);
+        for pair in args.chunks(2) {
+            let [word, value] = pair else { return Err(Failure::syntax()) };
+            let positive = |name| {
+                let number = number::integer(value).filter(|number| *number > 0).map(i64::cast_unsigned);
+                number.ok_or_else(|| Failure::generic(format!("{name} should be greater than 0")))
+            };
+            let word = word.to_ascii_lowercase();
+            let filter = match word.as_slice() {
+                b"id" => ClientFilter::Ids(vec![positive("client-id")?]),
+                b"addr" => ClientFilter::Peer(text(value)),
+                b"laddr" => ClientFilter::Local(text(value)),
+                b"user" => ClientFilter::User(text(value)),
+                b"type" => type_filter(value)?,
+                b"maxage" => ClientFilter::SecondsOld(positive("maxage")?),
+                b"skipme" if value.eq_ignore_ascii_case(b"yes") || value.eq_ignore_ascii_case(b"no") => {
+                    skips_caller = value.eq_ignore_ascii_case(b"yes");
+                    continue;
+                }
+                _ => return Err(Failure::syntax()),
+            };
+            filters.insert(word, filter);
+        }
+        Ok(Self { filters: filters.into_values().collect(), skips_caller, is_by_address: false })
     }
 
-    fn matches(&self, client: &Listed) -> bool {
-        match self {
-            Self::Ids(ids) => ids.contains(&client.number),
-            Self::Peer(address) => client.peer.to_string().as_bytes() == *address,
-            Self::Local(address) => client.local.to_string().as_bytes() == *address,
-            Self::User(name) => client.description().user().as_bytes() == *name,
-            Self::Subscribes(subscribes) => client.description().subscribes() == *subscribes,
-            Self::Replica => false,
-            Self::SecondsOld(seconds) => client.begun.elapsed().as_secs() >= *seconds,
+    /// The id in its conditions.
+    pub(crate) fn id(&self) -> Option<u64> {
+        self.filters.iter().find_map(|filter| match filter {
+            ClientFilter::Ids(ids) => ids.first().copied(),
+            _ => None,
+        })
+    }
+
+    /// Its reply, if it has closed `count` connections.
+    pub(crate) fn reply(&self, count: usize) -> Result<Reply, Failure> {
+        match (self.is_by_address, count) {
+            (true, 0) => Err(Failure::generic("No such client")),
+            (true, _) => Ok(Reply::OK),
+            (false, _) => Ok(Reply::number(count)),
         }
     }
 }
 
-/// The conditions of `CLIENT KILL`, and whether it skips the caller. Of a repeated one the last counts, as in Redis.
-fn kill_filters(args: &[Blob]) -> Result<(Vec<Filter<'_>>, bool), Failure> {
-    let (mut filters, mut skips_caller) = (BTreeMap::new(), true);
-    for pair in args.chunks(2) {
-        let [word, value] = pair else { return Err(Failure::syntax()) };
-        let positive = |name| {
-            let number = number::integer(value).filter(|number| *number > 0).map(i64::cast_unsigned);
-            number.ok_or_else(|| Failure::generic(format!("{name} should be greater than 0")))
-        };
-        let word = word.to_ascii_lowercase();
-        let filter = match word.as_slice() {
-            b"id" => Filter::Ids([positive("client-id")?].into()),
-            b"addr" => Filter::Peer(value),
-            b"laddr" => Filter::Local(value),
-            b"user" => Filter::User(value),
-            b"type" => Filter::of_type(value)?,
-            b"maxage" => Filter::SecondsOld(positive("maxage")?),
-            b"skipme" if value.eq_ignore_ascii_case(b"yes") || value.eq_ignore_ascii_case(b"no") => {
-                skips_caller = value.eq_ignore_ascii_case(b"yes");
-                continue;
-            }
-            _ => return Err(Failure::syntax()),
-        };
-        filters.insert(word, filter);
+/// The conditions in the arguments after `CLIENT LIST`.
+pub(crate) fn list_filters(args: &[Blob]) -> Result<Vec<ClientFilter>, Failure> {
+    match args {
+        [] => Ok(Vec::new()),
+        [word, kind] if word.eq_ignore_ascii_case(b"type") => Ok(vec![type_filter(kind)?]),
+        [word, ids @ ..] if word.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
+            let ids: Option<Vec<u64>> = ids.iter().map(|id| number::integer(id).map(i64::cast_unsigned)).collect();
+            let mut ids = ids.ok_or_else(|| Failure::generic("Invalid client ID"))?;
+            ids.sort_unstable();
+            ids.dedup();
+            Ok(vec![ClientFilter::Ids(ids)])
+        }
+        _ => Err(Failure::syntax()),
     }
-    Ok((filters.into_values().collect(), skips_caller))
+}
+
+fn type_filter(name: &[u8]) -> Result<ClientFilter, Failure> {
+    match name.to_ascii_lowercase().as_slice() {
+        b"normal" => Ok(ClientFilter::Subscribes(false)),
+        b"pubsub" => Ok(ClientFilter::Subscribes(true)),
+        b"master" | b"primary" | b"replica" | b"slave" => Ok(ClientFilter::Replica),
+        _ => Err(Failure::generic(format!("Unknown client type '{:.64}'", String::from_utf8_lossy(name)))),
+    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -14,6 +14,6 @@ mod key_counts;
 mod monitor;
 mod slow_log;
 
-pub(super) use client_list::{Activity, ClientList, Description, Killed, Listed};
+pub(super) use client_list::{Activity, ClientList, Description, Kill, Listed, list_filters};
 pub(super) use monitor::{Monitor, Monitors};
-pub(super) use slow_log::{Batch, SlowLog, SlowLogSetting, latency};
+pub(super) use slow_log::{Batch, SlowLog, SlowLogCommand, SlowLogSetting, latency, newest_first};

@@ -3,6 +3,7 @@
 //! A command's duration is known only after its words have been passed on, so each connection keeps a copy of them in a
 //! [`Batch`]. The copy is parsed again only if the command turns out to be slow.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::ops::{Range, RangeInclusive};
@@ -12,10 +13,13 @@ use std::time::Duration;
 
 use jumpgate_commands::args::Args;
 use jumpgate_commands::number;
+use jumpgate_types::api::RedisAnswer;
+use jumpgate_types::base::Slot;
 use jumpgate_types::redis::{Failure, Reply};
 
 use super::client_list::{Listed, NAME_CHARS_MAX};
 use super::excerpt::excerpt;
+use crate::redis::other_nodes::id_at;
 use crate::redis::protocol::Parser;
 use crate::shared::client_report::{SlowCommand, shortened};
 use crate::shared::clock::micros_now;
@@ -32,9 +36,11 @@ const PENDING_MAX: usize = 1024;
 /// An empty batch keeps the memory for so many commands and bytes.
 const IDLE_COMMANDS: usize = 16;
 const IDLE_BYTES: usize = 2 << 10;
+/// The unit of [`Entry::tick`]. With it, ids stay below 2^53 until the year 2112, so JavaScript can hold them.
+const TICK_MICROS: u64 = 32;
 const HELP: [&str; 4] = [
     "SLOWLOG <subcommand>. Subcommands are:",
-    "GET [<count>]: the newest entries of this node; 10 by default, and all with -1.",
+    "GET [<count>]: the newest entries; 10 by default, and all with -1.",
     "LEN: the number of entries.",
     "RESET: removes them.",
 ];
@@ -45,6 +51,16 @@ pub(crate) enum SlowLogSetting {
     /// Microseconds. -1 logs nothing.
     SlowerThan,
     Length,
+}
+
+/// A subcommand of `SLOWLOG`.
+#[derive(Clone, Copy)]
+pub(crate) enum SlowLogCommand {
+    /// At most so many entries.
+    Get(usize),
+    Len,
+    Reset,
+    Help,
 }
 
 /// The log of a node.
@@ -58,10 +74,14 @@ pub(crate) struct SlowLog {
 struct Entries {
     newest_first: VecDeque<Arc<Entry>>,
     next_id: u64,
+    last_tick: u64,
 }
 
 struct Entry {
     id: u64,
+    /// Its time, which no other entry of this node has. Among all nodes' entries its id is made of this, because monitoring
+    /// programs expect a newer entry to have a higher id.
+    tick: u64,
     unix_seconds: u64,
     micros: u64,
     words: Vec<Vec<u8>>,
@@ -105,6 +125,26 @@ impl SlowLogSetting {
     }
 }
 
+impl SlowLogCommand {
+    /// Parses the arguments after `SLOWLOG`.
+    pub(crate) fn parse(args: &[String]) -> Result<Self, Failure> {
+        let subcommand = args.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default();
+        match (subcommand.as_str(), args) {
+            ("get", [_] | [_, _]) => {
+                let count = args.get(1).map_or(Some(10), |count| number::integer(count.as_bytes()));
+                let count = count.filter(|count| *count >= -1);
+                let count = count.ok_or_else(|| Failure::generic("count should be greater than or equal to -1"))?;
+                Ok(Self::Get(usize::try_from(count).unwrap_or(usize::MAX)))
+            }
+            ("len", [_]) => Ok(Self::Len),
+            ("reset", [_]) => Ok(Self::Reset),
+            ("help", [_]) => Ok(Self::Help),
+            ("get" | "len" | "reset" | "help", _) => Err(Failure::wrong_arity(&format!("slowlog|{subcommand}"))),
+            _ => Err(Failure::generic(format!("unknown subcommand '{subcommand:.64}'. Try SLOWLOG HELP."))),
+        }
+    }
+}
+
 impl Default for SlowLog {
     /// With Redis' defaults.
     fn default() -> Self {
@@ -130,32 +170,47 @@ impl SlowLog {
         self.lock().newest_first.truncate(self.setting(SlowLogSetting::Length) as usize);
     }
 
-    /// `SLOWLOG`, with the arguments after its name.
-    pub(crate) fn answer(&self, args: &[String]) -> Result<Reply, Failure> {
-        let subcommand = args.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default();
-        match (subcommand.as_str(), args) {
-            ("get", [_] | [_, _]) => {
-                let count = args.get(1).map_or(Some(10), |count| number::integer(count.as_bytes()));
-                let count = count.filter(|count| *count >= -1);
-                let count = count.ok_or_else(|| Failure::generic("count should be greater than or equal to -1"))?;
-                let count = usize::try_from(count).unwrap_or(usize::MAX);
-                let entries: Vec<Arc<Entry>> = self.lock().newest_first.iter().take(count).cloned().collect();
-                Ok(Reply::List(entries.iter().map(|entry| entry.reply()).collect()))
+    /// The reply for this node alone.
+    pub(crate) fn answer(&self, command: SlowLogCommand) -> Reply {
+        match command {
+            SlowLogCommand::Get(count) => {
+                Reply::List(self.entries(count).iter().map(|entry| entry.reply(entry.id)).collect())
             }
-            ("len", [_]) => Ok(Reply::number(self.lock().newest_first.len())),
-            ("reset", [_]) => {
+            SlowLogCommand::Len => Reply::number(self.len()),
+            SlowLogCommand::Reset => {
                 self.lock().newest_first = VecDeque::new();
-                Ok(Reply::OK)
+                Reply::OK
             }
-            ("help", [_]) => Ok(Reply::List(HELP.map(Reply::status).into())),
-            ("get" | "len" | "reset" | "help", _) => Err(Failure::wrong_arity(&format!("slowlog|{subcommand}"))),
-            _ => Err(Failure::generic(format!("unknown subcommand '{subcommand:.64}'. Try SLOWLOG HELP."))),
+            SlowLogCommand::Help => Reply::List(HELP.map(Reply::status).into()),
         }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.lock().newest_first.len()
+    }
+
+    /// About `bytes_max` of the newest `count` entries, from `cursor` on. Their ids name this node's `slot`.
+    pub(crate) fn page(&self, slot: Slot, count: usize, cursor: Option<u64>, bytes_max: usize) -> RedisAnswer {
+        let mut page = Vec::new();
+        let mut bytes = 0;
+        for entry in self.entries(count).iter().filter(|entry| entry.tick <= cursor.unwrap_or(u64::MAX)) {
+            if bytes >= bytes_max {
+                return RedisAnswer { reply: Reply::List(page), next: Some(entry.tick) };
+            }
+            let reply = entry.reply(id_at(slot, entry.tick));
+            bytes += reply.bytes();
+            page.push(reply);
+        }
+        Reply::List(page).into()
+    }
+
+    /// The newest `count` entries.
+    fn entries(&self, count: usize) -> Vec<Arc<Entry>> {
+        self.lock().newest_first.iter().take(count).cloned().collect()
     }
 
     /// The newest `count` entries, for the dashboard.
     pub(crate) fn newest(&self, count: usize) -> Vec<SlowCommand> {
-        let entries: Vec<Arc<Entry>> = self.lock().newest_first.iter().take(count).cloned().collect();
         let shown = |entry: &Arc<Entry>| {
             let words: Vec<String> = entry.words.iter().map(|word| word.escape_ascii().to_string()).collect();
             let client =
@@ -163,13 +218,17 @@ impl SlowLog {
             let command = shortened(&words.join(" "), COMMAND_CHARS_MAX);
             SlowCommand { unix_seconds: entry.unix_seconds, micros: entry.micros, command, client }
         };
-        entries.iter().map(shown).collect()
+        self.entries(count).iter().map(shown).collect()
     }
 
     fn add(&self, words: Vec<Vec<u8>>, micros: u64, client: &Listed) {
-        let (unix_seconds, name) = (micros_now() / 1_000_000, client.description().name.clone());
+        let name = client.description().name.clone();
         let mut entries = self.lock();
-        let entry = Entry { id: entries.next_id, unix_seconds, micros, words, peer: client.peer, name };
+        let now = micros_now();
+        let tick = (now / TICK_MICROS).max(entries.last_tick + 1);
+        let unix_seconds = now / 1_000_000;
+        let entry = Entry { id: entries.next_id, tick, unix_seconds, micros, words, peer: client.peer, name };
+        entries.last_tick = tick;
         entries.next_id += 1;
         entries.newest_first.push_front(Arc::new(entry));
         entries.newest_first.truncate(self.setting(SlowLogSetting::Length) as usize);
@@ -181,9 +240,9 @@ impl SlowLog {
 }
 
 impl Entry {
-    fn reply(&self) -> Reply {
+    fn reply(&self, id: u64) -> Reply {
         Reply::List(vec![
-            Reply::number(self.id),
+            Reply::number(id),
             Reply::number(self.unix_seconds),
             Reply::number(self.micros),
             Reply::List(self.words.iter().map(|word| Reply::Text(word.as_slice().into())).collect()),
@@ -309,6 +368,21 @@ impl Batch {
             }
         }
     }
+}
+
+/// The newest `count` of these `entries` from the [pages](SlowLog::page) of several nodes.
+pub(crate) fn newest_first(mut entries: Vec<Reply>, count: usize) -> Vec<Reply> {
+    // The ticks of a node that logs very many commands run ahead of its clock, so the seconds come first.
+    entries.sort_by_key(|entry| {
+        if let Reply::List(fields) = entry
+            && let [Reply::Number(id), Reply::Number(seconds), ..] = fields[..]
+        {
+            return Some(Reverse((seconds, id)));
+        }
+        None
+    });
+    entries.truncate(count);
+    entries
 }
 
 /// `LATENCY`, with the arguments after its name. Exporters ask for it, and get the answers of a Redis that measures none.

@@ -1,7 +1,16 @@
-//! RESP2 and RESP3: bytes to arguments (`parse`), and replies to bytes (`output`). It knows no command and no socket.
+//! Bytes to arguments, and replies to bytes. It knows no command and no socket.
+//!
+//! | | commands | replies |
+//! |---|---|---|
+//! | RESP2 and RESP3 | `parse` | `output` |
+//! | JSON, as in Upstash's REST protocol | `json_commands` | `json_replies` |
 
+mod json_commands;
+mod json_replies;
 mod output;
 mod parse;
 
+pub(super) use json_commands::{JsonCommands, resp_bytes, write_resp};
+pub(super) use json_replies::JsonReplies;
 pub(super) use output::Output;
 pub(super) use parse::{ARGUMENTS_MAX, OPTIONS_BYTES, Parser, ProtocolError};

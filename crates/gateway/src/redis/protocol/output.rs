@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use bytes::{Buf as _, Bytes};
+use jumpgate_commands::strings::LongString;
 use jumpgate_types::base::{Blob, BlobRef};
 use jumpgate_types::redis::{Protocol, Reply};
 
@@ -17,9 +18,48 @@ pub(crate) struct Output {
     /// How many of `bytes` have been sent.
     sent: usize,
     /// Large values that are still to be sent, each with its position in `bytes`. The first may be partly sent.
-    large: VecDeque<(usize, Bytes)>,
+    large: VecDeque<(usize, Large)>,
     large_bytes: usize,
     is_next_head_apart: bool,
+}
+
+/// A value that is sent from where it lies.
+#[derive(Debug)]
+enum Large {
+    /// The bytes that are still to be sent.
+    Whole(Bytes),
+    /// A long string, and how many of its bytes have been sent. All its pieces stay in memory until the last has left.
+    Long { string: Box<LongString>, sent: usize },
+}
+
+impl Large {
+    fn bytes_in_memory(&self) -> usize {
+        match self {
+            Self::Whole(rest) => rest.len(),
+            Self::Long { string, .. } => string.len(),
+        }
+    }
+
+    fn next(&self) -> &[u8] {
+        match self {
+            Self::Whole(rest) => rest,
+            Self::Long { string, sent } => string.slices_from(*sent).next().unwrap_or_default(),
+        }
+    }
+
+    /// Marks the next `count` bytes as sent. Returns whether they were the last.
+    fn advance(&mut self, count: usize) -> bool {
+        match self {
+            Self::Whole(rest) => {
+                rest.advance(count);
+                rest.is_empty()
+            }
+            Self::Long { string, sent } => {
+                *sent += count;
+                *sent >= string.len()
+            }
+        }
+    }
 }
 
 impl Output {
@@ -33,11 +73,21 @@ impl Output {
     }
 
     /// The next bytes to be sent; empty at the end.
+    #[inline]
     pub(crate) fn next(&self) -> &[u8] {
         match self.large.front() {
-            Some((at, value)) if *at == self.sent => value,
+            Some((at, value)) if *at == self.sent => value.next(),
             Some((at, _)) => &self.bytes[self.sent..*at],
             None => &self.bytes[self.sent..],
+        }
+    }
+
+    /// If a long string is next: that string, and how many of its bytes have been sent. [`Self::next`] is only one of its pieces.
+    #[inline]
+    pub(crate) fn next_long_string(&self) -> Option<(&LongString, usize)> {
+        match self.large.front()? {
+            (at, Large::Long { string, sent }) if *at == self.sent => Some((string, *sent)),
+            _ => None,
         }
     }
 
@@ -45,10 +95,11 @@ impl Output {
     pub(crate) fn advance(&mut self, count: usize) {
         match self.large.front_mut() {
             Some((at, value)) if *at == self.sent => {
-                self.large_bytes -= count;
-                value.advance(count);
-                if value.is_empty() {
+                self.large_bytes -= value.bytes_in_memory();
+                if value.advance(count) {
                     self.large.pop_front();
+                } else {
+                    self.large_bytes += value.bytes_in_memory();
                 }
             }
             _ => self.sent += count,
@@ -90,7 +141,7 @@ impl Output {
     /// Takes back what was written since a mark. Nothing may have been sent meanwhile.
     pub(crate) fn truncate(&mut self, (bytes, large): (usize, usize)) {
         self.bytes.truncate(bytes);
-        self.large_bytes -= self.large.drain(large..).map(|(_, value)| value.len()).sum::<usize>();
+        self.large_bytes -= self.large.drain(large..).map(|(_, value)| value.bytes_in_memory()).sum::<usize>();
     }
 
     /// Begins a list. The caller writes its items.
@@ -100,8 +151,7 @@ impl Output {
         if std::mem::take(&mut self.is_next_head_apart) && count > 0 {
             let head = Bytes::copy_from_slice(&self.bytes[start..]);
             self.bytes.truncate(start);
-            self.large_bytes += head.len();
-            self.large.push_back((start, head));
+            self.push_large(Large::Whole(head));
         }
     }
 
@@ -214,13 +264,25 @@ impl Output {
     pub(crate) fn string(&mut self, text: BlobRef<'_>) {
         self.head(b'$', text.bytes().len() as i64);
         match text {
-            BlobRef::Shared(large) if large.len() >= LARGE_BYTES_MIN => {
-                self.large.push_back((self.bytes.len(), large.0.clone()));
-                self.large_bytes += large.len();
-            }
+            BlobRef::Shared(large) if large.len() >= LARGE_BYTES_MIN => self.push_large(Large::Whole(large.0.clone())),
             _ => self.bytes.extend_from_slice(text.bytes()),
         }
         self.bytes.extend_from_slice(b"\r\n");
+    }
+
+    /// Writes a long string as a bulk string, without joining its pieces.
+    #[cold]
+    pub(crate) fn long_string(&mut self, string: &LongString) {
+        self.head(b'$', string.len() as i64);
+        if !string.is_empty() {
+            self.push_large(Large::Long { string: Box::new(string.clone()), sent: 0 });
+        }
+        self.raw(b"\r\n");
+    }
+
+    fn push_large(&mut self, value: Large) {
+        self.large_bytes += value.bytes_in_memory();
+        self.large.push_back((self.bytes.len(), value));
     }
 }
 

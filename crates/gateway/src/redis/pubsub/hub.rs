@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use jumpgate_commands::topics::{Candidates, Topics};
 use jumpgate_types::api::KeySpace;
@@ -17,12 +17,16 @@ use tokio::sync::oneshot;
 use super::dispatcher;
 use super::key_events::{EventFlags, covers_key_events, names_key_events};
 use super::mailbox::{Cut, Letter, Mailbox, Posted};
+use super::subscriber::until_live;
 use super::trackers::Trackers;
 use crate::redis::Port;
 use crate::redis::backlog::Backlog;
 use crate::service::{Core, Delivered, Deliveries};
 use crate::shared::Shared;
 use crate::telemetry::redis::PubSubCounts;
+
+/// How long new flags wait until the primaries send the events that they switch on.
+const EVENTS_LIVE_WITHIN: Duration = Duration::from_secs(1);
 
 /// The subscribers of one node, at both ports.
 pub(crate) struct Hub {
@@ -52,7 +56,7 @@ struct State {
     topics: Topics<Mailboxes>,
     /// Those with a subscription.
     mailboxes: Mailboxes,
-    /// `None` until a client sets it.
+    /// `None` until a client or the file sets it.
     flags: Option<EventFlags>,
     /// The subscriptions that may get key events, and those of them that are meant for these.
     covering: usize,
@@ -83,12 +87,20 @@ impl Hub {
     }
 
     /// Sets `notify-keyspace-events` for this node's subscribers.
-    pub(crate) async fn set_flags(&self, shared: &Shared, flags: EventFlags) {
+    pub(crate) async fn set_flags(&self, shared: &Shared, flags: Option<EventFlags>) {
         self.until_posted(shared).await;
-        let mut state = self.lock();
-        state.flags = Some(flags);
-        if !state.topics.is_empty() {
-            state.tell(&*shared.core, Vec::new());
+        let switches_on = {
+            let mut state = self.lock();
+            let wanted_before = state.wants_key_events();
+            state.flags = flags;
+            if !state.topics.is_empty() {
+                state.tell(&*shared.core, Vec::new());
+            }
+            !wanted_before && state.wants_key_events()
+        };
+        if switches_on {
+            // If a node stays silent, the subscribers are disconnected.
+            _ = until_live(shared, Coverage::KeyEvents, EVENTS_LIVE_WITHIN).await;
         }
     }
 
@@ -138,9 +150,9 @@ impl Hub {
         self.trackers.key_count()
     }
 
-    /// The number of clients that track keys.
+    /// The number of this node's clients that track keys.
     pub(crate) fn tracking_clients(&self) -> usize {
-        self.lock().tracking
+        self.trackers.client_count()
     }
 
     /// The value of `notify-keyspace-events`, if any subscriber may get key events.

@@ -13,9 +13,9 @@ const ALL: u16 = (1 << 10) - 1;
 /// The beginning of both kinds of channels.
 const PREFIX: &[u8] = b"__key";
 
-/// A value of `notify-keyspace-events`: a bit for each of [`LETTERS`].
+/// A value of `notify-keyspace-events`: a bit for each letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct EventFlags(u16);
+pub struct EventFlags(u16);
 
 impl Default for EventFlags {
     /// `AKE`. A client that has switched events on may reconnect to a node that never heard of that.
@@ -25,8 +25,12 @@ impl Default for EventFlags {
 }
 
 impl EventFlags {
+    /// All letters, for errors.
+    pub const LETTERS: &str = "Ag$lshzxeKEtmdn";
+
     /// `None` if `text` has an unknown letter.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
         let bits = |letter| Some(if letter == 'A' { ALL } else { bit(letter) }).filter(|bits| *bits != 0);
         text.chars().try_fold(0, |all, letter| Some(all | bits(letter)?)).map(Self)
     }

@@ -5,15 +5,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Instant;
 
+use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use jumpgate_types::api::{Key, KeySpace};
-use jumpgate_types::base::Blob;
+use jumpgate_types::base::{Blob, limits};
 use jumpgate_types::redis::{Reply, TopicKind};
 
 use crate::redis::Port;
 use crate::redis::backlog::{Backlog, Share};
 
-/// The most that may wait for one subscriber. It is Redis' default.
+/// The most that may wait for one subscriber, besides one large message. It is Redis' default.
 const MAILBOX_BYTES_MAX: usize = 32 << 20;
 /// What a message counts there besides its channel and payload: about the rest of its reply.
 const LETTER_BYTES: usize = 48;
@@ -32,11 +33,33 @@ pub(super) struct Posted {
 impl Posted {
     /// A channel and its payload, which count in `backlog` until it is dropped.
     pub(super) fn new(number: u64, message: (Blob, Blob), key: Option<Key>, backlog: &Arc<Backlog>) -> Self {
-        let (channel, payload) = message;
+        let (channel, mut payload) = message;
+        let mut payload_bytes = payload.len();
+        if is_large(&payload) {
+            // A connection charges nothing for an answer of this size, and may need long to send it.
+            let _share = backlog.add(std::mem::take(&mut payload_bytes));
+            payload = Blob(Bytes::from_owner(ChargedPayload { payload, _share }));
+        }
         let key_bytes = key.as_ref().map_or(0, |key| key.as_bytes().len());
-        let _share = backlog.add(size_of::<Self>() + channel.len() + payload.len() + key_bytes);
+        let _share = backlog.add(size_of::<Self>() + channel.len() + payload_bytes + key_bytes);
         Self { number, channel, payload, key, _share }
     }
+}
+
+/// A payload that counts in the backlog until the last connection has sent it.
+struct ChargedPayload {
+    payload: Blob,
+    _share: Share,
+}
+
+impl AsRef<[u8]> for ChargedPayload {
+    fn as_ref(&self) -> &[u8] {
+        &self.payload
+    }
+}
+
+fn is_large(payload: &Blob) -> bool {
+    payload.len() > limits::MEMBER_STRING_BYTES_MAX
 }
 
 /// A message for the subscribers of one channel or pattern.
@@ -111,7 +134,19 @@ pub(super) struct Mailbox {
 struct Queue {
     letters: VecDeque<Arc<Letter>>,
     bytes: usize,
+    /// The size of the large message that doesn't count against the limit, or 0.
+    exempt_bytes: usize,
     cut: Option<Cut>,
+}
+
+impl Queue {
+    fn push(&mut self, letter: Arc<Letter>) {
+        self.bytes += letter.bytes();
+        if self.exempt_bytes == 0 && is_large(&letter.message.payload) {
+            self.exempt_bytes = letter.bytes();
+        }
+        self.letters.push_back(letter);
+    }
 }
 
 impl Mailbox {
@@ -125,9 +160,9 @@ impl Mailbox {
         if queue.cut.is_some() {
             return false;
         }
-        queue.bytes += letter.bytes();
-        queue.letters.push_back(letter);
-        let (is_first, is_full) = (queue.letters.len() == 1, queue.bytes > MAILBOX_BYTES_MAX);
+        queue.push(letter);
+        let is_first = queue.letters.len() == 1;
+        let is_full = queue.bytes - queue.exempt_bytes > MAILBOX_BYTES_MAX;
         drop(queue);
         if is_full {
             self.close(Cut::TooSlow);
@@ -160,6 +195,9 @@ impl Mailbox {
         let mut queue = self.lock();
         let letter = queue.letters.pop_front()?;
         queue.bytes -= letter.bytes();
+        if letter.bytes() == queue.exempt_bytes {
+            queue.exempt_bytes = 0;
+        }
         jumpgate_types::base::shrink_if_sparse(&mut queue.letters);
         Some(letter)
     }
@@ -167,8 +205,9 @@ impl Mailbox {
     /// Drops the messages for which `is_wanted` is false.
     pub(super) fn retain(&self, is_wanted: impl Fn(&Letter) -> bool) {
         let mut queue = self.lock();
-        queue.letters.retain(|letter| is_wanted(letter));
-        queue.bytes = queue.letters.iter().map(|letter| letter.bytes()).sum();
+        let letters = std::mem::take(&mut queue.letters);
+        *queue = Queue { cut: queue.cut, ..Queue::default() };
+        letters.into_iter().filter(|letter| is_wanted(letter)).for_each(|letter| queue.push(letter));
     }
 
     /// When its first message was posted.

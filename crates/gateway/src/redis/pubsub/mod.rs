@@ -17,6 +17,7 @@
 //! | `subscriber` | the channels and patterns of one client |
 //! | `key_events` | the channels of keyspace notifications, and `notify-keyspace-events` |
 //! | `trackers` | the clients that cache keys, and their invalidations |
+//! | `redirect_targets` | the connections that get invalidations for clients of other nodes |
 //! | `query` | `PUBSUB` |
 //!
 //! Invariant: a subscriber gets every publication that the core delivers while it subscribes, or its connection ends.
@@ -27,11 +28,14 @@ mod key_events;
 mod mailbox;
 mod matching;
 mod query;
+mod redirect_targets;
 mod subscriber;
 mod trackers;
 
 pub(super) use hub::Hub;
-pub(super) use key_events::{EventFlags, names_key_events};
+pub use key_events::EventFlags;
+pub(super) use key_events::names_key_events;
 pub(super) use query::answer;
+pub(super) use redirect_targets::{RedirectTargets, no_such_target};
 pub(super) use subscriber::Subscriber;
 pub(super) use trackers::{Invalidations, Tracker, Tracking};

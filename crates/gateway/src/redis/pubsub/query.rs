@@ -4,7 +4,7 @@
 use std::ops::Bound;
 
 use jumpgate_commands::glob::{Pattern, literal_prefix};
-use jumpgate_commands::pubsub::{CHANNEL_BYTES_MAX, PubSubQuery};
+use jumpgate_commands::pubsub::{CHANNEL_BYTES_MAX, HELP, PubSubQuery};
 use jumpgate_commands::topics::work_to_match;
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{Access, Reply, TopicKind};
@@ -18,14 +18,6 @@ use crate::service::Core;
 const PAGE_NAMES: usize = 1000;
 /// The threads that match for `PUBSUB`. More would only take processor time from the workers.
 static THREADS: Semaphore = Semaphore::const_new(2);
-const HELP: [&str; 6] = [
-    "PUBSUB <subcommand> [<arg> ...]. Subcommands are:",
-    "CHANNELS [<pattern>]: the channels that have subscribers",
-    "NUMPAT: the number of different patterns that have subscribers",
-    "NUMSUB [<channel> ...]: the number of subscribers of each channel",
-    "SHARDCHANNELS [<pattern>]: the shard channels that have subscribers",
-    "SHARDNUMSUB [<channel> ...]: the number of subscribers of each shard channel",
-];
 
 /// The answer for a client at `port`. Names that its token doesn't reach are left out, or have no subscribers.
 pub(crate) async fn answer(core: &dyn Core, port: Port, access: &Access, query: PubSubQuery) -> Reply {

@@ -10,9 +10,10 @@ use jumpgate_commands::topics::Topics;
 use jumpgate_types::api::KeySpace;
 use jumpgate_types::base::Blob;
 use jumpgate_types::redis::{Coverage, ErrorCode, Failure, Reply, TopicKind};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::hub::Hub;
+use super::key_events::covers_key_events;
 use super::mailbox::{Cut, Letter, Mailbox};
 use crate::pool::{Charge, Purpose};
 use crate::redis::Port;
@@ -61,10 +62,23 @@ impl Subscriber {
 
     /// Changes the subscriptions, and returns a confirmation for each name. What is published afterwards arrives. The
     /// other nodes have `time` to confirm that.
-    pub(crate) async fn change(&mut self, change: SubscriptionChange, time: Duration) -> Result<Vec<Reply>, Failure> {
+    pub(crate) async fn change(
+        &mut self,
+        change: SubscriptionChange,
+        mut time: Duration,
+    ) -> Result<Vec<Reply>, Failure> {
         let SubscriptionChange { subscribes, kind, mut names } = change;
         if names.is_empty() {
             names.extend(self.topics[kind].keys().cloned());
+        }
+        if subscribes && names.iter().any(|name| covers_key_events(kind, name)) {
+            // A node that has just started would select the events by its file, which the others may have overridden.
+            let deadline = Instant::now() + time;
+            if !self.shared.has_overrides_by(deadline).await {
+                let why = "this node hasn't yet learned from the others which key events are selected";
+                return Err(Failure::new(ErrorCode::Unavailable, why));
+            }
+            time = deadline.saturating_duration_since(Instant::now());
         }
         let word = match (subscribes, kind) {
             (true, TopicKind::Channel) => "subscribe",

@@ -124,8 +124,10 @@ struct State {
 }
 
 struct Entry {
-    owner: Arc<Listed>,
-    target: Arc<Listed>,
+    /// See [`Tracking::owner`].
+    owner: Option<Arc<Listed>>,
+    /// See [`Tracking::target`].
+    target: Option<Arc<Listed>>,
     port: Port,
     grant: Grant,
     author: Option<u64>,
@@ -138,11 +140,18 @@ struct Entry {
 
 impl Entry {
     fn invalidate(&self, name: Option<&Blob>) {
-        if self.target.is_killed() {
+        let Some(target) = &self.target else { return };
+        if target.is_killed() {
             // Nobody would tell its cache.
-            self.owner.kill();
-        } else if self.target.invalidations.add(name) {
-            self.target.wake();
+            self.kill_owner();
+        } else if target.invalidations.add(name) {
+            target.wake();
+        }
+    }
+
+    fn kill_owner(&self) {
+        if let Some(owner) = &self.owner {
+            owner.kill();
         }
     }
 
@@ -184,9 +193,16 @@ impl Trackers {
     /// Disconnects the clients that may have missed events at this number.
     pub(super) fn cut_at_gap(&self, number: u64) {
         for entry in lock(&self.state).entries.values().filter(|entry| entry.after < number) {
-            entry.owner.kill();
-            entry.target.kill();
+            entry.kill_owner();
+            if let Some(target) = &entry.target {
+                target.kill();
+            }
         }
+    }
+
+    /// The number of tracking clients. Those of other nodes are counted there.
+    pub(super) fn client_count(&self) -> usize {
+        lock(&self.state).entries.values().filter(|entry| entry.owner.is_some()).count()
     }
 
     pub(super) fn key_count(&self) -> usize {
@@ -207,6 +223,8 @@ pub(crate) struct Tracker {
     pub(crate) options: Options,
     /// Whether `CLIENT CACHING` has come just before the current command.
     pub(crate) has_opted: bool,
+    /// Whether it redirects to a connection of another node.
+    pub(crate) is_remote: bool,
     unconfirmed: Unconfirmed,
 }
 
@@ -259,8 +277,11 @@ impl Unconfirmed {
 
 /// A client that begins to track keys, or changes how.
 pub(crate) struct Tracking {
-    pub(crate) owner: Arc<Listed>,
-    pub(crate) target: Arc<Listed>,
+    /// The client that reads the keys; `None` if it is at another node.
+    pub(crate) owner: Option<Arc<Listed>>,
+    /// `None` if another node has that connection, and [tracks for it](super::redirect_targets). The owner is still
+    /// disconnected when its own node is cut off, because it may read old values then.
+    pub(crate) target: Option<Arc<Listed>>,
     pub(crate) port: Port,
     pub(crate) grant: Grant,
     pub(crate) author: Option<u64>,
@@ -276,6 +297,7 @@ impl Tracker {
             hub,
             options: Options::default(),
             has_opted: false,
+            is_remote: false,
             unconfirmed: Unconfirmed::default(),
         };
         until_live(&tracker.shared, Coverage::KeyEvents, time).await.map(|()| tracker)
@@ -301,7 +323,13 @@ impl Tracker {
         };
         table.follow(self.number, self.options.prefixes.as_deref().unwrap_or_default(), false);
         table.follow(self.number, prefixes, true);
-        entries.insert(self.number, Entry { owner, target, port, grant, author, after, keys, _prefixes });
+        let entry = Entry { owner, target, port, grant, author, after, keys, _prefixes };
+        if self.is_remote && options.prefixes.is_none() {
+            // The table lacks the keys that it has read so far.
+            entry.invalidate(None);
+        }
+        self.is_remote = entry.target.is_none();
+        entries.insert(self.number, entry);
         self.options = options;
         Ok(())
     }
@@ -315,6 +343,9 @@ impl Tracker {
 
     /// Notes a command that is about to be executed.
     pub(crate) fn on_command(&mut self, command: &DataCommand) {
+        if self.is_remote {
+            return;
+        }
         let Options { prefixes, opt_in, opt_out, redirect, .. } = &self.options;
         if !command.is_read() {
             self.unconfirmed.add_write(&*self.shared.core, command);
@@ -338,7 +369,7 @@ impl Tracker {
         if !fits && let Some(mut entry) = entries.remove(&number) {
             // With a redirection, that could overtake the reply to this command.
             if redirect.is_some() {
-                entry.owner.kill()
+                entry.kill_owner()
             } else {
                 entry.invalidate(None)
             }
@@ -408,7 +439,7 @@ impl Tracker {
         let late: Vec<Arc<Listed>> = lock(&self.hub.trackers.state)
             .entries
             .values()
-            .map(|entry| &entry.target)
+            .filter_map(|entry| entry.target.as_ref())
             .filter(is_late)
             .cloned()
             .collect();

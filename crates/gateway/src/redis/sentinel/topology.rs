@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use jumpgate_commands::args::Args;
 use jumpgate_types::api::Database;
-use jumpgate_types::base::{Level, NodeId, Slot};
+use jumpgate_types::base::{Feature, NodeId, Slot};
 use jumpgate_types::redis::{Failure, Reply};
 
 use crate::RedisAddress;
@@ -56,8 +56,11 @@ impl<'a> Topology<'a> {
     pub(super) fn of(Shared { core, options, .. }: &'a Shared, addresses: GivenAddresses<'a>) -> Self {
         let nodes = core.database_nodes(Database::default());
         // Until an upgrade is finished, some nodes may lack the port.
-        let addresses =
-            if core.level() >= Level::FOURTH { addresses } else { GivenAddresses { replica: &[], ..addresses } };
+        let addresses = if core.level().has(Feature::ReplicaPort) {
+            addresses
+        } else {
+            GivenAddresses { replica: &[], ..addresses }
+        };
         Self { names: &options.sentinel_names, addresses, me: core.node(), nodes }
     }
 

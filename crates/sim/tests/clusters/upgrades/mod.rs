@@ -52,11 +52,15 @@ fn replace(world: &mut World, slot: Slot, level_max: Level) {
 }
 
 fn write(world: &mut World, slot: Slot, name: &str) {
+    write_with_ttl(world, slot, name, None);
+}
+
+fn write_with_ttl(world: &mut World, slot: Slot, name: &str, ttl_ms: Option<u64>) {
     let operation = Operation::Put {
         key: name.parse().expect("a key"),
         value: Blob::from(name.as_bytes()),
         content_type: None,
-        ttl_ms: None,
+        ttl_ms,
         mode: PutMode::Upsert,
         precondition: Precondition::NONE,
     };
@@ -117,6 +121,25 @@ fn upgrade_back_and_forth(earlier: Level, release: &str) {
     assert!(is_there(&mut world, "2 s2"), "keys stay where they are");
     let again = finish(&mut world, false).expect("a report");
     assert!(again.steps.iter().any(|step| step.contains("nothing to finish")), "{again:?}");
+    assert!(world.complaints().is_empty(), "{:?}", world.complaints());
+}
+
+/// A node of 0.6.0 needs 64 bytes more for each expiry, and the others must not send it more than it has room for.
+#[test]
+fn expiries_count_for_less_once_the_upgrade_is_finished() {
+    let mut world = world([Level::SIXTH, Level::NEWEST, Level::NEWEST], 5);
+    (0..20).for_each(|nth| write_with_ttl(&mut world, Slot(1), &nth.to_string(), Some(3_600_000)));
+    replace(&mut world, Slot(0), Level::NEWEST);
+    assert!(world.run_until(PATIENCE, is_whole), "{:?}", world.complaints());
+    let bytes_at_rest = |world: &mut World| -> u64 {
+        world.run(Duration::from_secs(5));
+        let shards = (0..NODES as u8).flat_map(|slot| world.node(Slot(slot)).expect("it runs").shards());
+        shards.map(|shard| shard.memory_bytes()).sum()
+    };
+    let before = bytes_at_rest(&mut world);
+    finish(&mut world, false).expect("every node knows it");
+    let copies = world.node(Slot(0)).and_then(|node| node.view().settings).expect("it is founded").replicas;
+    assert_eq!(before - bytes_at_rest(&mut world), 20 * 64 * u64::from(copies));
     assert!(world.complaints().is_empty(), "{:?}", world.complaints());
 }
 

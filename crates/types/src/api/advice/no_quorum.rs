@@ -54,7 +54,7 @@ pub fn without_quorum(status: &ClusterStatus, journal: &JournalStatus) -> Option
         let troubled = troubled.collect::<Vec<_>>().join(", ");
         lines.extend((!troubled.is_empty()).then(|| format!("mend the disk of {troubled} without a restart")));
         let enough = if journal.majority_suffices {
-            "most nodes run with working journals"
+            "most nodes run with their old journals on working disks"
         } else {
             "a process runs for every node"
         };

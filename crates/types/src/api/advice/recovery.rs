@@ -2,6 +2,7 @@
 //!
 //! | the cluster | operation |
 //! |---|---|
+//! | has a rival | the operator chooses; then `init --force --without` the losing nodes, at each of them |
 //! | isn't founded, and waits for nodes or their files | `init --force --without` those nodes |
 //! | isn't founded, and its files may lack writes | `accept-loss` |
 //! | has lost its majority, and some nodes have restarted with journals | `init --force` at one of them; the survivors follow |
@@ -10,13 +11,15 @@
 
 use super::no_quorum::{RESUMING, has_restarted};
 use crate::api::{AdminAction, ClusterStatus, FullStatus, Role};
-use crate::base::Level;
+use crate::base::{Feature, Level};
 
 /// What one node's status calls for.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
     /// Nothing: the cluster serves all partitions.
     Nothing,
+    /// There are several clusters, and an operator has to choose the one that stays.
+    Choose,
     /// The node at this URL knows more.
     Ask(String),
     /// This operation, at the node with this URL, or else at the node that was asked.
@@ -29,9 +32,11 @@ pub enum Step {
 
 /// The step that one node's status calls for.
 #[must_use]
-pub fn step_for(FullStatus { status, kept, journal, .. }: &FullStatus) -> Step {
+pub fn step_for(FullStatus { status, kept, journal, rivals, .. }: &FullStatus) -> Step {
     let without = |names: Vec<String>| AdminAction::InitForce { without: names };
-    if journal.is_resuming {
+    if !rivals.is_empty() {
+        return Step::Choose;
+    } else if journal.is_resuming {
         return Step::Wait(RESUMING.to_owned());
     } else if status.partitions.total == 0 {
         let member = status.nodes.iter().find(|node| node.role == Role::Follower && status.cluster_id.is_empty());
@@ -53,7 +58,7 @@ pub fn step_for(FullStatus { status, kept, journal, .. }: &FullStatus) -> Step {
     }
     if status.partitions.lost + status.partitions.unavailable == 0 {
         return Step::Nothing;
-    } else if !journal.nodes.is_empty() && Level(status.level) >= Level::SIXTH {
+    } else if !journal.nodes.is_empty() && Level(status.level).has(Feature::Revivals) {
         return match journal.waiting.as_ref().map(|waiting| waiting.reading.join(", ")).as_deref() {
             None => Step::Wait("the nodes are comparing their journals".to_owned()),
             Some("") => Step::Do(AdminAction::AcceptLoss, None),
@@ -69,6 +74,12 @@ pub fn step_for(FullStatus { status, kept, journal, .. }: &FullStatus) -> Step {
         )),
         None => Step::Do(AdminAction::AcceptLoss, None),
     }
+}
+
+/// The nodes that have to give up their data, so that the cluster of the node with this `answer` stays.
+#[must_use]
+pub fn losing_nodes(answer: &FullStatus) -> Vec<String> {
+    answer.rivals.iter().skip(1).flat_map(|rival| rival.nodes.iter().cloned()).collect()
 }
 
 /// What to do about partitions whose copies are all on silent nodes, where no journal can revive them.

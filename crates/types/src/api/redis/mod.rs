@@ -8,8 +8,10 @@
 //! | `reply` | [`Reply`] and [`Failure`] |
 //! | `blocking` | [`Blocking`]: the steps of a command that waits; [`Hold`] |
 //! | `pubsub` | [`Publication`]: messages and keyspace notifications |
+//! | `persistence` | [`JournalActivity`] and [`SaveTimes`]: figures for `INFO` |
 
 mod blocking;
+mod persistence;
 mod pubsub;
 mod quotes;
 mod reply;
@@ -17,6 +19,7 @@ mod run;
 mod words;
 
 pub use blocking::{BlockedClient, Blocking, Hold, Settlement, Ticket, TicketId, Tried};
+pub use persistence::{JournalActivity, SaveTimes};
 pub use pubsub::{Coverage, Delivery, EventClass, KeyEvent, Message, Publication, TopicCount, TopicKind};
 pub use quotes::{unquote, unquoted_words};
 pub use reply::{ErrorCode, Failure, Protocol, REPLY_DEPTH_MAX, Reply};

@@ -5,7 +5,7 @@ use bincode::error::DecodeError;
 use bincode::{Decode, Encode};
 
 use crate::api::Key;
-use crate::base::{Blob, decode_bytes};
+use crate::base::{Blob, decode_bytes, limits};
 
 /// Names of key events that need no allocation when they are decoded, as a backup does for each write.
 const FREQUENT_NAMES: [&[u8]; 10] =
@@ -88,7 +88,23 @@ pub enum Delivery {
     Cut,
 }
 
+impl Message {
+    /// Whether a frame may be too short for it. Such messages exist from level 7 on.
+    #[must_use]
+    #[inline]
+    pub fn is_large(&self) -> bool {
+        self.payload.len() > limits::MEMBER_STRING_BYTES_MAX
+    }
+}
+
 impl Publication {
+    /// Whether it is a [large](Message::is_large) message.
+    #[must_use]
+    #[inline]
+    pub fn is_large(&self) -> bool {
+        matches!(self, Self::Message(message) if message.is_large())
+    }
+
     /// The key event with Redis' `name`.
     #[must_use]
     #[inline]

@@ -14,6 +14,7 @@ use super::operation::{Op, validate};
 use crate::access::Role;
 use crate::http::answers::value::unexpected;
 use crate::http::answers::{HandlerResult, json};
+use crate::http::handlers::file_guard;
 use crate::http::problem::Problem;
 use crate::http::request::call::{Call, idempotency_of};
 use crate::shared::Shared;
@@ -39,6 +40,7 @@ pub(crate) async fn execute(
     let operation = Operation::Batch(parts.collect::<Result<_, Problem>>()?);
     call.confirm(shared)?;
     let idempotency = idempotency_of(&call.headers, &operation)?;
+    let timeout = file_guard::check(shared, &operation, timeout).await?;
     let results = match shared.submit_write(operation, idempotency, call.arrival, timeout).await? {
         Response::Batch { parts, copies } => parts.into_iter().map(|done| result(done, copies)).collect(),
         // For a repeated batch, the primary doesn't remember the versions of the single changes.

@@ -30,6 +30,7 @@ use tokio::time::Instant;
 
 use self::operation::{Op, validate};
 use super::admin::refuse_forms_of_pages;
+use super::file_guard;
 use crate::access::Role;
 use crate::http::answers::value::unexpected;
 use crate::http::answers::{HandlerResult, ONLY_POST, compress, other_method};
@@ -178,6 +179,11 @@ async fn execute(
         while !rest.is_empty() {
             let part;
             (part, rest) = rest.split_at(fitting(&ops, rest, reads_at_once));
+            let endangered =
+                part.iter().filter_map(|&nth| Some((nth, file_guard::endangered_key(ops[nth].operation.as_ref()?)?)));
+            let endangered: Vec<(usize, &Key)> = endangered.collect();
+            let mut of_files: HashMap<usize, Problem> =
+                file_guard::refusals(shared, &endangered, begun + timeout).await.into_iter().collect();
             let timeout_ms = u32::try_from(timeout.saturating_sub(begun.elapsed()).as_millis()).unwrap_or(u32::MAX);
             let (mut begun_now, mut requests) = (Vec::with_capacity(part.len()), Vec::with_capacity(part.len()));
             for &nth in part {
@@ -186,6 +192,8 @@ async fn execute(
                     results[op.index] = problem.into_result(op.is_write);
                 } else if stopped.contains(&op.key) {
                     results[op.index] = Problem::from(after_unknown()).into_result(op.is_write);
+                } else if let Some(problem) = of_files.remove(&nth) {
+                    results[op.index] = problem.into_result(true);
                 } else if !op.is_write && bytes_left == 0 {
                     results[op.index] = answer_full().into_result(false);
                 } else {

@@ -1,8 +1,19 @@
 //! The dashboard at `/`.
 //!
 //! Markup, style and script are part of the program and are joined into one page. It uses the public routes
-//! (`/v1/cluster` and what is below it, and the keys and feed of each key space) of its own node, and what `cors` allows on
-//! the others.
+//! (`/v1/cluster` and what is below it, and keys, files, the feed and Redis commands) of its own node, and what `cors`
+//! allows on the others.
+//!
+//! The scripts share one scope, and need no build step.
+//!
+//! | script | job |
+//! |---|---|
+//! | `shared/` | what all views use: elements, names and text, requests, the token, addresses, questions, transfers |
+//! | `overview/` | the cluster's state, and the first view |
+//! | `keys/` | the list of keys, and the editors of strings and collections |
+//! | `console/` | typed Redis commands |
+//! | `files.js`, `changes.js`, `clients.js`, `usage.js` | one view each |
+//! | `start.js` | starts all parts |
 //!
 //! # Protection
 //!
@@ -30,20 +41,41 @@ const MARKUP: &str = include_str!("page.html");
 const STYLE: &str = include_str!("page.css");
 /// The parts of the script, in order of their dependencies.
 const SCRIPT: &str = concat!(
-    include_str!("base.js"),
-    include_str!("names.js"),
-    include_str!("json.js"),
-    include_str!("cluster.js"),
-    include_str!("map.js"),
-    include_str!("charts.js"),
-    include_str!("nodes.js"),
-    include_str!("feed.js"),
-    include_str!("keys.js"),
-    include_str!("members.js"),
-    include_str!("databases.js"),
-    include_str!("queues.js"),
-    include_str!("usage.js"),
+    "'use strict';\n",
+    include_str!("shared/base.js"),
+    include_str!("shared/names.js"),
+    include_str!("shared/text.js"),
+    include_str!("shared/json.js"),
+    include_str!("shared/requests.js"),
+    include_str!("shared/access.js"),
+    include_str!("shared/address.js"),
+    include_str!("shared/dialog.js"),
+    include_str!("shared/redis.js"),
+    include_str!("shared/transfers.js"),
+    include_str!("overview/cluster.js"),
+    include_str!("overview/events.js"),
+    include_str!("overview/verdict.js"),
+    include_str!("overview/refuge.js"),
+    include_str!("overview/map.js"),
+    include_str!("overview/charts.js"),
+    include_str!("overview/nodes.js"),
+    include_str!("overview/databases.js"),
+    include_str!("overview/queues.js"),
+    include_str!("keys/list.js"),
+    include_str!("keys/removal.js"),
+    include_str!("keys/detail.js"),
+    include_str!("keys/string.js"),
+    include_str!("keys/members.js"),
+    include_str!("keys/member-script.js"),
+    include_str!("keys/member-form.js"),
+    include_str!("keys/new-key.js"),
+    include_str!("files.js"),
+    include_str!("changes.js"),
+    include_str!("console/syntax.js"),
+    include_str!("console/words.js"),
+    include_str!("console/console.js"),
     include_str!("clients.js"),
+    include_str!("usage.js"),
     include_str!("start.js"),
 );
 /// Placeholders in the markup.

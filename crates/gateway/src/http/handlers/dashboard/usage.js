@@ -1,21 +1,24 @@
-// The largest keys of a key space, its memory by prefix, and its busiest keys. Nothing is measured until the user asks.
+// The view of a key space's largest keys, memory by prefix, and busiest keys. Nothing is measured until the user asks.
 
 const USAGE_ROWS = 10;
 const PREFIXES_KEPT = 200;
 const BUSIEST_FOR = '2s';
 
+let measuredRoot = null;
 let measurement = 0; // counts them, so that one that was stopped or replaced ends
 
 async function measureUsage() {
   const own = ++measurement;
   const root = $('usage-space').value;
+  measuredRoot = root;
+  const prefix = firstPrefix();
   const usage = { keys: 0, bytes: 0, largest: [], prefixes: [], cursor: null };
-  const show = (words) => say($('usage-note'), `${count(usage.keys)} keys, ${bytes(usage.bytes)}${words}`);
+  const show = (words) => note('usage-note', '', `${counted(usage.keys, 'key')}, ${bytes(usage.bytes)}${words}`);
   const fetched = async (path, options) => {
     const answer = await ask(root + path, options).catch(() => null);
     if (own !== measurement) return null;
     if (answer?.status === 200) return json(answer);
-    say($('usage-note'), answer ? reason(answer) : 'The node did not answer.');
+    note('usage-note', 'bad', answer ? reason(answer) : 'The node did not answer.');
     $('usage-stop').hidden = true;
     return null;
   };
@@ -23,15 +26,21 @@ async function measureUsage() {
   showUsage(usage);
   showRows($('usage-busiest'), []);
   do {
-    const step = await fetched('/usage', { method: 'POST', body: new URLSearchParams(usage.cursor ? { cursor: usage.cursor } : {}) });
+    const step = await fetched('/usage', {
+      method: 'POST',
+      body: new URLSearchParams(usage.cursor ? { prefix, cursor: usage.cursor } : { prefix }),
+    });
     if (!step) return;
     addUsage(usage, step);
     showUsage(usage);
     show(usage.cursor ? ' so far' : '; counting commands …');
   } while (usage.cursor);
-  const busiest = await fetched(`/busiest?for=${BUSIEST_FOR}`);
+  const busiest = await fetched(`/busiest?for=${BUSIEST_FOR}&prefix=${encodedName(prefix)}`);
   if (!busiest) return;
-  showRows($('usage-busiest'), busiest.keys.slice(0, USAGE_ROWS).map(({ key, commands }) => [shownName(key), short(commands / busiest.seconds)]));
+  showRows(
+    $('usage-busiest'),
+    busiest.keys.slice(0, USAGE_ROWS).map(({ key, commands }) => [linkToKey(key), short(commands / busiest.seconds)]),
+  );
   show(busiest.without.length > 0 ? `; without the clients of ${list(busiest.without)}` : '');
   $('usage-stop').hidden = true;
 }
@@ -45,42 +54,70 @@ function addUsage(usage, step) {
     found.bytes += earlier.get(found.prefix)?.bytes ?? 0;
     earlier.delete(found.prefix);
   }
-  const complete = [...earlier.values()].filter((known) => known.keys > 1).sort(bySize).slice(0, PREFIXES_KEPT);
+  const complete = [...earlier.values()]
+    .filter((known) => known.keys > 1)
+    .sort(bySize)
+    .slice(0, PREFIXES_KEPT);
   Object.assign(usage, {
-    keys: usage.keys + step.keys, bytes: usage.bytes + step.bytes, cursor: step.cursor,
+    keys: usage.keys + step.keys,
+    bytes: usage.bytes + step.bytes,
+    cursor: step.cursor,
     largest: [...usage.largest, ...step.largest].sort(bySize).slice(0, USAGE_ROWS),
     prefixes: [...step.prefixes, ...complete].sort(bySize),
   });
 }
 
+// The node shortens long names, and writes binary ones with escapes. Those lead nowhere.
+function linkToKey(name) {
+  const isExact = name.length < 256 && !name.includes('\\');
+  return isExact ? { href: addressOfKey(measuredRoot, name), words: shownName(name) } : shownName(name);
+}
+
+// A file has a length, but no type.
+function typeOfLarge({ type, length }) {
+  if (type) return `${TYPE_NAMES[type] ?? type} of ${count(length)}`;
+  return length === null ? 'string' : 'file';
+}
+
 function showUsage(usage) {
   $('usage-tables').hidden = false;
   const share = (size) => `${Math.floor((size * 100) / Math.max(1, usage.bytes))} %`;
-  showRows($('usage-largest'), usage.largest.map((key) => [
-    shownName(key.key), key.type ? `${key.type} of ${count(key.length)}` : 'string', bytes(key.bytes), share(key.bytes),
-  ]));
+  showRows(
+    $('usage-largest'),
+    usage.largest.map((key) => [linkToKey(key.key), typeOfLarge(key), bytes(key.bytes), share(key.bytes)]),
+  );
   // Of several prefixes with the same keys, the longest says most.
-  const isRepeated = (one) => usage.prefixes.some((other) => other !== one && other.keys === one.keys && other.prefix.startsWith(one.prefix));
-  showRows($('usage-prefixes'), usage.prefixes.filter((one) => one.keys > 1 && !isRepeated(one)).slice(0, USAGE_ROWS).map((one) => [
-    `${shownName(one.prefix)}*`, count(one.keys), bytes(one.bytes), share(one.bytes),
-  ]));
+  const isRepeated = (one) =>
+    usage.prefixes.some((other) => other !== one && other.keys === one.keys && other.prefix.startsWith(one.prefix));
+  showRows(
+    $('usage-prefixes'),
+    usage.prefixes
+      .filter((one) => one.keys > 1 && !isRepeated(one))
+      .slice(0, USAGE_ROWS)
+      .map((one) => [`${shownName(one.prefix)}*`, count(one.keys), bytes(one.bytes), share(one.bytes)]),
+  );
 }
 
-// Offers the key spaces that have keys. The largest database is selected until the user chooses.
-function offerUsageSpaces(status) {
-  const databases = [...status.databases ?? []].sort((one, other) => one.db - other.db);
-  const choices = [...databases.map(({ db }) => [rootOf(db), `database ${titleOf(db)}`]), ['/v1', 'main']];
-  const select = $('usage-space');
-  if (select.dataset.shown === JSON.stringify(choices)) return;
-  select.dataset.shown = JSON.stringify(choices);
-  const largest = databases.sort((one, other) => other.bytes - one.bytes)[0];
-  const chosen = select.dataset.chosen ?? (largest ? rootOf(largest.db) : '/v1');
-  select.replaceChildren(...choices.map(([value, words]) => el('option', { value, selected: value === chosen }, words)));
+// Without a key space in the address, the largest database is selected.
+function showUsageView(address) {
+  const [largest] = [...(cluster.status.databases ?? [])].sort((one, other) => other.bytes - one.bytes);
+  const root = address.root ?? (largest ? rootOf(largest.db) : reachedRoots()[0]);
+  offerKeySpaces(
+    $('usage-space'),
+    root,
+    reachedRoots().filter((one) => one !== BINARY_ROOT),
+  );
+  if (root === measuredRoot) return;
+  measuredRoot = null;
+  measurement += 1;
+  $('usage-tables').hidden = true;
+  $('usage-stop').hidden = true;
+  note('usage-note', '', 'Measuring reads the size of each key, and then counts commands for two seconds.');
 }
 
 function startUsage() {
-  onStatus.push(offerUsageSpaces);
-  $('usage-space').addEventListener('change', ({ target }) => { target.dataset.chosen = target.value; });
+  views.set('usage', showUsageView);
+  on('usage-space', 'change', ({ target }) => go(addressOf('usage', { db: spaceOf(target.value) })));
   $('usage-form').addEventListener('submit', (event) => {
     event.preventDefault();
     measureUsage();

@@ -4,6 +4,7 @@
 //! no cursor ──────────────────────────────────────────────────────────────────────────▶ live ─▶ changes
 //! a cursor ─▶ missed changes, a part at a time ─┬─ all are kept ──────────────────────▶ live ─▶ changes
 //!                                               └─ some are gone ─▶ gap ─▶ snapshot ──▶ live ─▶ changes
+//! since=0 ─────────────────────────────────────────────────────────▶ gap ─▶ snapshot ──▶ live ─▶ changes
 //! ```
 //!
 //! The subscription begins first, so it collects the changes that are committed during the catch-up. Each part or page
@@ -32,6 +33,8 @@ use crate::shared::Shared;
 use crate::shared::unread::reserve_answer;
 use crate::telemetry::traffic::CutOff;
 
+/// Stands for a cursor, and asks for the present keys first. Releases up to 0.6.0 refuse it.
+const FROM_SNAPSHOT: &str = "0";
 /// Keys on one page of a snapshot.
 const SNAPSHOT_LIMIT: u32 = 1000;
 /// The most changes sent between two pages of a snapshot: as many as a subscription can hold.
@@ -52,7 +55,8 @@ pub(crate) struct Parameters {
 #[derive(Clone)]
 struct Since {
     text: String,
-    cursor: FeedCursor,
+    /// `None` for [`FROM_SNAPSHOT`].
+    cursor: Option<FeedCursor>,
 }
 
 impl Parameters {
@@ -65,7 +69,8 @@ impl Parameters {
         let given = query.text("since")?;
         let text = last.or(given.as_deref()).filter(|text| !text.is_empty());
         let since = text.map(|text| {
-            let cursor = FeedCursor::from_text(text).map_err(|error| Problem::bad_request(error.to_string()))?;
+            let cursor = if text == FROM_SNAPSHOT { None } else { Some(FeedCursor::from_text(text)) };
+            let cursor = cursor.transpose().map_err(|error| Problem::bad_request(error.to_string()))?;
             Ok::<_, Problem>(Since { text: text.to_owned(), cursor })
         });
         let (values, collections) = (query.switch("values")?, query.switch("collections")?);
@@ -269,15 +274,15 @@ impl EventStream {
             self.go_live();
             return Ok(());
         };
+        let Some(cursor) = &since.cursor else {
+            self.begin_snapshot("a snapshot of the present keys follows");
+            return Ok(());
+        };
         let charge = self.reserve_page().await?;
-        let fetching = tokio::time::timeout(PART_TIMEOUT, self.shared.core.feed_since(&since.cursor, remaining));
+        let fetching = tokio::time::timeout(PART_TIMEOUT, self.shared.core.feed_since(cursor, remaining));
         let part = fetching.await.map_err(|_| later())??;
         if part.gap {
-            let detail = "some changes since the cursor are no longer kept; a snapshot follows".to_owned();
-            self.ready.push_back(notice(EventJson::notice("gap", Some(detail))));
-            self.stage = Stage::Snapshot { after: None };
-            // These changes are older than the snapshot, and must not hide later ones.
-            self.last_sent.clear();
+            self.begin_snapshot("some changes since the cursor are no longer kept; a snapshot follows");
             return Ok(());
         }
         for event in part.events {
@@ -295,12 +300,23 @@ impl EventStream {
         Ok(())
     }
 
+    fn begin_snapshot(&mut self, why: &str) {
+        self.ready.push_back(notice(EventJson::notice("gap", Some(why.to_owned()))));
+        self.stage = Stage::Snapshot { after: None };
+        // These changes are older than the snapshot, and must not hide later ones.
+        self.last_sent.clear();
+    }
+
     async fn fetch_page(&mut self, after: Option<Key>) -> Result<(), End> {
         let prefix = Blob::from(self.parameters.scope.stored_prefix(&self.parameters.prefix));
         let values = self.parameters.values;
         let charge = self.reserve_page().await?;
         let operation = Operation::List { prefix, after, limit: SNAPSHOT_LIMIT, values };
         let api::Response::Page(page) = self.shared.submit(operation, PART_TIMEOUT).await? else { return Err(later()) };
+        // Without a quorum a page may lack keys, and the client would take them for deleted.
+        if page.degraded {
+            return Err(Error::NoQuorum("a snapshot could be incomplete".to_owned()).into());
+        }
         for item in page.items {
             if self.wants_key(&item.key) && (self.parameters.collections || item.collection().is_none()) {
                 self.hidden.on_string(&item.key);

@@ -18,11 +18,12 @@ mod page;
 mod upload;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Buf;
 use futures_util::Stream;
-use jumpgate_types::api::HeadersJson;
 use jumpgate_types::api::json::to_base64;
+use jumpgate_types::api::{HeadersJson, KeySpace};
 use jumpgate_types::base::limits;
 use serde::Serialize;
 use warp::http::header::{CONTENT_SECURITY_POLICY, HeaderValue, VARY};
@@ -67,6 +68,29 @@ where
         TreePath::Folder(folder) => call.may_below(shared, needed, folder.as_str().as_bytes())?,
     }
     let timeout = call.timeout(&shared.options)?;
+    if needed == Role::Write {
+        shared.check_syncable(KeySpace::Main).await?;
+    }
+    let reply = execute(shared, call, body, path, timeout).await;
+    // A write may end without a request of its own, for example if its file is gone already.
+    if needed == Role::Write && !reply.as_ref().is_err_and(Problem::is_server_error) {
+        shared.sync_what_was_read(KeySpace::Main, call.arrival, timeout).await?;
+    }
+    reply
+}
+
+/// Does what a permitted request asks.
+async fn execute<S, B>(
+    shared: &Arc<Shared>,
+    call: &Call,
+    body: &mut Body<S>,
+    path: TreePath,
+    timeout: Duration,
+) -> HandlerResult
+where
+    S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
+    B: Buf,
+{
     let store = CoreStore::new(Arc::clone(&shared.core), timeout);
     let mut store_client = store.store_client(&shared.options);
     match (path, &call.method) {

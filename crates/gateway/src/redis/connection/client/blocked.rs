@@ -12,7 +12,7 @@ use jumpgate_requests::blocking::{Action, Waiter};
 use jumpgate_requests::lane::TIMEOUT;
 use jumpgate_types::api::{Error, Request, Response};
 use jumpgate_types::base;
-use jumpgate_types::redis::Reply;
+use jumpgate_types::redis::{Failure, Reply};
 use tokio::time::{Instant, sleep};
 
 use super::super::receipts::Receipts;
@@ -58,7 +58,11 @@ impl Client {
         self.wait(Goal::Room).await?;
         self.shrink_buffer();
         let (spec, begun) = (Some(command.spec), now());
-        self.receipts.iter_mut().for_each(|receipts| receipts.on_blocking_command(begun, &self.socket));
+        if let Some(receipts) = &mut self.receipts
+            && let Some(socket) = &self.socket
+        {
+            receipts.on_blocking_command(begun, socket);
+        }
         let reserved = self.reserve_waiting(&command);
         let new_waiter = |charge| Ok((self.executor.new_waiter(begun, &self.shared, &command)?, charge));
         let (mut waiter, _charge) = match reserved.and_then(new_waiter) {
@@ -68,11 +72,22 @@ impl Client {
                 return Ok(KeepOpen::Yes);
             }
         };
-        if waiter.holds() && self.receipts.is_none() {
-            self.receipts = Some(Box::new(Receipts::new(&self.socket, self.executor.settlements(&self.shared))));
+        if waiter.holds()
+            && self.receipts.is_none()
+            && let Some(socket) = &self.socket
+        {
+            self.receipts = Some(Box::new(Receipts::new(socket, self.executor.settlements(&self.shared))));
         }
         let mut unread = UnreadReplies::default();
-        let reply = self.drive_waiter(begun, &mut waiter, &command, &mut unread).await;
+        let mut reply = self.drive_waiter(begun, &mut waiter, &command, &mut unread).await;
+        // Nil would say that the keys are empty.
+        if matches!(reply, Ok(Some(Reply::NullList)))
+            && waiter.has_failed_try()
+            && !is_cut_off(&*self.shared.core)
+            && let Some(refusal) = self.shared.refusal_by_disks(waiter.key())
+        {
+            reply = Ok(Some(Failure::from(refusal).into()));
+        }
         let ended = now();
         // A library may have been replaced during the wait.
         self.executor.libraries = None;
@@ -114,8 +129,7 @@ impl Client {
         let mut may_have_left = self.executor.arrival.check(&*shared.core).is_err();
         loop {
             if may_have_left && waiter.can_stop() {
-                let state = TcpState::of_socket(&self.socket);
-                if !state.is_open || state.is_silent && waiter.holds() || self.session.listed.is_killed() {
+                if self.has_left(waiter) {
                     return Ok(None);
                 } else if !self.session.is_still_authenticated() {
                     return Ok(Some(no_token().into()));
@@ -123,14 +137,13 @@ impl Client {
                 // The client is still there, so it hasn't given up on what it has sent.
                 self.executor.arrival = Arrival::now();
             }
-            let (deadline, action) = (waiter.deadline(), self.executor.poll_waiter(at, &shared, waiter));
-            let answer = match action {
+            let answer = match self.executor.poll_waiter(at, &shared, waiter) {
                 Action::Reply(reply) => return Ok(Some(reply)),
                 Action::Try(request) => Ok(self.executor.send_try(at, &shared, request).await),
                 Action::Wait(request) => {
                     // Room that was reserved for a reply isn't kept while there is none.
                     *unread = UnreadReplies::default();
-                    let answer = self.send_wait(at, request, deadline, command, &mut registration).await?;
+                    let answer = self.send_wait(at, request, waiter.deadline(), command, &mut registration).await?;
                     self.executor.patience.begin_again();
                     answer.map(|answer| (answer, false))
                 }
@@ -145,14 +158,14 @@ impl Client {
                 }
                 // Many clients may be woken for one long entry. They fetch it as fast as it leaves.
                 Ok(_) if unread.has_dropped() && waiter.can_stop() => {
-                    self.watch_during(unread.reserve(None), deadline, command, &mut registration).await?
+                    self.watch_during(unread.reserve(None), waiter.deadline(), command, &mut registration).await?
                 }
                 Ok(_) if unread.has_dropped() => {
                     unread.reserve(Some(Instant::now() + TIMEOUT / 2)).await;
                     Ok(())
                 }
                 Ok(pause) if waiter.can_stop() => {
-                    self.watch_during(sleep(pause), deadline, command, &mut registration).await?
+                    self.watch_during(sleep(pause), waiter.deadline(), command, &mut registration).await?
                 }
                 Ok(pause) => {
                     sleep(pause).await;
@@ -168,6 +181,13 @@ impl Client {
                 Err(Interruption::Reply(reply)) => return Ok(Some(reply)),
             }
         }
+    }
+
+    /// Whether nothing more should be taken for the client.
+    fn has_left(&self, waiter: &Waiter) -> bool {
+        let Some(socket) = &self.socket else { return !self.executor.patience.is_awaited(&self.shared) };
+        let state = TcpState::of_socket(socket);
+        !state.is_open || state.is_silent && waiter.holds() || self.session.listed.is_killed()
     }
 
     /// Sends a wait, and returns its answer, unless something ends the command before.
@@ -237,8 +257,10 @@ impl Client {
 
     /// Waits for the acknowledgement of the last popped jobs, before the connection is closed.
     pub(super) async fn settle_receipts(&mut self) {
-        if let Some(receipts) = self.receipts.take() {
-            receipts.finish(&self.socket).await;
+        if let Some(receipts) = self.receipts.take()
+            && let Some(socket) = &self.socket
+        {
+            receipts.finish(socket).await;
         }
     }
 }

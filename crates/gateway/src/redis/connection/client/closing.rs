@@ -35,16 +35,20 @@ impl Client {
         if self.are_answers_under_way() || !self.buffer.is_empty() {
             return self.close().await;
         }
+        self.close_sending_side().await
+    }
+
+    async fn close_sending_side(&mut self) -> io::Result<()> {
         self.settle_receipts().await;
-        self.socket.shutdown().await
+        let Some(socket) = &mut self.socket else { return Ok(()) };
+        socket.shutdown().await
     }
 
     /// Sends the last answers and waits for the client to close. Bytes that arrive at a closed socket reset the connection, and
     /// the answers that are still in it would be lost.
     pub(super) async fn close(&mut self) -> io::Result<()> {
         self.wait(Goal::Sent).await?;
-        self.settle_receipts().await;
-        self.socket.shutdown().await?;
+        self.close_sending_side().await?;
         // Unread messages are no reason to wait: the end of the connection tells the client that it has missed some.
         let gets_messages = self.subscriber.is_some() || self.monitor.is_some();
         let until = Instant::now() + if gets_messages { CLOSE_TIMEOUT } else { self.shared.options.write_timeout };
@@ -57,11 +61,12 @@ impl Client {
 
     /// Reads until the client closes.
     async fn discard_input(&mut self) {
+        let Some(socket) = &mut self.socket else { return };
         let mut thrown_away = [0; 1024];
-        while self.socket.read(&mut thrown_away).await.is_ok_and(|count| count > 0) {}
+        while socket.read(&mut thrown_away).await.is_ok_and(|count| count > 0) {}
     }
 
     fn are_answers_under_way(&self) -> bool {
-        unacknowledged(&self.socket) > 0 && !TcpState::of_socket(&self.socket).is_broken
+        self.socket.as_ref().is_some_and(|socket| unacknowledged(socket) > 0 && !TcpState::of_socket(socket).is_broken)
     }
 }

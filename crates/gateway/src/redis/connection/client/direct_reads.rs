@@ -1,4 +1,4 @@
-//! Answers `GET` and `MGET` at their primary by copying each value from the table into the output.
+//! Answers `GET` and `MGET` at their primary by passing each value from the table to the output.
 //!
 //! Such a *direct read* needs no lane, no run and no [`Reply`]. It either succeeds, or leaves
 //! its command in the buffer for the usual way. So it never decides about an error.
@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use bytes::Buf as _;
 use jumpgate_commands::flags::CommandFlags;
+use jumpgate_commands::strings::StringRef;
 use jumpgate_commands::table::{self, Handler, Spec};
 use jumpgate_types::api::Key;
 use jumpgate_types::redis::Reply;
@@ -136,12 +137,17 @@ impl Client {
         let (bytes_enough, protocol) = (self.outgoing.due_bytes(), self.session.protocol);
         let output = &mut self.outgoing.output;
         let (start, mut misses) = (output.mark(), 0);
+        let mut long_bytes = 0;
         if is_list {
             output.begin_list(keys.len());
         }
         let count = self.shared.core.read_strings(keys, &mut |value| {
             match value {
-                Some(value) => output.string(value),
+                Some(StringRef::Whole(whole)) => output.string(whole),
+                Some(StringRef::Long(long)) => {
+                    long_bytes += long.len();
+                    output.long_string(long);
+                }
                 None => {
                     misses += 1;
                     output.write(protocol, &Reply::Null);
@@ -149,8 +155,8 @@ impl Client {
             }
             output.len() < bytes_enough
         });
-        if count == 0 || is_list && count < keys.len() {
-            output.truncate(start);
+        if count == 0 || is_list && count < keys.len() || long_bytes > 0 && !self.outgoing.reserve(long_bytes) {
+            self.outgoing.output.truncate(start);
             return 0;
         }
         self.shared.options.traffic.redis.on_lookups_in(self.session.space, count as u64 - misses, misses);

@@ -14,7 +14,7 @@ use super::metrics::{Tally, http_status};
 use super::tracking::is_about_tracking;
 use super::{Client, KeepOpen};
 use crate::redis::execution::{Answered, Group, loading, not_tried};
-use crate::redis::inspection::Killed;
+use crate::redis::inspection::Kill;
 use crate::telemetry::traffic::Verb;
 
 impl Client {
@@ -139,7 +139,8 @@ impl Client {
             Command::Data(_) if self.executor.gave_up => return not_tried().into(),
             Command::Data(command) => return Box::pin(self.executor.execute(&self.shared, command)).await.into(),
             Command::Local(command) => {
-                return Box::pin(self.executor.execute_locally(&self.shared, command)).await.into();
+                let caller = self.session.login();
+                return Box::pin(self.executor.execute_locally(&self.shared, caller, command)).await.into();
             }
             Command::Session(command) => command,
         };
@@ -152,13 +153,15 @@ impl Client {
             },
             SessionCommand::Subscriptions(change) => return self.change_subscriptions_in_exec(change).await,
             SessionCommand::Client(args) if args[0].eq_ignore_ascii_case(b"unblock") => {
-                return self.executor.unblock(&args[1..]).into();
+                return Box::pin(self.executor.unblock(&self.shared, &self.session.grant(), &args[1..])).await.into();
             }
             SessionCommand::Client(args) if args[0].eq_ignore_ascii_case(b"list") => {
-                return self.executor.clients().list(&self.session.grant(), &args[1..]).into();
+                return Box::pin(self.executor.list_clients(&self.shared, &self.session.grant(), &args[1..]))
+                    .await
+                    .into();
             }
             SessionCommand::Client(args) if args[0].eq_ignore_ascii_case(b"kill") => {
-                return self.kill(&args[1..]).into();
+                return Box::pin(self.kill(&args[1..])).await.into();
             }
             SessionCommand::Client(args) if is_about_tracking(&args) => {
                 return Box::pin(self.tracking(&args)).await.into();
@@ -174,17 +177,21 @@ impl Client {
             if let Err(failure) = Box::pin(self.session.log_in(token)).await {
                 return failure.into();
             }
-            if let Some(tracker) = &self.tracker {
-                tracker.set_grant(self.session.grant());
+            self.executor.redirect_targets().on_login(&self.session.listed, &self.session.grant());
+            if self.tracker.is_some() {
+                Box::pin(self.track_with_new_token()).await;
             }
         }
         self.session.change(command).into()
     }
 
     /// `CLIENT KILL`, with the arguments after these words.
-    fn kill(&mut self, args: &[Blob]) -> Result<Reply, Failure> {
-        let Killed { reply, includes_caller } = self.executor.clients().kill(&self.session.listed, args)?;
-        self.has_killed_itself |= includes_caller;
-        Ok(reply)
+    async fn kill(&mut self, args: &[Blob]) -> Result<Reply, Failure> {
+        let kill = Kill::parse(args)?;
+        let here = self.executor.clients().kill(&kill.filters, Some(self.executor.client));
+        let kills_itself = here.includes_caller && !kill.skips_caller;
+        let elsewhere = self.executor.kill_elsewhere(&self.shared, &self.session.grant(), &kill).await;
+        self.has_killed_itself |= kills_itself;
+        kill.reply(here.others + usize::from(kills_itself) + elsewhere?)
     }
 }

@@ -68,6 +68,9 @@ impl Client {
 
 impl Drop for Client {
     fn drop(&mut self) {
-        self.executor.clients().remove(&self.session.listed);
+        if self.socket.is_some() {
+            self.executor.clients().remove(&self.session.listed);
+            self.executor.redirect_targets().remove(&self.session.listed);
+        }
     }
 }

@@ -17,6 +17,7 @@ use super::{Client, Goal};
 use crate::pool::{Charge, Purpose, Refusal};
 use crate::redis::execution::{CommandCharge, GROUP_PARTS_MAX, Group};
 use crate::redis::protocol::{ARGUMENTS_MAX, OPTIONS_BYTES, Parser, ProtocolError};
+use crate::shared::unread::reserve_lasting;
 
 /// The buffer of an idle connection.
 const IDLE_BYTES: usize = 4 << 10;
@@ -40,6 +41,8 @@ const AWAITED_KEY_BYTES: usize = 256;
 const WAITING_COPIES: usize = 4;
 /// A waiting command with this charge, of about 64 keys, is never refused. Celery waits for four keys per queue.
 const ASSURED_WAITING_BYTES: usize = 16 << 10;
+/// The memory of an HTTP request that waits, with its client.
+const WAITING_REQUEST_BYTES: usize = 16 << 10;
 /// The largest record of TLS. It is in memory twice, encrypted and plain.
 const TLS_RECORD_BYTES: usize = 18 << 10;
 /// The pause between attempts to reserve memory.
@@ -185,7 +188,7 @@ impl Client {
 
     /// Reserves memory for the rest of a TLS record, which is in this process although the connection reads no more.
     pub(super) fn reserve_unread_record(&mut self) -> io::Result<()> {
-        if let Either::Right(_) = self.socket {
+        if let Some(Either::Right(_)) = self.socket {
             let reserved = self.try_reserve(self.buffer.len() + TLS_RECORD_BYTES);
             reserved.map_err(|_| io::Error::new(io::ErrorKind::OutOfMemory, "the memory for commands is in use"))?;
         }
@@ -196,11 +199,16 @@ impl Client {
     pub(super) fn reserve_waiting(&self, command: &DataCommand) -> Result<Option<Charge>, Failure> {
         let word_bytes: usize = command.args().iter_from(1).map(<[u8]>::len).sum();
         let bytes = command.keys.len() * AWAITED_KEY_BYTES + WAITING_COPIES * word_bytes;
+        if self.request.is_some() && self.shared.options.pool.is_some() {
+            // One connection of HTTP/2 can have hundreds of waiting requests.
+            let charge = reserve_lasting(&self.shared.pool, bytes + WAITING_REQUEST_BYTES);
+            return charge.map(Some).map_err(|_| no_room_to_wait());
+        }
         let Some(bytes) = bytes.checked_sub(IDLE_BYTES) else { return Ok(None) };
         let (pool, is_assured) = (&self.shared.pool, bytes <= ASSURED_WAITING_BYTES);
         // The pushes that would end the wait must still find room.
         if !is_assured && !pool.has_room_to_spare(Purpose::Request, bytes) {
-            return Err(Failure::new(ErrorCode::Unavailable, "the memory for waiting commands is in use"));
+            return Err(no_room_to_wait());
         }
         let mut charge = pool.charge(if is_assured { Purpose::Connection } else { Purpose::Request });
         charge.set(bytes);
@@ -340,6 +348,10 @@ impl Client {
 fn watched_bytes<'a>(watches: impl IntoIterator<Item = &'a Watch>) -> usize {
     let bytes: usize = watches.into_iter().map(|watch| size_of::<Watch>() + watch.key.as_bytes().len()).sum();
     bytes.saturating_sub(IDLE_BYTES)
+}
+
+fn no_room_to_wait() -> Failure {
+    Failure::new(ErrorCode::Unavailable, "the memory for waiting commands is in use")
 }
 
 fn no_room_for_transaction(refusal: Refusal) -> Failure {

@@ -4,12 +4,10 @@
 use std::io;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use jumpgate_commands::command::Command;
 use jumpgate_commands::connection::{LocalCommand, SessionCommand};
 use jumpgate_commands::table::Spec;
 use jumpgate_types::redis::Reply;
-use tokio::io::AsyncReadExt as _;
 
 use super::{Client, READ_BYTES};
 use crate::redis::connection::session::{Admission, ReplyMode};
@@ -68,10 +66,10 @@ impl Client {
 
     /// Reads what has arrived meanwhile, without waiting. Returns the number of bytes. An error shows at the next read.
     pub(super) fn read_on(&mut self, taken_bytes: usize) -> usize {
-        if !self.try_make_room(taken_bytes) {
+        if self.socket.is_none() || !self.try_make_room(taken_bytes) {
             return 0;
         }
-        let count = self.socket.read_buf(&mut self.buffer).now_or_never().and_then(Result::ok).unwrap_or(0);
+        let count = self.read_arrived();
         self.count_received(count);
         self.executor.libraries = None;
         count

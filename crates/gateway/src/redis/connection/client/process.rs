@@ -34,12 +34,12 @@ pub(super) fn needs_screening(process: &ProcessOptions) -> bool {
 }
 
 impl Client {
-    /// Decides on the command in the first `length` bytes of the buffer, if it is renamed or has to wait for the load. `None`
-    /// if it takes the usual way.
+    /// Decides on the command in the first `length` bytes of the buffer, if it is renamed, has to wait for the load,
+    /// or doesn't work over HTTP. `None` if it takes the usual way.
     #[inline(never)]
     pub(super) fn screen(&mut self, length: usize) -> Option<Admission> {
         let process = &self.shared.process;
-        self.is_screened = needs_screening(process);
+        self.is_screened = self.request.is_some() || needs_screening(process);
         let sent = self.parser.args(&self.buffer);
         let renamed = match process.renames.resolve(sent) {
             Resolved::Usual => None,
@@ -58,6 +58,12 @@ impl Client {
             // Libraries compare this text.
             let loading = Failure::new(ErrorCode::Loading, "Redis is loading the dataset in memory");
             return Some(Admission::Reply(Some(spec), self.session.refuse(loading)));
+        }
+        if let Some(request) = &mut self.request
+            && let Some(spec) = table::find(args.get(0))
+            && let Err(refusal) = request.check(spec, args.in_space(self.session.space))
+        {
+            return Some(Admission::Reply(Some(spec), self.session.refuse(refusal)));
         }
         renamed.as_ref()?;
         let admission = self.session.admit(args, length);
@@ -93,7 +99,7 @@ impl Client {
             (ProcessCommand::Shutdown(shutdown), Some(server)) => match server.shut_down(shutdown).await {
                 Ok(()) => {
                     // Scripts go on when the connection closes. With a second descriptor it lasts until the process ends.
-                    std::mem::forget(SockRef::from(stream_of(&self.socket)).try_clone());
+                    std::mem::forget(self.socket.as_ref().map(|socket| SockRef::from(stream_of(socket)).try_clone()));
                     return Err(io::Error::other("the client has sent SHUTDOWN"));
                 }
                 Err(why) => Err(Failure::generic(format!("Errors trying to SHUTDOWN: {why}"))),

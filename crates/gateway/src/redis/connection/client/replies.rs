@@ -46,7 +46,7 @@ impl Client {
                     lists.push(items.into_iter());
                 }
                 Some(Reply::Set(items)) => {
-                    self.write_head(|output, protocol| output.begin_set(protocol, items.len()));
+                    self.write_head(items.len(), |output, protocol| output.begin_set(protocol, items.len()));
                     lists.push(items.into_iter());
                 }
                 Some(Reply::Pairs(pairs)) if self.session.protocol == Protocol::Resp3 => {
@@ -57,7 +57,7 @@ impl Client {
                     }
                 }
                 Some(Reply::Map(pairs) | Reply::Pairs(pairs)) => {
-                    self.write_head(|output, protocol| output.begin_map(protocol, pairs.len()));
+                    self.write_head(2 * pairs.len(), |output, protocol| output.begin_map(protocol, pairs.len()));
                     for (name, value) in pairs {
                         self.write_item(&name);
                         self.write_item(&value);
@@ -103,17 +103,21 @@ impl Client {
         }
         if self.session.replies == ReplyMode::On || matches!(reply, Reply::Push(_)) {
             self.outgoing.output.write(self.session.protocol, reply);
+        } else if let Some(request) = &mut self.request {
+            request.replies.write(reply);
         }
     }
 
     pub(super) fn begin_list(&mut self, count: usize) {
-        self.write_head(|output, _| output.begin_list(count));
+        self.write_head(count, |output, _| output.begin_list(count));
     }
 
-    /// Begins a reply with several items, unless the client has turned replies off.
-    fn write_head(&mut self, write: impl FnOnce(&mut Output, Protocol)) {
+    /// Begins a reply that has `count` items in RESP2, unless the client has turned replies off.
+    fn write_head(&mut self, count: usize, write: impl FnOnce(&mut Output, Protocol)) {
         if self.session.replies == ReplyMode::On {
             write(&mut self.outgoing.output, self.session.protocol);
+        } else if let Some(request) = &mut self.request {
+            request.replies.begin_list(count);
         }
     }
 
@@ -139,6 +143,12 @@ impl Client {
     pub(super) fn map_unavailable(&mut self, reply: Reply) -> Reply {
         let Reply::Error(failure) = &reply else { return reply };
         self.executor.has_written |= failure.code == ErrorCode::Unknown;
+        // Disks may fail for only some partitions, and recover at any moment. A later write must not pass this one.
+        if matches!(failure.code, ErrorCode::Unavailable | ErrorCode::Unknown)
+            && self.shared.is_synced(self.executor.space)
+        {
+            self.executor.gave_up = true;
+        }
         if failure.code != ErrorCode::Unavailable || self.executor.has_written {
             return reply;
         }

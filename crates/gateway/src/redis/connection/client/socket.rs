@@ -66,11 +66,16 @@ impl Client {
         {
             // More of a pipeline may be waiting. Commands that are executed together wait for one commit, not several.
             self.buffer.reserve(READ_BYTES - self.buffer.len());
-            let more = self.socket.read_buf(&mut self.buffer).now_or_never();
-            count += more.and_then(Result::ok).unwrap_or(0);
+            count += self.read_arrived();
         }
         self.count_received(count);
         Ok(count)
+    }
+
+    /// Reads what has arrived, without waiting. Returns the number of bytes. An error shows at the next read.
+    pub(super) fn read_arrived(&mut self) -> usize {
+        let Some(socket) = &mut self.socket else { return 0 };
+        socket.read_buf(&mut self.buffer).now_or_never().and_then(Result::ok).unwrap_or(0)
     }
 
     pub(super) fn count_received(&mut self, count: usize) {
@@ -148,7 +153,8 @@ impl Client {
 
     /// Sends what the socket takes. Returns whether that was all.
     fn poll_send(&mut self, context: &mut Context<'_>) -> io::Result<bool> {
-        let is_sent = self.outgoing.poll_send(&mut self.socket, context)?.is_ready();
+        let Some(socket) = &mut self.socket else { return Ok(true) };
+        let is_sent = self.outgoing.poll_send(socket, context)?.is_ready();
         self.shared.options.traffic.redis.on_bytes(0, std::mem::take(&mut self.outgoing.sent_bytes));
         Ok(is_sent)
     }
@@ -162,8 +168,11 @@ impl Client {
             let has_more = self.poll_messages(context, is_between_answers)?
                 || is_between_answers && self.write_invalidations()?
                 || is_between_answers && self.monitor.is_some() && self.write_monitored()?;
-            if let Some(receipts) = self.receipts.as_mut().filter(|_| self.outgoing.len() > 0) {
-                receipts.before_sending(&self.socket);
+            if let Some(receipts) = &mut self.receipts
+                && let Some(socket) = &self.socket
+                && self.outgoing.len() > 0
+            {
+                receipts.before_sending(socket);
             }
             let is_sent = self.poll_send(context)?;
             if !(has_more && is_sent) {
@@ -175,24 +184,30 @@ impl Client {
                 break true;
             }
         };
-        if let Some(receipts) = &mut self.receipts {
-            receipts.poll(&self.socket, is_sent, context)?;
+        if let Some(receipts) = &mut self.receipts
+            && let Some(socket) = &self.socket
+        {
+            receipts.poll(socket, is_sent, context)?;
         }
         Ok(is_sent)
     }
 
     /// Whether no byte of the client waits, here or in the kernel.
     pub(super) fn has_read_all(&self) -> bool {
-        let is_decrypted = matches!(&self.socket, Either::Right(secured) if !secured.get_ref().1.wants_read());
-        let peeked = SockRef::from(stream_of(&self.socket)).peek(&mut [MaybeUninit::uninit()]);
+        let Some(socket) = &self.socket else { return false };
+        let is_decrypted = matches!(socket, Either::Right(secured) if !secured.get_ref().1.wants_read());
+        let peeked = SockRef::from(stream_of(socket)).peek(&mut [MaybeUninit::uninit()]);
         self.buffer.is_empty() && self.skipping.is_none() && !is_decrypted && peeked.is_err()
     }
 
     /// Lets the connection of a subscriber among many end with a reset. After a plain close the kernel would keep its unsent
     /// messages for minutes, and cgroups v2 would count them against the container's limit.
     pub(super) fn discard_unsent_messages(&self) {
-        if self.subscriber.is_some() && self.shared.pool.has_many_connections() {
-            let _ = stream_of(&self.socket).set_zero_linger();
+        if let Some(socket) = &self.socket
+            && self.subscriber.is_some()
+            && self.shared.pool.has_many_connections()
+        {
+            let _ = stream_of(socket).set_zero_linger();
         }
     }
 
@@ -208,7 +223,8 @@ impl Client {
     /// Reads into the buffer. Many clients close their sending side without TLS' own notice, and still wait for their replies.
     /// RESP shows by itself whether a command is whole.
     pub(super) fn poll_socket(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        match pin!(self.socket.read_buf(&mut self.buffer)).poll(context) {
+        let Some(socket) = &mut self.socket else { return Poll::Pending };
+        match pin!(socket.read_buf(&mut self.buffer)).poll(context) {
             Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(0)),
             read => read,
         }

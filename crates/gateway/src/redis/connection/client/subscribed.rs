@@ -6,7 +6,7 @@ use std::task::Context;
 
 use jumpgate_commands::level::needs_upgrade;
 use jumpgate_commands::pubsub::SubscriptionChange;
-use jumpgate_types::base::{Blob, Level};
+use jumpgate_types::base::{Blob, Feature};
 use jumpgate_types::redis::{Failure, Reply};
 use tokio::time::Instant;
 
@@ -101,7 +101,7 @@ impl Client {
                 return Err(not_tried());
             }
             self.executor.require_cluster(&self.shared).await?;
-            if self.shared.core.level() < Level::THIRD {
+            if !self.shared.core.level().has(Feature::PubSub) {
                 return Err(needs_upgrade("subscribing works"));
             }
         }

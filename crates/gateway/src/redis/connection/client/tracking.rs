@@ -9,19 +9,24 @@ use jumpgate_commands::command::Command;
 use jumpgate_commands::connection::SessionCommand;
 use jumpgate_commands::level::needs_upgrade;
 use jumpgate_commands::tracking::Options;
-use jumpgate_types::base::{Blob, Level};
+use jumpgate_types::api::RemoteCommand;
+use jumpgate_types::base::{Blob, Feature};
 use jumpgate_types::redis::{Failure, Protocol, Reply};
 use tokio::time::timeout;
 
 use super::Client;
 use crate::redis::connection::session::Admission;
 use crate::redis::execution::ask_committed;
-use crate::redis::pubsub::{Tracker, Tracking};
+use crate::redis::inspection::Listed;
+use crate::redis::other_nodes::slot_of;
+use crate::redis::pubsub::{Tracker, Tracking, no_such_target};
 
 /// In RESP2, invalidations are messages on this channel.
 const CHANNEL: &str = "__redis__:invalidate";
 /// Replies wait so long for the events of their commands. That outlasts a failover, and to give up costs only invalidations.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(1);
+/// Another node gets so much of each prefix, so that all fit into a question. A shorter prefix only covers more keys.
+const PREFIX_BYTES_MAX: usize = 256;
 
 /// Whether these arguments of `CLIENT` are about tracking.
 pub(super) fn is_about_tracking(args: &[Blob]) -> bool {
@@ -132,16 +137,11 @@ impl Client {
             return Ok(());
         };
         self.executor.require_cluster(&self.shared).await?;
-        if self.shared.core.level() < Level::FOURTH {
+        if !self.shared.core.level().has(Feature::Tracking) {
             return Err(needs_upgrade("tracking works"));
         }
-        let owner = Arc::clone(&self.session.listed);
-        let target = options
-            .redirect
-            .map_or(Some(Arc::clone(&owner)), |id| self.executor.clients().by_id(id, &self.session.grant()));
-        let target = target.ok_or_else(|| {
-            Failure::generic("The client ID you want redirect to does not exist; both connections need the same node")
-        })?;
+        let owner = Some(Arc::clone(&self.session.listed));
+        let target = self.find_target(&options).await?;
         let mut new = None;
         let tracker = if let Some(tracker) = &mut self.tracker {
             tracker
@@ -149,12 +149,49 @@ impl Client {
             let (shared, hub) = (Arc::clone(&self.shared), Arc::clone(self.executor.hub()));
             new.insert(Box::new(Tracker::begin(shared, hub, self.executor.patience.time()).await?))
         };
-        let author = options.no_loop.then(|| self.executor.author.unwrap_or_else(rand::random));
+        // Another node tells its target of all writes.
+        let needs_author = options.no_loop && target.is_some();
+        let author = if needs_author { Some(self.executor.author.unwrap_or_else(rand::random)) } else { None };
         tracker
             .set(options, Tracking { owner, target, port: self.executor.port, grant: self.session.grant(), author })?;
         (self.tracker, self.executor.author) = (new.or(self.tracker.take()), author);
         self.session.listed.description().is_tracking = true;
         Ok(())
+    }
+
+    /// The connection that gets this client's invalidations; `None` if another node has it, and now tracks for it.
+    async fn find_target(&mut self, options: &Options) -> Result<Option<Arc<Listed>>, Failure> {
+        let Some(client) = options.redirect else { return Ok(Some(Arc::clone(&self.session.listed))) };
+        let grant = self.session.grant();
+        if !self.executor.is_elsewhere(&self.shared, client) {
+            return match self.executor.clients().by_id(client, &grant) {
+                Some(target) => Ok(Some(target)),
+                None if self.executor.asks_other_nodes(&self.shared) => Err(no_such_target()),
+                None => {
+                    Err(Failure::generic(format!("{}; both connections need the same node", no_such_target().detail)))
+                }
+            };
+        }
+        let shortened = |prefix: &Blob| Blob::from(&prefix[..prefix.len().min(PREFIX_BYTES_MAX)]);
+        let prefixes = match &options.prefixes {
+            Some(prefixes) => prefixes.iter().map(shortened).collect(),
+            None => vec![Blob::default()],
+        };
+        let others = self.executor.other_nodes(&self.shared, &grant);
+        let replies = others.ask(slot_of(client), &RemoteCommand::Track { client, prefixes }).await?;
+        if replies.is_empty() { Err(no_such_target()) } else { Ok(None) }
+    }
+
+    /// Tells a tracking client of the keys that its new token reaches. It is disconnected if that isn't possible.
+    pub(super) async fn track_with_new_token(&mut self) {
+        let Some(tracker) = &self.tracker else { return };
+        tracker.set_grant(self.session.grant());
+        if tracker.is_remote {
+            let options = tracker.options.clone();
+            if self.find_target(&options).await.is_err() {
+                self.session.listed.kill();
+            }
+        }
     }
 
     /// `CLIENT CACHING`

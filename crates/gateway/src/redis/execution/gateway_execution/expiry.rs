@@ -1,12 +1,12 @@
 //! Chooses the write that stores a key's new state, and keeps the key's expiry.
 //!
-//! [`Change::Rewrite`] has the primary keep the expiry exactly. Clusters below level 3 lack that change, and use [`legacy`].
+//! [`Change::Rewrite`] has the primary keep the expiry exactly. Clusters without that change use [`compat`].
 
 use jumpgate_commands::edit::{Record, State, Ttl};
 use jumpgate_types::api::{Change, Key, PutMode};
-use jumpgate_types::base::{Instant, Level};
+use jumpgate_types::base::{Feature, Instant, Level};
 
-use super::legacy::{self, ReadTimes};
+use super::compat::{self, ReadTimes};
 
 /// What a write depends on besides the key's state.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +30,7 @@ impl WriteContext {
             ttl_ms,
             mode: PutMode::Upsert,
         };
-        let has_changes = self.level >= Level::SECOND;
+        let has_changes = self.level.has(Feature::AtomicChanges);
         let Some(Ttl::Read(left_ms)) = record.ttl else {
             let ttl_ms = record.ttl.map(Ttl::ms);
             // A new expiry needs no memory for a second copy of the value, which a full node lacks.
@@ -40,11 +40,11 @@ impl WriteContext {
             );
         };
         let expiry_of = state.expiry_of.unwrap_or_else(|| key.clone());
-        if self.level >= Level::THIRD {
+        if self.level.has(Feature::ExactExpiry) {
             return (Change::Rewrite { value: record.value, content_type: record.content_type, expiry_of }, false);
         }
         let before = state.before.map(|before| *before).filter(|_| has_changes && expiry_of == *key);
-        match before.and_then(|before| legacy::difference(&before, &record)) {
+        match before.and_then(|before| compat::difference(&before, &record)) {
             Some(change) => (change, false),
             None => (put(record, Some(self.reads.estimate(left_ms, self.now, self.now_ms))), true),
         }

@@ -16,13 +16,13 @@
 //! | `transaction` | reads several keys, and writes them as one atomic batch |
 //! | `expiry` | chooses the write that keeps a key's expiry |
 //! | `error` | tells steps that the gateway can't execute from those that have failed |
-//! | `legacy` | rules that only levels 1 and 2 need |
+//! | `compat` | rules that only levels 1 and 2 need |
 
+pub(super) mod compat;
 mod edits;
 mod error;
 mod expiry;
 mod group;
-pub(super) mod legacy;
 mod task;
 mod transaction;
 

@@ -28,12 +28,12 @@ use jumpgate_types::api::{
     Change, Consistency, Done, Error, Idempotency, Key, Match, Operation, Precondition, PutMode, Response, Retry,
     Returns, Value,
 };
-use jumpgate_types::base::{Instant, Level, Rng, Version};
+use jumpgate_types::base::{Feature, Instant, Level, Rng, Version};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use smallvec::SmallVec;
 
+use super::compat::ReadTimes;
 use super::expiry::WriteContext;
-use super::legacy::ReadTimes;
 use crate::pool::Pool;
 use crate::redis::execution::command_charge::{CommandCharge, Refusal, own_bytes};
 use crate::redis::execution::executor::Executor;
@@ -413,7 +413,7 @@ impl Task {
             }
             _ => None,
         };
-        if let Some(change) = change.filter(|_| env.level >= Level::SECOND) {
+        if let Some(change) = change.filter(|_| env.level.has(Feature::AtomicChanges)) {
             let (precondition, returns) = (Precondition::NONE, Returns::Nothing);
             return Some(Operation::Change { key, change, precondition, returns });
         }

@@ -16,13 +16,13 @@ use jumpgate_commands::command::{DataCommand, check_slots};
 use jumpgate_commands::edit::{Record, State};
 use jumpgate_requests::lane::TIMEOUT;
 use jumpgate_types::api::{BatchPart, Consistency, Error, Key, Match, Operation, Precondition, Request, Response};
-use jumpgate_types::base::{Level, Version, limits};
+use jumpgate_types::base::{Feature, Level, Version, limits};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Step, Watch};
 use tokio::time::Instant;
 
+use super::compat::ReadTimes;
 use super::error::StepError;
 use super::expiry::WriteContext;
-use super::legacy::ReadTimes;
 use super::task::Environment;
 use crate::pool::Purpose;
 use crate::redis::execution::command_charge::{CommandCharge, Refusal, own_bytes};
@@ -121,7 +121,7 @@ async fn read_and_write(
                 return Err(Failure::new(ErrorCode::Unavailable, "too many other clients change these keys").into());
             }
             // Another node doesn't know yet that the upgrade is finished.
-            Err(Error::BadRequest(_)) if needs > Level::SECOND => level_max = Level::SECOND,
+            Err(Error::BadRequest(_)) if needs > Feature::Batches.level() => level_max = Feature::Batches.level(),
             Err(Error::ValueTooLarge { bytes_max, .. }) => return Err(too_large(bytes_max).into()),
             Err(error) => return Err(StepError::of_write(error)),
             Ok(_) => return Err(Failure::generic("internal error").into()),

@@ -1,0 +1,256 @@
+//! The rules of succession. Each story goes well, and goes wrong if its rule is broken.
+
+use jumpgate_types::base::Level;
+use jumpgate_types::base::rule::Rule;
+
+use super::*;
+use crate::majorities::SERVES_WITHIN;
+use crate::stories::{SECOND, assert_needed, set, tell};
+
+const GIVEN_UP: &str = "has given up its data";
+
+fn options(nodes: usize) -> WorldOptions {
+    WorldOptions { replicas: Some(3), ..Forced::of(nodes).world }
+}
+
+/// Forces the last node behind a cut, with its old files or with a new disk.
+fn fork<'a, 'w>(operator: &'a mut Operator<'w>, keeps_files: bool) -> Fork<'a, 'w> {
+    let last = operator.world.options.nodes as u8 - 1;
+    let mut fork = Fork::new(operator, set(&[last]));
+    fork.cut_off(keeps_files);
+    fork.force();
+    fork.write(Some(Side::Majority));
+    fork.watch(SECOND);
+    fork
+}
+
+impl Fork<'_, '_> {
+    /// Heals the cut, restarts n1, and expects that the majority's data stays.
+    fn survive_a_crash(&mut self) {
+        self.heal();
+        self.restart(set(&[0]));
+        self.expect_both_named();
+        self.keep(Side::Majority);
+        self.expect_only(Side::Majority);
+    }
+}
+
+#[test]
+fn a_restarted_node_does_not_join_an_empty_forced_cluster() {
+    // Without the rule, the one for late joiners makes the node leave again, over and over.
+    assert_needed(Rule::FilesYieldOnlyToSuccessors, "doesn't name both", &options(3), |operator| {
+        fork(operator, false).survive_a_crash();
+    });
+}
+
+#[test]
+fn a_node_that_is_forced_with_its_old_files_does_not_succeed_the_majority() {
+    assert_needed(Rule::ForcesNeedMajority, GIVEN_UP, &options(3), |operator| fork(operator, true).survive_a_crash());
+}
+
+#[test]
+fn a_forced_cluster_that_has_started_again_by_itself_is_still_forced() {
+    assert_needed(Rule::FoundingsHandOnTheForce, GIVEN_UP, &options(5), |operator| {
+        let mut fork = Fork::new(operator, set(&[3, 4]));
+        fork.cut_off(true);
+        fork.force();
+        for name in ["n1", "n2", "n3"] {
+            let leader = fork.operator.world.node(Slot(3)).and_then(|node| node.view().leader).expect("a node leads");
+            fork.request(leader.slot, AdminAction::RemoveNode { node: name.to_owned() });
+        }
+        fork.watch(SYNCED_WITHIN);
+        fork.restart(fork.forced);
+        fork.watch(SERVES_WITHIN);
+        let leader = fork.operator.world.node(Slot(3)).and_then(|node| node.view().leader).expect("a node leads");
+        fork.heal();
+        fork.restart(set(&[0, 1, 2]));
+        fork.operator.world.admin(leader.slot, AdminAction::AddNode { node: "n1".to_owned() });
+        fork.expect_both_named();
+    });
+}
+
+#[test]
+fn a_cluster_that_was_forced_before_the_upgrade_was_finished_is_no_successor() {
+    let options = WorldOptions { releases: vec![Level::SIXTH], ..options(3) };
+    assert_needed(Rule::LeapsShowUnrecordedForces, GIVEN_UP, &options, |operator| {
+        operator.world.install(Slot(0), Level::NEWEST);
+        operator.kill(&[0]);
+        operator.start(&[0]);
+        assert!(operator.await_promises());
+        let mut fork = fork(operator, true);
+        let leader = fork.operator.world.node(Slot(0)).and_then(|node| node.view().leader).expect("a node leads");
+        fork.request(leader.slot, AdminAction::FinishUpgrade);
+        fork.watch(SYNCED_WITHIN);
+        assert_eq!(fork.operator.world.level(), Level::NEWEST);
+        fork.survive_a_crash();
+    });
+}
+
+#[test]
+fn a_member_that_is_cut_off_from_its_leader_waits_for_it_beside_a_forced_cluster() {
+    assert_needed(Rule::MembersYieldOnlyToSuccessors, "has ended", &options(3), |operator| {
+        let mut fork = fork(operator, false);
+        fork.heal();
+        fork.operator.world.network.cut_both_ways(Slot(0), Slot(1), true, true);
+        fork.watch(SERVES_WITHIN);
+        fork.heal();
+        fork.watch(SYNCED_WITHIN);
+        if !fork.operator.world.full_status(Slot(0)).is_some_and(|answer| answer.status.quorum) {
+            fork.complain("the majority's cluster has ended");
+        }
+    });
+}
+
+#[test]
+fn nodes_that_return_found_no_second_cluster_beside_a_forced_node_without_a_journal() {
+    assert_needed(Rule::NoFoundingBesideRivals, "two clusters serve", &options(3), |operator| {
+        let mut fork = Fork::new(operator, set(&[2]));
+        fork.operator.world.options.journals = false;
+        fork.cut_off(false);
+        fork.operator.world.options.journals = true;
+        fork.force();
+        fork.operator.kill(&[0, 1]);
+        fork.heal();
+        fork.operator.start(&[0, 1]);
+        fork.watch(SERVES_WITHIN);
+        if fork.operator.world.node(Slot(0)).is_some_and(|node| node.view().settings.is_some()) {
+            fork.complain("two clusters serve");
+        }
+    });
+}
+
+#[test]
+fn after_a_power_cut_on_both_sides_the_operator_chooses() {
+    for side in [Side::Majority, Side::Forced] {
+        assert_needed(Rule::FirstLeadersCompareForces, GIVEN_UP, &options(3), |operator| {
+            let mut fork = fork(operator, true);
+            fork.operator.kill(&[0, 1, 2]);
+            fork.heal();
+            fork.operator.start(&[0, 1, 2]);
+            fork.expect_both_named();
+            fork.keep(side);
+            fork.expect_only(side);
+        });
+    }
+}
+
+#[test]
+fn a_node_that_joins_a_forced_founding_at_its_last_moment_keeps_its_files() {
+    assert_needed(Rule::LateJoinersJudgeTheFounding, GIVEN_UP, &options(3), |operator| {
+        let mut fork = Fork::new(operator, set(&[2]));
+        fork.cut_off(true);
+        fork.operator.work(3);
+        let force = AdminAction::InitForce { without: vec!["n1".to_owned(), "n2".to_owned()] };
+        fork.request(Slot(2), force.clone());
+        fork.operator.kill(&[0, 1]);
+        // Without its streams, n1 is let in and can't report its files.
+        fork.heal();
+        fork.operator.world.network.cut_both_ways(Slot(0), Slot(2), false, true);
+        fork.operator.start(&[0]);
+        let has_joined = |world: &World| world.node(Slot(0)).is_some_and(|node| node.control().raft().is_some());
+        assert!(fork.operator.world.run_until(SERVES_WITHIN, has_joined));
+        fork.request(Slot(2), force);
+        fork.heal();
+        fork.watch(SERVES_WITHIN);
+    });
+}
+
+#[test]
+fn two_clusters_without_journals_name_each_other_while_both_serve() {
+    assert_needed(Rule::MembersCallAbsentNodes, "doesn't name both", &options(3), |operator| {
+        operator.world.may_fork = true;
+        operator.kill(&[0, 1, 2]);
+        (operator.world.options.journals, operator.world.options.keeps) = (false, false);
+        operator.start(&[0, 1, 2]);
+        let mut fork = fork(operator, false);
+        fork.heal();
+        fork.expect_both_named();
+        fork.keep(Side::Majority);
+        fork.expect_only(Side::Majority);
+    });
+}
+
+#[test]
+fn a_node_that_has_given_way_does_not_return_to_its_cluster() {
+    assert_needed(Rule::GivenUpClustersAreShunned, "has returned", &options(5), |operator| {
+        let mut fork = fork(operator, false);
+        fork.heal();
+        fork.expect_both_named();
+        let cluster_of = |world: &World, slot| world.node(Slot(slot)).map(|node| node.view().cluster);
+        fork.request(Slot(0), AdminAction::InitForce { without: vec!["n1".to_owned()] });
+        fork.operator.world.network.cut_both_ways(Slot(0), Slot(4), true, true);
+        fork.operator.work(5);
+        if cluster_of(fork.operator.world, 0) == cluster_of(fork.operator.world, 1) {
+            fork.complain("n1 has returned");
+        }
+    });
+}
+
+#[test]
+fn a_forced_node_of_the_last_release_is_named_and_not_joined() {
+    for secrets in ["", "a secret that is long enough for a test"] {
+        let complaints = tell(&WorldOptions { secrets: secrets.to_owned(), ..options(3) }, 0, &|operator| {
+            operator.world.install(Slot(2), Level::SIXTH);
+            let mut fork = fork(operator, false);
+            fork.heal();
+            fork.watch(SERVES_WITHIN);
+            assert!(fork.names_other_side(Slot(0)) && fork.names_other_side(Slot(1)));
+            fork.restart(set(&[0]));
+            fork.watch(NAMED_WITHIN);
+            assert!(fork.names_other_side(Slot(0)) && fork.names_other_side(Slot(1)));
+            fork.operator.kill(&[2]);
+            *fork.operator.disk(2) = Disk::default();
+            fork.operator.world.install(Slot(2), Level::NEWEST);
+            fork.operator.start(&[2]);
+            fork.expect_only_keys_of(Side::Majority);
+        });
+        assert_eq!(complaints, "", "{secrets:?}");
+    }
+}
+
+#[test]
+fn a_node_returns_by_itself_to_a_cluster_that_a_majority_was_forced_to_found() {
+    let outcome = outcome_of(World::new(WorldOptions { restarts_need_all: true, ..options(3) }, 0), |world| {
+        let mut operator = Operator::new(world, Rng::new(0));
+        let mut fork = Fork::new(&mut operator, set(&[2]));
+        fork.operator.kill(&[0, 1, 2]);
+        fork.operator.start(&[0, 1]);
+        fork.operator.work(3);
+        fork.follow_advice(Slot(0));
+        assert!(
+            fork.operator
+                .world
+                .node(Slot(0))
+                .is_some_and(|node| node.control().state().is_some_and(|state| state.force().is_some()))
+        );
+        fork.operator.start(&[2]);
+        fork.expect_only_keys_of(Side::Majority);
+        0
+    });
+    assert_eq!(outcome.complaints, [""; 0]);
+}
+
+#[test]
+fn the_scenario_passes_some_seeds() {
+    for seed in 0..4 {
+        assert_eq!(Forced::of(3 + seed as usize % 3).run(seed).complaints, [""; 0], "seed {seed}");
+    }
+}
+
+/// `recover --keep` tells each node that is still named as a rival to give way, and that node would shun the new cluster.
+#[test]
+fn once_the_chosen_data_is_restored_no_node_names_the_earlier_rivals() {
+    let complaints = tell(&options(3), 0, &|operator| {
+        let mut fork = fork(operator, true);
+        fork.operator.kill(&[0, 1, 2]);
+        fork.heal();
+        fork.operator.start(&[0, 1, 2]);
+        fork.expect_both_named();
+        fork.request(Slot(2), AdminAction::InitForce { without: vec!["n3".to_owned()] });
+        for slot in fork.operator.slots() {
+            let answer = fork.operator.world.full_status(slot).expect("it runs");
+            assert!(answer.status.partitions.total > 0 && answer.rivals.is_empty(), "{slot}: {:?}", answer.rivals);
+        }
+    });
+    assert_eq!(complaints, "");
+}
