@@ -5,7 +5,7 @@
 #
 #   BUILDER_IMAGE   a Debian with Rust and a C compiler
 #   RUNTIME_IMAGE   the base of the image; the default is empty, because all libraries are copied
-#   PROFILE         cargo's profile: dist, or dev, which builds faster and runs slower
+#   PROFILE         cargo's profile: dist, or test, which builds faster and runs slower
 ARG BUILDER_IMAGE=rust:1.95-slim-bookworm
 ARG RUNTIME_IMAGE=scratch
 
@@ -16,8 +16,8 @@ WORKDIR /build
 
 COPY . .
 RUN cargo build --locked --profile "$PROFILE" \
-    && case "$PROFILE" in dev) folder=debug ;; *) folder=$PROFILE ;; esac \
-    && bash deploy/image-root.sh "target/$folder/jumpgate" /image /shell
+    && case "$PROFILE" in dev | test) folder=debug ;; *) folder=$PROFILE ;; esac \
+    && bash deploy/packaging/image-root.sh "target/$folder/jumpgate" /image /shell
 
 FROM ${RUNTIME_IMAGE} AS program
 LABEL org.opencontainers.image.title="jumpgate" \

@@ -26,6 +26,10 @@
 #
 #   COMPOSE_PROFILES=backup
 #
+# And this one adds FTP (docs/reference/ftp.md), at 127.0.0.1:742i:
+#
+#   COMPOSE_FILE=docker-compose.yml:deploy/compose-ftp.yml
+#
 # `docker compose down` leaves the data for the next `up`. To delete it, with the backups: `docker compose down --volumes`, and
 # `sudo rm -r /dev/shm/jumpgate`, with the name of your project.
 

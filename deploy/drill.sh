@@ -32,15 +32,18 @@
 # exit code is 0 if all of that holds, otherwise 1. Processes get separate network namespaces if this user may create
 # them (unshare, nsenter, ip). Otherwise they share loopback, and can't be cut off.
 set -euo pipefail
-# shellcheck source=drill-lib.sh
-source "$(dirname "${BASH_SOURCE[0]}")/drill-lib.sh"
+# shellcheck source=tests/harness/cluster.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../tests/harness/cluster.sh"
+# For $default_urls.
+# shellcheck source=deploy/lib.sh
+source "$repository/deploy/lib.sh"
 
 kind=""
 steps=""
 for argument in "$@"; do
     case "$argument" in
         --containers | --processes) kind=${argument#--} ;;
-        --help) help ;;
+        --help) exit_with_help ;;
         kill | pause | cut | leader | leaders-half | roll | roll-drain | scale) steps+=${steps:+,}$argument ;;
         *) say "drill: $argument is neither an option nor a step; --help lists them"; exit 2 ;;
     esac
@@ -53,17 +56,17 @@ program=${JUMPGATE:-$(command -v jumpgate || true)}
 options=(--steps "${steps:-kill,pause,cut,leader,leaders-half,roll}" --keys "${KEYS:-5000}" --size 1020 --away "${AWAY:-5}s")
 
 if [ "$kind" != processes ]; then
-    project=${COMPOSE_PROJECT_NAME:-$(basename "$folder" | tr '[:upper:]' '[:lower:]' | tr -cd 'a-z0-9_-')}
+    project=${COMPOSE_PROJECT_NAME:-$(basename "$repository" | tr '[:upper:]' '[:lower:]' | tr -cd 'a-z0-9_-')}
     n1=$(docker ps -aq --filter "label=com.docker.compose.project=$project" --filter label=com.docker.compose.service=n1)
-    [ -n "$n1" ] || die "the project $project has no containers n1, n2, n3 …; start them with docker compose up, or try --processes"
+    [ -n "$n1" ] || fail "the project $project has no containers n1, n2, n3 …; start them with docker compose up, or try --processes"
     if [ -z "$program" ]; then
         program=$work/jumpgate
         docker cp "$n1:/usr/local/bin/jumpgate" "$program" >/dev/null
     fi
-    drill "$program" "${options[@]}" --project "$project" --url "${JUMPGATE_URL:-$default_urls}"
+    exit_with_drill "$program" "${options[@]}" --project "$project" --url "${JUMPGATE_URL:-$default_urls}"
 fi
 
-[ -n "$program" ] || die "there is no jumpgate on the path; JUMPGATE=path names one"
+[ -n "$program" ] || fail "there is no jumpgate on the path; JUMPGATE=path names one"
 # Restarts this script in a network namespace of its own.
 if [ -z "${DRILL_NETWORK:-}" ]; then
     for own in "unshare --net" "unshare --user --map-root-user --net"; do
@@ -76,9 +79,9 @@ if [ -z "${DRILL_NETWORK:-}" ]; then
 fi
 count=${NODES:-5}
 if [ "${DRILL_NETWORK:-}" = yes ]; then
-    [ "$count" -le "$(grep -c '^\[\[node\]\]' "$folder/cluster.toml")" ] || die "cluster.toml has fewer than $count nodes"
+    [ "$count" -le "$(grep -c '^\[\[node\]\]' "$repository/cluster.toml")" ] || fail "cluster.toml has fewer than $count nodes"
     # The containers' configuration, with addresses instead of names.
-    sed -E 's/"n([0-9]+):/"10.0.0.\1:/; s#http://127.0.0.1:740([0-9])#http://10.0.0.\1:7501#' "$folder/cluster.toml" \
+    sed -E 's/"n([0-9]+):/"10.0.0.\1:/; s#http://127.0.0.1:740([0-9])#http://10.0.0.\1:7501#' "$repository/cluster.toml" \
         | awk -v count="$count" '/^\[\[node\]\]/ { node++ } node <= count' >"$work/cluster.toml"
     "$program" secret "$work/secret" 2>/dev/null
     export JUMPGATE_SECURITY_SECRET_FILE=$work/secret
@@ -86,4 +89,4 @@ if [ "${DRILL_NETWORK:-}" = yes ]; then
 else
     "$program" dev --nodes "$count" --port 17400 --print-config >"$work/cluster.toml"
 fi
-drill "$program" "${options[@]}" --config "$work/cluster.toml"
+exit_with_drill "$program" "${options[@]}" --config "$work/cluster.toml"

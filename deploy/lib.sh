@@ -1,5 +1,5 @@
-# Functions for the scripts of this folder: `source` it. $program is the jumpgate to use, "${nodes[@]}" names all
-# nodes, and $patience is the time-out in seconds.
+# The gateways of the Compose project, and the steps of rolling-restart.sh: `source` it. $program is the jumpgate to
+# use, "${nodes[@]}" names all nodes, and $patience is the time-out in seconds.
 # shellcheck shell=bash disable=SC2034,SC2120,SC2154 # what is set, given and used elsewhere
 
 # The gateways of the Compose project.
@@ -7,8 +7,8 @@ default_urls=http://127.0.0.1:7401,http://127.0.0.1:7402,http://127.0.0.1:7403,h
 # While HTTPS is being enabled, some of them have it already.
 if [ -n "${JUMPGATE_CACERT:-}" ]; then default_urls=${default_urls//http:/https:},$default_urls; fi
 
-# Whether every node is a voter with all its copies, as seen by the first gateway that answers, or the one in --url.
-# Nodes that aren't members of the cluster, or that it doesn't know yet, don't count.
+# Whether every node is a voter with all its copies, also in its journal, as seen by the first gateway that answers,
+# or the one in --url. Nodes that aren't members of the cluster, or that it doesn't know yet, don't count.
 whole() {
     "$program" status --json --timeout 2s "$@" 2>/dev/null | awk -v nodes="${nodes[*]}" '
         { value = $2; gsub(/[",]/, "", value) }
@@ -18,7 +18,7 @@ whole() {
         $1 == "\"role\":" { node = name; takes_part[node] = value ~ /^(leader|follower)$/ }
         $1 == "\"voter\":" { votes[node] = value == "true" }
         $1 == "\"outside\":" { outside[node] = value == "true" }
-        /"draining": true/ || /"learning": [1-9]/ { missing++ }
+        /"draining": true/ || /"learning": [1-9]/ || /"awaited_disks":/ { missing++ }
         END {
             count = split(nodes, all, " ")
             for (place = 1; place <= count; place++) {

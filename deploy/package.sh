@@ -37,7 +37,7 @@ fill() {
     "$program" completions zsh >"$1/share/zsh/$3/_jumpgate"
     cp -r README.md CHANGELOG.md SECURITY.md cluster.toml docs "$docs"
     cp LICENSE "$docs/copyright"
-    bash deploy/licences.sh "$docs/licenses"
+    bash deploy/packaging/licences.sh "$docs/licenses"
 }
 
 name=jumpgate-$version-linux-$(uname -m)

@@ -11,7 +11,7 @@ folder=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir "$work/context"
-bash "$folder/deploy/image-root.sh" "$1" "$work/image" "$work/shell"
+bash "$folder/deploy/packaging/image-root.sh" "$1" "$work/image" "$work/shell"
 # An archive keeps the owners of files; a copied folder would belong to root.
 for part in image shell; do tar -C "$work/$part" -cf "$work/context/$part.tar" .; done
 sed -e '/^ARG RUNTIME_IMAGE/p; /^FROM \${RUNTIME_IMAGE}/,$!d' -e 's|^COPY --from=build /\(.*\) /|ADD \1.tar /|' \

@@ -46,9 +46,9 @@ cp -rL deploy/helm "$work/jumpgate"
 sed -i "s/^image: jumpgate$/&:$version/" "$work/jumpgate/values.yaml"
 helm package "$work/jumpgate" --destination "$out" >/dev/null
 
-bash deploy/licences.sh "$work/licenses"
+bash deploy/packaging/licences.sh "$work/licenses"
 tar -C "$work" --owner 0 --group 0 -czf "$out/$name.licenses.tar.gz" licenses
-python3 deploy/bill-of-materials.py >"$out/$name.cdx.json"
+python3 deploy/packaging/bill-of-materials.py >"$out/$name.cdx.json"
 
 (cd "$out" && sha256sum -- *) >"$work/sums"
 cp "$work/sums" "$out/$name.sha256"

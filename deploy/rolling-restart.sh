@@ -22,7 +22,7 @@ if [ -z "${COMPOSE:-}" ]; then
 fi
 read -ra compose <<<"$COMPOSE"
 
-# shellcheck source=lib.sh
+# shellcheck source=deploy/lib.sh
 source deploy/lib.sh
 export JUMPGATE_URL=${JUMPGATE_URL:-$default_urls}
 

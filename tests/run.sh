@@ -22,7 +22,7 @@ trap 'exit 143' TERM
 "${cargo_test[@]}" --no-run --message-format json-render-diagnostics |
     sed -n 's|.*"manifest_path":"\([^"]*\)/Cargo.toml".*"profile":{[^}]*"test":true}.*"executable":"\([^"]*\)".*|\1\t\2|p' |
     sort >"$logs/programs"
-with_sockets=$'/(clients/rust|crates/gateway|crates/tools|tests/support|tools/faults)\t'
+with_sockets=$'/(clients/rust|crates/gateway|crates/tools|tests/support|tests/drills/faults)\t'
 awk -F '\t' -v root="$(pwd -P)" -v others="$with_sockets" -v logs="$logs" \
     '{ print >(logs ($1 == root || $0 ~ others ? "/with-sockets" : "/without-sockets")) }' "$logs/programs"
 

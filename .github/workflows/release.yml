@@ -27,7 +27,7 @@ jobs:
           git config --global safe.directory "$PWD"
           as_root=(sudo env "PATH=$PATH" "HOME=$HOME")
           "${as_root[@]}" bash deploy/release.sh
-          "${as_root[@]}" bash tests/release.sh
+          "${as_root[@]}" bash tests/deployment/release.sh
       - uses: actions/upload-artifact@v4
         with:
           name: ${{ matrix.machine }}

@@ -3,8 +3,8 @@
 Both stores get the same keys in database 0, with random values. Redis compresses nothing of them.
 
 backup    `jumpgate backup`, which syncs and checks its file, beside Redis' `SAVE`.
-restore   `jumpgate import` of that file into an empty cluster of three nodes, beside `redis-cli --pipe` of SETs into a Redis with
-          a replica, until `WAIT 1` has returned.
+restore   `jumpgate import` of that file into an empty cluster of three nodes, beside `redis-cli --pipe` of SETs into a
+          Redis with a replica, until `WAIT 1` has returned.
 clients   GETs and SETs at a fixed rate on the same database, without and during backups that follow each other.
 
 The files lie in TMPDIR, which should be on a disk. Needs redis-server and redis-cli.
@@ -18,8 +18,15 @@ from argparse import ArgumentParser, Namespace
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import Failure, Jumpgate, Launcher, Table, add_common, add_number, ask, execute, medians
-from harness.redis import command
+from benches.measuring.jumpgate import Jumpgate
+from benches.measuring.launcher import Launcher
+from benches.measuring.options import add_common
+from benches.measuring.rounds import medians
+from tests.harness.checks import Failure
+from tests.harness.command_line import add_number
+from tests.harness.processes import execute
+from tests.harness.resp import ask, command
+from tests.harness.table import Table
 
 MIB = 1 << 20
 
@@ -44,7 +51,9 @@ def pipe(port: int, commands: pathlib.Path) -> None:
 
 def write_commands(options: Namespace, path: pathlib.Path) -> None:
     with path.open("wb") as file:
-        file.writelines(command(b"SET", b"key:%08d" % nth, random.randbytes(options.size)) for nth in range(options.keys))
+        file.writelines(
+            command(b"SET", b"key:%08d" % nth, random.randbytes(options.size)) for nth in range(options.keys)
+        )
 
 
 def check(options: Namespace, port: int) -> None:
@@ -57,7 +66,12 @@ def redis_round(options: Namespace, commands: pathlib.Path) -> tuple[float, floa
     with Launcher() as launcher:
         # The replica of a busy machine must not be dropped for being behind.
         port = launcher.redis_with_replica("redis-server", "--client-output-buffer-limit", "replica", 0, 0, 0).port
-        restore = timed(lambda: (pipe(port, commands), wait_for_replica(port)))
+
+        def load() -> None:
+            pipe(port, commands)
+            wait_for_replica(port)
+
+        restore = timed(load)
         check(options, port)
         save = timed(lambda: execute("redis-cli", "-p", port, "SAVE"))
         return save, restore, max(it.stat().st_size for it in launcher.root.glob("*/dump.rdb")) / MIB
@@ -110,4 +124,8 @@ def run(options: Namespace) -> None:
     table = Table("store", ("backup, s", ".1f"), ("restore, s", ".1f"), ("MiB of the file", ",.0f"))
     table.row("Redis", *medians(theirs for theirs, _ in rounds))
     table.row("jumpgate", *medians(ours for _, ours in rounds))
-    table.row("ratio", *medians([[own / other for own, other in zip(ours, theirs)][:2] for theirs, ours in rounds]), None)
+    table.row(
+        "ratio",
+        *medians([[own / other for own, other in zip(ours, theirs, strict=False)][:2] for theirs, ours in rounds]),
+        None,
+    )

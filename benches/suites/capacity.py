@@ -1,7 +1,7 @@
 """How much one database on three nodes holds, beside one Redis in a container of the same size.
 
-A client writes until it is refused. The nodes have no setting for their memory, and learn the size of their container from
-`ulimit -m`. Redis has `maxmemory` at 75 % of it. Needs redis-server and prlimit.
+A client writes until it is refused. The nodes have no setting for their memory, and learn the size of their container
+from `ulimit -m`. Redis has `maxmemory` at 75 % of it. Needs redis-server and prlimit.
 """
 
 import itertools
@@ -9,24 +9,30 @@ import time
 from argparse import ArgumentParser, Namespace
 from collections.abc import Callable
 
-from resp import Connection
-
-from harness import Failure, Launcher, Table, add_common, require, resident_bytes
+from benches.measuring.launcher import Launcher
+from benches.measuring.options import add_common
+from benches.measuring.usage import resident_bytes
+from tests.harness.checks import Failure
+from tests.harness.processes import require
+from tests.harness.resp import Connection
+from tests.harness.table import Table
 
 IN_FLIGHT = 500
 # The replies to writes count as data for three seconds.
 SETTLES_WITHIN = 4
+FIELDS = [word for nth in range(10) for word in (b"field%d" % nth, b"v" * 20)]
 SHAPES: dict[str, Callable[[int], tuple[object, ...]]] = {
     "strings of 100 bytes": lambda nth: (b"SET", b"key:%09d" % nth, b"v" * 100),
     "hashes with 10 fields of 20 bytes": lambda nth: (b"HSET", b"key:%09d" % nth, *FIELDS),
     "jobs of 1,000 bytes in a list": lambda nth: (b"LPUSH", b"queue", b"%09d" % nth + b"j" * 991),
 }
-FIELDS = [word for nth in range(10) for word in (b"field%d" % nth, b"v" * 20)]
 
 
 def add_options(parser: ArgumentParser) -> None:
     add_common(parser)
-    parser.add_argument("--mebibytes", type=int, nargs="+", default=[512, 1024], metavar="N", help="(default: 512 1024)")
+    parser.add_argument(
+        "--mebibytes", type=int, nargs="+", default=[512, 1024], metavar="N", help="(default: 512 1024)"
+    )
 
 
 def fill(port: int, command: Callable[[int], tuple[object, ...]]) -> int:
@@ -55,4 +61,6 @@ def run(options: Namespace) -> None:
             resident = max(resident_bytes([server]) for server in nodes.servers)
             redis = launcher.redis("--maxmemory", limit * 3 // 4)
             theirs = fill(redis.port, command)
-            table.row(name, mebibytes, ours, theirs, ours / theirs, resident / limit, resident_bytes(redis.servers) / limit)
+            table.row(
+                name, mebibytes, ours, theirs, ours / theirs, resident / limit, resident_bytes(redis.servers) / limit
+            )

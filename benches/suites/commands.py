@@ -1,8 +1,8 @@
 """The cost of commands, as a ratio to Redis' and Valkey's.
 
-`jumpgate bench` makes the load for all stores: random keys, values of 128 bytes, and 32 connections with 1 or 64 commands
-in flight on each. Each master has a replica, and `WAIT 1` follows its writes; only `jumpgate single` is compared with a lone
-server. A ratio is the median of those of the rounds. Needs redis-server and redis-cli.
+`jumpgate bench` makes the load for all stores: random keys, values of 128 bytes, and 32 connections with 1 or 64
+commands in flight on each. Each master has a replica, and `WAIT 1` follows its writes; only `jumpgate single` is
+compared with a lone server. A ratio is the median of those of the rounds. Needs redis-server and redis-cli.
 Valkey is measured if valkey-server is found.
 """
 
@@ -12,9 +12,16 @@ from argparse import ArgumentParser, Namespace
 from statistics import median
 from typing import NamedTuple
 
-from harness import Failure, Launcher, Meter, Processes, Table, add_common, median_ratio
-from harness.redis import LIMITER_CALL, LIMITER_SCRIPT, ask
-from harness.tools import execute, require, running, wait_until
+from benches.measuring.launcher import Launcher
+from benches.measuring.limiter import LIMITER_CALL, LIMITER_SCRIPT
+from benches.measuring.options import add_common
+from benches.measuring.polling import wait_for
+from benches.measuring.rounds import median_ratio
+from benches.measuring.usage import Meter, Processes
+from tests.harness.checks import Failure
+from tests.harness.processes import execute, require, running
+from tests.harness.resp import ask
+from tests.harness.table import Table
 
 DEPTHS = (1, 64)
 # A pipelined command is so much cheaper that its load needs this many times the calls to run as long.
@@ -46,7 +53,9 @@ def at(servers: Processes, port: int, *options: str) -> Target:
 def add_options(parser: ArgumentParser) -> None:
     add_common(parser, rounds=3, calls=20_000, keys=100_000)
     parser.add_argument("--only", default="", metavar="TEXT", help="only the loads with this in their names")
-    parser.add_argument("--client", metavar="PROGRAM", help="the jumpgate that makes the load, if the measured one is older")
+    parser.add_argument(
+        "--client", metavar="PROGRAM", help="the jumpgate that makes the load, if the measured one is older"
+    )
 
 
 def bench(options: Namespace, target: Target, depth: int, count: int) -> list[object]:
@@ -70,7 +79,7 @@ def cost(options: Namespace, load: str, target: Target, depth: int) -> float:
         elif load == PUBLISH:
             for _ in range(SUBSCRIBERS):
                 beside.enter_context(running("redis-cli", "-p", target.port, "SUBSCRIBE", "news"))
-            wait_until(has_subscribers, "the subscribers")
+            wait_for("the subscribers", has_subscribers)
         execute(*bench(options, target, depth, count), *words)
         if load == JOBS and workers.wait() != 0 or load == PUBLISH and not has_subscribers():
             raise Failure(f"a worker has failed, or a subscriber was cut off: {target.options}")
@@ -78,7 +87,10 @@ def cost(options: Namespace, load: str, target: Target, depth: int) -> float:
 
 
 def start(launcher: Launcher, options: Namespace, peers: list[str]) -> list[tuple[str, list[Target]]]:
-    """Starts all stores, and writes their keys. For each kind of client, the targets: jumpgate's, and then its peers'."""
+    """Starts all stores, and writes their keys.
+
+    For each kind of client, the targets: jumpgate's, and then its peers'.
+    """
     masters = [at(*launcher.redis_with_replica(it), "--wait") for it in peers]
     clusters = [at(*launcher.redis_cluster(it), "--cluster", "--wait") for it in peers]
     jumpgate = launcher.jumpgate(options.jumpgate)
@@ -110,8 +122,16 @@ def run(options: Namespace) -> Table:
         for load, depth, rows in (it for it in plan if options.only in it[0]):
             # A peer is measured once in a round, however many rows have it.
             distinct = {id(it): it for _, targets in rows for it in targets}
-            rounds = [{key: cost(options, load, it, depth) for key, it in distinct.items()} for _ in range(options.rounds)]
+            rounds = [
+                {key: cost(options, load, it, depth) for key, it in distinct.items()} for _ in range(options.rounds)
+            ]
             for client, targets in rows:
                 ours, *theirs = ([costs[id(it)] for costs in rounds] for it in targets)
-                table.row(load, depth, client, median(ours), *(x for it in theirs for x in (median(it), median_ratio(ours, it))))
+                table.row(
+                    load,
+                    depth,
+                    client,
+                    median(ours),
+                    *(x for it in theirs for x in (median(it), median_ratio(ours, it))),
+                )
     return table

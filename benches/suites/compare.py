@@ -17,9 +17,16 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from statistics import median
 
-from servers import free_port
-
-from harness import Failure, Launcher, Meter, Processes, Table, add_common, execute, median_ratio, wait_until, wrk
+from benches.measuring.launcher import Launcher
+from benches.measuring.options import add_common
+from benches.measuring.polling import wait_for
+from benches.measuring.rounds import median_ratio
+from benches.measuring.usage import Meter, Processes
+from benches.measuring.wrk import wrk
+from tests.harness.checks import Failure
+from tests.harness.cluster import free_port
+from tests.harness.processes import execute
+from tests.harness.table import Table
 
 LINEARIZABLE = "linearizable; the primary answers, or the leader from its copy; a third of the keys take a hop"
 say = functools.partial(print, file=sys.stderr)
@@ -47,7 +54,7 @@ def start_jumpgate(launcher: Launcher, options: Namespace) -> Store:
 
     def bench(reads: int, batch: int) -> float:
         jumpgate.bench(*shape, "--unprepared", "--read", reads, "--batch", batch, "--count", options.operations)
-        return options.operations
+        return int(options.operations)
 
     def plain(operation: str, depth: int) -> float:
         return wrk(jumpgate.url(), options.connections, 3, "jumpgate", operation, options.keys, depth)["requests"]
@@ -76,9 +83,11 @@ def start_etcd(launcher: Launcher, options: Namespace) -> Store:
     for name, (clients, peers) in urls.items():
         words = ["--name", name, "--data-dir", launcher.folder(), "--initial-cluster", members]
         words += ["--initial-advertise-peer-urls", peers, "--listen-peer-urls", peers]
-        servers.append(launcher.server("etcd", *words, "--advertise-client-urls", clients, "--listen-client-urls", clients))
+        servers.append(
+            launcher.server("etcd", *words, "--advertise-client-urls", clients, "--listen-client-urls", clients)
+        )
     url, environment = urls["e1"][0], os.environ | {"ETCDCTL_API": "3"}
-    wait_until(lambda: execute("etcdctl", "--endpoints", url, "endpoint", "health", env=environment), "etcd")
+    wait_for("etcd", lambda: execute("etcdctl", "--endpoints", url, "endpoint", "health", env=environment))
 
     def send(operation: str) -> float:
         return wrk(url, options.connections, 5, "etcd", operation, options.keys)["requests"]
@@ -94,7 +103,7 @@ def start_memcached(launcher: Launcher, options: Namespace) -> Store:
     # Before the server, so that the threads are awaited after its end.
     pool = launcher.enter_context(ThreadPoolExecutor(options.connections))
     server = launcher.server("memcached", "-u", "nobody", "-l", address[0], "-p", address[1], "-m", 256, "-t", 1)
-    wait_until(lambda: socket.create_connection(address), "memcached")
+    wait_for("memcached", lambda: socket.create_connection(address))
 
     def client(request: bytes, last_line: bytes) -> int:
         with socket.create_connection(address, timeout=10) as connection, connection.makefile("rb") as replies:
@@ -107,7 +116,11 @@ def start_memcached(launcher: Launcher, options: Namespace) -> Store:
 
     write, read, clients = b"set key-%07d 0 0 128\r\n" + b"v" * 128 + b"\r\n", b"get key-%07d\r\n", options.connections
     return [server], [
-        ("set", "one process has it; no copies", lambda: sum(pool.map(client, [write] * clients, [b"STORED\r\n"] * clients))),
+        (
+            "set",
+            "one process has it; no copies",
+            lambda: sum(pool.map(client, [write] * clients, [b"STORED\r\n"] * clients)),
+        ),
         ("get", "one process; no copies", lambda: sum(pool.map(client, [read] * clients, [b"END\r\n"] * clients))),
     ]
 
@@ -120,12 +133,12 @@ def start_nats(launcher: Launcher, options: Namespace) -> Store:
         cluster = ["--cluster_name", "bench", "--cluster", route, "--routes", ",".join(routes)]
         servers.append(launcher.server("nats-server", *node, *cluster))
     nats = functools.partial(execute, "nats", "--server", f"nats://127.0.0.1:{first + 1}")
-    wait_until(lambda: nats("kv", "add", "bench", "--replicas", 3, "--storage", "memory"), "NATS")
+    wait_for("NATS", lambda: nats("kv", "add", "bench", "--replicas", 3, "--storage", "memory"))
 
     def send(*words: object) -> float:
         shape = ["--bucket", "bench", "--msgs", options.operations, "--clients", options.connections]
         nats("bench", *words, *shape, "--no-progress")
-        return options.operations
+        return int(options.operations)
 
     return servers, [
         ("put", "a majority of three has it in memory", lambda: send("kvput", "--size", 128)),
@@ -149,11 +162,15 @@ def run(options: Namespace) -> None:
                 say(f"round {number}: {store} {operation} {meter.cost(count):.2f}")
             except (Failure, OSError) as error:
                 say(f"round {number}: {store} {operation} failed: {error}")
-    table = Table("store", "operation", ("server µs an operation", ".1f"), ("of it to jumpgate", ".2f"), "what it guarantees")
+    table = Table(
+        "store", "operation", ("server µs an operation", ".1f"), ("of it to jumpgate", ".2f"), "what it guarantees"
+    )
     for store, _, operation, guarantee, _ in loads:
         like = operation.replace("set", "put").replace("pipeline", "batch").removeprefix("plain-")
         ours = costs.get(("jumpgate", f"plain-{like}")) or costs.get(("jumpgate", like), [])
         if these := costs.get((store, operation)):
             # Rounds can't be paired after a load has failed.
-            ratio = median_ratio(these, ours) if len(these) == len(ours) else median(these) / median(ours) if ours else None
+            ratio = (
+                median_ratio(these, ours) if len(these) == len(ours) else median(these) / median(ours) if ours else None
+            )
             table.row(store, operation, median(these), ratio, guarantee)

@@ -15,9 +15,15 @@ import time
 from argparse import ArgumentParser, Namespace
 from subprocess import DEVNULL, PIPE
 
-from harness import NODES, Failure, Jumpgate, Launcher, Meter, Table, add_common, add_number, execute, resident_bytes, running
-from harness.copies import cost_of_copies
-from harness.usage import sleeps
+from benches.measuring.copies import cost_of_copies
+from benches.measuring.jumpgate import NODES, Jumpgate
+from benches.measuring.launcher import Launcher
+from benches.measuring.options import add_common
+from benches.measuring.usage import Meter, resident_bytes, sleeps
+from tests.harness.checks import Failure
+from tests.harness.command_line import add_number
+from tests.harness.processes import execute, running
+from tests.harness.table import Table
 
 KEYS, OPERATIONS = 10_000, 100_000
 
@@ -50,7 +56,9 @@ def write(jumpgate: Jumpgate, keys: int, count: int, *words: object) -> None:
 def by_size(options: Namespace) -> None:
     with Launcher() as launcher:
         jumpgate = launcher.jumpgate(options.jumpgate)
-        table = Table(("bytes", "d"), ("put_us", ".1f"), ("get_us", ".1f"), ("copies_us", ".1f"), ("put_to_copies", ".2f"))
+        table = Table(
+            ("bytes", "d"), ("put_us", ".1f"), ("get_us", ".1f"), ("copies_us", ".1f"), ("put_to_copies", ".2f")
+        )
         for size in (16, 128, 1 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20):
             count = scaled(options, min(40_000, 3_000_000_000 // size))
             # As many keys as fit well, so that values are replaced.
@@ -68,7 +76,9 @@ def by_keys(options: Namespace) -> None:
             write(jumpgate, keys, keys, "--batch", 512)
             table = Table(("keys", "d"), ("put_us", ".1f"), ("get_us", ".1f"))
             for _ in range(3):
-                table.row(keys, *(cost(jumpgate, scaled(options, OPERATIONS), "--keys", keys, "--read", it) for it in (0, 1)))
+                table.row(
+                    keys, *(cost(jumpgate, scaled(options, OPERATIONS), "--keys", keys, "--read", it) for it in (0, 1))
+                )
             with Meter(jumpgate.servers) as idle:
                 time.sleep(20 * options.scale)
             nodes = jumpgate.get_json("/v1/cluster")["nodes"]

@@ -1,8 +1,8 @@
 """The figures of docs/reference/performance.md that whole servers give, and README's chart.
 
-It runs the other suites with the options that the manual's figures have, and prints their tables. Two scenarios of `faults`
-follow. That takes 30 to 45 minutes on two cores, and nothing else should run meanwhile. The chart is drawn after `commands`
-and `jobs`. Needs 8 GiB, the tools of those suites, and `cargo build --release --example faults`.
+It runs the other suites with the options that the manual's figures have, and prints their tables. Two scenarios of
+`faults` follow. That takes 30 to 45 minutes on two cores, and nothing else should run meanwhile. The chart is drawn
+after `commands` and `jobs`. Needs 8 GiB, the tools of those suites, and `cargo build --release --example faults`.
 """
 
 import importlib
@@ -12,10 +12,12 @@ import time
 from argparse import ArgumentParser, Namespace
 from typing import Any
 
-from harness import ROOT, Failure, Table, add_common, require
-from harness.chart import bar_chart
-
-from .commands import ELSEWHERE, JOBS, PRIMARY, SPREAD
+from benches.measuring.chart import bar_chart
+from benches.measuring.options import add_common
+from benches.suites.commands import ELSEWHERE, JOBS, PRIMARY, SPREAD
+from tests.harness.checks import Failure
+from tests.harness.processes import ROOT, require
+from tests.harness.table import Table
 
 CHARTED = ["commands --calls 15000", "jobs --jobs 3000"]
 OTHERS = [
@@ -50,7 +52,9 @@ BARS = {
 def add_options(parser: ArgumentParser) -> None:
     add_common(parser)
     chart = ROOT / "docs/images/costs.svg"
-    parser.add_argument("--chart", type=pathlib.Path, default=chart, metavar="FILE", help="(default: docs/images/costs.svg)")
+    parser.add_argument(
+        "--chart", type=pathlib.Path, default=chart, metavar="FILE", help="(default: docs/images/costs.svg)"
+    )
     faults = str(ROOT / "target/release/examples/faults")
     parser.add_argument("--faults", default=faults, metavar="PROGRAM", help="(default: target/release/examples/faults)")
     parser.add_argument("--chart-only", action="store_true", help="measure only what the chart shows")
@@ -67,7 +71,7 @@ def run(options: Namespace) -> None:
         run_suite(line, options.jumpgate)
     for line in SCENARIOS:
         announce(f"faults {line}")
-        code = subprocess.run([options.faults, "--binary", options.jumpgate, *line.split()]).returncode
+        code = subprocess.run([options.faults, "--binary", options.jumpgate, *line.split()], check=False).returncode
         if code not in (0, TOO_SLOW):
             raise Failure(f"`faults {line}` ended with {code}")
 
@@ -78,7 +82,7 @@ def announce(line: str) -> None:
 
 def run_suite(line: str, program: str) -> Any:
     name, *words = line.split()
-    suite, parser = importlib.import_module(f"suites.{name.replace('-', '_')}"), ArgumentParser()
+    suite, parser = importlib.import_module(f"benches.suites.{name.replace('-', '_')}"), ArgumentParser()
     suite.add_options(parser)
     announce(line)
     return suite.run(parser.parse_args([*words, "--jumpgate", program]))

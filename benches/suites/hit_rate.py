@@ -1,8 +1,8 @@
 """The hit rate of a full cache, beside Redis with the policy allkeys-lru.
 
 A client reads keys by Zipf's law (exponent 1) and writes those that it doesn't find, with values of 128 bytes. First
-jumpgate is filled until it evicts. Redis is then given the memory that it needs for as many keys. From there on both get
-the same reads of ten times as many keys, and the second half of them counts. Needs redis-server.
+jumpgate is filled until it evicts. Redis is then given the memory that it needs for as many keys. From there on both
+get the same reads of ten times as many keys, and the second half of them counts. Needs redis-server.
 """
 
 import bisect
@@ -14,9 +14,12 @@ from argparse import ArgumentParser, Namespace
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, TypeVar
 
-from resp import Connection
-
-from harness import Failure, Launcher, Table, add_common, add_number
+from benches.measuring.launcher import Launcher
+from benches.measuring.options import add_common
+from tests.harness.checks import Failure
+from tests.harness.command_line import add_number
+from tests.harness.resp import Connection
+from tests.harness.table import Table
 
 VALUE = b"v" * 128
 IN_FLIGHT = 500
@@ -38,7 +41,7 @@ def send(cache: Connection, commands: Iterable[Sequence[object]]) -> list[Any]:
 
 
 def info(cache: Connection, name: str) -> int:
-    return int(re.findall(rf"^{name}:(\d+)", cache.ask("INFO").value.decode(), re.M)[0])
+    return int(re.findall(rf"^{name}:(\d+)", cache.ask("INFO").value.decode(), re.MULTILINE)[0])
 
 
 def filling() -> Iterator[tuple[bytes, ...]]:
@@ -75,7 +78,11 @@ def run(options: Namespace) -> None:
         for name, cache in (("jumpgate", jumpgate), ("redis", redis)):
             hits, began = 0, time.monotonic()
             for nth, batch in enumerate(batches(itertools.islice(zipf(keys), reads))):
-                missing = [key for key, value in zip(batch, send(cache, ((b"GET", it) for it in batch))) if value is None]
+                missing = [
+                    key
+                    for key, value in zip(batch, send(cache, ((b"GET", it) for it in batch)), strict=False)
+                    if value is None
+                ]
                 send(cache, ((b"SET", key, VALUE) for key in set(missing)))
                 hits += len(batch) - len(missing) if nth * IN_FLIGHT >= reads // 2 else 0
             table.row(name, hits / (reads - reads // 2), int(cache.ask("DBSIZE").value), time.monotonic() - began)

@@ -15,8 +15,15 @@ from collections.abc import Callable
 from statistics import median
 from typing import NamedTuple
 
-from harness import DATABASE, Failure, Launcher, Meter, Processes, Table, add_common, median_ratio
-from harness.redis import LIMITER_CALL, LIMITER_KEY, LIMITER_SCRIPT, ask, command
+from benches.measuring.jumpgate import DATABASE
+from benches.measuring.launcher import Launcher
+from benches.measuring.limiter import LIMITER_CALL, LIMITER_KEY, LIMITER_SCRIPT
+from benches.measuring.options import add_common
+from benches.measuring.rounds import median_ratio
+from benches.measuring.usage import Meter, Processes
+from tests.harness.checks import Failure
+from tests.harness.resp import ask, command
+from tests.harness.table import Table
 
 # A request, and the number of lines of its replies.
 Call = tuple[bytes, int]
@@ -40,12 +47,14 @@ def add_options(parser: ArgumentParser) -> None:
 def run(options: Namespace) -> None:
     with Launcher() as launcher:
         targets = start(launcher, options.jumpgate)
-        table = Table("load", "store", ("calls a second", ",.0f"), ("ratio", ".2f"), ("cost in µs", ".2f"), ("ratio", ".2f"))
+        table = Table(
+            "load", "store", ("calls a second", ",.0f"), ("ratio", ".2f"), ("cost in µs", ".2f"), ("ratio", ".2f")
+        )
         for name, load in (it for it in [("limiter", limiter), ("MULTI beside INCR", multi)] if options.only in it[0]):
             rounds = [[measure(load, it, options.seconds) for it in targets] for _ in range(options.rounds)]
-            first_rates, first_costs = zip(*(it[0] for it in rounds))
-            for target, results in zip(targets, zip(*rounds)):
-                rates, costs = zip(*results)
+            first_rates, first_costs = zip(*(it[0] for it in rounds), strict=False)
+            for target, results in zip(targets, zip(*rounds, strict=False), strict=False):
+                rates, costs = zip(*results, strict=False)
                 rate = median(rates), median_ratio(rates, first_rates)
                 table.row(name, target.name, *rate, median(costs), median_ratio(costs, first_costs))
 
@@ -88,7 +97,7 @@ def multi(target: Target, seconds: float) -> tuple[int, float]:
     both, single = target.call(command(b"MULTI") + add + add + command(b"EXEC"), 6), target.call(add, 1)
     (own, *others), took = repeat(target, [both] + [single] * 8, seconds)
     earlier, later = own[4 :: both[1]], own[5 :: both[1]]
-    if any(int(first[1:]) + 1 != int(second[1:]) for first, second in zip(earlier, later)):
+    if any(int(first[1:]) + 1 != int(second[1:]) for first, second in zip(earlier, later, strict=False)):
         raise Failure(f"{target.name}: an INCR came between those of a MULTI")
     singles = [line for lines in others for line in lines[:: single[1]]]
     check_counts(target, earlier + later + singles)

@@ -12,7 +12,14 @@ import time
 from argparse import ArgumentParser, Namespace
 from collections.abc import Iterator
 
-from harness import Jumpgate, Launcher, Meter, Table, add_common, medians, require, sleeps, wrk
+from benches.measuring.jumpgate import Jumpgate
+from benches.measuring.launcher import Launcher
+from benches.measuring.options import add_common
+from benches.measuring.rounds import medians
+from benches.measuring.usage import Meter, sleeps
+from benches.measuring.wrk import wrk
+from tests.harness.processes import require
+from tests.harness.table import Table
 
 REQUEST_COLUMNS = [("cpu_us_per_request", ".2f"), ("sleeps_per_request", ".2f")]
 REQUEST_COLUMNS += [("requests_per_second", ".0f"), ("p50_us", ".0f"), ("p99_us", ".0f")]
@@ -24,7 +31,9 @@ Rows = Iterator[tuple[str, list[float]]]
 def add_options(parser: ArgumentParser) -> None:
     add_common(parser, several_programs=True, rounds=5, seconds=5, operations=300_000, keys=100_000, connections=32)
     load = parser.add_mutually_exclusive_group()
-    load.add_argument("--places", action="store_true", help="also by the leader's copy of a key: primary, backup, or none (away)")
+    load.add_argument(
+        "--places", action="store_true", help="also by the leader's copy of a key: primary, backup, or none (away)"
+    )
     load.add_argument("--batch", type=int, metavar="N", help="send batches of N operations, such as 64")
 
 

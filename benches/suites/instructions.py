@@ -12,7 +12,9 @@ import subprocess
 from argparse import ArgumentParser, Namespace
 from collections.abc import Iterator
 
-from harness import ROOT, Failure, baseline, execute, require
+from benches.measuring import baseline
+from tests.harness.checks import Failure
+from tests.harness.processes import ROOT, execute, require
 
 BASELINE = ROOT / "benches/baseline.txt"
 FEW, MANY = 1000, 11_000
@@ -34,9 +36,17 @@ def run(options: Namespace) -> None:
 
 def build() -> str:
     """The program with the operations, optimized like the installed one."""
-    command = [require("cargo", "install Rust with rustup"), "build", "--locked", "--profile", "dist", "-p", "jumpgate-workloads"]
+    command = [
+        require("cargo", "install Rust with rustup"),
+        "build",
+        "--locked",
+        "--profile",
+        "dist",
+        "-p",
+        "jumpgate-workloads",
+    ]
     command += ["--bench", "instructions", "--message-format=json-render-diagnostics"]
-    built = subprocess.run(command, cwd=ROOT, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True)
+    built = subprocess.run(command, cwd=ROOT, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, check=False)
     messages = [json.loads(line) for line in built.stdout.splitlines() if line.startswith("{")]
     programs = [it["executable"] for it in messages if it.get("executable") and it["target"]["name"] == "instructions"]
     if built.returncode != 0 or not programs or not os.access(programs[-1], os.X_OK):

@@ -1,12 +1,12 @@
 """What the journal costs, and how fast a start from it is, beside Redis' AOF.
 
-writes   `jumpgate bench` sends SETs of 128 bytes to the database's primary, from 32 connections with 1 or 64 in flight on
-         each. Redis has a replica, and `WAIT 1` follows its writes; with an AOF both have one, and the cost includes
-         the processes that rewrite it. One cluster also holds --rewritten MiB, and is told to rewrite all the time.
-         A time is that of a whole pipeline. The table has medians of the rounds; `rewrites` is their sum on all servers.
-start    All servers are killed and started: as the writes have left their files, and again after a rewrite. The files are
-         in the page cache. Three nodes read at once, and have two copies of each value; Redis is one server. The speed is
-         that of one server, from the start of its process to its first answer.
+writes   `jumpgate bench` sends SETs of 128 bytes to the database's primary, from 32 connections with 1 or 64 in flight
+         on each. Redis has a replica, and `WAIT 1` follows its writes; with an AOF both have one, and the cost includes
+         the processes that rewrite it. One cluster also holds --rewritten MiB, and is told to rewrite all the time. A
+         time is that of a whole pipeline. The table has medians of the rounds; `rewrites` is their sum on all servers.
+start    All servers are killed and started: as the writes have left their files, and again after a rewrite. The files
+         are in the page cache. Three nodes read at once, and have two copies of each value; Redis is one server. The
+         speed is that of one server, from the start of its process to its first answer.
 
 The files lie in TMPDIR, which should be on a disk. Needs redis-server.
 """
@@ -23,9 +23,17 @@ from concurrent.futures import ThreadPoolExecutor
 from statistics import median
 from typing import Any, NamedTuple
 
-from harness import NODES, Failure, Jumpgate, Launcher, Meter, Processes, Table, add_common, add_number, ask, execute
-from harness import median_ratio, medians, wait_until
-from harness.usage import children_seconds
+from benches.measuring.jumpgate import NODES, Jumpgate
+from benches.measuring.launcher import Launcher
+from benches.measuring.options import add_common
+from benches.measuring.polling import wait_for
+from benches.measuring.rounds import median_ratio, medians
+from benches.measuring.usage import Meter, Processes, children_seconds
+from tests.harness.checks import Failure
+from tests.harness.command_line import add_number
+from tests.harness.processes import execute
+from tests.harness.resp import ask
+from tests.harness.table import Table
 
 MIB = 1 << 20
 DEPTHS = (1, 64)
@@ -58,7 +66,9 @@ def run(options: Namespace) -> None:
 
 
 def bench(options: Namespace, port: int, *words: object) -> Any:
-    return json.loads(execute(options.jumpgate, "bench", "--redis", f"redis://127.0.0.1:{port}", "--json", *words).stdout)
+    return json.loads(
+        execute(options.jumpgate, "bench", "--redis", f"redis://127.0.0.1:{port}", "--json", *words).stdout
+    )
 
 
 def fill(options: Namespace, port: int, keys: int, size: int, *words: str) -> None:
@@ -71,6 +81,10 @@ def persistence(port: int, field: str) -> int:
     return int(found[1]) if found else 0
 
 
+def wait_for_aof(port: int) -> None:
+    wait_for("Redis to write its AOF", lambda: not persistence(port, "aof_buffer_length"))
+
+
 def settle(store: Store) -> None:
     """Waits for the end of rewrites, which would disturb the next measurement."""
 
@@ -78,7 +92,7 @@ def settle(store: Store) -> None:
         has_old_files = store.folder and len(journals(store.folder)) > len(NODES)
         return not has_old_files and not any(persistence(port, "aof_rewrite_in_progress") for port in store.ports)
 
-    wait_until(is_calm, f"the rewrites of {store.name}")
+    wait_for(f"the rewrites of {store.name}", is_calm)
 
 
 def journals(folder: pathlib.Path) -> list[pathlib.Path]:
@@ -88,13 +102,18 @@ def journals(folder: pathlib.Path) -> list[pathlib.Path]:
 def rewrites(store: Store) -> int:
     """A number that rises with each rewrite of a server."""
     if store.folder:
-        return sum(max(int(it.suffix[1:]) for it in journals(store.folder) if it.name.startswith(f"n{n}.")) for n in NODES)
+        return sum(
+            max(int(it.suffix[1:]) for it in journals(store.folder) if it.name.startswith(f"n{n}.")) for n in NODES
+        )
     return sum(persistence(port, "aof_rewrites") for port in store.ports)
 
 
-def start_jumpgate(launcher: Launcher, options: Namespace, name: str, has_journal: bool = True) -> tuple[Jumpgate, Store]:
+def start_jumpgate(
+    launcher: Launcher, options: Namespace, name: str, has_journal: bool = True
+) -> tuple[Jumpgate, Store]:
     folder = launcher.folder() if has_journal else None
-    jumpgate = launcher.jumpgate(options.jumpgate, **({"cluster_journal": folder} if folder else {}))
+    settings: dict[str, Any] = {"cluster_journal": folder} if folder else {}
+    jumpgate = launcher.jumpgate(options.jumpgate, **settings)
     primary = jumpgate.primary()
     ports = [jumpgate.cluster.standalone_port(node) for node in sorted(NODES, key=lambda node: node != primary)]
     return jumpgate, Store(name, jumpgate.servers, ports, folder=folder)
@@ -155,7 +174,9 @@ def measure_writes(options: Namespace) -> None:
             fill(options, store.ports[0], options.keys, 128)
             settle(store)
         costs = ("µs a SET", ".1f"), ("ratio to no disk", ".2f")
-        table = Table(("in flight", "d"), "store", *costs, ("p99, ms", ".2f"), ("SETs a second", ",.0f"), ("rewrites", "d"))
+        table = Table(
+            ("in flight", "d"), "store", *costs, ("p99, ms", ".2f"), ("SETs a second", ",.0f"), ("rewrites", "d")
+        )
         for depth in DEPTHS:
             rounds = [{it.name: write(options, it, depth) for it in stores} for _ in range(options.rounds)]
             for family in (ours, theirs):
@@ -168,12 +189,13 @@ def measure_writes(options: Namespace) -> None:
 
 def seconds_until(began: float, port: int, *words: object) -> float:
     """Until a server answers this without an error."""
-    wait_until(lambda: ask(port, *words) or True, f"an answer to {words[0]}", pause=0.01)
+    wait_for(f"an answer to {words[0]}", lambda: ask(port, *words) or True, pause=0.01)
     return time.monotonic() - began
 
 
 def restart_jumpgate(jumpgate: Jumpgate, store: Store) -> tuple[float, float, float]:
     """MiB of all files, MiB a second of one server, and the seconds until it serves."""
+    assert store.folder, "the nodes have journals"
     cluster = jumpgate.cluster
     ask(store.ports[0], "WAITAOF", 1, 1, 30_000)
     settle(store)
@@ -188,10 +210,16 @@ def restart_jumpgate(jumpgate: Jumpgate, store: Store) -> tuple[float, float, fl
         read = list(pool.map(lambda node: seconds_until(began, cluster.standalone_port(node), "INFO", "server"), NODES))
     for node in NODES:
         cluster.wait(node, "/readyz")
-    return sum(sizes), median(size / seconds for size, seconds in zip(sizes, read)), time.monotonic() - began
+    return (
+        sum(sizes),
+        median(size / seconds for size, seconds in zip(sizes, read, strict=False)),
+        time.monotonic() - began,
+    )
 
 
-def start_jumpgate_twice(launcher: Launcher, options: Namespace, keys: int, size: int) -> Iterator[tuple[float, float, float]]:
+def start_jumpgate_twice(
+    launcher: Launcher, options: Namespace, keys: int, size: int
+) -> Iterator[tuple[float, float, float]]:
     jumpgate, store = start_jumpgate(launcher, options, "jumpgate")
     port = jumpgate.cluster.redis_port(1)
     fill(options, port, keys, size, "--cluster")
@@ -202,7 +230,9 @@ def start_jumpgate_twice(launcher: Launcher, options: Namespace, keys: int, size
         yield figures
 
 
-def start_redis_twice(launcher: Launcher, options: Namespace, keys: int, size: int) -> Iterator[tuple[float, float, float]]:
+def start_redis_twice(
+    launcher: Launcher, options: Namespace, keys: int, size: int
+) -> Iterator[tuple[float, float, float]]:
     folder = launcher.folder()
     # It would rewrite by itself before the first start, and compress these values to almost nothing.
     settings = (*AOF, "--dir", folder, "--auto-aof-rewrite-percentage", 0, "--rdbcompression", "no")
@@ -212,7 +242,7 @@ def start_redis_twice(launcher: Launcher, options: Namespace, keys: int, size: i
         if is_rewritten:
             ask(redis.port, "BGREWRITEAOF")
         settle(Store("Redis", redis.servers, [redis.port]))
-        wait_until(lambda: not persistence(redis.port, "aof_buffer_length"), "Redis to write its AOF")
+        wait_for_aof(redis.port)
         redis.servers[0].kill()
         redis.servers[0].wait()
         mib = sum(it.stat().st_size for it in folder.rglob("appendonly.aof*")) / MIB
@@ -234,5 +264,5 @@ def measure_starts(options: Namespace) -> None:
     for keys, size in ((options.small, SMALL), (options.large, LARGE)):
         for name, starts in (("jumpgate", start_jumpgate_twice), ("Redis", start_redis_twice)):
             with Launcher() as launcher:
-                for state, row in zip(("as written", "rewritten"), starts(launcher, options, keys, size)):
+                for state, row in zip(("as written", "rewritten"), starts(launcher, options, keys, size), strict=False):
                     table.row(keys, size, name, state, *row)

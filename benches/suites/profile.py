@@ -8,7 +8,12 @@ import pathlib
 import re
 from argparse import ArgumentParser, Namespace
 
-from harness import Failure, Launcher, Table, add_common, execute, require, running, wrk
+from benches.measuring.launcher import Launcher
+from benches.measuring.options import add_common
+from benches.measuring.wrk import wrk
+from tests.harness.checks import Failure
+from tests.harness.processes import execute, require, running
+from tests.harness.table import Table
 
 # The first pattern that matches counts.
 PARTS = {
@@ -63,7 +68,7 @@ def print_shares(script: str, caption: str) -> None:
     """`perf script` prints a stack leaf first, and an empty line after it."""
     samples, in_allocator = collections.Counter[str](), 0
     for stack in script.split("\n\n"):
-        if not (frames := re.findall(r"^[ \t]+([0-9a-f]+) (.*)", stack, re.M)):
+        if not (frames := re.findall(r"^[ \t]+([0-9a-f]+) (.*)", stack, re.MULTILINE)):
             continue
         address, leaf = frames[0]
         if address.startswith("ffffffff") and address != "f" * 16:

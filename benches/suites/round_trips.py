@@ -12,10 +12,14 @@ from argparse import ArgumentParser, Namespace
 from statistics import median
 from typing import NamedTuple, cast
 
-from harness import Failure, Launcher, Table, add_common, add_number
-from harness.redis import LIMITER_CALL, LIMITER_SCRIPT, ask
-from links import Link, LinkedCluster
-from resp import Connection, encode
+from benches.measuring.launcher import Launcher
+from benches.measuring.limiter import LIMITER_CALL, LIMITER_SCRIPT
+from benches.measuring.options import add_common
+from tests.harness.checks import Failure
+from tests.harness.command_line import add_number
+from tests.harness.links import Link, LinkedCluster
+from tests.harness.resp import Connection, ask, encode
+from tests.harness.table import Table
 
 Commands = list[list[object]]
 

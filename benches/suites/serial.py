@@ -9,11 +9,13 @@ import collections
 import re
 from argparse import ArgumentParser, Namespace
 
-from harness import Failure, Launcher, Table, add_common
-from harness.callgrind import read_calls
-
-from .commands import JOBS, PRIMARY, SPREAD
-from .counts import Load, start_jumpgate
+from benches.measuring.callgrind import read_calls
+from benches.measuring.launcher import Launcher
+from benches.measuring.options import add_common
+from benches.suites.commands import JOBS, PRIMARY, SPREAD
+from benches.suites.counts import Load, start_jumpgate
+from tests.harness.checks import Failure
+from tests.harness.table import Table
 
 CLIENTS, FIRST_THREAD = r"ClientTask<F> as .*::poll$", r"TrackedFuture<F> as .*::poll$"
 LOCKED = r"^<?jumpgate_core::(node::shard|replica|store)|Engine>::carry$"

@@ -58,6 +58,7 @@ tls:
 # With the journal, the data outlasts the death of all pods. Each node gets a volume.
 journal:
   enabled: false
+  sync: everysec # always: a write is acknowledged only once it is on disks
   size: 4Gi # four times the data, or 2.5 times `memory`
   storageClass: ""
 

@@ -1,19 +1,15 @@
 """Runs the commands below against three real nodes, and writes them with their output as README's animation.
 
-    python3 docs/images/record_failover.py JUMPGATE > docs/images/failover.svg
+python3 -m docs.images.record_failover JUMPGATE > docs/images/failover.svg
 """
 
 import html
-import json
 import os
-import pathlib
 import subprocess
 import sys
 import tempfile
 
-sys.dont_write_bytecode = True
-sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "tests/redis_clients"))
-from servers import Cluster  # noqa: E402
+from tests.harness.cluster import Cluster
 
 JOBS = 20_000
 SCRIPT = [
@@ -25,34 +21,37 @@ SCRIPT = [
 ROW, SECONDS_PER_ROW, PAUSE_SECONDS = 22, 1.2, 6
 
 
-def record(program):
+def record(program: str) -> list[str]:
     """Each command's output. The client is connected to another node than the primary."""
-    with tempfile.TemporaryDirectory() as work:
-        cluster = Cluster(program, work)
-        try:
-            primary = int(json.loads(cluster.wait(1, "/v1/db/0/locate/jobs"))["primary"][1:])
-            variables = {"PRIMARY": str(cluster.nodes[primary].pid), "PORT": str(cluster.standalone_port(primary % 3 + 1))}
-            script = "\necho ---\n".join(command for command, _ in SCRIPT)
-            said = subprocess.check_output(["bash", "-c", script], cwd=work, env={**os.environ, **variables}, text=True)
-        finally:
-            cluster.stop()
+    with tempfile.TemporaryDirectory() as work, Cluster(program, work) as cluster:
+        primary = cluster.primary()
+        variables = {"PRIMARY": str(cluster.nodes[primary].pid), "PORT": str(cluster.standalone_port(primary % 3 + 1))}
+        script = "\necho ---\n".join(command for command, _ in SCRIPT)
+        said = subprocess.check_output(["bash", "-c", script], cwd=work, env={**os.environ, **variables}, text=True)
     outputs = [part.strip() for part in said.split("---")]
     if not 0 < int(outputs[1]) < JOBS or outputs[2:] != [str(JOBS)] * 2:
         sys.exit(f"the commands have not done what their comments say: {outputs}")
     return outputs
 
 
-def draw(outputs):
+def draw(outputs: list[str]) -> None:
     rows = []
-    for (command, comment), output in zip(SCRIPT, outputs):
-        rows.append(f'<tspan fill="#7ee787">$ </tspan>{html.escape(command)}<tspan x="610" fill="#9198a1"># {comment}</tspan>')
+    for (command, comment), output in zip(SCRIPT, outputs, strict=False):
+        rows.append(
+            f'<tspan fill="#7ee787">$ </tspan>{html.escape(command)}<tspan x="610" fill="#9198a1"># {comment}</tspan>'
+        )
         rows += [f'<tspan fill="#79c0ff">{output}</tspan>'] * bool(output)
     seconds, height = len(rows) * SECONDS_PER_ROW + PAUSE_SECONDS, ROW * (len(rows) + 1)
-    print(f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 920 {height}" font-family="monospace" font-size="13" fill="#e6edf3">')
+    print(
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 920 {height}" '
+        'font-family="monospace" font-size="13" fill="#e6edf3">'
+    )
     print(f'<rect width="920" height="{height}" rx="6" fill="#0d1117"/>')
     for nth, row in enumerate(rows):
         times = f'keyTimes="0;{nth * SECONDS_PER_ROW / seconds:.3f}" dur="{seconds:g}s"'
-        appears = f'<animate attributeName="opacity" values="0;1" calcMode="discrete" {times} repeatCount="indefinite"/>'
+        appears = (
+            f'<animate attributeName="opacity" values="0;1" calcMode="discrete" {times} repeatCount="indefinite"/>'
+        )
         print(f'<text x="14" y="{ROW * (nth + 1) + 4}">{row}{appears}</text>')
     print("</svg>")
 

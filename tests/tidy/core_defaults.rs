@@ -16,6 +16,8 @@ fn check_core_defaults(source: &Source) -> Vec<String> {
 
 #[test]
 fn our_cores_cannot_forget_a_method() {
+    let has_attribute = |source: &Source| source.text.contains(ATTRIBUTE) && source.text.contains("impl Core for ");
+    assert!(super::all_sources().iter().any(has_attribute), "no implementation of a trait `Core` was found");
     super::tidy(|sources| sources.iter().flat_map(check_core_defaults).collect());
 }
 

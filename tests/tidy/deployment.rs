@@ -56,20 +56,6 @@ fn whatever_stops_a_node_waits_until_others_have_its_last_copies() {
     assert_eq!(value("deploy/kubernetes.yaml", "terminationGracePeriodSeconds:"), "600");
 }
 
-/// The shipped files set no `[limits] memory`. A node must still hold 2 GiB when an operator applies them to a running cluster.
-#[test]
-fn the_shipped_limits_give_a_node_the_2_gib_of_earlier_releases() {
-    let files = [
-        ("docker-compose.yml", "mem_limit:", "m"),
-        ("deploy/jumpgate.service", "MemoryMax=", "M"),
-        ("deploy/kubernetes.yaml", "limits: {memory:", "Mi}"),
-    ];
-    for (name, before, unit) in files {
-        let mebibytes: u64 = value(name, before).strip_suffix(unit).and_then(|text| text.parse().ok()).expect(name);
-        assert!((mebibytes - 48) * 40 / 100 >= 2048, "{name}");
-    }
-}
-
 #[test]
 fn a_rollout_of_kubernetes_waits_for_copies_and_services_find_the_gateway_by_each_name() {
     let text = document("deploy/kubernetes.yaml");

@@ -13,10 +13,12 @@ use source::Source;
 mod circles;
 mod core_defaults;
 mod deployment;
+mod features;
 mod links;
 mod packages;
 mod rolling_restart;
 mod source;
+mod test_index;
 
 /// The sources of the product.
 const FOLDERS: [&str; 13] = [
@@ -166,6 +168,17 @@ fn every_claim_of_the_raft_paper_has_the_tests_that_its_table_names() {
     tidy(check_claims);
 }
 
+/// After a move, a rule for an old path would find nothing to complain about.
+#[test]
+fn each_path_of_a_rule_has_sources() {
+    let mut paths: Vec<String> = PURE.map(str::to_owned).into();
+    paths.extend(WITHOUT_HTTP.map(gateway_folder));
+    paths.extend(RELEASED_INTERNALS.map(|(path, ..)| path.to_owned()));
+    let sources = all_sources();
+    paths.retain(|path| !sources.iter().any(|source| source.path.starts_with(path)));
+    assert!(paths.is_empty(), "there are no sources in {paths:?}");
+}
+
 /// Applies a rule to all sources, and fails with all its complaints.
 fn tidy(rule: impl Fn(&[Source]) -> Vec<String>) {
     let complaints = rule(&all_sources());
@@ -203,8 +216,12 @@ fn is_pure(source: &Source) -> bool {
     PURE.iter().any(|folder| source.path.starts_with(folder))
 }
 
+fn gateway_folder(name: &str) -> String {
+    format!("crates/gateway/src/{name}/")
+}
+
 fn check_without_http(source: &Source) -> Vec<String> {
-    if !WITHOUT_HTTP.iter().any(|folder| source.path.starts_with(&format!("crates/gateway/src/{folder}/"))) {
+    if !WITHOUT_HTTP.iter().any(|name| source.path.starts_with(&gateway_folder(name))) {
         return Vec::new();
     }
     let found = HTTP.iter().flat_map(|word| source.lines_that_name(word).map(move |line| (line, word)));

@@ -1,5 +1,6 @@
 //! The packages of the workspace: which may depend on which, and what cargo's plain commands do with them.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -36,6 +37,32 @@ fn cargo_finds_one_package_to_install() {
     assert!(has_programs(&root.join("fuzz")), "fuzz/ has no targets");
 }
 
+fn dependencies(package: &str) -> toml::Table {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(package).join("Cargo.toml");
+    let manifest: toml::Table = fs::read_to_string(path).expect("a manifest").parse().expect("TOML");
+    manifest["dependencies"].as_table().expect("a table").clone()
+}
+
+/// The table of layers has a row for each crate: its folder, its name, the crates that it may use, and whether it is
+/// pure.
+#[test]
+fn the_table_of_layers_is_what_the_crates_and_the_rules_follow() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let page = fs::read_to_string(root.join("CONTRIBUTING.md")).expect("a page");
+    let crates = fs::read_dir(root.join("crates")).expect("a folder").map(|entry| entry.expect("an entry").file_name());
+    for folder in crates.map(|name| format!("crates/{}", name.display())).chain(["clients/rust".to_owned()]) {
+        let row = page.lines().find_map(|line| line.strip_prefix(&format!("| `{folder}` |")));
+        let row = row.unwrap_or_else(|| panic!("CONTRIBUTING.md has no layer {folder}"));
+        let cells: Vec<&str> = row.split('|').map(str::trim).collect();
+        let allowed: BTreeSet<&str> = cells[1].split(", ").collect();
+        for name in dependencies(&folder).keys().filter_map(|name| name.strip_prefix("jumpgate-")) {
+            assert!(allowed.contains(name), "{folder} depends on jumpgate-{name}");
+        }
+        assert!(super::FOLDERS.contains(&format!("{folder}/src").as_str()), "no rule reads {folder}");
+        assert_eq!(super::PURE.contains(&format!("{folder}/").as_str()), cells[2] == "yes", "whether {folder} is pure");
+    }
+}
+
 #[test]
 fn crates_depend_only_on_the_layers_below_them() {
     let layers: [(&str, &[&str]); 12] = [
@@ -53,9 +80,7 @@ fn crates_depend_only_on_the_layers_below_them() {
         ("clients/rust", &["jumpgate-core", "jumpgate-sim", "jumpgate-gateway", "warp", "quinn", "mlua-sys", "clap"]),
     ];
     for (package, forbidden) in layers {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(package).join("Cargo.toml");
-        let manifest: toml::Table = fs::read_to_string(path).expect("a manifest").parse().expect("TOML");
-        let dependencies = manifest["dependencies"].as_table().expect("a table");
+        let dependencies = dependencies(package);
         for name in forbidden {
             assert!(!dependencies.contains_key(*name), "{package} depends on {name}");
         }

@@ -7,9 +7,12 @@ from collections.abc import Callable
 from random import getrandbits, randrange
 from statistics import mean, median
 
-from harness import Table, command, execute, medians, require, resident_bytes
-
-from .stores import MEMBERS_PER_COMMAND, Store, both_stores, filling, job, member, score
+from benches.measuring.rounds import medians
+from benches.measuring.usage import resident_bytes
+from benches.suites.collections.stores import MEMBERS_PER_COMMAND, Store, both_stores, filling, job, member, score
+from tests.harness.processes import execute, require
+from tests.harness.resp import command
+from tests.harness.table import Table
 
 SMALL = 1000
 CONNECTIONS = 32
@@ -25,7 +28,7 @@ def net_of_rest(store: Store, settle: float) -> Measure:
 
     def measure(commands: list[bytes]) -> list[float]:
         seconds, *used = store.usage(lambda: store.send(commands, CONNECTIONS))
-        processor, sent = ((it - rate * seconds) / len(commands) for it, rate in zip(used, at_rest))
+        processor, sent = ((it - rate * seconds) / len(commands) for it, rate in zip(used, at_rest, strict=False))
         return [processor * 1e6, max(sent, 0)]
 
     return measure
@@ -35,7 +38,7 @@ def list_round(measure: Measure, key: bytes, _members: int, calls: int) -> Round
     """Pushes and pops take turns, so that the list keeps its size."""
     pushes, pops = [command(b"RPUSH", key, job(nth)) for nth in range(SMALL)], [command(b"LPOP", key)] * SMALL
     turns = [measure(pushes) + measure(pops) for _ in range(max(1, calls // SMALL))]
-    means = [mean(column) for column in zip(*turns)]
+    means = [mean(column) for column in zip(*turns, strict=False)]
     return {"RPUSH of 200 bytes": means[:2], "LPOP": means[2:]}
 
 
@@ -71,7 +74,7 @@ def costs(options: Namespace) -> None:
                 measure = net_of_rest(store, options.settle)
                 rounds = [[one_round(measure, *size, options.calls) for size in sizes] for _ in range(options.rounds)]
                 for name in rounds[0][0]:
-                    few, many = (medians(it[name] for it in of_size) for of_size in zip(*rounds))
+                    few, many = (medians(it[name] for it in of_size) for of_size in zip(*rounds, strict=False))
                     table.row(name, store.name, few[0], many[0], many[0] / few[0], few[1], many[1])
                 renamed = store.milliseconds(b"RENAME", b"large", b"other")
                 whole.append((kind, store.name, renamed, store.milliseconds(b"DEL", b"other")))
@@ -117,7 +120,9 @@ def memory(options: Namespace) -> None:
             for store in stores:
                 store.send(commands(), depth=depth)
             time.sleep(options.settle)
-            ours, theirs = ((resident_bytes(it.servers) - was) / COPIES / (1 << 20) for it, was in zip(stores, before))
+            ours, theirs = (
+                (resident_bytes(it.servers) - was) / COPIES / (1 << 20) for it, was in zip(stores, before, strict=False)
+            )
             table.row(name, ours, theirs, ours / theirs if theirs else None)
 
 
@@ -131,5 +136,5 @@ def suite(options: Namespace) -> None:
         rounds = [list(map(rates, stores)) for _ in range(options.rounds)]
     table = Table("test", ("jumpgate, calls a second", ",.0f"), ("Redis", ",.0f"), ("ratio", ".2f"))
     for test in rounds[0][1]:
-        ours, theirs = (median(it[test] for it in of_store) for of_store in zip(*rounds))
+        ours, theirs = (median(it[test] for it in of_store) for of_store in zip(*rounds, strict=False))
         table.row(test, ours, theirs, ours / theirs)

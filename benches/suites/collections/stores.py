@@ -9,7 +9,12 @@ from argparse import Namespace
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
-from harness import NODES, Failure, Jumpgate, Launcher, Meter, Processes, ask, command, wait_until
+from benches.measuring.jumpgate import NODES, Jumpgate
+from benches.measuring.launcher import Launcher
+from benches.measuring.polling import wait_for
+from benches.measuring.usage import Meter, Processes
+from tests.harness.checks import Failure
+from tests.harness.resp import ask, command
 
 MEMBERS_PER_COMMAND = 1000
 
@@ -43,7 +48,10 @@ class Store(NamedTuple):
         return socket.create_connection(("127.0.0.1", self.port))
 
     def send(self, commands: Iterable[bytes], connections: int = 1, depth: int = 1) -> None:
-        """Each connection has `depth` commands in flight. A reply must be a number, a status or a string of one line."""
+        """Each connection has `depth` commands in flight.
+
+        A reply must be a number, a status or a string of one line.
+        """
         with contextlib.ExitStack() as stack:
             sockets = [stack.enter_context(self.connect()) for _ in range(connections)]
             clients, rest = [(it, stack.enter_context(it.makefile("rb"))) for it in sockets], iter(commands)
@@ -66,11 +74,14 @@ class Store(NamedTuple):
     def bytes_between_servers(self) -> float:
         if self.jumpgate:
             metrics = "".join(self.jumpgate.get_all(["/metrics"], node)[0] for node in NODES)
-            return sum(map(float, re.findall(r"^jumpgate_stream_bytes_sent_total\S* (\S+)", metrics, re.M)))
+            return sum(map(float, re.findall(r"^jumpgate_stream_bytes_sent_total\S* (\S+)", metrics, re.MULTILINE)))
         return sum(map(int, re.findall(rb"total_net_repl_(?:in|out)put_bytes:(\d+)", ask(self.port, "INFO", "stats"))))
 
     def usage(self, act: Callable[[], None]) -> tuple[float, float, float]:
-        """The seconds that `act` takes, and the processor time and bytes meanwhile. Asking for the bytes doesn't count."""
+        """The seconds that `act` takes, and the processor time and bytes meanwhile.
+
+        Asking for the bytes doesn't count.
+        """
         sent = self.bytes_between_servers()
         with Meter(self.servers) as meter:
             act()
@@ -89,5 +100,5 @@ def both_stores(options: Namespace) -> Iterator[list[Store]]:
         redis = launcher.redis_with_replica()
         jumpgate = launcher.jumpgate(options.jumpgate, limits_memory="16GiB", limits_connections=15_000)
         port = jumpgate.cluster.standalone_port(jumpgate.primary())
-        wait_until(lambda: ask(port, "SET", "ready", 1), "the first write")
+        wait_for("the first write", lambda: ask(port, "SET", "ready", 1))
         yield [Store("jumpgate", jumpgate.servers, port, jumpgate), Store("Redis", *redis)]

@@ -13,9 +13,14 @@ from collections.abc import Callable
 from subprocess import DEVNULL, PIPE
 from typing import Any
 
-from harness import DATABASE, Failure, Table, ask, command, medians, running, wait_until
-
-from .stores import Store, both_stores, filling, job, member, score
+from benches.measuring.jumpgate import DATABASE
+from benches.measuring.polling import wait_for
+from benches.measuring.rounds import medians
+from benches.suites.collections.stores import Store, both_stores, filling, job, member, score
+from tests.harness.checks import Failure
+from tests.harness.processes import running
+from tests.harness.resp import ask, command
+from tests.harness.table import Table
 
 
 def waiters(options: Namespace) -> None:
@@ -35,7 +40,7 @@ def measure_waiters(store: Store, count: int, options: Namespace) -> list[float]
             client.sendall(pop)
             poll.register(client, select.EPOLLIN)
             clients[client.fileno()] = client
-        wait_until(lambda: b"blocked_clients:%d" % count in ask(store.port, "INFO", "clients").split(), "the waiters")
+        wait_for("the waiters", lambda: b"blocked_clients:%d" % count in ask(store.port, "INFO", "clients").split())
         at_rest = store.rates_at_rest(options.settle)[0]
         for _ in range(max(1, options.calls // 10)):
             began = time.monotonic()
@@ -77,7 +82,9 @@ def measure_latency(store: Store, table: Table, options: Namespace) -> None:
                 raise Failure(f"{store.name}: `jumpgate bench` has ended without a report")
             return json.loads(report)["all"]
 
-    def show(beside: str, during: Callable[[], None], *before: Callable[[], None], rounds: int = options.rounds) -> None:
+    def show(
+        beside: str, during: Callable[[], None], *before: Callable[[], None], rounds: int = options.rounds
+    ) -> None:
         reports = []
         for _ in range(rounds):
             for step in before:
@@ -106,15 +113,17 @@ def measure_latency(store: Store, table: Table, options: Namespace) -> None:
         def kill_backup() -> None:
             [backup] = backups()
             jumpgate.cluster.kill(backup)
-            wait_until(lambda: backup not in backups(), "the backup's death")
+            wait_for("the backup's death", lambda: backup not in backups())
 
-        show("a new copy", lambda: wait_until(backups, "the new copy"), fill, kill_backup, rounds=1)
+        show("a new copy", lambda: wait_for("the new copy", backups), fill, kill_backup, rounds=1)
 
 
 def largest(options: Namespace) -> None:
     count = options.members or 1_000_000
     with both_stores(options) as stores:
-        table = Table("store", ("RPUSH of 64 MiB in jobs of 200 bytes, ms", ".0f"), (f"LRANGE of {count:,} such jobs", ".0f"))
+        table = Table(
+            "store", ("RPUSH of 64 MiB in jobs of 200 bytes, ms", ".0f"), (f"LRANGE of {count:,} such jobs", ".0f")
+        )
         for store in stores:
             pushed = store.milliseconds(b"RPUSH", b"pushed", *map(job, range((64 << 20) // 200)))
             store.send(filling(b"RPUSH", b"list", count, job))

@@ -14,10 +14,14 @@ from argparse import ArgumentParser, Namespace
 from statistics import geometric_mean, median
 from typing import NamedTuple
 
-from harness import Failure, Launcher, Meter, Processes, Table, add_common, median_ratio
-from resp import Connection, Reply, encode
-
-from .loads import LOADS, SCRIPTS, Load, expand, numbered
+from benches.measuring.launcher import Launcher
+from benches.measuring.options import add_common
+from benches.measuring.rounds import median_ratio
+from benches.measuring.usage import Meter, Processes
+from benches.suites.sweep.loads import LOADS, SCRIPTS, Load, expand, numbered
+from tests.harness.checks import Failure
+from tests.harness.resp import Connection, Reply, encode
+from tests.harness.table import Table
 
 
 class Target(NamedTuple):

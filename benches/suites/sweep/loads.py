@@ -19,7 +19,7 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from harness.redis import LIMITER_SCRIPT
+from benches.measuring.limiter import LIMITER_SCRIPT
 
 SCRIPTS = {
     "LIMITER": LIMITER_SCRIPT,

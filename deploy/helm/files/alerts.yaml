@@ -44,6 +44,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "all nodes had stopped within the last hour, and data may be lost: their logs say how much"
+      - alert: JumpgateTwoClusters
+        expr: max by (job, own, own_nodes, rival, rival_nodes) (jumpgate_rival_cluster) > 0
+        for: 10s
+        labels: { severity: critical }
+        annotations:
+          summary: "the cluster {{ $labels.own }} on {{ $labels.own_nodes }} has a rival, {{ $labels.rival }} on {{ $labels.rival_nodes }}: choose one with jumpgate recover"
       - alert: JumpgateNodeNotReady
         expr: jumpgate_ready == 0
         for: 1m

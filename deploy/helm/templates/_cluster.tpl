@@ -5,7 +5,7 @@
 
 {{/* Matches the variables of the settings that a running node takes from its file. Its groups are the table and the key. */}}
 {{- define "jumpgate.reloaded" -}}
-^JUMPGATE_(?:(LIMITS)_(MEMORY|WHEN_FULL|EVICT_IN_DATABASES|CONNECTIONS)|(REDIS)_((?:TOKEN_)?PATIENCE|PRIMARY)|(CLUSTER)_(LOG_LEVEL)|(DATABASE_(?:[0-9]|1[0-5]))_(NAME|MEMORY|WHEN_FULL|QUEUES|PRIMARY))$
+^JUMPGATE_(?:(LIMITS)_(MEMORY|WHEN_FULL|EVICT_IN_DATABASES|CONNECTIONS)|(REDIS)_((?:TOKEN_)?PATIENCE|PRIMARY|KEYSPACE_EVENTS)|(CLUSTER)_(LOG_LEVEL)|(DATABASE_(?:[0-9]|1[0-5]))_(NAME|MEMORY|WHEN_FULL|QUEUES|PRIMARY))$
 {{- end }}
 
 {{/* cluster.toml, for a list of the chart and some `settings`. Of these it has the reloaded ones. Otherwise it has only what
@@ -66,6 +66,12 @@ bind_gateway = "[::]:7501"
 {{- end }}
 {{- if .Values.journal.enabled }}
 {{- $_ := set $all "JUMPGATE_CLUSTER_JOURNAL" "/var/lib/jumpgate/journal" }}
+{{- end }}
+{{- if eq (toString .Values.journal.sync) "always" }}
+{{- if or (not .Values.journal.enabled) (regexMatch ":v?0\\.[1-6]([.@-]|$)" .Values.image) }}
+{{- fail "journal.sync=always needs journal.enabled=true, and an image of 0.7.0 or later" }}
+{{- end }}
+{{- $_ := set $all "JUMPGATE_CLUSTER_SYNC" "always" }}
 {{- end }}
 {{- if (.Values.zones).enabled }}
 {{- $_ := set $all "JUMPGATE_CLUSTER_ZONE_FILE" "/run/zone/zone" }}

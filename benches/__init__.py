@@ -1,0 +1,1 @@
+"""Benchmarks of whole servers: `suites` has the loads, and `measuring` what they share."""
