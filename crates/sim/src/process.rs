@@ -23,6 +23,8 @@ pub(super) struct Process {
     pub(super) clock: Clock,
     /// The process is paused until then, and what arrives waits.
     pub(super) paused_until: Instant,
+    /// When its last pause began.
+    pub(super) paused_at: Instant,
     /// The whole machine is suspended during the pause, and what arrives is lost.
     pub(super) is_suspended: bool,
     pub(super) lives: u64,
@@ -47,6 +49,7 @@ impl Process {
             node: None,
             clock,
             paused_until: Instant::ZERO,
+            paused_at: Instant::ZERO,
             is_suspended: false,
             lives: 0,
             woken_at: Instant::FAR,
@@ -66,6 +69,9 @@ impl World {
     pub fn pause(&mut self, slot: Slot, time: Duration) {
         self.note(|| format!("pause {slot} for {time:?}"));
         let process = &mut self.nodes[slot.index()];
+        if process.paused_until <= self.now {
+            process.paused_at = self.now;
+        }
         process.paused_until = process.paused_until.max(self.now + time);
         process.is_suspended = false;
     }

@@ -11,6 +11,7 @@
 //! | no file with the only trace of a write is deleted | each disk that has the write keeps a file from that time. This also holds after an operator's consent |
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use jumpgate_core::control::{Command, JournalProgress};
 use jumpgate_core::journal::Disk as _;
@@ -23,6 +24,9 @@ use super::checks::replica;
 use super::disk::Trace;
 use super::process::Process;
 use super::world::World;
+
+/// A bootstrap may leave out a founder that has been silent for this long.
+const FOUNDER_SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// The writes of all partitions, without those that were lost.
 #[derive(Debug, Default)]
@@ -244,6 +248,17 @@ impl World {
         holders.map(|holder| holder.life).filter(survives).map(|life| life.slot).collect()
     }
 
+    /// Whether `life` runs as a part of `cluster`. A founder that has been paused ever since the bootstrap has only agreed on
+    /// the cluster's id, and the others can't tell it from a dead one.
+    fn takes_part(&self, life: Life, cluster: ClusterId) -> bool {
+        let process = &self.nodes[life.slot.index()];
+        let Some(node) = process.node.as_ref().filter(|_| process.lives == life.number) else { return false };
+        let is_long_paused =
+            process.paused_until > self.now && self.now.since(process.paused_at) >= FOUNDER_SILENCE_MAX;
+        let has_missed_bootstrap = is_long_paused && node.view().settings.is_none();
+        node.view().cluster == cluster && !has_missed_bootstrap
+    }
+
     /// Checks the writes that `copy` lacks, with which its partition continues in `cluster`, and forgets them.
     pub(super) fn check_lost_writes(&mut self, copy: &Replica, cluster: ClusterId, is_agreed: bool) {
         let partition = copy.partition();
@@ -276,10 +291,7 @@ impl World {
         if first.is_some() {
             self.note_traces(partition, &lost);
         }
-        let takes_part = |life: &Life| {
-            self.nodes[life.slot.index()].lives == life.number
-                && self.node(life.slot).is_some_and(|node| node.view().cluster == cluster)
-        };
+        let takes_part = |life: &Life| self.takes_part(*life, cluster);
         let witnesses = || lost.iter().flat_map(|write| &write.acked_by).filter(|(life, _)| takes_part(life));
         let continuing = copy.record().in_sync;
         // A copy that has left may have more than a last holder's journal, which a power cut has shortened.

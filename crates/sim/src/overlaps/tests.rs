@@ -262,6 +262,31 @@ fn a_partition_awaits_a_survivor_that_the_founders_hear() {
 }
 
 #[test]
+fn a_survivor_that_pauses_during_the_bootstrap_is_left_out_only_after_seconds() {
+    let copies_everywhere = WorldOptions { replicas: Some(3), ..Overlaps::of(3).world };
+    for (pause, is_left_out) in [(SECOND, false), (8 * SECOND, true)] {
+        let complaints = tell(&copies_everywhere, 0, &|operator| {
+            let survivor = Slot(2);
+            let old = operator.world.node(survivor).expect("it runs").view().cluster;
+            // So the last writes are in no other journal.
+            (0..2).for_each(|slot| operator.disk(slot).stalled_until = operator.world.now + SECOND);
+            operator.work(1);
+            operator.kill(&[0, 1]);
+            operator.work(2);
+            operator.start(&[0, 1]);
+            let is_founder = |world: &World| {
+                world.node(survivor).is_some_and(|node| ![old, ClusterId::NONE].contains(&node.view().cluster))
+            };
+            assert!(operator.world.run_until(SERVES_WITHIN, is_founder));
+            operator.world.pause(survivor, pause);
+            operator.expect_all_served();
+            assert_eq!(operator.world.counts.contains_key("writes lost"), is_left_out, "after a pause of {pause:?}");
+        });
+        assert_eq!(complaints, "", "after a pause of {pause:?}");
+    }
+}
+
+#[test]
 fn a_founder_that_is_cut_off_before_the_founding_command_joins_the_next_cluster() {
     assert_needed(Rule::FoundersLeaveFailedFoundings, "removed or absent", &two_copies(3), |operator| {
         operator.reboot_without(&[]);
