@@ -10,7 +10,7 @@
 //!
 //! - Granted charges never add up to more than the pool, with three exceptions. Connections always get a tenth. So do small
 //!   requests, if [forced](Charge::set) charges for unread replies have filled the pool. And one long answer at
-//!   a time may [exceed the pool](Pool::reserve_passage).
+//!   a time may [exceed the pool](Pool::reserve_passage), beside those that pass through room that is reserved for them.
 //! - Large charges leave a fifth of the pool to small ones. So locks, jobs and rate limits go on beside large commands. What
 //!   connections have borrowed doesn't count for that fifth, so large commands go on beside many connections.
 //! - Large charges and overdrafts stay below the [ceiling](Pool::set_ceiling), which follows the process's real size.
@@ -19,6 +19,7 @@
 //! - Connections whose share has shrunk never keep out a request. Their excess counts only in the process's real size, and they
 //!   are closed when [that is needed](Pool::set_recalled).
 //! - Charges that wait to grow never wait for each other: see [`Charge::resize_by`].
+//! - A flood of large requests starves no blocked client: those queue, and the first claims its room.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -63,8 +64,14 @@ pub struct Pool {
     used_for: [AtomicUsize; 4],
     /// The part of `used` held by charges that wait to grow.
     waiting: AtomicUsize,
+    /// The queue of [`Charge::resize_in_turn`].
+    turn: tokio::sync::Mutex<()>,
+    /// The room that the first charge in that queue waits for. Other large charges leave it free.
+    claimed: AtomicUsize,
     /// The part of `used` held by each [`ArrivedMessage`].
     arrived: AtomicUsize,
+    /// The part of `used` that each [`AwaitedAnswer`] stands for.
+    awaited: AtomicUsize,
     /// Whether the process is near the memory limit of its container or machine.
     is_short: AtomicBool,
     /// When [`Self::is_short`] last changed.
@@ -103,6 +110,19 @@ impl Drop for ArrivedMessage {
         let bytes = self.0.bytes;
         self.0.set(0);
         self.0.pool.arrived.fetch_sub(bytes, Ordering::Relaxed);
+    }
+}
+
+/// Marks charged bytes as reserved for an answer that hasn't arrived yet. See [`Pool::has_reserved_for`].
+#[derive(Debug)]
+pub(crate) struct AwaitedAnswer {
+    pool: Arc<Pool>,
+    bytes: usize,
+}
+
+impl Drop for AwaitedAnswer {
+    fn drop(&mut self) {
+        self.pool.awaited.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -160,7 +180,10 @@ impl Pool {
             used: AtomicUsize::new(0),
             used_for: Default::default(),
             waiting: AtomicUsize::new(0),
+            turn: tokio::sync::Mutex::new(()),
+            claimed: AtomicUsize::new(0),
             arrived: AtomicUsize::new(0),
+            awaited: AtomicUsize::new(0),
             is_short: AtomicBool::new(false),
             short_changed_at: Mutex::new(Instant::now()),
             refusals: AtomicUsize::new(0),
@@ -364,6 +387,18 @@ impl Pool {
         ArrivedMessage(charge)
     }
 
+    /// Notes that `bytes` of some charge are reserved for an answer.
+    pub(crate) fn await_answer(self: &Arc<Self>, bytes: usize) -> AwaitedAnswer {
+        self.awaited.fetch_add(bytes, Ordering::Relaxed);
+        AwaitedAnswer { pool: Arc::clone(self), bytes }
+    }
+
+    /// Whether an answer of `bytes` fits into the room that is reserved for answers. It needs no second charge then, or
+    /// reservations that fill the pool would keep out their own answers.
+    pub(crate) fn has_reserved_for(&self, bytes: usize) -> bool {
+        self.used_bytes_for(Purpose::Passage) + bytes <= self.awaited.load(Ordering::Relaxed)
+    }
+
     /// Whether so little is charged beside `own_bytes` that a wait for other clients would free next to nothing. Connections
     /// don't count, nor do arrived messages: the caller's own answer may still be one.
     pub(crate) fn is_idle_beside(&self, own_bytes: usize) -> bool {
@@ -457,7 +492,7 @@ impl Pool {
     /// How far a charge of `charge_bytes` may fill the share of its `purpose`.
     fn share_limit(&self, purpose: Purpose, charge_bytes: usize) -> usize {
         let share = self.share(purpose);
-        if charge_bytes <= self.small_bytes() { share } else { without_fifth(share).min(self.large_bytes_max()) }
+        if charge_bytes <= self.small_bytes() { share } else { self.large_limit(without_fifth(share)) }
     }
 
     /// How far a charge of `charge_bytes` may fill a pool of `total` bytes.
@@ -466,11 +501,16 @@ impl Pool {
             return total;
         }
         let borrowed = self.counted_connection_bytes().saturating_sub(self.fixed_connection_bytes());
-        (total - total.saturating_sub(borrowed) / 5).min(self.large_bytes_max())
+        self.large_limit(total - total.saturating_sub(borrowed) / 5)
+    }
+
+    /// The part of `bytes` that the process has room for, and that no waiting charge has claimed.
+    fn large_limit(&self, bytes: usize) -> usize {
+        bytes.min(self.large_bytes_max()).saturating_sub(self.claimed.load(Ordering::Relaxed))
     }
 
     /// What large charges get even in a process that is short.
-    const fn large_bytes_min(&self) -> usize {
+    pub(crate) const fn large_bytes_min(&self) -> usize {
         self.bytes_max / 3
     }
 
@@ -549,7 +589,7 @@ impl Charge {
         let mut result = self.resize(bytes);
         while matches!(result, Err(Refusal::InUse { .. })) && Instant::now() + PAUSE < deadline {
             let others = pool.waiting.fetch_add(held, Ordering::Relaxed);
-            let _waiting = Waiting { pool: &pool, bytes: held };
+            let _waiting = Counted { counter: &pool.waiting, bytes: held };
             let room = pool.total_limit(pool.size(), bytes).saturating_sub(pool.counted_connection_bytes());
             // Connections that leave less room than a full node has are about to be recalled.
             if held > 0 && others + bytes > room.max(pool.large_bytes_min()) {
@@ -559,6 +599,19 @@ impl Charge {
             result = self.resize(bytes);
         }
         result
+    }
+
+    /// Like [`Self::resize`], but waits for room as long as it takes. Such charges queue, and the first claims its room, so new
+    /// large charges can't take it. `bytes` must not exceed [`Pool::large_bytes_min`], or the claim might never end.
+    pub(crate) async fn resize_in_turn(&mut self, bytes: usize) {
+        let pool = Arc::clone(&self.pool);
+        let _turn = pool.turn.lock().await;
+        while self.resize(bytes).is_err() {
+            let more = bytes - self.bytes;
+            pool.claimed.fetch_add(more, Ordering::Relaxed);
+            let _claim = Counted { counter: &pool.claimed, bytes: more };
+            tokio::time::sleep(PAUSE).await;
+        }
     }
 
     /// Forces the size without asking the pool: for memory that was freed, or that is already allocated. Other charges
@@ -605,15 +658,15 @@ impl From<Refusal> for Error {
     }
 }
 
-/// Counts in [`Pool::waiting`] until it is dropped.
-struct Waiting<'a> {
-    pool: &'a Pool,
+/// Bytes that were added to a counter of the pool. Dropping it subtracts them, also if a wait is cancelled.
+struct Counted<'a> {
+    counter: &'a AtomicUsize,
     bytes: usize,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for Counted<'_> {
     fn drop(&mut self) {
-        self.pool.waiting.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.counter.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 

@@ -56,9 +56,9 @@ impl LongAnswer {
     /// # Errors
     /// The error to answer instead, if the pool has no room.
     pub fn charge(self, pool: &Arc<Pool>) -> Result<Charge, Error> {
+        let may_exceed = || self.may_overdraw(pool) || self.is_of_write && pool.may_exceed(0);
         match pool.reserve_passage(self.bytes) {
-            // Exceed the pool if allowed: the gateway may already have reserved room for this answer.
-            Err(_) if self.may_overdraw(pool) || self.is_of_write && pool.may_exceed(0) => {
+            Err(_) if pool.has_reserved_for(self.bytes) || may_exceed() => {
                 let mut charge = pool.charge(Purpose::Passage);
                 charge.set(self.bytes);
                 Ok(charge)

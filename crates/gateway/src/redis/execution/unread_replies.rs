@@ -9,7 +9,7 @@ use jumpgate_types::redis::Reply;
 use tokio::time::Instant;
 
 use super::command_charge::{FREE_BYTES, own_bytes};
-use crate::pool::{Charge, PAUSE, Pool, Purpose, Refusal};
+use crate::pool::{AwaitedAnswer, Charge, PAUSE, Pool, Purpose, Refusal};
 use crate::service::{LongAnswer, SHORT_BYTES_MAX};
 
 /// A read that finds no room in an idle pool is repeated for this long, because freed memory returns only after a moment. With a
@@ -22,6 +22,8 @@ pub(crate) struct UnreadReplies {
     bytes: usize,
     /// At least `bytes`, unless those are few. More while room is reserved for an answer.
     charge: Option<Charge>,
+    /// Set while `charge` has such room.
+    awaited: Option<AwaitedAnswer>,
     /// The first answer that was dropped since the last wait.
     dropped: Option<LongAnswer>,
     /// Since when answers have lacked room although the pool was idle.
@@ -93,6 +95,7 @@ impl UnreadReplies {
             Response::Run(run) if is_local => long.bytes = run.replies.iter().map(own_reply_bytes).sum(),
             _ => {}
         }
+        self.awaited = None;
         let total = self.bytes + long.bytes;
         if total > SHORT_BYTES_MAX {
             let charge = self.charge.get_or_insert_with(|| pool.charge(Purpose::Unread));
@@ -123,6 +126,7 @@ impl UnreadReplies {
     pub(super) fn settle(&mut self) {
         if let Some(charge) = self.charge.as_mut().filter(|charge| charge.bytes() > self.bytes) {
             charge.set(self.bytes);
+            self.awaited = None;
         }
     }
 
@@ -136,13 +140,18 @@ impl UnreadReplies {
         let (bytes, begun) = (self.bytes + dropped.bytes, Instant::now());
         let idle_ends = self.refused_idle_since.map(|since| since + IDLE_REFUSALS_FOR);
         let deadline = deadline.into_iter().chain(idle_ends).min();
+        if deadline.is_none() && bytes <= charge.pool().large_bytes_min() {
+            charge.resize_in_turn(bytes).await;
+        }
         let exceeds_at = deadline.filter(|_| dropped.is_of_write).map(|at| begun + (at - begun) / 2);
         while grow(charge, bytes).is_err() && deadline.is_none_or(|at| Instant::now() + PAUSE < at) {
             if exceeds_at.is_some_and(|at| at <= Instant::now()) && charge.pool().may_exceed(dropped.bytes) {
-                return charge.set(bytes);
+                charge.set(bytes);
+                break;
             }
             tokio::time::sleep(PAUSE).await;
         }
+        self.awaited = Some(charge.pool().await_answer(charge.bytes().saturating_sub(self.bytes)));
     }
 
     /// Lets the next request go without a reservation.
@@ -206,6 +215,69 @@ mod tests {
             assert!(!is_final_after(cause, 10).await, "{cause:?}");
         }
         assert!(!is_final_after(Cause::MemoryInUse, 0).await, "the primary may be busy");
+    }
+
+    /// A blocked client whose answer of `bytes` has found no room.
+    fn without_room(pool: &Arc<Pool>, bytes: usize) -> UnreadReplies {
+        let dropped = Some(LongAnswer { bytes, is_of_write: false });
+        UnreadReplies { charge: Some(pool.charge(Purpose::Unread)), dropped, ..UnreadReplies::default() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn blocked_clients_get_room_although_large_requests_take_all_that_is_freed() {
+        for (purpose, is_short) in [(Purpose::Request, false), (Purpose::Request, true), (Purpose::Unread, false)] {
+            let pool = Pool::new(40 * MIB);
+            pool.set_short(is_short);
+            let fill = || std::iter::from_fn(|| pool.reserve(purpose, MIB).ok());
+            let mut requests: Vec<Charge> = fill().collect();
+            let flood = async {
+                for _ in 0..1000 {
+                    tokio::time::sleep(PAUSE * 3 / 2).await;
+                    requests.pop();
+                    requests.extend(fill());
+                    pool.set_ceiling(usize::MAX);
+                    assert!(pool.reserve(Purpose::Request, pool.small_bytes()).is_ok(), "small requests go on");
+                }
+            };
+            let clients = (0..20).map(|_| async { without_room(&pool, 4 * MIB).reserve(None).await });
+            tokio::select! {
+                _ = futures_util::future::join_all(clients) => {}
+                () = flood => panic!("the clients starve beside {purpose:?}; is the process short? {is_short}"),
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reservations_that_fill_a_short_pool_let_their_own_answers_pass() {
+        let pool = Pool::new(40 * MIB);
+        pool.set_short(true);
+        let mut clients = [(); 3].map(|()| without_room(&pool, 4 * MIB));
+        for client in &mut clients {
+            client.reserve(None).await;
+        }
+        let arrive = || LongAnswer { bytes: 4 * MIB, is_of_write: false }.charge(&pool).ok();
+        assert_eq!(std::iter::from_fn(arrive).take(5).collect::<Vec<Charge>>().len(), 3);
+        drop(clients);
+        let _unread = pool.force_answer(12 * MIB);
+        assert!(arrive().is_none(), "no room is reserved any more");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_blocked_client_claims_no_room_for_a_huge_reply_or_after_it_has_left() {
+        let pool = Pool::new(40 * MIB);
+        let _upload = pool.reserve(Purpose::Request, 30 * MIB).expect("room");
+        let has_room_later = async || {
+            tokio::time::sleep(PAUSE * 3 / 2).await;
+            pool.has_room(Purpose::Request, 2 * MIB)
+        };
+        for (mebibytes, leaves_room) in [(4, false), (20, true)] {
+            let mut client = without_room(&pool, mebibytes * MIB);
+            tokio::select! {
+                () = client.reserve(None) => panic!("{mebibytes} MiB don't fit"),
+                has_room = has_room_later() => assert_eq!(has_room, leaves_room, "beside {mebibytes} MiB"),
+            }
+            assert!(has_room_later().await, "the client has left");
+        }
     }
 
     #[test]
