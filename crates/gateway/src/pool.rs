@@ -19,7 +19,7 @@
 //! - Connections whose share has shrunk never keep out a request. Their excess counts only in the process's real size, and they
 //!   are closed when [that is needed](Pool::set_recalled).
 //! - Charges that wait to grow never wait for each other: see [`Charge::resize_by`].
-//! - A flood of large requests starves no blocked client: those queue, and the first claims its room.
+//! - A flood of large requests starves no blocked client, because that client claims the room for its reply.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -64,9 +64,7 @@ pub struct Pool {
     used_for: [AtomicUsize; 4],
     /// The part of `used` held by charges that wait to grow.
     waiting: AtomicUsize,
-    /// The queue of [`Charge::resize_in_turn`].
-    turn: tokio::sync::Mutex<()>,
-    /// The room that the first charge in that queue waits for. Other large charges leave it free.
+    /// See [`Charge::claim`].
     claimed: AtomicUsize,
     /// The part of `used` held by each [`ArrivedMessage`].
     arrived: AtomicUsize,
@@ -180,7 +178,6 @@ impl Pool {
             used: AtomicUsize::new(0),
             used_for: Default::default(),
             waiting: AtomicUsize::new(0),
-            turn: tokio::sync::Mutex::new(()),
             claimed: AtomicUsize::new(0),
             arrived: AtomicUsize::new(0),
             awaited: AtomicUsize::new(0),
@@ -410,7 +407,7 @@ impl Pool {
     #[must_use]
     pub fn has_room(&self, purpose: Purpose, bytes: usize) -> bool {
         let fits = |used: usize, limit| used.saturating_add(bytes) <= limit;
-        fits(self.counted_bytes(), self.total_limit(self.total(purpose, bytes), bytes))
+        fits(self.counted_bytes(), self.total_limit(purpose, self.total(purpose, bytes), bytes))
             && fits(self.used_bytes_for(purpose), self.share_limit(purpose, bytes))
     }
 
@@ -492,25 +489,21 @@ impl Pool {
     /// How far a charge of `charge_bytes` may fill the share of its `purpose`.
     fn share_limit(&self, purpose: Purpose, charge_bytes: usize) -> usize {
         let share = self.share(purpose);
-        if charge_bytes <= self.small_bytes() { share } else { self.large_limit(without_fifth(share)) }
+        if charge_bytes <= self.small_bytes() { share } else { without_fifth(share).min(self.large_bytes_max()) }
     }
 
     /// How far a charge of `charge_bytes` may fill a pool of `total` bytes.
-    fn total_limit(&self, total: usize, charge_bytes: usize) -> usize {
+    fn total_limit(&self, purpose: Purpose, total: usize, charge_bytes: usize) -> usize {
         if charge_bytes <= self.small_bytes() {
             return total;
         }
         let borrowed = self.counted_connection_bytes().saturating_sub(self.fixed_connection_bytes());
-        self.large_limit(total - total.saturating_sub(borrowed) / 5)
-    }
-
-    /// The part of `bytes` that the process has room for, and that no waiting charge has claimed.
-    fn large_limit(&self, bytes: usize) -> usize {
-        bytes.min(self.large_bytes_max()).saturating_sub(self.claimed.load(Ordering::Relaxed))
+        let claimed = if purpose == Purpose::Request { self.claimed.load(Ordering::Relaxed) } else { 0 };
+        (total - total.saturating_sub(borrowed) / 5).min(self.large_bytes_max()).saturating_sub(claimed)
     }
 
     /// What large charges get even in a process that is short.
-    pub(crate) const fn large_bytes_min(&self) -> usize {
+    const fn large_bytes_min(&self) -> usize {
         self.bytes_max / 3
     }
 
@@ -553,7 +546,7 @@ impl Charge {
         };
         let of_purpose = &pool.used_for[self.purpose as usize];
         if take(of_purpose, pool.share_limit(self.purpose, bytes)) {
-            let limit = pool.total_limit(pool.total(self.purpose, bytes), bytes);
+            let limit = pool.total_limit(self.purpose, pool.total(self.purpose, bytes), bytes);
             if take(&pool.used, limit.saturating_add(pool.excess_bytes())) {
                 self.bytes = bytes;
                 return Ok(());
@@ -590,7 +583,8 @@ impl Charge {
         while matches!(result, Err(Refusal::InUse { .. })) && Instant::now() + PAUSE < deadline {
             let others = pool.waiting.fetch_add(held, Ordering::Relaxed);
             let _waiting = Counted { counter: &pool.waiting, bytes: held };
-            let room = pool.total_limit(pool.size(), bytes).saturating_sub(pool.counted_connection_bytes());
+            let room =
+                pool.total_limit(self.purpose, pool.size(), bytes).saturating_sub(pool.counted_connection_bytes());
             // Connections that leave less room than a full node has are about to be recalled.
             if held > 0 && others + bytes > room.max(pool.large_bytes_min()) {
                 break;
@@ -601,17 +595,19 @@ impl Charge {
         result
     }
 
-    /// Like [`Self::resize`], but waits for room as long as it takes. Such charges queue, and the first claims its room, so new
-    /// large charges can't take it. `bytes` must not exceed [`Pool::large_bytes_min`], or the claim might never end.
-    pub(crate) async fn resize_in_turn(&mut self, bytes: usize) {
-        let pool = Arc::clone(&self.pool);
-        let _turn = pool.turn.lock().await;
-        while self.resize(bytes).is_err() {
-            let more = bytes - self.bytes;
-            pool.claimed.fetch_add(more, Ordering::Relaxed);
-            let _claim = Counted { counter: &pool.claimed, bytes: more };
-            tokio::time::sleep(PAUSE).await;
-        }
+    /// Keeps new large requests out of the room that this charge needs to grow to `bytes`, until the result is dropped.
+    /// Requests may fill the pool further than replies, and would otherwise take whatever is freed.
+    ///
+    /// One charge at a time claims room, and only if requests are all that it waits for. A huge charge claims none, because
+    /// that would stop the uploads that it waits for.
+    pub(crate) fn claim(&self, bytes: usize) -> Option<Counted<'_>> {
+        let (pool, more) = (&*self.pool, bytes.saturating_sub(self.bytes));
+        let beside_requests = pool.counted_bytes().saturating_sub(pool.used_bytes_for(Purpose::Request));
+        let is_claimed = bytes <= pool.large_bytes_min()
+            && pool.used_bytes_for(self.purpose) + more <= pool.share_limit(self.purpose, bytes)
+            && beside_requests + more <= pool.total_limit(self.purpose, pool.total(self.purpose, bytes), bytes)
+            && pool.claimed.compare_exchange(0, more, Ordering::Relaxed, Ordering::Relaxed).is_ok();
+        is_claimed.then(|| Counted { counter: &pool.claimed, bytes: more })
     }
 
     /// Forces the size without asking the pool: for memory that was freed, or that is already allocated. Other charges
@@ -659,7 +655,7 @@ impl From<Refusal> for Error {
 }
 
 /// Bytes that were added to a counter of the pool. Dropping it subtracts them, also if a wait is cancelled.
-struct Counted<'a> {
+pub(crate) struct Counted<'a> {
     counter: &'a AtomicUsize,
     bytes: usize,
 }

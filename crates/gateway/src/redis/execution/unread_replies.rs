@@ -140,15 +140,13 @@ impl UnreadReplies {
         let (bytes, begun) = (self.bytes + dropped.bytes, Instant::now());
         let idle_ends = self.refused_idle_since.map(|since| since + IDLE_REFUSALS_FOR);
         let deadline = deadline.into_iter().chain(idle_ends).min();
-        if deadline.is_none() && bytes <= charge.pool().large_bytes_min() {
-            charge.resize_in_turn(bytes).await;
-        }
         let exceeds_at = deadline.filter(|_| dropped.is_of_write).map(|at| begun + (at - begun) / 2);
         while grow(charge, bytes).is_err() && deadline.is_none_or(|at| Instant::now() + PAUSE < at) {
             if exceeds_at.is_some_and(|at| at <= Instant::now()) && charge.pool().may_exceed(dropped.bytes) {
                 charge.set(bytes);
                 break;
             }
+            let _claim = if deadline.is_none() { charge.claim(bytes) } else { None };
             tokio::time::sleep(PAUSE).await;
         }
         self.awaited = Some(charge.pool().await_answer(charge.bytes().saturating_sub(self.bytes)));
@@ -225,10 +223,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn blocked_clients_get_room_although_large_requests_take_all_that_is_freed() {
-        for (purpose, is_short) in [(Purpose::Request, false), (Purpose::Request, true), (Purpose::Unread, false)] {
+        for is_short in [false, true] {
             let pool = Pool::new(40 * MIB);
             pool.set_short(is_short);
-            let fill = || std::iter::from_fn(|| pool.reserve(purpose, MIB).ok());
+            let fill = || std::iter::from_fn(|| pool.reserve(Purpose::Request, MIB).ok());
             let mut requests: Vec<Charge> = fill().collect();
             let flood = async {
                 for _ in 0..1000 {
@@ -242,7 +240,28 @@ mod tests {
             let clients = (0..20).map(|_| async { without_room(&pool, 4 * MIB).reserve(None).await });
             tokio::select! {
                 _ = futures_util::future::join_all(clients) => {}
-                () = flood => panic!("the clients starve beside {purpose:?}; is the process short? {is_short}"),
+                () = flood => panic!("the clients starve; is the process short? {is_short}"),
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_blocked_client_that_waits_for_slow_readers_keeps_out_nothing_shorter() {
+        for (is_short, unread_mebibytes) in [(false, 14), (true, 11)] {
+            let pool = Pool::new(40 * MIB);
+            pool.set_short(is_short);
+            let _unread = pool.force_answer(unread_mebibytes * MIB);
+            let others = async {
+                tokio::time::sleep(PAUSE * 3 / 2).await;
+                for purpose in [Purpose::Unread, Purpose::Request] {
+                    assert!(pool.reserve(purpose, MIB).is_ok(), "{purpose:?}; is the process short? {is_short}");
+                }
+                tokio::time::timeout(PAUSE * 10, without_room(&pool, MIB).reserve(None)).await
+            };
+            let mut client = without_room(&pool, 4 * MIB);
+            tokio::select! {
+                () = client.reserve(None) => panic!("4 MiB don't fit"),
+                reserved = others => assert!(reserved.is_ok(), "a shorter reply waits"),
             }
         }
     }
