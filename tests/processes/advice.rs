@@ -1,5 +1,8 @@
 //! What nodes and commands say when nodes or data are missing.
 
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+use std::process::Stdio;
 use std::time::Duration;
 
 use jumpgate_testing::processes::{Cluster, program, until, until_within};
@@ -147,4 +150,41 @@ fn commands_cause_no_warning_in_a_healthy_cluster() {
         let warnings = (0..4).flat_map(|node| logged(&cluster, node, words)).filter(|line| line.contains("WARN"));
         assert_eq!(Vec::from_iter(warnings), [""; 0]);
     }
+}
+
+#[test]
+fn recover_takes_an_election_for_no_loss_of_the_majority() {
+    /// So often `recover` reads the status before it asks the other nodes.
+    const READS_IN_ELECTION: usize = 3;
+    let cluster = Cluster::start(3);
+    let status = || cluster.http(0).ask("GET /v1/cluster", b"").expect("it answers").json();
+    (1..3).for_each(|node| cluster.process(node).signal("STOP"));
+    let without_leader = until("n1 has no quorum", || Some(status()).filter(|it| it["quorum"] == false));
+    (1..3).for_each(|node| cluster.process(node).signal("CONT"));
+    cluster.wait_until_whole();
+
+    // A real election ends too soon to be met at will, so a proxy repeats what n1 said during this one.
+    let proxy = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    proxy.set_nonblocking(true).expect("a socket");
+    let url = format!("http://{}", proxy.local_addr().expect("it is bound"));
+    let mut command = program(&["recover", "--yes", "--url", &url]);
+    let mut recover = command.stderr(Stdio::piped()).spawn().expect("it starts");
+    let mut reads = 0;
+    until("recover has ended", || {
+        if let Ok((mut connection, _)) = proxy.accept() {
+            connection.set_nonblocking(false).expect("a socket");
+            let lines = BufReader::new(&connection).lines().map_while(Result::ok);
+            let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+            assert!(head[0].starts_with("GET /v1/cluster"), "it has asked for an operation: {head:?}");
+            reads += 1;
+            let body = if reads <= READS_IN_ELECTION { without_leader.to_string() } else { status().to_string() };
+            let answer =
+                format!("HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+            connection.write_all(answer.as_bytes()).expect("it waits for the answer");
+        }
+        recover.try_wait().expect("it is a child")
+    });
+    let ran = recover.wait_with_output().expect("it has ended");
+    let said = String::from_utf8_lossy(&ran.stderr);
+    assert!(ran.status.success() && said.contains("nothing to do"), "{said}");
 }

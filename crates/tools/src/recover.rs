@@ -51,7 +51,8 @@ impl Recover {
             return Ok(());
         }
         let mut outcome = None;
-        for taken in 0..=STEPS_MAX {
+        let mut taken = 0;
+        loop {
             let is_done = matches!(outcome, Some(Ok(())));
             let (action, url) = match self.await_step().await? {
                 // Kept files name no rivals, and the plan may well set those of the named node aside.
@@ -82,7 +83,12 @@ impl Recover {
             let is_for_one_node = action != AdminAction::AcceptLoss;
             if is_for_one_node {
                 let target = &self.operating.target;
-                rivals::refuse_if_others_serve(target, &target.credentials()?, &before.status).await?;
+                let refusal = rivals::refuse_if_others_serve(target, &target.credentials()?, &before.status).await;
+                // During an election, a node's status looks as if the majority were lost.
+                if rivals::works_after_election(&target.client()?).await? {
+                    continue;
+                }
+                refusal?;
             }
             let result = self.operating.carry_out(action, is_for_one_node).await.map(|_| ());
             let result = if is_done { result.map_err(after_first_step) } else { result };
@@ -98,6 +104,7 @@ impl Recover {
                 return result;
             }
             outcome = Some(result);
+            taken += 1;
         }
         outcome.unwrap_or_else(|| {
             if !has_chosen {

@@ -16,6 +16,8 @@ use super::{Failure, Operating, Target};
 const MISSING_ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// How often the status is read while nodes change their cluster.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// A node that is only between two leaders follows the new one within this time.
+const ELECTION_ENDS_WITHIN: Duration = Duration::from_secs(1);
 /// Nodes that hear each other name their rivals within this time.
 const NAMED_WITHIN: Duration = Duration::from_secs(5);
 /// The nodes that stay serve within this time after the others have given way, unless they need an operator.
@@ -29,7 +31,7 @@ pub(super) async fn refuse_if_others_serve(
 ) -> Result<(), Failure> {
     let others: Vec<&NodeStatus> = status.nodes.iter().filter(|node| node.name != status.node).collect();
     let answers = join_all(others.iter().map(|node| status_at(target, login, &node.url))).await;
-    let serves = |other: &ClusterStatus| other.name == status.name && other.quorum && other.partitions.total > 0;
+    let serves = |other: &ClusterStatus| other.name == status.name && works(other);
     let Some(nth) = answers.iter().position(|answer| answer.as_ref().is_some_and(serves)) else {
         let silent = others.iter().zip(&answers).filter(|(_, answer)| answer.is_none());
         let names: Vec<&str> = silent.map(|(node, _)| node.name.as_str()).collect();
@@ -45,6 +47,16 @@ pub(super) async fn refuse_if_others_serve(
         others[nth].url, status.node
     );
     Err(Failure::Failed(printable(&why).to_string()))
+}
+
+/// Whether the node of `client` is in a working cluster, now or once an election is over.
+pub(super) async fn works_after_election(client: &Client) -> Result<bool, Failure> {
+    Ok(works(&await_status(client, ELECTION_ENDS_WITHIN, |answer| works(&answer.status)).await?.status))
+}
+
+/// Whether the node with this `status` is in a founded cluster that has a quorum.
+fn works(status: &ClusterStatus) -> bool {
+    status.quorum && status.partitions.total > 0
 }
 
 /// Fails if the node with this `answer` knows of several clusters. Only `recover` chooses among them.
