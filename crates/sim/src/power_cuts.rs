@@ -456,12 +456,16 @@ impl<'a> Operator<'a> {
         let mut has_restarted = false;
         for _ in 0..CURES_MAX {
             let (begun, mut waits_since) = (self.world.now, None);
+            let mut filled = (filled_bytes(self.world), begun);
             while !self.world.is_broken() && !serves(self.world) && self.world.now.since(begun) < ANSWERS_WITHIN {
                 self.slots().into_iter().for_each(|slot| start_if_ended(self.world, slot));
                 if self.wants_all_members {
                     self.add_missing_members();
                 }
                 self.work_until(Duration::from_millis(100), serves);
+                if filled_bytes(self.world) != filled.0 {
+                    filled = (filled_bytes(self.world), self.world.now);
+                }
                 let waits =
                     self.world.why_waiting().is_some_and(|why| why.contains("To go on")) || has_lost(self.world);
                 waits_since = waits_since.or(Some(self.world.now)).filter(|_| waits);
@@ -497,6 +501,9 @@ impl<'a> Operator<'a> {
             }
             if world.is_broken() || serves(world) {
                 return world.count("served after a cut");
+            } else if waits_since.is_none() && world.now.since(filled.1) < Duration::from_secs(1) {
+                // With tiny steps a fill rests after each record, and so may take longer than one wait.
+                continue;
             } else if world.histories.is_gentle {
                 return world
                     .complain(format!("journal: the cluster doesn't start by itself: {:?}", world.why_waiting()));
@@ -518,6 +525,11 @@ impl<'a> Operator<'a> {
         }
         self.world.complain(format!("journal: no advice helps; the last is {:?}", self.world.why_waiting()));
     }
+}
+
+/// The bytes that the running processes have sent to fill new copies.
+fn filled_bytes(world: &World) -> u64 {
+    world.running().into_iter().filter_map(|slot| world.node(slot)).map(|node| node.load().filling.sent_bytes).sum()
 }
 
 fn has_lost(world: &World) -> bool {

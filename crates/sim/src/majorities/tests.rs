@@ -506,3 +506,8 @@ fn a_new_cluster_starts_by_itself_however_early_and_often_its_power_is_cut() {
         assert_eq!(outcome.complaints, [""; 0], "seed {seed}");
     }
 }
+
+#[test]
+fn fills_that_send_one_record_at_a_time_may_outlast_the_operators_first_wait() {
+    assert_eq!(Majorities::of(5).run(791).complaints, [""; 0]);
+}
