@@ -312,6 +312,9 @@ fn choose_copies(
 
 /// The files that can be deleted at once, because the next start would load and report the same without them. Otherwise
 /// only a process that lives for some seconds deletes earlier files, and they would pile up in a crash loop.
+///
+/// The best copies from before the node's last cluster stay. If only this disk has recorded that cluster, the other nodes
+/// found the next one from its ancestors, and may wait for those copies.
 fn replaced_files(
     holdings: &Holdings,
     surveys: &[Survey],
@@ -323,7 +326,7 @@ fn replaced_files(
         |chain: &Chain| chain[0].1.base.is_none() && chain.last().is_some_and(|(_, last)| last.checkpoint.is_some());
     let is_suspect = holdings.state.origin.is_agreed || holdings.state.has_suspect_files;
     let suffice = chains.keys().eq(copies.keys()) && chains.values().all(stands_alone) && !is_suspect;
-    let used: BTreeSet<usize> = chains.values().flatten().map(|(place, _)| *place).collect();
+    let mut used: BTreeSet<usize> = chains.values().flatten().map(|(place, _)| *place).collect();
     let Some(&last) = used.last().filter(|_| suffice) else { return Vec::new() };
     let next = &surveys[last];
     let is_replaced = |survey: &&Survey| {
@@ -332,6 +335,11 @@ fn replaced_files(
             && survey.newest <= next.newest
             && survey.version_max <= next.version_max
     };
+    let ancestors = &holdings.state.origin.ancestors;
+    let earlier = chains.keys().filter_map(|partition| best_copy(*partition, surveys, ancestors, None));
+    if is_enforced(Rule::AncestorsAwaitRecordedFoundings) {
+        used.extend(earlier.flat_map(|(_, chain)| chain).map(|(place, _)| place));
+    }
     let unused = (0..last).filter(|place| !used.contains(place)).map(|place| &surveys[place]);
     unused.filter(is_replaced).map(|survey| survey.number).collect()
 }

@@ -507,6 +507,33 @@ fn a_new_cluster_starts_by_itself_however_early_and_often_its_power_is_cut() {
     }
 }
 
+/// Only the second node's disk records a cluster, and the other two found the next one without it.
+fn forget_a_founding(operator: &mut Operator<'_>) {
+    let found = |operator: &mut Operator<'_>, slots: &[u8]| {
+        operator.kill(&[0, 1, 2]);
+        operator.start(slots);
+        operator.work_until(SERVES_WITHIN, |world| leading(world).is_some_and(|node| node.view().settings.is_some()));
+    };
+    // The third node's new copies don't reach its disk, so some partitions have their only current copy on the second.
+    operator.world.nodes[2].journal.scans_slowly = true;
+    found(operator, &[1, 2]);
+    operator.work_until(Duration::from_millis(150), |_| false);
+    found(operator, &[0, 1]);
+    operator.world.nodes[0].journal.hangs_until = Instant::FAR;
+    operator.work(1);
+    operator.kill(&[0, 1]);
+    operator.world.nodes[0].journal.hangs_until = Instant::ZERO;
+    found(operator, &[0, 2]);
+    operator.work(3);
+    operator.start(&[1]);
+    operator.expect_current_copies_served(SlotSet::first(3));
+}
+
+#[test]
+fn neither_a_run_nor_a_start_deletes_the_copies_from_before_a_founding_that_the_others_may_forget() {
+    assert_needed(Rule::AncestorsAwaitRecordedFoundings, "don't serve", &options(3), forget_a_founding);
+}
+
 #[test]
 fn fills_that_send_one_record_at_a_time_may_outlast_the_operators_first_wait() {
     assert_eq!(Majorities::of(5).run(791).complaints, [""; 0]);

@@ -648,6 +648,8 @@ rules! {
     LoadedDeadlinesFollowTheClock,
     /// Nodes that find only each other's files found an empty cluster.
     ForeignFilesCount,
+    /// A node deletes the files of an earlier cluster while a majority could still found another one from that cluster.
+    AncestorsAwaitRecordedFoundings,
 }
 
 #[cfg(feature = "sim")]

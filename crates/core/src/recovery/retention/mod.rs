@@ -13,8 +13,8 @@
 //! 1. The cluster continues with their data, and has given none of it up.
 //! 2. Each of their partitions is in sync on `min_copies` nodes that know this.
 //! 3. The nodes that don't know it are no majority of the files' cluster, so they can't found it again.
-//! 4. With a journal: a later snapshot of each loaded copy is on a disk. If a stopping node's journal has failed, its
-//!    old kept file doesn't wait for that, because the next one needs the room.
+//! 4. With a journal: a later snapshot of each loaded copy is on a disk, and point 3 also holds after a power cut. If a
+//!    stopping node's journal has failed, its old kept file doesn't wait for that, because the next one needs the room.
 //!
 //! Any other file with data is *set aside*: no start loads it, and only an operator deletes it. No file is overwritten.
 //!
@@ -42,7 +42,7 @@ use std::sync::Arc;
 use cluster::{Cluster, Verdict, partitions_in};
 use journal_files::JournalFiles;
 use jumpgate_types::base::rule::{Rule, forbids, requires};
-use jumpgate_types::base::{ClusterId, Generation, Incarnation, LogIndex, NodeId, PartitionId, Slot, SlotSet};
+use jumpgate_types::base::{ClusterId, Feature, Generation, Incarnation, LogIndex, NodeId, PartitionId, Slot, SlotSet};
 use kept_file::KeptFile;
 
 use super::action::{Action, Event};
@@ -89,6 +89,8 @@ struct Replacement {
     informed: SlotSet,
     /// Whether a later snapshot of each loaded copy is on a disk.
     has_snapshots: bool,
+    /// Whether a power cut could make a majority forget the cluster that has continued with the files.
+    may_be_forgotten: bool,
     /// Whether the journal can't write, and the kept file of a stop needs the room of the old one.
     needs_room: bool,
 }
@@ -225,6 +227,7 @@ impl FileRetention {
         let replacement = Replacement {
             informed: nodes_that_applied(since, member, &facts.view),
             has_snapshots: disk.has_replaced_inherited,
+            may_be_forgotten: self.offer().is_some_and(|offer| may_be_forgotten(offer, member, &facts.view)),
             needs_room: facts.is_about_to_keep && disk.trouble.is_some(),
         };
         self.release_if_replaced(&facts.view, &replacement, out);
@@ -235,7 +238,9 @@ impl FileRetention {
         if !requires(Rule::UsedFilesAwaitCopies, is_copied) {
             return;
         }
-        if forbids(Rule::LoadedFilesAwaitSnapshots, self.holdings().is_some() && !replacement.has_snapshots) {
+        let are_needed = forbids(Rule::LoadedFilesAwaitSnapshots, !replacement.has_snapshots)
+            || forbids(Rule::AncestorsAwaitRecordedFoundings, replacement.may_be_forgotten);
+        if self.holdings().is_some() && are_needed {
             // A node without a journal would delete the kept file now. The journal's earlier files stay.
             if replacement.needs_room && !self.are_suspect() {
                 self.kept.order_deletion(out);
@@ -314,6 +319,14 @@ fn is_copied(offer: &Offer, view: &ViewFacts<'_>, informed: SlotSet) -> bool {
     let is_evidence = offer.members.is_quorum(|voter| !informed.contains(voter.slot));
     let is_safe = |partition| view.record(partition).is_some_and(|record| view.has_enough_copies(record, informed));
     !is_evidence && partitions_in(offer).all(is_safe)
+}
+
+/// Whether the nodes whose journals may know nothing of the present cluster are a majority of the earlier one in `offer`.
+fn may_be_forgotten(offer: &Offer, member: &MemberFacts<'_>, view: &ViewFacts<'_>) -> bool {
+    // Below this level, a node without a journal looks like one whose journal has yet to record the cluster.
+    let last_sets = member.state.last_sets().filter(|_| view.level.has(Feature::StandInsAwaitDisks));
+    offer.cluster != view.cluster
+        && last_sets.is_some_and(|last_sets| offer.members.is_quorum(|voter| !last_sets.is_recorded_by(voter.slot)))
 }
 
 /// The nodes that are up, and whose gossip says that they have applied the log entry at `index`.

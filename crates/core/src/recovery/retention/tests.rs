@@ -243,7 +243,7 @@ fn continued_files_go_once_enough_informed_nodes_have_their_data() {
     ];
     check(cases, |(files, change, informed, has_snapshots)| {
         let mut cluster = Cluster::founded_from(files).after(|_| {}).after(change);
-        let replacement = Replacement { informed, has_snapshots, needs_room: false };
+        let replacement = Replacement { informed, has_snapshots, may_be_forgotten: false, needs_room: false };
         cluster.files.release_if_replaced(&cluster.view.facts(Instant::ZERO), &replacement, &mut cluster.actions);
         cluster.describe()
     });
