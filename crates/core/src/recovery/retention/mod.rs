@@ -13,8 +13,9 @@
 //! 1. The cluster continues with their data, and has given none of it up.
 //! 2. Each of their partitions is in sync on `min_copies` nodes that know this.
 //! 3. The nodes that don't know it are no majority of the files' cluster, so they can't found it again.
-//! 4. With a journal: a later snapshot of each loaded copy is on a disk, and point 3 also holds after a power cut. If a
-//!    stopping node's journal has failed, its old kept file doesn't wait for that, because the next one needs the room.
+//! 4. With a journal: a later snapshot of each loaded copy is on a disk. If a stopping node's journal has failed, its
+//!    old kept file doesn't wait for that, because the next one needs the room. The files of a sound journal also wait
+//!    until point 3 would hold after a power cut.
 //!
 //! Any other file with data is *set aside*: no start loads it, and only an operator deletes it. No file is overwritten.
 //!
@@ -227,7 +228,9 @@ impl FileRetention {
         let replacement = Replacement {
             informed: nodes_that_applied(since, member, &facts.view),
             has_snapshots: disk.has_replaced_inherited,
-            may_be_forgotten: self.offer().is_some_and(|offer| may_be_forgotten(offer, member, &facts.view)),
+            // A journal in trouble may need the room of the files.
+            may_be_forgotten: disk.trouble.is_none()
+                && self.offer().is_some_and(|offer| may_be_forgotten(offer, member, &facts.view)),
             needs_room: facts.is_about_to_keep && disk.trouble.is_some(),
         };
         self.release_if_replaced(&facts.view, &replacement, out);
@@ -242,7 +245,7 @@ impl FileRetention {
             || forbids(Rule::AncestorsAwaitRecordedFoundings, replacement.may_be_forgotten);
         if self.holdings().is_some() && are_needed {
             // A node without a journal would delete the kept file now. The journal's earlier files stay.
-            if replacement.needs_room && !self.are_suspect() {
+            if (replacement.has_snapshots || replacement.needs_room) && !self.are_suspect() {
                 self.kept.order_deletion(out);
                 self.kept.name = None;
             }
@@ -321,12 +324,13 @@ fn is_copied(offer: &Offer, view: &ViewFacts<'_>, informed: SlotSet) -> bool {
     !is_evidence && partitions_in(offer).all(is_safe)
 }
 
-/// Whether the nodes whose journals may know nothing of the present cluster are a majority of the earlier one in `offer`.
+/// Whether the other nodes whose journals may know nothing of the present cluster are a majority of the voters in `offer`.
 fn may_be_forgotten(offer: &Offer, member: &MemberFacts<'_>, view: &ViewFacts<'_>) -> bool {
     // Below this level, a node without a journal looks like one whose journal has yet to record the cluster.
     let last_sets = member.state.last_sets().filter(|_| view.level.has(Feature::StandInsAwaitDisks));
-    offer.cluster != view.cluster
-        && last_sets.is_some_and(|last_sets| offer.members.is_quorum(|voter| !last_sets.is_recorded_by(voter.slot)))
+    last_sets.is_some_and(|last_sets| {
+        offer.members.is_quorum(|voter| voter.slot != view.me.slot && !last_sets.is_recorded_by(voter.slot))
+    })
 }
 
 /// The nodes that are up, and whose gossip says that they have applied the log entry at `index`.

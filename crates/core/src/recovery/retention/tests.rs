@@ -249,6 +249,15 @@ fn continued_files_go_once_enough_informed_nodes_have_their_data() {
     });
 }
 
+#[test]
+fn only_the_journal_waits_while_a_majority_may_forget_the_cluster() {
+    let mut cluster = Cluster::founded_from(journal(stopped(1))).after(|_| {});
+    let informed = SlotSet::first(3);
+    let replacement = Replacement { informed, has_snapshots: true, may_be_forgotten: true, needs_room: false };
+    cluster.files.release_if_replaced(&cluster.view.facts(Instant::ZERO), &replacement, &mut cluster.actions);
+    assert_eq!(cluster.describe(), "continued, MarkUsed, Delete(Used), journal Stay");
+}
+
 fn one_copy_is_enough(cluster: &mut Cluster) {
     cluster.view.settings = Some(Settings { partitions: 4, replicas: 2, min_copies: 1 });
 }
