@@ -2,7 +2,7 @@
 
 use jumpgate_types::base::PartitionId;
 
-use super::{DiskFault, NodeFiles, both_journals, check, empty, killed, list, run_name, stopped};
+use super::{DiskFault, NodeFiles, both_journals, check, empty, killed, list, recorded, run_name, stopped};
 use crate::journal::VERSION_LEAP_MICROS;
 use crate::journal::{Flaw, Loaded};
 use crate::keep::KeptData;
@@ -141,15 +141,17 @@ fn only_sound_journals_are_witnesses_and_any_sign_of_data_is_reported() {
 
 #[test]
 fn a_start_deletes_only_files_that_the_next_start_would_not_miss() {
+    let with_older = |files: NodeFiles, node: u8| files.with_journal(1, recorded(&format!("killed/n{node}.journal.2")));
     #[rustfmt::skip]
     let cases = [
         ("the only file stays, and the next one begins", killed(3), "2 3"),
-        ("whole snapshots under a checkpoint replace the earlier file", both_journals(3), "3 4"),
+        ("whole snapshots under a checkpoint replace the earlier file", with_older(killed(3), 3), "2 3"),
+        ("the last file from before a founding stays", with_older(both_journals(3), 3), "2 3 4"),
         ("continued copies need the earlier file", both_journals(3).cut(3, 564), "2 3 4"),
         ("an empty file goes", killed(1).with_journal(1, Vec::new()), "2 3"),
         ("snapshots without a checkpoint replace nothing", killed(1).cut(2, 9280).with_journal(1, Vec::new()), "1 2 3"),
-        ("a kept file replaces nothing", killed(3).and(stopped(3)), "2 3 4"),
-        ("nothing goes while a file is damaged", both_journals(1).damaged(2, 16100), "2 3 4"),
+        ("a kept file replaces nothing", with_older(killed(3).and(stopped(3)), 3), "1 2 3 4"),
+        ("nothing goes while a file is damaged", with_older(both_journals(1), 1).damaged(2, 16100), "1 2 3 4"),
         ("files without a cluster stay after the last used one", killed(3).restarted().restarted(), "2 3 4 5"),
     ];
     check(cases, |mut files| {
