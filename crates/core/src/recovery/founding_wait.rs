@@ -28,6 +28,8 @@ const START_AWAITED_FOR: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(super) struct FoundingWait {
     since: Option<Instant>,
+    /// Since when only nodes that weren't part of the files' cluster have been missing.
+    outsiders_awaited_since: Option<Instant>,
     logged: Option<KeptEvent>,
 }
 
@@ -45,20 +47,24 @@ impl FoundingWait {
     pub(super) fn advance(&mut self, situation: &Situation<'_>, out: &mut Vec<Action>) {
         let now = situation.facts.now;
         let Some(bootstrap) = situation.facts.bootstrap() else {
-            self.since = None;
+            (self.since, self.outsiders_awaited_since) = (None, None);
             return;
         };
         out.push(situation.hold_founding());
         let waited = now.since(*self.since.get_or_insert(now));
         // Not waiting is safe even if the file is old and those nodes belong to a running cluster by now: the files
         // that are here are then no majority, so only an operator can found a cluster with them.
-        let unheard = situation.outsiders().intersection(bootstrap.silent(now));
-        if let Announcement::Blank { without } = bootstrap.announcement()
-            && bootstrap.electorate().is_none()
-            && waited >= OUTSIDERS_AWAITED_FOR
-            && !unheard.is_subset(without)
-        {
-            out.push(Action::FoundWithout(without.union(unheard)));
+        if let Announcement::Blank { without } = bootstrap.announcement() {
+            // The other nodes take this step for an operator's word. So it waits until they are all heard, and have told
+            // whether a promise is in force.
+            let unheard = bootstrap.silent(now).difference(without);
+            let lacks_only_outsiders = !unheard.is_empty() && unheard.is_subset(situation.outsiders());
+            self.outsiders_awaited_since = self.outsiders_awaited_since.or(Some(now)).filter(|_| lacks_only_outsiders);
+            if bootstrap.electorate().is_none()
+                && self.outsiders_awaited_since.is_some_and(|since| now.since(since) >= OUTSIDERS_AWAITED_FOR)
+            {
+                out.push(Action::FoundWithout(without.union(unheard)));
+            }
         }
         if waited >= WAIT_LOGGED_AFTER
             && situation.succession.rivals().is_empty()

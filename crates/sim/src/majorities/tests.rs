@@ -1,5 +1,6 @@
 //! The traps of a founding by a majority. Each story goes well, and goes wrong if its rule is broken.
 
+use jumpgate_core::control::Promise;
 use jumpgate_core::journal::Journal;
 use jumpgate_types::api::{Response, Role};
 use jumpgate_types::base::rule::Rule;
@@ -537,4 +538,27 @@ fn neither_a_run_nor_a_start_deletes_the_copies_from_before_a_founding_that_the_
 #[test]
 fn fills_that_send_one_record_at_a_time_may_outlast_the_operators_first_wait() {
     assert_eq!(Majorities::of(5).run(791).complaints, [""; 0]);
+}
+
+#[test]
+fn an_old_file_that_names_a_node_as_removed_forces_no_founding() {
+    let complaints = tell(&options(5), 0, &|operator| {
+        let ask = |operator: &mut Operator<'_>, action| {
+            operator.world.admin(leader(operator.world).expect("a leader"), action);
+            operator.work(6);
+        };
+        ask(operator, AdminAction::RemoveNode { node: node_name(Slot(2)) });
+        operator.disk(0).is_read_only = true;
+        operator.world.histories.has_full_disk = true;
+        start_if_ended(operator.world, Slot(2));
+        ask(operator, AdminAction::AddNode { node: node_name(Slot(2)) });
+        operator.kill(&[0, 1, 2, 3, 4]);
+        operator.start(&[0]);
+        operator.work(4);
+        operator.start(&[1, 3, 4]);
+        operator.expect_service(set(&[2]), false);
+        let state = leading(operator.world).and_then(|node| node.control().state()).expect("a leader");
+        assert!(state.promise().run < Promise::FORCED_LEAP, "the founding counts as forced");
+    });
+    assert_eq!(complaints, "");
 }
