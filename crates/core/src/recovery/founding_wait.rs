@@ -14,7 +14,6 @@ use super::message::SetAside;
 use super::peers::{ANNOUNCED_FOR, Announced, Peers};
 use super::retention::FileRetention;
 use super::succession::Succession;
-use crate::keep::Offer;
 
 /// How long a process waits to hear from configured nodes that weren't part of its files' cluster. If they run, they
 /// take part in the founding.
@@ -94,7 +93,7 @@ impl Situation<'_> {
 
     /// The configured slots that didn't belong to the cluster of this process's files.
     fn outsiders(&self) -> SlotSet {
-        self.files.offer().map_or(SlotSet::EMPTY, Offer::outside).intersection(self.facts.configured())
+        self.files.outsiders().intersection(self.facts.configured())
     }
 
     /// What the founding waits for, and the files that nodes have set aside. The first leader's reason, `of_leader`,

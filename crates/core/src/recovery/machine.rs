@@ -17,7 +17,7 @@ use super::action::{Action, Event};
 use super::degraded_reads::{ReaderWatch, Readers};
 use super::disks::{Confirmations, Doubts, JournalWatch, OwnDisk, SyncRounds, Whereabouts};
 use super::facts::{Facts, MemberFacts, Phase, ViewFacts};
-use super::founding::{Activity, Announcement, Hearing, Pedigree, Standings, WaitReason};
+use super::founding::{Activity, Announcement, Hearing, LoadedFiles, Pedigree, Standings, WaitReason};
 use super::founding_wait::{FoundingWait, Situation};
 use super::host_action::HostAction;
 use super::journal_event::JournalEvent;
@@ -459,9 +459,9 @@ impl Recovery {
         self.succession.loaded.as_ref()?.force
     }
 
-    /// Whether the process has found any data in its files, usable or not.
-    pub(crate) fn has_data(&self) -> bool {
-        self.start.files.has_data()
+    /// What an operator's `init --force` depends on.
+    pub(crate) fn loaded_files(&self) -> LoadedFiles {
+        LoadedFiles { has_data: self.start.files.has_data(), outsiders: self.start.files.outsiders() }
     }
 
     /// Whether the kept file waits to be deleted until enough nodes have its data.

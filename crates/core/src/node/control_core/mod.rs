@@ -58,7 +58,7 @@ use crate::control::{ControlState, FillingReport, Fullness, GossipView, HeldBack
 use crate::journal::{Holdings, LoadedCopy};
 use crate::placement::{KeyPlaces, PartitionSet, PlacementMap};
 use crate::raft::Raft;
-use crate::recovery::founding::{Announcement, Bootstrap, BootstrapOutput, found_without, is_placeholder};
+use crate::recovery::founding::{Announcement, Bootstrap, BootstrapOutput, LoadedFiles, found_without, is_placeholder};
 use crate::recovery::{HostAction, Message, Pulse, Recovery};
 
 /// The control core of one node.
@@ -244,8 +244,8 @@ impl ControlCore {
                 None => member.handle_admin(now, &self.options, ticket, request, &mut out),
             },
             Phase::Bootstrapping(bootstrap) => {
-                let has_file = self.recovery.has_data();
-                out.extend(self.founding.handle(now, &self.options, has_file, bootstrap, ticket, request));
+                let files = self.recovery.loaded_files();
+                out.extend(self.founding.handle(now, &self.options, files, bootstrap, ticket, request));
             }
             Phase::Ended => {
                 let result = Err(Error::NoQuorum("this node is shutting down".to_owned()));
@@ -921,14 +921,14 @@ impl FoundingRequests {
         &mut self,
         now: Instant,
         options: &Options,
-        has_file: bool,
+        files: LoadedFiles,
         bootstrap: &mut Bootstrap,
         ticket: u64,
         request: &AdminRequest,
     ) -> Option<ControlOutput> {
         let planned = match &request.action {
             AdminAction::InitForce { without } => slots_of(options, without)
-                .and_then(|missing| found_without(now, options, has_file, bootstrap, missing, request.dry_run)),
+                .and_then(|missing| found_without(now, options, files, bootstrap, missing, request.dry_run)),
             _ => Err(Error::NoQuorum("this process knows no cluster yet".to_owned())),
         };
         let result = match planned {

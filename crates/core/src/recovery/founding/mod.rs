@@ -52,7 +52,7 @@ pub(crate) use event::WaitReason;
 pub(crate) use first_leader::{Decision, FirstLeader, Founder, Founders};
 pub use links::Hearing;
 pub(super) use links::Links;
-pub(crate) use operator::{found_without, plan_loss, warn_of_left_out};
+pub(crate) use operator::{LoadedFiles, found_without, plan_loss, warn_of_left_out};
 pub use pedigree::{Claim, Pedigree};
 pub use standing::{Activity, Standing};
 pub(crate) use standing::{Promises, Standings};

@@ -16,15 +16,24 @@ use super::bootstrap::{Announcement, Bootstrap};
 use super::first_leader::{Consent, FirstLeader, Founders, recovery_of};
 use crate::recovery::journal_event::describe_cost;
 
+/// What a process without a cluster has loaded.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LoadedFiles {
+    /// Whether the files have any data, usable or not.
+    pub(crate) has_data: bool,
+    /// The slots that didn't belong to the files' cluster.
+    pub(crate) outsiders: SlotSet,
+}
+
 /// Lets `bootstrap` found a cluster without the slots `missing`, unless this is a `dry_run`. Returns the plan for the
-/// operator. `has_file` says whether this process has loaded data.
+/// operator.
 ///
 /// # Errors
 /// If `missing` is empty, names a node that answers, or lacks a node that is silent.
 pub(crate) fn found_without(
     now: Instant,
     options: &Options,
-    has_file: bool,
+    files: LoadedFiles,
     bootstrap: &mut Bootstrap,
     missing: SlotSet,
     dry_run: bool,
@@ -37,7 +46,7 @@ pub(crate) fn found_without(
         Announcement::Member { .. } => SlotSet::EMPTY,
     };
     // A node that was removed may still stand in cluster.toml.
-    let removed = bootstrap.electorate().map_or(SlotSet::EMPTY, |slots| silent.difference(slots));
+    let removed = bootstrap.electorate().map_or(silent.intersection(files.outsiders), |slots| silent.difference(slots));
     let left_out = left_out.union(removed);
     let unnamed = silent.difference(missing).difference(left_out);
     if missing.is_empty() {
@@ -52,7 +61,7 @@ pub(crate) fn found_without(
     }
     let founders = names(SlotSet::first(options.slots).difference(missing).difference(left_out));
     let missing = names(missing);
-    let mut steps = vec![match (has_file, options.keeps) {
+    let mut steps = vec![match (files.has_data, options.keeps) {
         (true, _) => format!("{founders} continue without {missing}, with the data that they have kept"),
         _ if options.journal_queue_bytes.is_some() => {
             format!("{founders} found a cluster without {missing}, with all that they have in memory and in journals")

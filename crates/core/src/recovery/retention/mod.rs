@@ -381,6 +381,11 @@ impl FileRetention {
         self.holdings().map(|holdings| &holdings.state.offer).or_else(|| self.kept.report.offer())
     }
 
+    /// The slots that didn't belong to the files' cluster.
+    pub(super) fn outsiders(&self) -> SlotSet {
+        self.offer().map_or(SlotSet::EMPTY, Offer::outside)
+    }
+
     /// The cluster and the ended process whose files are on offer for a founding.
     pub(super) fn on_offer(&self) -> Option<(ClusterId, NodeId)> {
         match self.loaded() {

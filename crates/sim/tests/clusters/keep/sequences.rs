@@ -428,27 +428,49 @@ fn four_of_five_nodes_end_if_no_copies_are_made() {
     });
 }
 
+const REMOVED: Slot = Slot(1);
+
+fn serves_without_removed_node(world: &World) -> bool {
+    let view = world.node(Slot(0)).map(|node| node.view());
+    view.is_some_and(|view| {
+        view.has_enough_copies() && !view.roster.slots.contains(REMOVED) && view.peer(REMOVED).is_none()
+    })
+}
+
+/// Four nodes that have stopped after n2 was removed.
+fn stopped_after_a_removal(seed: u64) -> World {
+    let mut world = running(4, seed);
+    let remove = AdminRequest { action: AdminAction::RemoveNode { node: "n2".to_owned() }, dry_run: false };
+    let leader = world.leader().expect("one leads");
+    world.request(leader, &remove, PATIENCE).expect("it answers").expect("it does it");
+    until(&mut world, "the node has left", serves_without_removed_node);
+    world.stop_all(Duration::ZERO);
+    world
+}
+
 #[test]
 fn a_removed_node_is_neither_awaited_nor_a_member_again() {
     check(Rule::RemovedNodesStayOutside, 0..2, |seed| {
-        let (mut world, removed) = (running(4, seed), Slot(1));
-        let is_outside = |world: &World| {
-            let view = world.node(Slot(0)).map(|node| node.view());
-            view.is_some_and(|view| {
-                view.has_enough_copies() && !view.roster.slots.contains(removed) && view.peer(removed).is_none()
-            })
-        };
-        let remove = AdminRequest { action: AdminAction::RemoveNode { node: "n2".to_owned() }, dry_run: false };
-        let leader = world.leader().expect("one leads");
-        world.request(leader, &remove, PATIENCE).expect("it answers").expect("it does it");
-        until(&mut world, "the node has left", is_outside);
-        world.stop_all(Duration::ZERO);
-        slots(&world).into_iter().filter(|slot| *slot != removed || seed == 1).for_each(|slot| world.start(slot));
-        until(&mut world, "the others go on alone", is_outside);
+        let mut world = stopped_after_a_removal(seed);
+        slots(&world).into_iter().filter(|slot| *slot != REMOVED || seed == 1).for_each(|slot| world.start(slot));
+        until(&mut world, "the others go on alone", serves_without_removed_node);
         assert_eq!(world.node(Slot(0)).and_then(|node| node.view().settings).map(|it| it.replicas), Some(2));
         world.read_markers(Slot(0));
         assert_eq!((world.complaints(), world.markers_owed()), (&[][..], MARKERS as usize));
     });
+}
+
+#[test]
+fn an_operator_names_the_absent_member_but_not_the_removed_node() {
+    let mut world = stopped_after_a_removal(0);
+    world.start(Slot(0));
+    world.run(ms(2000));
+    let refused = init(&mut world, Slot(0), &["n4"], true).expect_err("a member is absent and isn't named");
+    assert!(refused.to_string().starts_with("n3 doesn't answer either"), "{refused}");
+    world.start(Slot(2));
+    world.run(ms(2000));
+    init(&mut world, Slot(0), &["n4"], false).expect("only the removed node isn't named");
+    until(&mut world, "the two nodes found a cluster", is_founded);
 }
 
 #[test]
