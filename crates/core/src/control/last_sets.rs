@@ -159,11 +159,6 @@ impl LastSets {
         behind.map(|(slot, _)| *slot).collect()
     }
 
-    /// Whether the journal of `slot` is known to have recorded this cluster, or the node has none.
-    pub(crate) fn is_recorded_by(&self, slot: Slot) -> bool {
-        self.journals.get(&slot).is_some_and(|progress| *progress != JournalProgress::Behind)
-    }
-
     /// How far a copy of `partition` on the disk of `slot` must reach to be current.
     pub(crate) fn current_from(&self, partition: PartitionId, slot: Slot) -> Point {
         let set = self.of(partition);

@@ -360,7 +360,12 @@ impl Recovery {
         self.start.looks_at = facts.now + LOOK_EVERY;
         let Start { files, peers, wait, .. } = &mut self.start;
         wait.advance(&Situation { facts, files, peers, majority: &self.majority, succession: &self.succession }, out);
-        files.maybe_release(facts, &self.disk.report, out);
+        let may_be_forgotten = files.may_be_forgotten(&facts.view, self.journals.recorded_by(&facts.view));
+        if may_be_forgotten {
+            // The log would tell only after seconds. In a crash loop the files would pile up meanwhile.
+            self.journals.rounds.handle_waiter(Instant::ZERO);
+        }
+        files.maybe_release(facts, &self.disk.report, may_be_forgotten, out);
         self.maybe_start_over(facts, out);
     }
 

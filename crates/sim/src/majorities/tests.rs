@@ -540,6 +540,28 @@ fn fills_that_send_one_record_at_a_time_may_outlast_the_operators_first_wait() {
     assert_eq!(Majorities::of(5).run(791).complaints, [""; 0]);
 }
 
+/// Otherwise each process of a crash loop would leave another copy of the data behind.
+#[test]
+fn healthy_disks_delay_no_deletion_of_the_files_from_before_a_founding() {
+    let complaints = tell(&options(3), 0, &|operator| {
+        operator.kill(&[0, 1, 2]);
+        let files = |operator: &mut Operator<'_>, slot| operator.disk(slot).list().expect("the disk works").numbers;
+        let earlier = [0, 1, 2].map(|slot| files(operator, slot));
+        operator.start(&[0, 1, 2]);
+        let are_replaced = |world: &World| {
+            let mut reports = world.nodes.iter().map(|process| process.journal.journal.as_ref().map(Journal::report));
+            reports.all(|report| report.is_some_and(|report| report.has_replaced_inherited))
+        };
+        assert!(operator.work_until(SERVES_WITHIN, are_replaced));
+        operator.work_until(SECOND / 5, |_| false);
+        for (slot, earlier) in earlier.iter().enumerate() {
+            let left = files(operator, slot);
+            assert!(!left.iter().any(|file| earlier.contains(file)), "node {slot} had {earlier:?}, and has {left:?}");
+        }
+    });
+    assert_eq!(complaints, "");
+}
+
 #[test]
 fn an_old_file_that_names_a_node_as_removed_forces_no_founding() {
     let complaints = tell(&options(5), 0, &|operator| {

@@ -243,6 +243,11 @@ impl JournalWatch {
 
     // ---- what the disks have -----------------------------------------------------------------------------------
 
+    /// The other nodes that have answered a round. So each has recorded this cluster on its disk, or has no journal.
+    pub(super) fn recorded_by(&self, view: &ViewFacts<'_>) -> SlotSet {
+        view.others().filter(|node| self.rounds.answer_of(*node).is_some()).map(|node| node.slot).collect()
+    }
+
     /// Whether the node in `slot` has said that its last synced checkpoint is long ago.
     pub(super) fn is_disk_silent(&self, facts: &Facts<'_>, slot: Slot) -> bool {
         let Some(Answer { asked_at, disk: Some(disk), .. }) = self.answer_of(&facts.view, slot) else { return false };

@@ -14,7 +14,8 @@
 //! So a message that is lost or late only costs time.
 //!
 //! A node has one round under way, and the clients that come meanwhile share the next. A client that a round hasn't
-//! satisfied asks again. Without waiting clients nothing is sent.
+//! satisfied asks again. After a start, a node waits like a client before it deletes its earlier files. Otherwise
+//! nothing is sent.
 
 #[cfg(test)]
 mod tests;

@@ -221,16 +221,32 @@ impl FileRetention {
         }
     }
 
+    /// Whether a power cut could make a majority forget the cluster that has continued with the journal's files. That
+    /// cluster is known to be on the disks of `recorded_by`.
+    pub(super) fn may_be_forgotten(&self, view: &ViewFacts<'_>, recorded_by: SlotSet) -> bool {
+        // Below this level no node can be asked what its disk has recorded.
+        if !self.is_continued() || !view.level.has(Feature::SyncRounds) {
+            return false;
+        }
+        let may_forget = |voter: NodeId| voter.slot != view.me.slot && !recorded_by.contains(voter.slot);
+        self.holdings().is_some_and(|holdings| holdings.state.offer.members.is_quorum(may_forget))
+    }
+
     /// Deletes the files, or sets suspect ones aside, once their data is safe elsewhere.
-    pub(super) fn maybe_release(&mut self, facts: &Facts<'_>, disk: &DiskReport, out: &mut Vec<Action>) {
+    pub(super) fn maybe_release(
+        &mut self,
+        facts: &Facts<'_>,
+        disk: &DiskReport,
+        may_be_forgotten: bool,
+        out: &mut Vec<Action>,
+    ) {
         let Stage::Continued { since, .. } = self.stage else { return };
         let Some(member) = facts.member() else { return };
         let replacement = Replacement {
             informed: nodes_that_applied(since, member, &facts.view),
             has_snapshots: disk.has_replaced_inherited,
             // A journal in trouble may need the room of the files.
-            may_be_forgotten: disk.trouble.is_none()
-                && self.offer().is_some_and(|offer| may_be_forgotten(offer, member, &facts.view)),
+            may_be_forgotten: may_be_forgotten && disk.trouble.is_none(),
             needs_room: facts.is_about_to_keep && disk.trouble.is_some(),
         };
         self.release_if_replaced(&facts.view, &replacement, out);
@@ -322,15 +338,6 @@ fn is_copied(offer: &Offer, view: &ViewFacts<'_>, informed: SlotSet) -> bool {
     let is_evidence = offer.members.is_quorum(|voter| !informed.contains(voter.slot));
     let is_safe = |partition| view.record(partition).is_some_and(|record| view.has_enough_copies(record, informed));
     !is_evidence && partitions_in(offer).all(is_safe)
-}
-
-/// Whether the other nodes whose journals may know nothing of the present cluster are a majority of the voters in `offer`.
-fn may_be_forgotten(offer: &Offer, member: &MemberFacts<'_>, view: &ViewFacts<'_>) -> bool {
-    // Below this level, a node without a journal looks like one whose journal has yet to record the cluster.
-    let last_sets = member.state.last_sets().filter(|_| view.level.has(Feature::StandInsAwaitDisks));
-    last_sets.is_some_and(|last_sets| {
-        offer.members.is_quorum(|voter| voter.slot != view.me.slot && !last_sets.is_recorded_by(voter.slot))
-    })
 }
 
 /// The nodes that are up, and whose gossip says that they have applied the log entry at `index`.
