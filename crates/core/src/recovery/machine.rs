@@ -362,8 +362,7 @@ impl Recovery {
         wait.advance(&Situation { facts, files, peers, majority: &self.majority, succession: &self.succession }, out);
         let may_be_forgotten = files.may_be_forgotten(&facts.view, self.journals.recorded_by(&facts.view));
         if may_be_forgotten {
-            // The log would tell only after seconds. In a crash loop the files would pile up meanwhile.
-            self.journals.rounds.handle_waiter(Instant::ZERO);
+            self.journals.ask_for_records(facts);
         }
         files.maybe_release(facts, &self.disk.report, may_be_forgotten, out);
         self.maybe_start_over(facts, out);

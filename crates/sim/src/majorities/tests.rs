@@ -562,6 +562,46 @@ fn healthy_disks_delay_no_deletion_of_the_files_from_before_a_founding() {
     assert_eq!(complaints, "");
 }
 
+/// Checks that the cluster serves, and that its nodes soon stop asking each other for syncs.
+fn expect_no_rounds(operator: &mut Operator<'_>) {
+    operator.work(8);
+    assert!(leading(operator.world).is_some_and(|node| node.view().settings.is_some()));
+    // A round lasts for less than a step of `run_until`.
+    for _ in 0..6000 {
+        operator.world.run(Duration::from_micros(500));
+        let mut nodes = operator.world.running().into_iter().filter_map(|slot| operator.world.node(slot));
+        assert!(!nodes.any(|node| node.control().has_sync_round()), "the rounds don't end");
+    }
+}
+
+#[test]
+fn files_that_wait_for_absent_nodes_cause_no_rounds_of_syncs() {
+    let complaints = tell(&options(5), 0, &|operator| {
+        operator.kill(&[0, 1, 2, 3, 4]);
+        operator.start(&[0, 1]);
+        operator.work(1);
+        (operator.world.histories.is_blind, operator.world.histories.has_accepted_loss) = (true, true);
+        operator
+            .world
+            .admin(Slot(0), AdminAction::InitForce { without: set(&[2, 3, 4]).iter().map(node_name).collect() });
+        operator.work(3);
+        assert!(matches!(operator.world.accept_cost(), Some(Ok(_))));
+        expect_no_rounds(operator);
+    });
+    assert_eq!(complaints, "");
+}
+
+#[test]
+fn files_that_wait_for_hung_disks_cause_no_rounds_of_syncs() {
+    let complaints = tell(&options(3), 0, &|operator| {
+        operator.kill(&[0, 1, 2]);
+        operator.start(&[0, 1, 2]);
+        (1..3).for_each(|slot| operator.disk(slot).stalled_until = Instant::FAR);
+        expect_no_rounds(operator);
+    });
+    assert_eq!(complaints, "");
+}
+
 #[test]
 fn an_old_file_that_names_a_node_as_removed_forces_no_founding() {
     let complaints = tell(&options(5), 0, &|operator| {

@@ -248,6 +248,15 @@ impl JournalWatch {
         view.others().filter(|node| self.rounds.answer_of(*node).is_some()).map(|node| node.slot).collect()
     }
 
+    /// Asks for a round, if that can add a node to [`Self::recorded_by`]. The log would tell only after seconds, and in a
+    /// crash loop the files that wait for this would pile up meanwhile.
+    pub(super) fn ask_for_records(&mut self, facts: &Facts<'_>) {
+        let (recorded_by, behind) = (self.recorded_by(&facts.view), facts.journals_behind());
+        if facts.view.others().any(|node| !recorded_by.contains(node.slot) && !behind.contains(node.slot)) {
+            self.rounds.handle_waiter(Instant::ZERO);
+        }
+    }
+
     /// Whether the node in `slot` has said that its last synced checkpoint is long ago.
     pub(super) fn is_disk_silent(&self, facts: &Facts<'_>, slot: Slot) -> bool {
         let Some(Answer { asked_at, disk: Some(disk), .. }) = self.answer_of(&facts.view, slot) else { return false };
