@@ -44,8 +44,7 @@ impl World {
             recorded_holders: &|partition| {
                 let is_member = |other: &Node| other.view().cluster == node.view().cluster;
                 let members = self.nodes.iter().filter(|process| process.node.as_ref().is_some_and(is_member));
-                let recorded = members.filter_map(|process| process.journal.loaded_holders.get(partition.index()));
-                recorded.fold(SlotSet::EMPTY, |all, holders| all.union(*holders))
+                members.filter_map(|process| process.journal.loaded_holders.get(partition.index())).copied().collect()
             },
         };
         let unix_ms = self.unix_ms();

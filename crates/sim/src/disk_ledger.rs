@@ -68,8 +68,8 @@ pub(super) struct Machines<'a> {
     pub(super) sound: SlotSet,
     /// From where a process has loaded a copy that its journal lacks.
     pub(super) source: &'a dyn Fn(Slot, PartitionId) -> Option<Source>,
-    /// The slots that had a partition in sync, by the files of any process that is in the leader's cluster.
-    pub(super) recorded_holders: &'a dyn Fn(PartitionId) -> SlotSet,
+    /// For each process in the leader's cluster: the last cluster in its files, and the slots that had a partition in sync there.
+    pub(super) recorded_holders: &'a dyn Fn(PartitionId) -> Vec<(ClusterId, SlotSet)>,
 }
 
 /// How long a checkpoint has been awaited without a fault, and how much of that its scans may have taken.
@@ -264,7 +264,7 @@ impl DiskLedger {
     fn distrust_unrecorded_holders(&mut self, machines: &Machines<'_>) {
         for (partition, holders) in &mut self.partitions {
             if holders.served_in == Some(self.run) {
-                let recorded = (machines.recorded_holders)(*partition);
+                let recorded = known_holders(self.run.0, &(machines.recorded_holders)(*partition));
                 for (slot, copy) in &mut holders.copies {
                     copy.is_on_disk &= recorded.contains(*slot);
                 }
@@ -337,6 +337,14 @@ impl DiskLedger {
     }
 }
 
+/// The holders that a founding learns of from the `files` of its founders. If any file has recorded the cluster that has `ended`,
+/// files of earlier clusters don't count: a slot that they name may have left, and entered again with another copy.
+fn known_holders(ended: ClusterId, files: &[(ClusterId, SlotSet)]) -> SlotSet {
+    let is_recorded = files.iter().any(|(cluster, _)| *cluster == ended);
+    let counting = files.iter().filter(|(cluster, _)| *cluster == ended || !is_recorded);
+    counting.fold(SlotSet::EMPTY, |all, (_, holders)| all.union(*holders))
+}
+
 /// The journals that the log of `leader` names as behind, if those were `behind` at the entry `applied`.
 fn behind_after(leader: &Node, applied: LogIndex, mut behind: SlotSet) -> SlotSet {
     let Some(raft) = leader.control().raft() else { return behind };
@@ -355,4 +363,18 @@ fn behind_after(leader: &Node, applied: LogIndex, mut behind: SlotSet) -> SlotSe
         }
     }
     behind
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stories::set;
+
+    #[test]
+    fn a_file_of_an_earlier_cluster_names_holders_only_if_no_file_is_later() {
+        let (earlier, ended) = (ClusterId(1), ClusterId(2));
+        let old_file = (earlier, set(&[1, 3, 4]));
+        assert_eq!(known_holders(ended, &[old_file, (ended, set(&[3])), (ended, set(&[2, 3]))]), set(&[2, 3]));
+        assert_eq!(known_holders(ended, &[old_file]), set(&[1, 3, 4]));
+    }
 }

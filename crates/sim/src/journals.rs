@@ -8,7 +8,7 @@ use jumpgate_core::journal::{self, Holdings, Journal, JournalOptions, Survivor};
 use jumpgate_core::keep::{FileName, KeptError, Storage};
 use jumpgate_core::node::{Node, ShardCore};
 use jumpgate_core::replica::KeptCopy;
-use jumpgate_types::base::{Instant, PartitionId, Rng, Slot, SlotSet};
+use jumpgate_types::base::{ClusterId, Instant, PartitionId, Rng, Slot, SlotSet};
 
 use super::disk::Disk;
 use super::disk_ledger::Source;
@@ -49,8 +49,8 @@ pub(super) struct JournalHost {
     pub(super) survivor: Option<Survivor>,
     /// The copies that its process has loaded and its journal lacks, until the journal has synced them.
     pub(super) unwritten: BTreeMap<PartitionId, Source>,
-    /// For each partition, the slots that had it in sync by the files that the process has loaded.
-    pub(super) loaded_holders: Vec<SlotSet>,
+    /// For each partition, the last cluster in the files that the process has loaded, and the slots that had it in sync there.
+    pub(super) loaded_holders: Vec<(ClusterId, SlotSet)>,
     /// When its journal has last met a fault of the disk.
     troubled_at: Instant,
     /// Whether a start would find a damaged file, which casts doubt on all copies of the node.
@@ -130,8 +130,9 @@ impl World {
         let found = format!("{:?}, {:?}", loaded.files.folder.read, loaded.flaws);
         let is_damaged = loaded.flaws.iter().any(|(_, flaw)| flaw.hides_data());
         host.has_damaged_file = is_damaged;
-        let recorded = loaded.files.report.holdings.iter().flat_map(|found| &found.state.offer.holders);
-        host.loaded_holders = recorded.map(|holders| holders.in_sync).collect();
+        let offers = loaded.files.report.holdings.iter().map(|found| &found.state.offer);
+        host.loaded_holders =
+            offers.flat_map(|offer| offer.holders.iter().map(|holders| (offer.cluster, holders.in_sync))).collect();
         host.unwritten.clear();
         for (partition, copy) in
             (0..).map(PartitionId).zip(loaded.files.report.holdings.iter().flat_map(|found| &found.copies))
