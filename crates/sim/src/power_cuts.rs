@@ -527,9 +527,11 @@ impl<'a> Operator<'a> {
     }
 }
 
-/// The bytes that the running processes have sent to fill new copies.
+/// The bytes that the processes with a quorum have sent to fill new copies. A survivor without one keeps sending to dead
+/// processes, which is no progress.
 fn filled_bytes(world: &World) -> u64 {
-    world.running().into_iter().filter_map(|slot| world.node(slot)).map(|node| node.load().filling.sent_bytes).sum()
+    let with_quorum = |slot: Slot| world.node(slot).filter(|node| node.control().has_quorum(world.clock(slot)));
+    world.running().into_iter().filter_map(with_quorum).map(|node| node.load().filling.sent_bytes).sum()
 }
 
 fn has_lost(world: &World) -> bool {
@@ -970,6 +972,11 @@ mod tests {
             assert_eq!(operator.set_aside(), 0);
         });
         assert_eq!(complaints, [""; 0]);
+    }
+
+    #[test]
+    fn the_operator_waits_for_no_fill_of_a_survivor_without_a_quorum() {
+        assert_eq!(PowerCuts::of(4).run(4012).complaints, [""; 0]);
     }
 
     #[test]
