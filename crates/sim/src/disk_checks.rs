@@ -222,6 +222,58 @@ mod tests {
         assert!(complaints.contains("no operator was asked"), "{complaints}");
     }
 
+    /// The holders of the first partition die in turn. The last one is new, and is filling the node that died first, which
+    /// is returned.
+    fn lose_new_holder_in_a_fill(operator: &mut Operator<'_>, is_on_disk: bool) -> Slot {
+        let partition = PartitionId(0);
+        let holders = |world: &World| world.histories.disks.holders(partition);
+        operator.work(10);
+        let before = holders(operator.world);
+        let [first, second] = Vec::from_iter(before.iter())[..] else { panic!("{before:?} aren't two") };
+        let new = SlotSet::first(3).difference(before).iter().next().expect("there are three nodes");
+        if !is_on_disk {
+            operator.disk(new.index()).stalled_until = Instant::FAR;
+        }
+        operator.kill(&[first.0]);
+        assert!(operator.work_until(SERVES_WITHIN, |world| holders(world).contains(new)));
+        operator.work(1);
+        operator.start(&[first.0]);
+        let is_learner = |world: &World| {
+            let record = leading(world).and_then(|node| node.view().record(partition));
+            record.is_some_and(|record| record.learners.contains(first))
+        };
+        assert!(operator.world.run_until(SERVES_WITHIN, is_learner));
+        operator.kill(&[second.0]);
+        let is_half_filled = |world: &World| {
+            let copy = world.node(first).and_then(|node| replica(node, partition));
+            holders(world).len() == 1 && copy.is_some_and(|copy| !copy.table().is_empty() && !copy.holds_all())
+        };
+        assert!(operator.world.run_until(SERVES_WITHIN, is_half_filled));
+        operator.kill(&[new.0]);
+        first
+    }
+
+    #[test]
+    fn an_unfinished_fill_excuses_a_wait_only_at_a_survivor_and_without_a_holder_on_disk() {
+        let is_excused = |world: &World| world.histories.disks.is_only_in_unfinished_fill(PartitionId(0));
+        for (survives, is_on_disk) in [(true, false), (false, false), (true, true)] {
+            let complaints = tell(&WorldOptions { has_tiny_steps: true, ..two_copies(3) }, 0, &|operator| {
+                let filled = lose_new_holder_in_a_fill(operator, is_on_disk);
+                if !survives {
+                    operator.kill(&[filled.0]);
+                }
+                operator.start_all();
+                let may_wait = survives && !is_on_disk;
+                assert_eq!(operator.work_until(SERVES_WITHIN, is_excused), may_wait);
+                operator.world.histories.is_gentle = true;
+                operator.cure();
+                assert!(operator.world.unserved().is_empty() && !is_excused(operator.world));
+                assert_eq!(operator.world.counts.contains_key("recover"), may_wait);
+            });
+            assert_eq!(complaints, "", "survives: {survives}, on disk: {is_on_disk}");
+        }
+    }
+
     #[test]
     fn a_new_cluster_is_unrecorded_only_until_a_majority_has_synced_its_state() {
         let mut world = World::new(two_copies(3), 0);

@@ -51,6 +51,8 @@ struct Holders {
     has_ended_unwritten: bool,
     /// Whether its last primary was in a cluster that began empty, and whose state no majority has synced.
     is_unrecorded: bool,
+    /// Whether a survivor was in the middle of a fill when the partition lost its last primary.
+    has_unfinished_fill: bool,
 }
 
 /// What a process has loaded beside its journal.
@@ -154,6 +156,21 @@ impl DiskLedger {
         self.partitions.get(&partition).is_some_and(|holders| holders.is_unrecorded)
     }
 
+    /// Whether the newest writes to `partition` have outlasted its holders only in a survivor's unfinished fill.
+    pub(super) fn is_only_in_unfinished_fill(&self, partition: PartitionId) -> bool {
+        let has_unfinished_fill = self.partitions.get(&partition).is_some_and(|holders| holders.has_unfinished_fill);
+        has_unfinished_fill && self.on_disk(partition).is_empty()
+    }
+
+    /// Notes the unfinished fills among the copies that a survivor has `offered` for a founding.
+    pub(super) fn note_survivor(&mut self, offered: &Holdings) {
+        for (partition, provenance) in (0..).map(PartitionId).zip(&offered.evidence.provenances) {
+            if let Some(holders) = self.partitions.get_mut(&partition) {
+                holders.has_unfinished_fill |= provenance.had_newer_writes;
+            }
+        }
+    }
+
     /// Whether `partition`, which has just been restored, was only in memory before. It says so once.
     pub(super) fn take_unwritten_end(&mut self, partition: PartitionId) -> bool {
         self.partitions.get_mut(&partition).is_some_and(|holders| std::mem::take(&mut holders.has_ended_unwritten))
@@ -243,6 +260,7 @@ impl DiskLedger {
                 holders.is_unrecorded = self.recorded_by.is_some();
                 holders.unwritten = record.in_sync.iter().filter_map(|slot| (machines.source)(slot, partition)).max();
                 holders.has_outlasted_majority = outlasts_majority;
+                holders.has_unfinished_fill = false;
             }
             holders.copies.retain(|slot, _| record.in_sync.contains(*slot));
             for slot in record.in_sync.iter() {

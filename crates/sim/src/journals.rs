@@ -141,6 +141,11 @@ impl World {
                 host.unwritten.insert(partition, source);
             }
         }
+        if source == Source::Memory
+            && let Some(offered) = &loaded.files.report.holdings
+        {
+            self.histories.disks.note_survivor(offered);
+        }
         node.handle_files(now, loaded.files);
         (host.journal, host.due_at) = (Some(loaded.journal), None);
         if host.has_trouble() {

@@ -3,8 +3,8 @@
 //!
 //! In a *gentle* round the disks are healthy, and at most one node is away before the cut. Then the cluster must start
 //! by itself, lose at most two seconds, and set no file aside. It may ask the operator only about a partition that no disk can have yet:
-//! one that has just gone on from survivors' memory, or one of a new cluster whose state no majority has synced. The first may
-//! also lose more. `disk_checks` tells both from the synced bytes.
+//! one that has just gone on from survivors' memory, one of a new cluster whose state no majority has synced, or one whose new
+//! holder died while it filled a survivor. The first may also lose more. `disk_checks` tells them from the synced bytes.
 //!
 //! In the other rounds disks stall, fill up, are damaged and vanish. Then the cluster must serve, or say what it waits
 //! for.
@@ -476,7 +476,11 @@ impl<'a> Operator<'a> {
             if has_lost(self.world) && self.world.level().has(Feature::Revivals) {
                 let is_served = self.expect_current_copies_served(SlotSet::first(self.world.options.nodes));
                 let disks = &self.world.histories.disks;
-                let is_excused = |partition| disks.is_only_in_memory(partition) || disks.is_unrecorded(partition);
+                let is_excused = |partition| {
+                    disks.is_only_in_memory(partition)
+                        || disks.is_unrecorded(partition)
+                        || disks.is_only_in_unfinished_fill(partition)
+                };
                 let may_wait = self.world.unserved().into_iter().all(is_excused);
                 if !is_served && self.world.histories.is_gentle && !may_wait {
                     return self
