@@ -20,6 +20,12 @@ fn without_last_sets(nodes: usize) -> WorldOptions {
     WorldOptions { releases: vec![Level::FIFTH; nodes], ..options(nodes) }
 }
 
+/// Asks the leader to add or remove a node, and gives the copies time to move.
+fn change_members(operator: &mut Operator<'_>, action: AdminAction) {
+    operator.world.admin(leader(operator.world).expect("a node leads"), action);
+    operator.work(6);
+}
+
 #[test]
 fn a_minority_does_not_lead_on_while_the_majority_founds_a_cluster() {
     assert_needed(Rule::SilentNodesKeepVotes, "second cluster", &options(5), |operator| {
@@ -431,15 +437,11 @@ fn hanging_disks_delay_no_failover_and_no_restart_of_one_node() {
 #[test]
 fn a_dead_node_is_replaced_and_the_new_members_go_on_by_a_majority() {
     let complaints = tell(&options(4), 0, &|operator| {
-        let change = |operator: &mut Operator<'_>, action| {
-            operator.world.admin(leader(operator.world).expect("a node leads"), action);
-            operator.work(5);
-        };
-        change(operator, AdminAction::RemoveNode { node: "n4".to_owned() });
+        change_members(operator, AdminAction::RemoveNode { node: "n4".to_owned() });
         operator.kill(&[2]);
         operator.work(2);
-        change(operator, AdminAction::AddNode { node: "n4".to_owned() });
-        change(operator, AdminAction::RemoveNode { node: "n3".to_owned() });
+        change_members(operator, AdminAction::AddNode { node: "n4".to_owned() });
+        change_members(operator, AdminAction::RemoveNode { node: "n3".to_owned() });
         operator.cut_all_and_start_without(set(&[0, 2]));
         operator.expect_service(set(&[0, 2]), true);
     });
@@ -605,15 +607,11 @@ fn files_that_wait_for_hung_disks_cause_no_rounds_of_syncs() {
 #[test]
 fn an_old_file_that_names_a_node_as_removed_forces_no_founding() {
     let complaints = tell(&options(5), 0, &|operator| {
-        let ask = |operator: &mut Operator<'_>, action| {
-            operator.world.admin(leader(operator.world).expect("a leader"), action);
-            operator.work(6);
-        };
-        ask(operator, AdminAction::RemoveNode { node: node_name(Slot(2)) });
+        change_members(operator, AdminAction::RemoveNode { node: node_name(Slot(2)) });
         operator.disk(0).is_read_only = true;
         operator.world.histories.has_full_disk = true;
         start_if_ended(operator.world, Slot(2));
-        ask(operator, AdminAction::AddNode { node: node_name(Slot(2)) });
+        change_members(operator, AdminAction::AddNode { node: node_name(Slot(2)) });
         operator.kill(&[0, 1, 2, 3, 4]);
         operator.start(&[0]);
         operator.work(4);
