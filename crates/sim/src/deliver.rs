@@ -249,6 +249,7 @@ const fn is_numbered(message: &PulseMessage) -> bool {
         | PulseMessage::Room(_)
         | PulseMessage::Standing(_)
         | PulseMessage::Hearing(_)
+        | PulseMessage::Outsiders(_)
         | PulseMessage::Folder(_) => true,
         PulseMessage::Raft(_)
         | PulseMessage::Gossip(_)

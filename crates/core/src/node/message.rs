@@ -51,6 +51,9 @@ pub enum PulseMessage {
     Hearing(Hearing),
     /// Where the sender's data comes from. It comes with [`Self::Speaks`], unless both are nodes of one cluster.
     Claim(Box<Claim>),
+    /// The configured slots that the sender's files name as no members. It comes with [`Self::Speaks`], from a process
+    /// without a cluster.
+    Outsiders(SlotSet),
 }
 
 impl PulseMessage {
@@ -71,6 +74,7 @@ impl PulseMessage {
             Self::Standing(_) => Feature::Promises.level(),
             Self::Hearing(_) => Feature::HearingReports.level(),
             Self::Claim(_) => Feature::Succession.level(),
+            Self::Outsiders(_) => Feature::OutsiderReports.level(),
         }
     }
 }
@@ -312,6 +316,7 @@ impl From<Pulse> for PulseMessage {
             Pulse::Standing(standing) => Self::Standing(standing),
             Pulse::Hearing(hearing) => Self::Hearing(hearing),
             Pulse::Claim(claim) => Self::Claim(claim),
+            Pulse::Outsiders(slots) => Self::Outsiders(slots),
         }
     }
 }

@@ -253,6 +253,7 @@ impl Recovery {
             Pulse::Standing(standing) => self.majority.handle_standing(now, from, standing),
             Pulse::Hearing(hearing) => self.majority.links_mut().note(now, from.slot, hearing),
             Pulse::Claim(claim) => self.succession.handle_claim(now, from, *claim),
+            Pulse::Outsiders(slots) => self.start.peers.handle_outsiders(now, from, slots),
         }
     }
 
@@ -283,6 +284,10 @@ impl Recovery {
         let note = FolderNote { loaded: self.start.files.on_offer(), set_aside: self.set_aside };
         if level.has(Feature::KeptReports) && note != FolderNote::default() {
             pulses.push(Pulse::Folder(note));
+        }
+        let outsiders = self.start.files.outsiders().intersection(facts.configured());
+        if level.has(Feature::OutsiderReports) && facts.bootstrap().is_some() && !outsiders.is_empty() {
+            pulses.push(Pulse::Outsiders(outsiders));
         }
         let loaded = self.start.peers.loaded(facts.now, node.slot);
         let journal = loaded.filter(|(_, life)| *life == any_process(node.slot)).map(|(cluster, _)| cluster);
@@ -362,7 +367,7 @@ impl Recovery {
         wait.advance(&Situation { facts, files, peers, majority: &self.majority, succession: &self.succession }, out);
         let may_be_forgotten = files.may_be_forgotten(&facts.view, self.journals.recorded_by(&facts.view));
         if may_be_forgotten {
-            self.journals.ask_for_records(facts);
+            self.journals.ask_for_round(facts);
         }
         files.maybe_release(facts, &self.disk.report, may_be_forgotten, out);
         self.maybe_start_over(facts, out);
@@ -464,8 +469,9 @@ impl Recovery {
     }
 
     /// What an operator's `init --force` depends on.
-    pub(crate) fn loaded_files(&self) -> LoadedFiles {
-        LoadedFiles { has_data: self.start.files.has_data(), outsiders: self.start.files.outsiders() }
+    pub(crate) fn loaded_files(&self, now: Instant) -> LoadedFiles {
+        let Start { files, peers, .. } = &self.start;
+        LoadedFiles { has_data: files.has_data(), outsiders: files.outsiders().union(peers.outsiders(now)) }
     }
 
     /// Whether the kept file waits to be deleted until enough nodes have its data.

@@ -2,7 +2,7 @@
 //! the wire. The structs are encoded as they stand, so their fields never change.
 
 use bincode::{Decode, Encode};
-use jumpgate_types::base::{ClusterId, LogIndex, NodeId, Version};
+use jumpgate_types::base::{ClusterId, LogIndex, NodeId, SlotSet, Version};
 
 use super::founding::{Claim, Hearing, Standing};
 use crate::control::JournalProgress;
@@ -28,6 +28,7 @@ pub(crate) enum Pulse {
     Standing(Standing),
     Hearing(Hearing),
     Claim(Box<Claim>),
+    Outsiders(SlotSet),
 }
 
 /// A node's report to all others about its kept files.

@@ -13,11 +13,12 @@ pub(super) const ANNOUNCED_FOR: Duration = Duration::from_secs(1);
 /// Older notes are ignored. Members repeat theirs every two seconds.
 const NOTED_FOR: Duration = Duration::from_secs(5);
 
-/// The last announcement and the last folder note from each slot.
+/// The last announcement, folder note and list of outsiders from each slot.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     announced: BTreeMap<Slot, Announced>,
     notes: BTreeMap<Slot, (FolderNote, Instant)>,
+    outsiders: BTreeMap<Slot, (SlotSet, Instant)>,
 }
 
 /// The last announcement from a slot.
@@ -51,6 +52,16 @@ impl Peers {
 
     pub(super) fn handle_note(&mut self, now: Instant, from: NodeId, note: FolderNote) {
         self.notes.insert(from.slot, (note, now));
+    }
+
+    pub(super) fn handle_outsiders(&mut self, now: Instant, from: NodeId, slots: SlotSet) {
+        self.outsiders.insert(from.slot, (slots, now));
+    }
+
+    /// The slots that the files of some process without a cluster name as no members.
+    pub(super) fn outsiders(&self, now: Instant) -> SlotSet {
+        let recent = self.outsiders.values().filter(|(_, at)| now.since(*at) < NOTED_FOR);
+        recent.fold(SlotSet::EMPTY, |all, (slots, _)| all.union(*slots))
     }
 
     /// The recent announcements.

@@ -164,6 +164,8 @@ pub enum Feature {
     LargeMessages,
     /// Nodes ask each other about Redis clients, scripts and the values of `CONFIG SET`, so that they act as one server.
     OneServer,
+    /// Processes without a cluster tell each other which nodes their files name as no members.
+    OutsiderReports,
 }
 
 impl Feature {
@@ -239,6 +241,7 @@ impl Feature {
             Self::SyncQuestion
             | Self::PackedDeadlines
             | Self::Succession
+            | Self::OutsiderReports
             | Self::SyncRounds
             | Self::StandInsAwaitDisks
             | Self::PubSubInScripts

@@ -244,7 +244,7 @@ impl ControlCore {
                 None => member.handle_admin(now, &self.options, ticket, request, &mut out),
             },
             Phase::Bootstrapping(bootstrap) => {
-                let files = self.recovery.loaded_files();
+                let files = self.recovery.loaded_files(now);
                 out.extend(self.founding.handle(now, &self.options, files, bootstrap, ticket, request));
             }
             Phase::Ended => {
@@ -596,6 +596,7 @@ impl ControlCore {
             }
             PulseMessage::Hearing(hearing) => return self.recovery.handle_pulse(now, from, Pulse::Hearing(hearing)),
             PulseMessage::Claim(claim) => return self.recovery.handle_pulse(now, from, Pulse::Claim(claim)),
+            PulseMessage::Outsiders(slots) => return self.recovery.handle_pulse(now, from, Pulse::Outsiders(slots)),
             PulseMessage::Announce(announcement) if is_outside => {
                 self.with_recovery(now, |recovery, facts, out| {
                     recovery.handle_announcement(facts, from, announcement, out)

@@ -328,7 +328,8 @@ impl Member {
             | PulseMessage::Room(_)
             | PulseMessage::Standing(_)
             | PulseMessage::Hearing(_)
-            | PulseMessage::Claim(_) => {
+            | PulseMessage::Claim(_)
+            | PulseMessage::Outsiders(_) => {
                 return false;
             }
         }

@@ -250,7 +250,7 @@ impl JournalWatch {
 
     /// Asks for a round, if that can add a node to [`Self::recorded_by`]. The log would tell only after seconds, and in a
     /// crash loop the files that wait for this would pile up meanwhile.
-    pub(super) fn ask_for_records(&mut self, facts: &Facts<'_>) {
+    pub(super) fn ask_for_round(&mut self, facts: &Facts<'_>) {
         let (recorded_by, behind) = (self.recorded_by(&facts.view), facts.journals_behind());
         if facts.view.others().any(|node| !recorded_by.contains(node.slot) && !behind.contains(node.slot)) {
             self.rounds.handle_waiter(Instant::ZERO);

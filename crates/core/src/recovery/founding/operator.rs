@@ -21,7 +21,7 @@ use crate::recovery::journal_event::describe_cost;
 pub(crate) struct LoadedFiles {
     /// Whether the files have any data, usable or not.
     pub(crate) has_data: bool,
-    /// The slots that didn't belong to the files' cluster.
+    /// The slots that these files, or those of another process, name as no members.
     pub(crate) outsiders: SlotSet,
 }
 

@@ -474,6 +474,18 @@ fn an_operator_names_the_absent_member_but_not_the_removed_node() {
 }
 
 #[test]
+fn a_node_without_files_learns_from_the_others_which_node_was_removed() {
+    let mut world = stopped_after_a_removal(0);
+    world.kept_file(Slot(0)).bytes = None;
+    world.start(Slot(0));
+    world.start(Slot(2));
+    world.run(ms(10_000));
+    init(&mut world, Slot(0), &["n4"], true).expect("only the removed node isn't named");
+    let refused = init(&mut world, Slot(0), &["n2"], true).expect_err("a member is absent and isn't named");
+    assert!(refused.to_string().starts_with("n4 doesn't answer either"), "{refused}");
+}
+
+#[test]
 fn a_stop_and_start_leaves_an_upgrade_unfinished() {
     stop_and_start_during_an_upgrade(Level::SECOND, FORMAT);
     stop_and_start_during_an_upgrade(Level::THIRD, FORMAT_WITH_LEVEL);
