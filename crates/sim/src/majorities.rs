@@ -20,7 +20,7 @@ use jumpgate_core::node::Node;
 use jumpgate_types::api::AdminAction;
 use jumpgate_types::base::{Instant, PartitionId, Rng, Slot, SlotSet};
 
-use super::power_cuts::{ANSWERS_WITHIN, Operator, is_on_all_disks};
+use super::power_cuts::Operator;
 use super::requests::node_name;
 use super::restarts::start_if_ended;
 use super::scenario::{Outcome, outcome_of, why_not_whole};
@@ -108,9 +108,7 @@ impl Operator<'_> {
 
     /// Works until all copies and the promise are on all disks. Returns whether the run can go on.
     pub(super) fn await_promises(&mut self) -> bool {
-        if !self.work_until(ANSWERS_WITHIN, |world| is_on_all_disks(world) && have_all_promised(world))
-            && !self.world.is_broken()
-        {
+        if !self.await_disks(have_all_promised) && !self.world.is_broken() {
             let reports: Vec<_> = self
                 .world
                 .nodes

@@ -120,7 +120,7 @@ impl<'a> Operator<'a> {
         if self.world.is_broken() {
             return;
         }
-        if !self.await_disks() && !self.world.is_broken() {
+        if !self.await_disks(|_| true) && !self.world.is_broken() {
             return self.world.complain("journal: the disks are healthy, and don't catch up".to_owned());
         }
         let is_gentle = self.rng.below(2) == 0;
@@ -157,36 +157,42 @@ impl<'a> Operator<'a> {
         }
     }
 
-    /// Writes until all disks have caught up, and each has a single file. Returns whether that has happened.
-    fn await_disks(&mut self) -> bool {
+    /// Writes until all disks have caught up, each has had a single file, and `condition` holds. Returns whether that has
+    /// happened.
+    pub(super) fn await_disks(&mut self, condition: impl Fn(&World) -> bool) -> bool {
         let oldest_files = |world: &World| -> Vec<Option<u64>> {
             world.nodes.iter().map(|it| it.journal.disk.list().ok()?.numbers.into_iter().min()).collect()
         };
-        let before = oldest_files(self.world);
-        if self.work_until(ANSWERS_WITHIN, is_on_all_disks) {
+        let (before, tidy) = (oldest_files(self.world), TidyNodes::default());
+        let is_done = |world: &World| {
+            tidy.note(world);
+            is_on_all_disks(world) && condition(world)
+        };
+        if self.work_until(ANSWERS_WITHIN, is_done) {
             return true;
         }
-        // With slow scans one rewrite may follow the other while clients write, so the nodes never have single files at
-        // the same instant. The journals must then keep up, finish their rewrites, and come to rest with the clients.
         // The wait may have ended while an entry of the control log was on its way to the other nodes.
-        self.world.nodes.iter().all(|it| it.journal.scans_slowly)
-            && self.world.run_until(Duration::from_millis(5), journals_keep_up)
-            && oldest_files(self.world).into_iter().zip(before).all(|(now, before)| now > before)
-            && self.await_rest()
+        if !condition(self.world) || !self.world.run_until(Duration::from_millis(5), journals_keep_up) {
+            return false;
+        }
+        if !self.world.nodes.iter().all(|it| it.journal.scans_slowly) {
+            // Among many nodes, some journal may be in a rewrite at every instant.
+            return tidy.has_seen_all(self.world);
+        }
+        // With slow scans one rewrite may follow the other while clients write. The journals must then finish their
+        // rewrites, and come to rest with the clients.
+        oldest_files(self.world).into_iter().zip(before).all(|(now, before)| now > before) && self.await_rest()
     }
 
     /// Waits without clients until each journal has had a single file. Checkpoints alone call for a rewrite of the simulator's
     /// small files, so with slow scans some node may always be in one.
     fn await_rest(&mut self) -> bool {
-        let rested = Cell::new(SlotSet::EMPTY);
+        let tidy = TidyNodes::default();
         let all_rest = self.world.run_until(ANSWERS_WITHIN, |world| {
-            let tidy = SlotSet::first(world.nodes.len()).iter().filter(|slot| is_tidy(&world.nodes[slot.index()]));
-            rested.set(rested.get().union(tidy.collect()));
+            tidy.note(world);
             is_on_all_disks(world)
         });
-        all_rest
-            || rested.get().len() == self.world.nodes.len()
-                && self.world.run_until(Duration::from_millis(5), journals_keep_up)
+        all_rest || tidy.has_seen_all(self.world) && self.world.run_until(Duration::from_millis(5), journals_keep_up)
     }
 
     /// The last entry that each node has applied.
@@ -548,6 +554,21 @@ fn has_lost(world: &World) -> bool {
 /// Whether the cluster serves, each copy is on its disk, and no node has files from before its start.
 pub(super) fn is_on_all_disks(world: &World) -> bool {
     journals_keep_up(world) && world.nodes.iter().all(is_tidy)
+}
+
+/// The nodes that have been [tidy](is_tidy) at some instant of a wait.
+#[derive(Default)]
+struct TidyNodes(Cell<SlotSet>);
+
+impl TidyNodes {
+    fn note(&self, world: &World) {
+        let tidy = SlotSet::first(world.nodes.len()).iter().filter(|slot| is_tidy(&world.nodes[slot.index()]));
+        self.0.set(self.0.get().union(tidy.collect()));
+    }
+
+    fn has_seen_all(&self, world: &World) -> bool {
+        self.0.get().len() == world.nodes.len()
+    }
 }
 
 /// Whether the node has a single file, and its journal has no trouble.
@@ -974,6 +995,17 @@ mod tests {
             operator.start_all();
             assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
             assert_eq!(operator.set_aside(), 0);
+        });
+        assert_eq!(complaints, [""; 0]);
+    }
+
+    #[test]
+    fn the_wait_for_the_disks_fails_if_one_node_never_has_a_single_file() {
+        let complaints = tell(3, 0, |operator| {
+            operator.world.nodes.iter_mut().for_each(|it| it.journal.scans_slowly = false);
+            assert!(operator.await_disks(|_| true));
+            operator.world.kept_file(Slot(1)).bytes = Some(Vec::new());
+            assert!(!operator.await_disks(|_| true));
         });
         assert_eq!(complaints, [""; 0]);
     }

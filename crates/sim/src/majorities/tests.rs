@@ -9,6 +9,7 @@ use jumpgate_types::redis::Reply;
 
 use super::*;
 use crate::disk::Disk;
+use crate::power_cuts::{ANSWERS_WITHIN, is_on_all_disks};
 use crate::stories::{SECOND, assert_needed, set, tell};
 
 fn options(nodes: usize) -> WorldOptions {
