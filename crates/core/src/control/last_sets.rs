@@ -118,8 +118,14 @@ impl LastSet {
 
     /// Whether a copy that ends at `last` has effects that the partition has gone on without.
     pub(crate) fn has_dropped(&self, last: Point) -> bool {
-        // Epoch 0 stands for a copy that was taken, and has no later effect.
-        last.index > 0 && self.dropped.iter().any(|(after, before)| *after < last && last < *before)
+        self.dropped.iter().any(|&(after, before)| {
+            if last.index > 0 {
+                return after < last && last < before;
+            }
+            // Epoch 0 stands for a copy that was taken, and has no later effect. It keeps its sequence number, which shows
+            // whether a later cluster has gone back to a shorter copy of an earlier one.
+            after.founding < last.founding && last.founding < before.founding && after.seq < last.seq
+        })
     }
 
     fn holder(&self, slot: Slot) -> Option<&Holder> {
@@ -248,5 +254,27 @@ impl LastSets {
 
     fn set_mut(&mut self, partition: PartitionId) -> &mut LastSet {
         &mut Arc::make_mut(&mut self.sets)[partition.index()]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::base::Epoch;
+
+    use super::*;
+
+    fn effect(founding: u32, epoch: u64, seq: u64) -> Point {
+        Point::of_effect(founding, Position::new(Epoch(epoch), Seq(seq)))
+    }
+
+    #[test]
+    fn a_taken_copy_is_dropped_if_a_later_cluster_goes_back_to_a_shorter_one() {
+        let resumed = |now: Point| LastSet { dropped: vec![(effect(1, 54, 227), now)], ..LastSet::default() };
+        let by_later_cluster = resumed(Point::of_entry(3, LogIndex::ZERO));
+        assert!(by_later_cluster.has_dropped(effect(2, 0, 229)));
+        assert!(!by_later_cluster.has_dropped(effect(2, 0, 227)), "it is the copy that continues");
+        assert!(!by_later_cluster.has_dropped(effect(1, 0, 200)), "it is from before that copy");
+        let by_revival = resumed(Point::of_entry(2, LogIndex(9)));
+        assert!(!by_revival.has_dropped(effect(2, 0, 1 << 30)), "the numbers of a revived copy leap");
     }
 }
