@@ -335,6 +335,17 @@ mod tests {
     }
 
     #[test]
+    fn arrays_that_are_nested_through_strings_do_not_overflow_the_stack() {
+        // serde_json reads the string under this key as JSON. Its limit on nesting must count across those strings.
+        let wrap = |inner: String, _| {
+            let escaped = inner.replace('\\', r"\u005c").replace('"', r"\u0022");
+            format!(r#"{{"$serde_json::private::RawValue":"{}{escaped}{}"}}"#, "[".repeat(100), "]".repeat(100))
+        };
+        let op = (0..300).fold("0".to_owned(), wrap);
+        assert!(read(format!(r#"{{"ops":[{op}]}}"#).as_bytes()).is_err());
+    }
+
+    #[test]
     fn a_wrong_field_refuses_its_operation_and_no_other() {
         let body = br#"{"ops":[{"op":"get","key":"a"},{"op":"put","key":"b","value":"","ttl_ms":-1},{"op":"get"},
             {"op":"put","key":"c","value":"","ttl_ms":6e4}]}"#;
