@@ -297,13 +297,15 @@ fn read_more(source: &mut impl Read, bytes: &mut Vec<u8>, count: usize) -> io::R
 /// `offset` had been synced, and otherwise a torn end.
 fn flaw_at(offset: u64, mut window: Vec<u8>, mut source: impl Read) -> Flaw {
     let mut begins_at = offset;
+    // No sync ends inside the file's header. Such small numbers are common in entries, which could pass for a block.
+    let synced_min = (offset + 1).max(FILE_HEADER_BYTES as u64);
     loop {
         let has_more = match read_more(&mut source, &mut window, BLOCK_BYTES) {
             Ok(has_more) => has_more,
             Err(error) => return error.into(),
         };
         let proves = |(at, header): (u64, &[u8])| {
-            number_at(header, 0) == at && (offset + 1..=at).contains(&number_at(header, 8))
+            number_at(header, 0) == at && (synced_min..=at).contains(&number_at(header, 8))
         };
         if (begins_at..).zip(window.windows(16)).any(proves) {
             return Flaw::Damaged(offset);
@@ -357,6 +359,16 @@ mod tests {
                 "{length}: {flaw:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_lost_header_is_damage_only_if_a_block_says_that_all_of_it_was_synced() {
+        let flaw_with = |synced: u64| {
+            let block = [64u64.to_le_bytes(), synced.to_le_bytes()].concat();
+            entries(&[vec![0; 64], block].concat()).1
+        };
+        assert!(matches!(flaw_with(FILE_HEADER_BYTES as u64 - 1), Some(Flaw::Torn(0))));
+        assert!(matches!(flaw_with(FILE_HEADER_BYTES as u64), Some(Flaw::Damaged(0))));
     }
 
     #[test]
