@@ -146,7 +146,9 @@ class Course:
             self.trial.hold(1)
 
     def restart(self) -> None:
-        """Kills all nodes once their journals have everything."""
+        """Kills all nodes once they have their copies, and their journals have everything."""
+        # A killed node is ready before it has its copies again. Its journal would have nothing to load.
+        self.wait_for_copies("before the restart")
         # A worker's last job is confirmed some seconds after its pop. Until then a restart puts it back, also into a
         # flushed node.
         self.trial.wait_until(lambda: not self.cluster.holds_jobs(), "the last jobs to be confirmed")
@@ -157,9 +159,12 @@ class Course:
         cluster.restart(list(cluster.nodes), cluster.program)
         for node in cluster.nodes:
             cluster.wait(node, "/readyz")
-        self.trial.wait_until(
-            lambda: not cluster.reduced(), "all copies after the restart", cluster.reduced, COPY_SECONDS
-        )
+        self.wait_for_copies("after the restart")
+
+    def wait_for_copies(self, when: str) -> None:
+        """Waits until each partition has all its copies, and each node its own share of them."""
+        cluster = self.cluster
+        self.trial.wait_until(lambda: not cluster.reduced(), f"all copies {when}", cluster.reduced, COPY_SECONDS)
         cluster.wait_for_copies()
 
     def check_proofs(self) -> None:
