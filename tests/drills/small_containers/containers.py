@@ -121,6 +121,11 @@ class Containers(Cluster):
         """How many partitions lack a copy."""
         return self.wait_for_json("/v1/cluster")["partitions"]["reduced"]
 
+    def copied_bytes(self) -> int:
+        """How much the unfinished copies have received."""
+        healing = self.wait_for_json("/v1/cluster").get("healing")
+        return int(healing["done_bytes"]) if healing else 0
+
     def declared_down(self) -> dict[int, int]:
         """How often each node has seen one declared down."""
         pattern = re.compile(rb"(?m)^jumpgate_nodes_down_total (\d+)")

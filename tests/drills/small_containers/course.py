@@ -41,7 +41,7 @@ LOADS["reversed"] = [[IdleConnections], CLIENTS, DATA]
 RESTARTED = {load.name for load in [*DATA, *FRAGMENTING]}
 # `[cluster] replace_after`. With more than two copies, the survivors take those of a dead node only then.
 REPLACE_SECONDS = 10
-# A busy machine fills one copy of a full database within this time.
+# Copies that make no progress for so many seconds are stuck.
 COPY_SECONDS = 60
 # The tables of a flushed node still take a little.
 EMPTY_BYTES = 4 * MIB
@@ -163,8 +163,15 @@ class Course:
 
     def wait_for_copies(self, when: str) -> None:
         """Waits until each partition has all its copies, and each node its own share of them."""
-        cluster = self.cluster
-        self.trial.wait_until(lambda: not cluster.reduced(), f"all copies {when}", cluster.reduced, COPY_SECONDS)
+        cluster, copied_max = self.cluster, 0
+
+        def progress() -> tuple[int, int]:
+            # Only the peak counts, because a copy that is dropped and begun again makes no progress.
+            nonlocal copied_max
+            copied_max = max(copied_max, cluster.copied_bytes())
+            return cluster.reduced(), copied_max
+
+        self.trial.wait_until(lambda: not cluster.reduced(), f"all copies {when}", progress, COPY_SECONDS)
         cluster.wait_for_copies()
 
     def check_proofs(self) -> None:
