@@ -13,7 +13,7 @@ callers.
 
 With --check the run fails if a load takes over 8 % more than benches/counts.txt says. That file is for one version of
 rustc. With another version nothing is compared, and the exit code is 3. Needs valgrind, and redis-server unless
---check, --stages or --update is given.
+--check, --stages or --update is given. Run it while nothing else works: beside builds, counts rise by up to a quarter.
 """
 
 import collections
@@ -220,7 +220,7 @@ def run(options: Namespace) -> None:
 
 
 def least_count(store: Store, load: Load, known: int) -> int:
-    """Other work on the machine makes batches smaller, and counts up to 5 % higher.
+    """Other work on the machine makes batches smaller, and counts higher.
 
     So a count that is too high is taken again.
     """
