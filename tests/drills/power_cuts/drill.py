@@ -176,6 +176,9 @@ class Drill:
                     insist(self.nodes, MAIN, rewrite, node)
                 # While the copies are written, or around the deletion of the old file.
                 time.sleep(random.uniform(0, random.choice((0.15, 1.3))))
+            if absentee:
+                # On a busy machine a node may have been declared down. Its partitions would wait for their last holder.
+                self.nodes.wait_until_all_full()
             if survivor:
                 self.nodes.crash(absentee)
                 self.nodes.wait_until_copied()
