@@ -268,7 +268,7 @@ mod tests {
 
     /// The features of each released level. A release adds a row, and no row ever changes.
     #[rustfmt::skip]
-    const RELEASED: [(u8, &[Feature]); 5] = [
+    const RELEASED: [(u8, &[Feature]); 6] = [
         (2, &[
             Upgrades, KeptFiles, OrderedStop, ConfirmedRecovery, Reserves, HashSlots, ForwardTimestamps, AtomicChanges,
             Batches, StoredHeaders, EvictionEvents,
@@ -288,6 +288,10 @@ mod tests {
         (6, &[
             LastSets, Revivals, HearingReports, ReadsBeforeFounding, Layouts, NodeQuestions, ConfigSetMemory,
             Redis8Options, PipelinedTransactions, OrderedChannels, StagedMerges, ExactDataSize,
+        ]),
+        (7, &[
+            SyncQuestion, PackedDeadlines, Succession, OutsiderReports, SyncRounds, StandInsAwaitDisks, PubSubInScripts,
+            LargeMessages, KeyLockingFlag, OneServer,
         ]),
     ];
 

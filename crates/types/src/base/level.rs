@@ -28,8 +28,10 @@ impl Level {
     pub const SIXTH: Self = Self(6);
     /// The level of release 0.7.0.
     pub const SEVENTH: Self = Self(7);
+    /// The level of release 0.8.0.
+    pub const EIGHTH: Self = Self(8);
     /// The highest level that this program knows.
-    pub const NEWEST: Self = Self::SEVENTH;
+    pub const NEWEST: Self = Self::EIGHTH;
 
     /// What this level adds, for users.
     #[must_use]
@@ -80,6 +82,7 @@ impl Level {
                 "`jumpgate status` names the nodes that lack the others' `sync = \"always\"`",
                 "scripts may have the flag `allow-key-locking`, as those of Upstash's rate limiters do",
             ],
+            Self::EIGHTH => &["every node follows the rules of 0.8.0, because earlier releases can no longer join"],
             _ => &[],
         }
     }
@@ -126,6 +129,8 @@ impl Release {
     pub const FIFTH: Self = Self { major: 0, minor: 5, patch: 0 };
     /// The release that brought level 6.
     pub const SIXTH: Self = Self { major: 0, minor: 6, patch: 0 };
+    /// The release that brought level 7.
+    pub const SEVENTH: Self = Self { major: 0, minor: 7, patch: 0 };
     /// The release of this program.
     pub const THIS: Self = Self {
         major: number(env!("CARGO_PKG_VERSION_MAJOR")),
@@ -174,6 +179,7 @@ impl SupportedLevels {
             Level::FOURTH => Release::FOURTH,
             Level::FIFTH => Release::FIFTH,
             Level::SIXTH => Release::SIXTH,
+            Level::SEVENTH => Release::SEVENTH,
             _ => Release::THIS,
         };
         Self { newest, release, cluster }
@@ -198,6 +204,7 @@ mod tests {
                 Release::FOURTH,
                 Release::FIFTH,
                 Release::SIXTH,
+                Release::SEVENTH,
                 Release::THIS
             ]
             .is_sorted_by(|a, b| a < b)
