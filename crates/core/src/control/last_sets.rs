@@ -11,10 +11,23 @@ use std::sync::Arc;
 
 use bincode::{Decode, Encode};
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
-use jumpgate_types::base::{LogIndex, PartitionId, Position, Seq, Slot, SlotSet, limits};
+use jumpgate_types::base::{Epoch, LogIndex, PartitionId, Position, Seq, Slot, SlotSet, limits};
 
 /// A partition remembers so many dropped tails. Earlier ones are joined, which only sets more files aside.
 const DROPPED_MAX: usize = 3;
+
+/// The most effects that a partition orders for each entry of the control log. The log grows by several entries a
+/// second in any case.
+const EFFECTS_PER_ENTRY_MAX: u64 = 1 << 20;
+
+/// Half of the highest sequence number that peers accept.
+const FIRST_AFTER_LOSS_MAX: u64 = 1 << 61;
+
+/// The sequence number after which a lost partition starts over in `epoch`. It is higher than all earlier numbers,
+/// because viewers of the feed would skip effects with lower numbers as already seen.
+pub(crate) fn first_after_loss(epoch: Epoch) -> Seq {
+    Seq(epoch.0.saturating_mul(EFFECTS_PER_ENTRY_MAX).min(FIRST_AFTER_LOSS_MAX))
+}
 
 /// A point in the history of a cluster and its ancestors. An epoch is a log index, so log entries and writes have one order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -116,15 +129,19 @@ impl LastSet {
         !self.holders.is_empty() && self.holders.iter().all(|holder| holder.current_from == holder.entered)
     }
 
-    /// Whether a copy that ends at `last` has effects that the partition has gone on without.
+    /// Whether a copy that ends at `last` has effects that the partition has gone on without: it has more than the copy that the
+    /// partition resumed from, and is from before that moment.
     pub(crate) fn has_dropped(&self, last: Point) -> bool {
         self.dropped.iter().any(|&(after, before)| {
-            if last.index > 0 {
-                return after < last && last < before;
+            let mut has_more = after < last;
+            let mut resumed = before;
+            // A copy that a founding or a revival took has epoch 0 until its next effect. So its sequence number places it.
+            if last.index == 0 {
+                has_more = after.founding <= last.founding && after.seq < last.seq;
+                let seq = Seq(after.seq.0.saturating_add(first_after_loss(Epoch(before.index)).0));
+                resumed = Point { founding: before.founding, index: 0, seq };
             }
-            // Epoch 0 stands for a copy that was taken, and has no later effect. It keeps its sequence number, which shows
-            // whether a later cluster has gone back to a shorter copy of an earlier one.
-            after.founding < last.founding && last.founding < before.founding && after.seq < last.seq
+            has_more && last < resumed
         })
     }
 
@@ -259,8 +276,6 @@ impl LastSets {
 
 #[cfg(test)]
 mod tests {
-    use jumpgate_types::base::Epoch;
-
     use super::*;
 
     fn effect(founding: u32, epoch: u64, seq: u64) -> Point {
@@ -268,13 +283,15 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_copy_is_dropped_if_a_later_cluster_goes_back_to_a_shorter_one() {
+    fn a_taken_copy_is_dropped_if_a_later_cluster_or_a_revival_goes_back_to_a_shorter_one() {
         let resumed = |now: Point| LastSet { dropped: vec![(effect(1, 54, 227), now)], ..LastSet::default() };
         let by_later_cluster = resumed(Point::of_entry(3, LogIndex::ZERO));
         assert!(by_later_cluster.has_dropped(effect(2, 0, 229)));
         assert!(!by_later_cluster.has_dropped(effect(2, 0, 227)), "it is the copy that continues");
         assert!(!by_later_cluster.has_dropped(effect(1, 0, 200)), "it is from before that copy");
         let by_revival = resumed(Point::of_entry(2, LogIndex(9)));
-        assert!(!by_revival.has_dropped(effect(2, 0, 1 << 30)), "the numbers of a revived copy leap");
+        assert!(by_revival.has_dropped(effect(2, 0, 229)), "the founding had taken a longer copy");
+        assert!(!by_revival.has_dropped(effect(2, 0, 227 + first_after_loss(Epoch(9)).0)), "it is the revived copy");
+        assert!(!by_revival.has_dropped(effect(2, 0, 1 << 30)), "a later revival has taken it");
     }
 }

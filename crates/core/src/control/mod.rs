@@ -32,6 +32,7 @@ pub use gossip::{
     FillingReport, Fullness, FullnessReport, GOSSIP_BYTES_MAX, GOSSIP_EVERY, GossipEntry, GossipView, HeldBackReport,
     NodeKind, PeerReport,
 };
+pub(crate) use last_sets::first_after_loss;
 pub use last_sets::{JournalProgress, LastSets, Point, TakenCopy};
 pub use lease::{LeaseGrant, LeaseGranter, LeaseHolder, LeaseRequest};
 pub use promise::{Electorate, Promise};

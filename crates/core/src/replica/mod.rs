@@ -145,21 +145,12 @@ use thiserror::Error;
 use verify::Verifying;
 pub use verify::{Damage, Fault};
 
+use crate::control::first_after_loss;
 use crate::store::{Garbage, Table};
 
 /// Sequence numbers, versions and filling numbers from peers must be lower. Otherwise counting on from them could
 /// overflow.
 const COUNTER_SANE_MAX: u64 = 1 << 62;
-
-/// The most effects that a partition orders for each entry of the control log. The log grows by several entries a
-/// second in any case.
-const EFFECTS_PER_ENTRY_MAX: u64 = 1 << 20;
-
-/// The sequence number after which a lost partition starts over in `epoch`. It is higher than all earlier numbers,
-/// because viewers of the feed would skip effects with lower numbers as already seen.
-fn first_after_loss(epoch: Epoch) -> Seq {
-    Seq(epoch.0.min(COUNTER_SANE_MAX / EFFECTS_PER_ENTRY_MAX / 2) * EFFECTS_PER_ENTRY_MAX)
-}
 
 /// What a replica asks its shard to do, or reports to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
