@@ -163,36 +163,27 @@ impl<'a> Operator<'a> {
         let oldest_files = |world: &World| -> Vec<Option<u64>> {
             world.nodes.iter().map(|it| it.journal.disk.list().ok()?.numbers.into_iter().min()).collect()
         };
-        let (before, tidy) = (oldest_files(self.world), TidyNodes::default());
-        let is_done = |world: &World| {
-            tidy.note(world);
-            is_on_all_disks(world) && condition(world)
-        };
-        if self.work_until(ANSWERS_WITHIN, is_done) {
+        let before = oldest_files(self.world);
+        let mut tidy = TidyNodes::default();
+        if self.work_until(ANSWERS_WITHIN, |world| tidy.note(world) && journals_keep_up(world) && condition(world)) {
             return true;
         }
         // The wait may have ended while an entry of the control log was on its way to the other nodes.
-        if !condition(self.world) || !self.world.run_until(Duration::from_millis(5), journals_keep_up) {
+        let keeps_up = |world: &mut World| world.run_until(Duration::from_millis(5), journals_keep_up);
+        if !condition(self.world) || !keeps_up(self.world) {
             return false;
         }
-        if !self.world.nodes.iter().all(|it| it.journal.scans_slowly) {
-            // Among many nodes, some journal may be in a rewrite at every instant.
-            return tidy.has_seen_all(self.world);
+        if self.world.nodes.iter().all(|it| it.journal.scans_slowly) {
+            // One rewrite may follow the other while clients write. The journals must then finish their rewrites, and come to
+            // rest with the clients.
+            if oldest_files(self.world).into_iter().zip(before).any(|(now, before)| now <= before) {
+                return false;
+            }
+            tidy = TidyNodes::default();
+            self.world.run_until(ANSWERS_WITHIN, |world| tidy.note(world) && journals_keep_up(world));
         }
-        // With slow scans one rewrite may follow the other while clients write. The journals must then finish their
-        // rewrites, and come to rest with the clients.
-        oldest_files(self.world).into_iter().zip(before).all(|(now, before)| now > before) && self.await_rest()
-    }
-
-    /// Waits without clients until each journal has had a single file. Checkpoints alone call for a rewrite of the simulator's
-    /// small files, so with slow scans some node may always be in one.
-    fn await_rest(&mut self) -> bool {
-        let tidy = TidyNodes::default();
-        let all_rest = self.world.run_until(ANSWERS_WITHIN, |world| {
-            tidy.note(world);
-            is_on_all_disks(world)
-        });
-        all_rest || tidy.has_seen_all(self.world) && self.world.run_until(Duration::from_millis(5), journals_keep_up)
+        // Checkpoints alone call for a rewrite of the simulator's small files, so some journal may be in one at every instant.
+        tidy.has_seen_all(self.world) && keeps_up(self.world)
     }
 
     /// The last entry that each node has applied.
@@ -553,7 +544,7 @@ fn has_lost(world: &World) -> bool {
 
 /// Whether the cluster serves, each copy is on its disk, and no node has files from before its start.
 pub(super) fn is_on_all_disks(world: &World) -> bool {
-    journals_keep_up(world) && world.nodes.iter().all(is_tidy)
+    journals_keep_up(world) && TidyNodes::default().note(world)
 }
 
 /// The nodes that have been [tidy](is_tidy) at some instant of a wait.
@@ -561,9 +552,12 @@ pub(super) fn is_on_all_disks(world: &World) -> bool {
 struct TidyNodes(Cell<SlotSet>);
 
 impl TidyNodes {
-    fn note(&self, world: &World) {
-        let tidy = SlotSet::first(world.nodes.len()).iter().filter(|slot| is_tidy(&world.nodes[slot.index()]));
-        self.0.set(self.0.get().union(tidy.collect()));
+    /// Notes the nodes that are tidy now. Returns whether all are.
+    fn note(&self, world: &World) -> bool {
+        let all = SlotSet::first(world.nodes.len());
+        let tidy = all.iter().filter(|slot| is_tidy(&world.nodes[slot.index()])).collect();
+        self.0.set(self.0.get().union(tidy));
+        tidy == all
     }
 
     fn has_seen_all(&self, world: &World) -> bool {
