@@ -1,4 +1,4 @@
-//! A node is replaced by an empty machine behind a shut firewall, and an operator forces it to found a cluster.
+//! An operator forces a node behind a shut firewall: an empty machine to found a cluster, or a running node to begin a generation.
 
 use std::fs;
 
@@ -14,7 +14,7 @@ use crate::journal::ask;
 const ALL: [usize; 3] = [0, 1, 2];
 const FORCE: [&str; 5] = ["init", "--force", "--without", "n1,n2", "--yes"];
 
-/// Three nodes with 1,000 keys, of which n3 has been replaced and hears no other node.
+/// Three nodes with 1,000 keys, of which n3 hears no other node.
 struct Stage {
     cluster: Cluster,
     relays: Relays,
@@ -23,8 +23,20 @@ struct Stage {
 }
 
 impl Stage {
-    /// Without journals, the nodes write kept files when they are stopped.
+    /// Like [`Self::with_running_node`], and n3 is replaced by an empty machine.
     fn set(has_journals: bool) -> Self {
+        let mut stage = Self::with_running_node(has_journals);
+        stage.cluster.kill(&[2]);
+        if has_journals {
+            fs::remove_dir_all(stage.journals.file("n3")).expect("n3 had a journal");
+        }
+        stage.cluster.spawn(2);
+        stage.cluster.status(2);
+        stage
+    }
+
+    /// Without journals, the nodes write kept files when they are stopped.
+    fn with_running_node(has_journals: bool) -> Self {
         let journals = Scratch::new();
         let mut cluster = Cluster::prepare(3, |config| {
             if has_journals {
@@ -43,13 +55,7 @@ impl Stage {
         if has_journals {
             assert_eq!(ask(&cluster, &["WAITAOF 1 1 0"]), ["[:1, :1]"]);
         }
-        cluster.kill(&[2]);
-        if has_journals {
-            fs::remove_dir_all(journals.file("n3")).expect("n3 had a journal");
-        }
         relays.cut(&weather::around(2, 3, Cut::BOTH));
-        cluster.spawn(2);
-        cluster.status(2);
         Self { cluster, relays, journals, stored }
     }
 
@@ -74,6 +80,42 @@ impl Stage {
         self.cluster.wait_until("both clusters have leaders", |status| status.quorum && status.partitions.total > 0);
         self.relays.heal();
         [0, 2].map(|node| self.cluster.status(node).cluster_id)
+    }
+
+    /// Runs `recover` at n3 while the other gateways are silent too. Then the majority gets new keys, and the firewall opens.
+    fn recover_by_mistake(&mut self) {
+        until("the majority goes on without n3", || {
+            let is_left_out = self.answer(0)["nodes"][2]["role"] == "dead" && self.cluster.status(0).quorum;
+            (is_left_out && !self.cluster.status(2).quorum).then_some(())
+        });
+        (0..2).for_each(|node| self.cluster.process(node).signal("STOP"));
+        until("n3 is recovered", || (self.run(2, &["recover", "--yes"]).0 == Some(0)).then_some(()));
+        (0..2).for_each(|node| self.cluster.process(node).signal("CONT"));
+        assert_eq!(self.cluster.status(2).generation, 1);
+        let newer = contents("newer/", 300);
+        until("the majority has a leader", || self.cluster.status(0).quorum.then_some(()));
+        self.cluster.put_all(&[0, 1], &newer);
+        self.stored.extend(newer);
+        self.relays.heal();
+    }
+
+    /// Waits until the status of each node names the majority, and the generation of n3.
+    fn expect_both_generations_named(&self) {
+        for node in ALL {
+            until(&format!("the status of n{} names both generations", node + 1), || {
+                let (_, said) = self.run(node, &["status"]);
+                (said.contains(" on n1, n2 (") && said.contains(", generation 1, on n3 (forced, ")).then_some(())
+            });
+        }
+    }
+
+    /// Stops all nodes by a signal, and starts them again.
+    fn stop_and_start(&mut self) {
+        ALL.into_iter().for_each(|node| self.cluster.process(node).signal("TERM"));
+        for node in ALL {
+            self.cluster.wait(node);
+        }
+        ALL.into_iter().for_each(|node| self.cluster.spawn(node));
     }
 
     /// Kills and starts n1, and waits until it has joined a cluster or refuses to.
@@ -179,11 +221,7 @@ fn keep_runs_no_plan_that_chooses_among_kept_files_by_itself() {
     let mut stage = Stage::set(false);
     let ids = stage.force();
     stage.expect_both_named(&ids);
-    ALL.into_iter().for_each(|node| stage.cluster.process(node).signal("TERM"));
-    for node in ALL {
-        stage.cluster.wait(node);
-    }
-    ALL.into_iter().for_each(|node| stage.cluster.spawn(node));
+    stage.stop_and_start();
     until("the founding waits", || stage.run(0, &["status"]).1.contains("another run").then_some(()));
     let (code, said) = stage.run(0, &["recover", "--keep", "n1", "--yes"]);
     assert!(code == Some(1) && said.contains("init --force --without"), "{said}");
@@ -191,4 +229,33 @@ fn keep_runs_no_plan_that_chooses_among_kept_files_by_itself() {
     assert_eq!(code, Some(0), "{said}");
     stage.cluster.wait_until_whole();
     stage.cluster.expect(&ALL, &stage.stored);
+}
+
+#[test]
+#[ignore = "takes long: run with --include-ignored"]
+fn the_majority_keeps_serving_its_data_after_a_recovery_of_a_node_that_was_only_cut_off() {
+    for has_journals in [true, false] {
+        let mut stage = Stage::with_running_node(has_journals);
+        stage.recover_by_mistake();
+        stage.expect_both_generations_named();
+        stage.cluster.expect(&[0, 1], &stage.stored);
+        stage.keep("n1", 2);
+        stage.cluster.expect(&ALL, &stage.stored);
+    }
+}
+
+#[test]
+#[ignore = "takes long: run with --include-ignored"]
+fn after_a_mistaken_recovery_and_a_stop_of_all_nodes_the_operator_chooses() {
+    for has_journals in [true, false] {
+        let mut stage = Stage::with_running_node(has_journals);
+        stage.recover_by_mistake();
+        stage.stop_and_start();
+        stage.expect_both_generations_named();
+        let (code, said) = stage.run(2, &["recover", "--keep", "n1", "--yes"]);
+        assert_eq!(code, Some(0), "{said}");
+        stage.cluster.wait_until_whole();
+        stage.cluster.expect(&ALL, &stage.stored);
+        until("the files of n3 are set aside", || stage.has_set_aside("n3").then_some(()));
+    }
 }

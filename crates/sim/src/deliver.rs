@@ -250,6 +250,7 @@ const fn is_numbered(message: &PulseMessage) -> bool {
         | PulseMessage::Standing(_)
         | PulseMessage::Hearing(_)
         | PulseMessage::Outsiders(_)
+        | PulseMessage::Side(_)
         | PulseMessage::Folder(_) => true,
         PulseMessage::Raft(_)
         | PulseMessage::Gossip(_)

@@ -1,9 +1,10 @@
-//! An operator forces a cluster on nodes that are only cut off, with new disks or with their old files. The cut heals, and
-//! nodes of both sides crash, until the operator chooses a side. `power_cuts` has the operator and its clients.
+//! An operator runs `recover` at nodes that are only cut off. With an even seed they have restarted, with new disks or with their
+//! old files, and so found a cluster. With an odd one they have kept running, and begin a generation. The cut heals, and
+//! nodes of both sides crash or are stopped, until the operator chooses a side. `power_cuts` has the operator and its clients.
 //!
 //! | when | the promise |
 //! |---|---|
-//! | until the operator chooses | no node with a journal is in a cluster with nodes of the other side |
+//! | until the operator chooses | no node with files is in a cluster and generation with nodes of the other side |
 //! | [`NAMED_WITHIN`] after all nodes hear each other | each status names both sides, also without journals, and `recover` asks |
 //! | after the choice | one cluster serves. It has every synced key of the chosen side and none of the other's, whose journals are set aside |
 //!
@@ -17,7 +18,7 @@ use std::time::Duration;
 
 use jumpgate_types::api::advice::recovery::{Step, losing_nodes, step_for};
 use jumpgate_types::api::{AdminAction, AdminRequest, Response};
-use jumpgate_types::base::{ClusterId, Rng, Slot, SlotSet};
+use jumpgate_types::base::{ClusterId, Generation, Rng, Slot, SlotSet};
 
 use super::disk::Disk;
 use super::power_cuts::{ANSWERS_WITHIN, Operator, is_on_all_disks};
@@ -34,6 +35,8 @@ const STEADY_AFTER: Duration = Duration::from_secs(5);
 const SYNCED_WITHIN: Duration = Duration::from_secs(3);
 /// How often the sides are checked.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// A node that is told to stop has ended after this time.
+const ENDS_WITHIN: Duration = Duration::from_secs(60);
 /// How many keys each side gets at a time.
 const KEYS: usize = 12;
 /// The most operations that one side needs to serve.
@@ -63,8 +66,9 @@ impl Forced {
             "a secret that is long enough for a test".clone_into(&mut options.secrets);
         }
         options.restarts_need_all = rng.below(5) == 0;
-        if rng.below(8) == 0 {
-            (options.journals, options.keeps) = (false, rng.below(2) == 0);
+        let keeps_running = seed % 2 == 1;
+        if rng.below(3) == 0 {
+            (options.journals, options.keeps) = (false, rng.below(4) > 0);
         }
         // The majority must have a copy of each partition.
         let forced_nodes = 1 + rng.below(((options.nodes as u64 - 1) / 2).min(2));
@@ -80,7 +84,7 @@ impl Forced {
                 process.journal.disk.sync_takes = operator.rng.duration(Duration::from_millis(40));
                 process.journal.loads_for = operator.rng.duration(Duration::from_millis(1500));
             }
-            Fork::new(&mut operator, forced).play();
+            Fork::new(&mut operator, forced).play(keeps_running);
             0
         })
     }
@@ -98,8 +102,8 @@ struct Fork<'a, 'w> {
     forced: SlotSet,
     /// The acknowledged keys, with the side that has written each; `None` before the cut.
     keys: Vec<(String, Option<Side>)>,
-    /// The side of each cluster that was founded after the cut.
-    clusters: BTreeMap<ClusterId, Side>,
+    /// The side of each cluster and generation that has run since the operator's mistake.
+    clusters: BTreeMap<(ClusterId, Generation), Side>,
 }
 
 impl<'a, 'w> Fork<'a, 'w> {
@@ -113,11 +117,16 @@ impl<'a, 'w> Fork<'a, 'w> {
         fork
     }
 
-    fn play(&mut self) {
+    fn play(&mut self, keeps_running: bool) {
         let has_journals = self.operator.world.options.journals;
-        let keeps_files = has_journals && self.operator.rng.below(2) == 0;
-        self.operator.world.count(if keeps_files { "forced with old files" } else { "forced with new disks" });
-        self.cut_off(keeps_files);
+        if keeps_running {
+            self.operator.world.count("recovered while it runs");
+            self.divide();
+        } else {
+            let keeps_files = has_journals && self.operator.rng.below(2) == 0;
+            self.operator.world.count(if keeps_files { "forced with old files" } else { "forced with new disks" });
+            self.cut_off(keeps_files);
+        }
         self.force();
         if has_journals && self.operator.rng.below(4) == 0 {
             self.operator.world.count("forced twice");
@@ -133,7 +142,7 @@ impl<'a, 'w> Fork<'a, 'w> {
         if self.operator.rng.below(2) == 0 {
             self.expect_both_named();
         }
-        for _ in 0..if has_journals { self.operator.rng.below(4) } else { 0 } {
+        for _ in 0..if has_journals || keeps_running { self.operator.rng.below(4) } else { 0 } {
             self.harm();
         }
         self.expect_both_named();
@@ -164,13 +173,20 @@ impl<'a, 'w> Fork<'a, 'w> {
 
     // ---- the operator's mistake, and what follows --------------------------------------------------------------
 
-    /// Restarts the nodes that will be forced behind a cut.
-    fn cut_off(&mut self, keeps_files: bool) {
+    /// Cuts all links between the sides.
+    fn divide(&mut self) {
         for slot in self.forced.iter() {
-            self.operator.cut_power(slot);
             for other in self.slots(Side::Majority).iter() {
                 self.operator.world.network.cut_both_ways(slot, other, true, true);
             }
+        }
+    }
+
+    /// Restarts the nodes that will be forced behind a cut.
+    fn cut_off(&mut self, keeps_files: bool) {
+        self.divide();
+        for slot in self.forced.iter() {
+            self.operator.cut_power(slot);
             if !keeps_files {
                 let process = &mut self.operator.world.nodes[slot.index()];
                 process.journal.disk = Disk::default();
@@ -236,6 +252,19 @@ impl<'a, 'w> Fork<'a, 'w> {
 
     fn restart(&mut self, slots: SlotSet) {
         slots.iter().for_each(|slot| self.operator.cut_power(slot));
+        self.start(slots);
+    }
+
+    /// Stops the nodes in `slots` by a signal, and starts them again.
+    fn stop_and_start(&mut self, slots: SlotSet) {
+        slots.iter().for_each(|slot| self.operator.world.signal(slot));
+        if !self.operator.work_until(ENDS_WITHIN, |world| slots.iter().all(|slot| world.node(slot).is_none())) {
+            self.complain(&format!("{slots:?} don't end"));
+        }
+        self.start(slots);
+    }
+
+    fn start(&mut self, slots: SlotSet) {
         let most = Duration::from_millis([0, 300, 5000][self.operator.rng.below(3) as usize]);
         for slot in slots.iter() {
             let pause = self.operator.rng.duration(most);
@@ -246,16 +275,33 @@ impl<'a, 'w> Fork<'a, 'w> {
 
     fn harm(&mut self) {
         let (slot, time) = (self.operator.any_slot(), self.operator.rng.duration(Duration::from_secs(8)));
-        let kind = self.operator.rng.below(7) as usize;
-        let faults =
-            ["one crashes", "one crashes", "majority crashes", "forced side crashes", "all crash", "paused", "cut"];
+        let faults = [
+            "paused",
+            "cut",
+            "majority stops",
+            "forced side stops",
+            "all stop",
+            "one crashes",
+            "one crashes",
+            "majority crashes",
+            "forced side crashes",
+            "all crash",
+        ];
+        // Only the faults that the nodes' files outlast.
+        let options = &self.operator.world.options;
+        let kinds = match (options.journals, options.keeps) {
+            (true, _) => faults.len(),
+            (false, true) => 5,
+            (false, false) => 2,
+        };
+        let kind = self.operator.rng.below(kinds as u64) as usize;
         self.operator.world.count(faults[kind]);
+        let sides = [self.slots(Side::Majority), self.forced, self.slots(Side::Majority).union(self.forced)];
         match kind {
-            0 | 1 => self.restart(SlotSet::EMPTY.with(slot)),
-            2 => self.restart(self.slots(Side::Majority)),
-            3 => self.restart(self.forced),
-            4 => self.restart(self.slots(Side::Majority).union(self.forced)),
-            5 => self.operator.world.suspend(slot, time),
+            0 => self.operator.world.suspend(slot, time),
+            2..=4 => self.stop_and_start(sides[kind - 2]),
+            5 | 6 => self.restart(SlotSet::EMPTY.with(slot)),
+            7..=9 => self.restart(sides[kind - 7]),
             _ => {
                 // The node still hears the other side.
                 let cuts = self.operator.world.network.cuts.clone();
@@ -275,9 +321,12 @@ impl<'a, 'w> Fork<'a, 'w> {
         let Some(answer) = self.operator.world.full_status(kept) else { return };
         let losers = losing_nodes(&answer);
         for name in &losers {
-            let world = &*self.operator.world;
-            let is_left = world.full_status(kept).is_some_and(|answer| losing_nodes(&answer).contains(name));
-            if is_left && let Some(slot) = world.slot_of(name) {
+            let Some(slot) = self.operator.world.slot_of(name) else { continue };
+            // A loser may be reading its files again, because another one has left.
+            let is_rival = |world: &World| {
+                world.full_status(slot).is_some_and(|answer| losing_nodes(&answer).contains(&node_name(kept)))
+            };
+            if self.operator.work_until(STEADY_AFTER, is_rival) {
                 self.request(slot, AdminAction::InitForce { without: losers.clone() });
             }
             self.operator.work_for(1500);
@@ -292,16 +341,16 @@ impl<'a, 'w> Fork<'a, 'w> {
         if self.forced.contains(slot) { Side::Forced } else { Side::Majority }
     }
 
-    /// Lets `time` pass, and checks that no cluster has nodes of both sides.
+    /// Lets `time` pass, and checks that no generation has nodes of both sides.
     fn watch(&mut self, time: Duration) {
         let end = self.operator.world.now + time;
         while self.operator.world.now < end && !self.operator.world.is_broken() {
             self.operator.work_until(LOOK_EVERY, |_| false);
             for slot in self.operator.world.running() {
                 let Some(view) = self.operator.world.node(slot).map(|node| node.view()) else { continue };
-                let (cluster, side) = (view.cluster, self.side_of(slot));
+                let (cluster, side) = ((view.cluster, view.generation), self.side_of(slot));
                 if view.settings.is_some() && *self.clusters.entry(cluster).or_insert(side) != side {
-                    self.complain(&format!("{slot} has given up its data for {cluster}, and no operator was asked"));
+                    self.complain(&format!("{slot} has given up its data for {cluster:?}, and no operator was asked"));
                 }
             }
         }

@@ -18,12 +18,12 @@ pub(super) fn set(slots: &[u8]) -> SlotSet {
     slots.iter().copied().map(Slot).collect()
 }
 
-/// Runs `story` once the promise is on all disks. Returns the complaints.
+/// Runs `story` once the promise is on all disks, if the nodes make one. Returns the complaints.
 pub(super) fn tell(options: &WorldOptions, seed: u64, story: &dyn Fn(&mut Operator<'_>)) -> String {
     let outcome = outcome_of(World::new(options.clone(), seed), |world| {
         world.expect_restores();
         let mut operator = Operator::new(world, Rng::new(seed));
-        assert!(operator.await_promises());
+        assert!(options.restarts_need_all || operator.await_promises());
         operator.work(1);
         story(&mut operator);
         0

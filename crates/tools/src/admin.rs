@@ -186,7 +186,8 @@ the others, as a new generation of the cluster. The report shows the state of ea
 If the lost nodes were a majority, they may have gone on while the survivors were cut off. Then nothing counts as CLEAN, and
 the report says until when the survivors were in sync.
 
-A lost node that returns afterwards starts empty, and what only it had is gone. So if it can return, wait for it.
+A lost node that returns afterwards joins empty, and what only it had is gone. So if it can return, wait for it. If the lost
+nodes have kept serving, both sides keep their data until `jumpgate recover --keep` names the one that stays.
 
 Examples:
   jumpgate unsafe-recover --dry-run --url http://127.0.0.1:7401      show the plan

@@ -153,8 +153,12 @@ pub(super) async fn keep_cluster_of(
         let loser = target.client_of(vec![url_of(&answer.status, name)?], &login)?;
         let result = match await_status(&loser, NAMED_WITHIN, |answer| !answer.rivals.is_empty()).await {
             Err(failure) => Err(failure),
-            // A first leader gives up the files of all losers at once.
-            Ok(_) if nth > 0 && does_kept_know && !losing_nodes(&kept.full_status().await?).contains(name) => Ok(()),
+            // A first leader gives up the files of all losers at once. The loser's word counts first: the others lose sight of it
+            // for a moment whenever it reads its files again.
+            Ok(answer) if nth > 0 && does_kept_know && !losing_nodes(&answer).iter().any(|node| node == keep) => {
+                let is_still_named = losing_nodes(&kept.full_status().await?).contains(name);
+                if is_still_named { Err(Failure::Failed("it knows of no other cluster".to_owned())) } else { Ok(()) }
+            }
             Ok(answer) if answer.rivals.is_empty() => Err(Failure::Failed("it knows of no other cluster".to_owned())),
             Ok(_) if nth == 0 => {
                 operating.carry_out_by(loser, action.clone(), false).await?;
@@ -166,7 +170,7 @@ pub(super) async fn keep_cluster_of(
             }
         };
         if let Err(Failure::Failed(why)) = result {
-            let how = "If its release is older than 0.7.0, or it can't be reached: stop it, move the files out of its \
+            let how = "If it runs an earlier release, or can't be reached: stop it, move the files out of its \
                        folders, and start it again";
             return Err(Failure::Failed(format!("{} has not given up its cluster: {why}. {how}", printable(name))));
         }

@@ -16,7 +16,7 @@ use crate::control::{Force, GossipEntry, JournalProgress, LeaseGrant, LeaseReque
 use crate::journal::{Evidence, Holdings, JournalReport};
 pub use crate::placement::PartitionSet;
 use crate::recovery::Pulse;
-use crate::recovery::founding::{Announcement, Claim, Hearing, Standing};
+use crate::recovery::founding::{Announcement, Claim, Hearing, SideClaim, Standing};
 pub use crate::recovery::{DiskNote, FolderNote, JournalNote, SetAside, SpareReport};
 use crate::store::Digest;
 use crate::{keep, raft, recovery, replica};
@@ -54,6 +54,9 @@ pub enum PulseMessage {
     /// The configured slots that the sender's files name as no members. It comes with [`Self::Speaks`], from a process
     /// without a cluster.
     Outsiders(SlotSet),
+    /// The cluster and generation of the sender's data. It comes with [`Self::Speaks`], unless the receiver is up in the sender's
+    /// cluster.
+    Side(Box<SideClaim>),
 }
 
 impl PulseMessage {
@@ -75,6 +78,7 @@ impl PulseMessage {
             Self::Hearing(_) => Feature::HearingReports.level(),
             Self::Claim(_) => Feature::Succession.level(),
             Self::Outsiders(_) => Feature::OutsiderReports.level(),
+            Self::Side(_) => Feature::SideClaims.level(),
         }
     }
 }
@@ -317,6 +321,7 @@ impl From<Pulse> for PulseMessage {
             Pulse::Hearing(hearing) => Self::Hearing(hearing),
             Pulse::Claim(claim) => Self::Claim(claim),
             Pulse::Outsiders(slots) => Self::Outsiders(slots),
+            Pulse::Side(claim) => Self::Side(claim),
         }
     }
 }

@@ -8,7 +8,7 @@ use jumpgate_types::base::{
 };
 
 use super::copies::Judge;
-use super::founding::{Bootstrap, Pedigree};
+use super::founding::{Bootstrap, Pedigree, SideClaim};
 use crate::control::{ControlState, GossipView, LastSets, Promise, Releases, Revived, Settings};
 use crate::raft::Raft;
 
@@ -146,6 +146,21 @@ impl MemberFacts<'_> {
         Some(Pedigree::of_cluster(self.cluster, self.state, self.raft.membership()))
     }
 
+    /// The claim about this cluster and generation; `None` until the cluster is founded.
+    pub(super) fn side_claim(&self) -> Option<SideClaim> {
+        self.state.settings()?;
+        let down = self.state.nodes().iter().filter(|entry| !entry.up).filter_map(|entry| entry.node);
+        Some(SideClaim {
+            cluster: self.cluster,
+            generation: self.generation,
+            voters: self.raft.membership().voters.iter().map(|voter| voter.slot).collect(),
+            running: if self.raft.leader().is_some() { self.state.up() } else { SlotSet::EMPTY },
+            is_lossless: self.is_lossless(),
+            is_snapshot: false,
+            dropped: down.map(|node| self.generation.after_loss(node)).collect(),
+        })
+    }
+
     /// Whether the cluster continues older data, and no partition was lossy or lost when it began to.
     pub(super) fn is_lossless(&self) -> bool {
         self.state.recovery().is_some_and(|found| found.lossy.is_empty() && found.lost.is_empty())
@@ -173,6 +188,10 @@ impl ViewFacts<'_> {
 
     pub(super) fn is_registered(&self, node: NodeId) -> bool {
         self.registered(node.slot) == Some(node)
+    }
+
+    pub(super) fn is_up(&self, node: NodeId) -> bool {
+        self.is_registered(node) && self.up.contains(node.slot)
     }
 
     /// The other nodes that are up.

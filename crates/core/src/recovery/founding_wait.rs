@@ -92,7 +92,7 @@ impl Situation<'_> {
     }
 
     /// The configured slots that didn't belong to the cluster of this process's files.
-    fn outsiders(&self) -> SlotSet {
+    pub(super) fn outsiders(&self) -> SlotSet {
         self.files.outsiders().intersection(self.facts.configured())
     }
 

@@ -17,7 +17,7 @@ use super::action::{Action, Event};
 use super::degraded_reads::{ReaderWatch, Readers};
 use super::disks::{Confirmations, Doubts, JournalWatch, OwnDisk, SyncRounds, Whereabouts};
 use super::facts::{Facts, MemberFacts, Phase, ViewFacts};
-use super::founding::{Activity, Announcement, Hearing, LoadedFiles, Pedigree, Standings, WaitReason};
+use super::founding::{Activity, Announcement, Hearing, KnownFiles, Pedigree, SideClaim, Standings, WaitReason};
 use super::founding_wait::{FoundingWait, Situation};
 use super::host_action::HostAction;
 use super::journal_event::JournalEvent;
@@ -115,6 +115,7 @@ impl Recovery {
 
     /// Takes what a process without a journal has loaded.
     pub(crate) fn handle_folder(&mut self, folder: Folder) {
+        self.succession.loaded_side = SideClaim::of_files(&folder.report, None);
         self.start = Start { files: FileRetention::of_folder(folder), ..Start::default() };
         self.majority.loaded_run = RecordedRun::default();
         self.succession.loaded = None;
@@ -129,6 +130,7 @@ impl Recovery {
         self.revivals.take_files(files.report.holdings.as_mut(), carried);
         let holdings = files.report.holdings.as_ref();
         self.succession.loaded = holdings.map(|holdings| Pedigree::of_files(holdings, files.run.number, files.force));
+        self.succession.loaded_side = SideClaim::of_files(&files.folder.report, holdings);
         self.majority.loaded_run = files.run;
         self.majority.promise_on_disk = None;
         self.majority.end_loading(now);
@@ -254,6 +256,7 @@ impl Recovery {
             Pulse::Hearing(hearing) => self.majority.links_mut().note(now, from.slot, hearing),
             Pulse::Claim(claim) => self.succession.handle_claim(now, from, *claim),
             Pulse::Outsiders(slots) => self.start.peers.handle_outsiders(now, from, slots),
+            Pulse::Side(claim) => self.succession.handle_side_claim(now, from, *claim),
         }
     }
 
@@ -285,13 +288,18 @@ impl Recovery {
         if level.has(Feature::KeptReports) && note != FolderNote::default() {
             pulses.push(Pulse::Folder(note));
         }
-        let outsiders = self.start.files.outsiders().intersection(facts.configured());
-        if level.has(Feature::OutsiderReports) && facts.bootstrap().is_some() && !outsiders.is_empty() {
-            pulses.push(Pulse::Outsiders(outsiders));
+        if level.has(Feature::OutsiderReports) && facts.bootstrap().is_some() {
+            let outsiders = self.situation(facts).outsiders();
+            if !outsiders.is_empty() {
+                pulses.push(Pulse::Outsiders(outsiders));
+            }
+        }
+        if level.has(Feature::SideClaims) && !facts.view.is_up(node) {
+            pulses.extend(self.succession.side_claim(facts).map(|claim| Pulse::Side(Box::new(claim))));
         }
         let loaded = self.start.peers.loaded(facts.now, node.slot);
-        let journal = loaded.filter(|(_, life)| *life == any_process(node.slot)).map(|(cluster, _)| cluster);
-        if self.succession.is_claim_needed(facts, node, journal) {
+        let guarded = loaded.filter(|(_, life)| *life == any_process(node.slot) || level.has(Feature::SideClaims));
+        if self.succession.is_claim_needed(facts, node, guarded.map(|(cluster, _)| cluster)) {
             pulses.extend(self.claim_for(facts, node));
         }
         let Some(standing) = self.majority.standing(facts) else { return pulses };
@@ -373,9 +381,23 @@ impl Recovery {
         self.maybe_start_over(facts, out);
     }
 
-    /// Whether this process, which knows no cluster, may follow `node` into `cluster`.
-    pub(crate) fn may_join(&self, facts: &Facts<'_>, node: NodeId, cluster: ClusterId) -> bool {
-        requires(Rule::FilesYieldOnlyToSuccessors, self.succession.may_join(facts, node, cluster))
+    /// Whether this process, which knows no cluster, may follow `node` into this `generation` of `cluster`.
+    pub(crate) fn may_join(&self, facts: &Facts<'_>, node: NodeId, cluster: ClusterId, generation: Generation) -> bool {
+        requires(Rule::FilesYieldOnlyToSuccessors, self.succession.may_join(facts, node, cluster, generation))
+    }
+
+    /// Whether this member may follow `node` into a later `generation`. Only the survivors that a recovery has named get a
+    /// message that `is_raft`.
+    pub(crate) fn may_follow(
+        &mut self,
+        facts: &Facts<'_>,
+        node: NodeId,
+        generation: Generation,
+        is_raft: bool,
+    ) -> bool {
+        // An election must not pass for the end of this generation. A named survivor has been without a leader already.
+        let has_waited = requires(Rule::MembersAwaitTheirLeader, self.majority.has_awaited_absent(facts.now));
+        self.succession.may_follow(facts, node, generation, is_raft, has_waited)
     }
 
     /// Whether this member has to leave before its shards get a view, because its files must not be given up.
@@ -383,9 +405,11 @@ impl Recovery {
         forbids(Rule::LateJoinersJudgeTheFounding, self.succession.has_joined_rival(facts))
     }
 
-    /// Whether `node`, which knows no cluster, won't join that of this member.
-    pub(crate) fn is_refused_by(&self, facts: &Facts<'_>, node: NodeId) -> bool {
+    /// Whether this member's leader must not let `node` in, which knows no cluster.
+    pub(crate) fn keeps_out(&self, facts: &Facts<'_>, node: NodeId) -> bool {
+        // The leader would add and drop a process that refuses as a learner, again and again.
         forbids(Rule::FilesYieldOnlyToSuccessors, self.succession.is_refused_by(facts, node))
+            || forbids(Rule::ForcedSidesAdmitNoEmptyNode, self.succession.may_belong_to_rival(node))
     }
 
     /// Notes that this process is a founder of `cluster`.
@@ -469,9 +493,9 @@ impl Recovery {
     }
 
     /// What an operator's `init --force` depends on.
-    pub(crate) fn loaded_files(&self, now: Instant) -> LoadedFiles {
+    pub(crate) fn known_files(&self, now: Instant) -> KnownFiles {
         let Start { files, peers, .. } = &self.start;
-        LoadedFiles { has_data: files.has_data(), outsiders: files.outsiders().union(peers.outsiders(now)) }
+        KnownFiles { has_data: files.has_data(), outsiders: files.outsiders().union(peers.outsiders(now)) }
     }
 
     /// Whether the kept file waits to be deleted until enough nodes have its data.
@@ -528,6 +552,13 @@ impl Recovery {
             if !self.start.files.has_known_cluster() {
                 self.start.began_empty = self.is_founder(view) && !view.goes_on && view.level.has(Feature::Journals);
                 out.extend(loss_at_founding(facts, member).map(|event| Action::Log(Event::Journal(event))));
+            }
+            // The first leader has left this founder's files out, because an operator has chosen those of a rival.
+            let is_left_out = facts.is_registered()
+                && member.state.origin().is_some_and(|origin| !origin.taken.contains(view.me.slot));
+            let has_lost_choice = is_left_out && !self.start.files.has_known_cluster() && !self.rivals().is_empty();
+            if forbids(Rule::GivenUpFilesAreSetAside, has_lost_choice) {
+                self.start.files.give_up(out);
             }
             self.start.files.handle_view(view, member, out);
             self.succession.handle_founded();
@@ -751,7 +782,7 @@ impl Recovery {
     fn give_up_files(&mut self, out: &mut Vec<Action>) {
         self.gives_up_files = false;
         self.start.files.give_up(out);
-        self.succession.loaded = None;
+        self.succession.forget_files();
         self.revivals = Revivals::default();
         self.majority.loaded_run = RecordedRun::default();
         self.start.void_promise = self.disk.report.promise;

@@ -4,7 +4,7 @@
 use bincode::{Decode, Encode};
 use jumpgate_types::base::{ClusterId, LogIndex, NodeId, SlotSet, Version};
 
-use super::founding::{Claim, Hearing, Standing};
+use super::founding::{Claim, Hearing, SideClaim, Standing};
 use crate::control::JournalProgress;
 use crate::journal::{Evidence, Finding, Holdings};
 use crate::placement::PartitionSet;
@@ -29,6 +29,7 @@ pub(crate) enum Pulse {
     Hearing(Hearing),
     Claim(Box<Claim>),
     Outsiders(SlotSet),
+    Side(Box<SideClaim>),
 }
 
 /// A node's report to all others about its kept files.

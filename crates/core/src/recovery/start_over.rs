@@ -132,11 +132,14 @@ fn has_replacement(
     let may_be_left_out =
         member.state.promise().electorate.is_in_force() || forbids(Rule::FoundersLeaveFailedFoundings, is_unfounded);
     peers.announced(facts.now).any(|announced| match announced.announcement {
-        Announcement::Member { cluster, .. } => {
+        Announcement::Member { cluster, generation } => {
             may_be_left_out
                 && cluster != member.cluster
                 && !member.ancestors().contains(&cluster)
-                && requires(Rule::MembersYieldOnlyToSuccessors, succession.may_join(facts, announced.node, cluster))
+                && requires(
+                    Rule::MembersYieldOnlyToSuccessors,
+                    succession.may_join(facts, announced.node, cluster, generation),
+                )
         }
         // An operator or its files have told a restarted node that the silent voters are gone.
         Announcement::Blank { without } | Announcement::Accepted { without, .. } => {

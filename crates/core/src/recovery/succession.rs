@@ -1,27 +1,29 @@
 //! Succession: what a process does if it hears another cluster than that of its data.
 //!
-//! An operator may force a cluster although the nodes that were left out still run theirs. So a process with a journal
-//! gives up its data only for a [successor](Pedigree::is_successor_of). Any other cluster is a *rival*.
+//! An operator may force a cluster, or a generation, although the nodes that were left out still run theirs. So a process with
+//! a journal gives up its data only for a [successor](Pedigree::is_successor_of). Any other cluster is a *rival*. Generations of
+//! one cluster, and shutdown snapshots, are compared by their [`Sides`].
 //!
 //! | the process | and a rival |
 //! |---|---|
 //! | has loaded its files | doesn't join it, and founds no cluster while the rival has a leader |
 //! | is a member | stays in its own cluster, with a leader or without |
-//! | has no journal | may join it when it restarts, so operators are warned as soon as both clusters hear each other |
+//! | has restarted without files | isn't let in by the forced side, which would otherwise take one node after the other |
 //!
 //! An operator ends this by telling the nodes of one side to *give way*. Each sets its files aside, and looks for
 //! another cluster as an empty process.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jumpgate_types::api::{AdminReport, RivalCluster};
-use jumpgate_types::base::rule::{Rule, forbids};
-use jumpgate_types::base::{ClusterId, Feature, Instant, NodeId, Slot, SlotSet};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
+use jumpgate_types::base::{ClusterId, Feature, Generation, Instant, NodeId, Slot, SlotSet};
 
 use super::action::{Action, Event};
 use super::facts::Facts;
-use super::founding::{Announcement, Claim, Pedigree};
+use super::founding::{Announcement, Claim, Pedigree, SideClaim, Sides};
+use crate::control::{Force, Promise};
 
 /// A process counts for so long after it was last heard. Members of different clusters call each other every second.
 const HEARD_FOR: Duration = Duration::from_secs(3);
@@ -35,14 +37,20 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 pub(super) struct Succession {
     /// The pedigree of the loaded journal, until the process knows a founded cluster.
     pub(super) loaded: Option<Pedigree>,
+    /// The same about the loaded files, with or without a journal.
+    pub(super) loaded_side: Option<SideClaim>,
+    /// The later generations that this process has heard while its own was serving.
+    refused: BTreeSet<Generation>,
+    /// Whether this process has a rival, and is on the side that an operator has forced.
+    is_forced: bool,
     strangers: BTreeMap<Slot, Stranger>,
     looks_at: Instant,
     /// Since when this process has heard a rival.
     rival_since: Option<Instant>,
     /// What operators are told: all clusters, this process's own first. Empty without a rival.
     rivals: Vec<RivalCluster>,
-    /// The cluster that an operator has told this process to give up, until it is in another one.
-    given_up: Option<ClusterId>,
+    /// The side that an operator has told this process to give up, until it is in another one.
+    given_up: Option<(ClusterId, Generation)>,
 }
 
 /// The last process that was heard from outside in one slot.
@@ -51,8 +59,11 @@ struct Stranger {
     node: NodeId,
     /// The cluster in its last announcement.
     member_of: ClusterId,
+    /// The generation in that announcement.
+    generation: Generation,
     claim: Option<Claim>,
     claimed_at: Instant,
+    side: Option<(SideClaim, Instant)>,
     heard_at: Instant,
 }
 
@@ -60,9 +71,10 @@ impl Succession {
     // ---- inputs ------------------------------------------------------------------------------------------------
 
     pub(super) fn handle_announcement(&mut self, now: Instant, from: NodeId, announcement: Announcement) {
-        self.hear(now, from).member_of = match announcement {
-            Announcement::Member { cluster, .. } => cluster,
-            Announcement::Blank { .. } | Announcement::Accepted { .. } => ClusterId::NONE,
+        let stranger = self.hear(now, from);
+        (stranger.member_of, stranger.generation) = match announcement {
+            Announcement::Member { cluster, generation } => (cluster, generation),
+            Announcement::Blank { .. } | Announcement::Accepted { .. } => (ClusterId::NONE, Generation::ZERO),
         };
     }
 
@@ -71,8 +83,20 @@ impl Succession {
         (stranger.claim, stranger.claimed_at) = (Some(claim), now);
     }
 
+    pub(super) fn handle_side_claim(&mut self, now: Instant, from: NodeId, claim: SideClaim) {
+        self.hear(now, from).side = Some((claim, now));
+    }
+
     fn hear(&mut self, now: Instant, node: NodeId) -> &mut Stranger {
-        let new = || Stranger { node, member_of: ClusterId::NONE, claim: None, claimed_at: now, heard_at: now };
+        let new = || Stranger {
+            node,
+            member_of: ClusterId::NONE,
+            generation: Generation::ZERO,
+            claim: None,
+            claimed_at: now,
+            side: None,
+            heard_at: now,
+        };
         let stranger = self.strangers.entry(node.slot).or_insert_with(new);
         if stranger.node != node || now.since(stranger.heard_at) >= HEARD_FOR {
             *stranger = new();
@@ -83,7 +107,8 @@ impl Succession {
 
     /// Notes that this process is in a founded cluster, which has judged the loaded files.
     pub(super) fn handle_founded(&mut self) {
-        if self.loaded.take().is_some() {
+        if self.loaded.is_some() || self.loaded_side.is_some() {
+            self.forget_files();
             // `rivals` still describes the clusters from before the founding. With that list, `recover --keep` would tell
             // this node to leave the cluster that it has just founded.
             self.rivals.clear();
@@ -93,9 +118,15 @@ impl Succession {
 
     /// Notes that this process leaves its cluster for good, or gives up its files.
     pub(super) fn give_way(&mut self, facts: &Facts<'_>) {
-        self.given_up = self.claim(facts).data.map(|own| own.cluster);
-        self.loaded = None;
+        self.given_up = Side::of(self.claim(facts).data.as_ref(), self.side_claim(facts).as_ref()).map(|own| own.id);
+        self.forget_files();
+        self.refused.clear();
         self.rivals.clear();
+    }
+
+    pub(super) fn forget_files(&mut self) {
+        self.loaded = None;
+        self.loaded_side = None;
     }
 
     /// Follows the rivals, and logs when they change.
@@ -106,6 +137,7 @@ impl Succession {
         self.looks_at = facts.now + LOOK_EVERY;
         self.forget_old_leaders(facts.now);
         let mut rivals = self.list_rivals(facts);
+        self.is_forced = rivals.first().is_some_and(|own| own.is_forced);
         if rivals.is_empty() {
             self.rival_since = None;
         } else if facts.now.since(*self.rival_since.get_or_insert(facts.now)) < TOLD_AFTER {
@@ -119,7 +151,8 @@ impl Succession {
 
     /// Claims are answers. A process that hears nothing still announces itself, but can't say that it has lost its leader.
     fn forget_old_leaders(&mut self, now: Instant) {
-        for Stranger { claim, claimed_at, .. } in self.strangers.values_mut() {
+        for Stranger { claim, claimed_at, side, .. } in self.strangers.values_mut() {
+            side.take_if(|(_, told_at)| now.since(*told_at) >= HEARD_FOR);
             if let Some(claim) = claim
                 && forbids(Rule::ClaimedLeadersExpire, now.since(*claimed_at) >= HEARD_FOR)
             {
@@ -130,21 +163,63 @@ impl Succession {
 
     // ---- decisions ---------------------------------------------------------------------------------------------
 
-    /// Whether this process may give up its files, or leave its cluster, to join the `cluster` of `node`.
-    pub(super) fn may_join(&self, facts: &Facts<'_>, node: NodeId, cluster: ClusterId) -> bool {
-        if forbids(Rule::GivenUpClustersAreShunned, self.given_up == Some(cluster)) {
+    /// Whether this process may give up its files, or leave its cluster, to join `node` in this `generation` of `cluster`.
+    pub(super) fn may_join(&self, facts: &Facts<'_>, node: NodeId, cluster: ClusterId, generation: Generation) -> bool {
+        if forbids(Rule::GivenUpClustersAreShunned, self.given_up == Some((cluster, generation)))
+            || forbids(Rule::FilesKeepTheirSide, self.may_be_rival(facts, node, cluster, generation))
+        {
             return false;
         }
         let Some(own) = self.guarded_data(facts).filter(|own| own.cluster != cluster) else { return true };
-        match self
-            .stranger(node)
-            .and_then(|stranger| stranger.claim.as_ref())
-            .filter(|claim| claim.member_of == cluster)
-        {
+        match self.claim_of(node, cluster) {
             // A founding that is under way looks at this process's data, too.
             Some(claim) => claim.founded().is_none_or(|other| own.yields_to(other)),
             // Its claim will come, unless its release is too old for that. Then so is its level.
             None => !own.level.max(facts.releases.of(node).cluster).has(Feature::Succession),
+        }
+    }
+
+    /// Whether this member may follow `node` into a later `generation` of its cluster. A survivor that `is_called` there keeps
+    /// its data. Any other member loses it, so it `has_waited` for its own leader first.
+    pub(super) fn may_follow(
+        &mut self,
+        facts: &Facts<'_>,
+        node: NodeId,
+        generation: Generation,
+        is_called: bool,
+        has_waited: bool,
+    ) -> bool {
+        let (Some(member), Some(own)) = (facts.member(), self.side_claim(facts)) else { return true };
+        if member.raft.leader().is_some() {
+            // A process that was paused still names its old leader. Only a lease shows that the majority lives.
+            if facts.now < member.lease_until && is_enforced(Rule::RefusedGenerationsStayRefused) {
+                self.refused.insert(generation);
+            }
+            return !is_enforced(Rule::LedMembersKeepTheirGeneration);
+        }
+        if is_called {
+            generation.number() > own.generation.number() && !self.refused.contains(&generation)
+        } else {
+            has_waited && !self.may_be_rival(facts, node, member.cluster, generation)
+        }
+    }
+
+    /// Whether the data of this process may be a rival of this `generation` of `cluster`, of which `node` is a member.
+    fn may_be_rival(&self, facts: &Facts<'_>, node: NodeId, cluster: ClusterId, generation: Generation) -> bool {
+        let Some(own) = self.side_claim(facts) else { return false };
+        let sides = self.sides(facts);
+        if cluster == own.cluster {
+            // A later generation never returns to an earlier one, even if that has no leader just now.
+            return generation < own.generation
+                || sides.are_rivals(&own, &SideClaim::assumed(node, cluster, generation));
+        }
+        if !own.is_snapshot || !facts.releases.of(node).newest.has(Feature::SideClaims) {
+            return false;
+        }
+        match sides.0.get(&node.slot).filter(|other| other.cluster == cluster) {
+            Some(other) => !other.has_leader() || sides.are_rivals(&own, other),
+            // Its claim will come, unless it is a founding that is under way. That looks at this process's snapshot, too.
+            None => self.claim_of(node, cluster).is_none_or(|claim| claim.founded().is_some()),
         }
     }
 
@@ -157,27 +232,45 @@ impl Succession {
 
     /// Whether a rival has a leader, so that another cluster beside it would serve the same clients.
     pub(super) fn hears_running_rival(&self, facts: &Facts<'_>) -> bool {
+        let sides = self.sides(facts);
+        let is_running_rival =
+            |own: &SideClaim| sides.0.values().any(|other| other.has_leader() && sides.are_rivals(own, other));
+        if sides.0.get(&facts.me().slot).is_some_and(is_running_rival) {
+            return true;
+        }
         let Some(own) = self.guarded_data(facts) else { return false };
         self.claims(facts).any(|(_, claim)| claim.running().is_some_and(|other| !own.yields_to(other)))
     }
 
-    /// Whether `node`, which is in no cluster, has files that it won't give up for this member's cluster.
-    pub(super) fn is_refused_by(&self, facts: &Facts<'_>, node: NodeId) -> bool {
-        let Some(theirs) = self.stranger(node).and_then(|stranger| stranger.claim.as_ref()?.data.as_ref()) else {
-            return false;
+    /// Whether `node`, which is in no cluster, has no data and may have restarted on the side of a rival that wasn't forced.
+    pub(super) fn may_belong_to_rival(&self, node: NodeId) -> bool {
+        let has_data = |stranger: &Stranger| {
+            stranger.side.is_some() || stranger.claim.as_ref().is_some_and(|claim| claim.data.is_some())
         };
-        facts.member().and_then(|member| member.pedigree()).is_some_and(|own| !theirs.yields_to(&own))
+        self.is_forced && !self.stranger(node).is_some_and(has_data)
     }
 
-    /// Whether `node` needs this process's claim: it is in another cluster, or has loaded the `journal` of another one.
+    /// Whether `node`, which is in no cluster, has files that it won't give up for this member's cluster.
+    pub(super) fn is_refused_by(&self, facts: &Facts<'_>, node: NodeId) -> bool {
+        let (Some(member), Some(stranger)) = (facts.member(), self.stranger(node)) else { return false };
+        if let (Some(own), Some((theirs, _))) = (member.side_claim(), &stranger.side)
+            && forbids(Rule::FilesKeepTheirSide, self.sides(facts).are_rivals(&own, theirs))
+        {
+            return true;
+        }
+        let Some(theirs) = stranger.claim.as_ref().and_then(|claim| claim.data.as_ref()) else { return false };
+        member.pedigree().is_some_and(|own| !theirs.yields_to(&own))
+    }
+
+    /// Whether `node` needs this process's claim: it is in another cluster, or has loaded the `files` of another one.
     /// Beside a rival every process needs it, to name the nodes of each side.
-    pub(super) fn is_claim_needed(&self, facts: &Facts<'_>, node: NodeId, journal: Option<ClusterId>) -> bool {
+    pub(super) fn is_claim_needed(&self, facts: &Facts<'_>, node: NodeId, files: Option<ClusterId>) -> bool {
         let own = facts.member().map(|member| member.cluster).or(self.loaded.as_ref().map(|loaded| loaded.cluster));
         let is_other = |cluster: ClusterId| cluster != ClusterId::NONE && Some(cluster) != own;
         let is_elsewhere = self.stranger(node).is_some_and(|stranger| {
             is_other(stranger.member_of) || stranger.claim.as_ref().is_some_and(|claim| is_other(claim.member_of))
         });
-        is_elsewhere || journal.is_some_and(is_other) || self.rival_since.is_some()
+        is_elsewhere || files.is_some_and(is_other) || self.rival_since.is_some()
     }
 
     /// What this process tells others.
@@ -190,8 +283,29 @@ impl Succession {
         }
     }
 
+    /// What this process tells others about the cluster and generation of its data; `None` without data.
+    pub(super) fn side_claim(&self, facts: &Facts<'_>) -> Option<SideClaim> {
+        if !facts.options.speaks.has(Feature::SideClaims) {
+            return None;
+        }
+        let mut claim = facts.member().and_then(|member| member.side_claim()).or_else(|| self.loaded_side.clone())?;
+        claim.dropped.extend(self.refused.iter().filter(|refused| **refused > claim.generation));
+        Some(claim)
+    }
+
+    /// The side of this process, and those of the strangers.
+    fn sides(&self, facts: &Facts<'_>) -> Sides {
+        let others = self.recent(facts).filter_map(|stranger| Some((stranger.node.slot, stranger.side_claim(facts)?)));
+        Sides(others.chain(self.side_claim(facts).map(|own| (facts.me().slot, own))).collect())
+    }
+
     fn guarded_data(&self, facts: &Facts<'_>) -> Option<Pedigree> {
         if facts.has_journal() && facts.options.speaks.has(Feature::Succession) { self.claim(facts).data } else { None }
+    }
+
+    /// What `node` has claimed as a member of `cluster`.
+    fn claim_of(&self, node: NodeId, cluster: ClusterId) -> Option<&Claim> {
+        self.stranger(node)?.claim.as_ref().filter(|claim| claim.member_of == cluster)
     }
 
     fn stranger(&self, node: NodeId) -> Option<&Stranger> {
@@ -205,7 +319,12 @@ impl Succession {
 
     fn recent<'a>(&'a self, facts: &'a Facts<'_>) -> impl Iterator<Item = &'a Stranger> {
         let is_recent = |stranger: &&Stranger| facts.now.since(stranger.heard_at) < HEARD_FOR;
-        self.strangers.values().filter(is_recent).filter(|stranger| !facts.view.is_registered(stranger.node))
+        // A node that has left for a generation of its own is still registered here, as down.
+        let is_outside = |stranger: &&Stranger| {
+            let has_left = stranger.member_of == facts.view.cluster && stranger.generation != facts.view.generation;
+            !facts.view.is_registered(stranger.node) || has_left && !facts.view.is_up(stranger.node)
+        };
+        self.strangers.values().filter(is_recent).filter(is_outside)
     }
 
     // ---- operators ---------------------------------------------------------------------------------------------
@@ -220,19 +339,28 @@ impl Succession {
             return Vec::new();
         }
         let own = self.claim(facts);
-        let Some(own_data) = &own.data else { return Vec::new() };
-        let mut sides = vec![Side::new(own_data, &own)];
-        sides[0].slots = facts.view.up.with(facts.me().slot);
+        let claimed = self.sides(facts);
+        let own_side = claimed.0.get(&facts.me().slot);
+        let Some(first) = Side::of(own.data.as_ref(), own_side) else { return Vec::new() };
+        let slots = facts.view.up.with(facts.me().slot);
+        let mut sides = vec![Side { slots, has_leader: own.running().is_some(), ..first }];
         let mut taken = SlotSet::EMPTY;
         for stranger in self.recent(facts) {
-            let Some(claim) = stranger.claim.clone().or_else(|| assumed_claim(facts, &own, stranger)) else { continue };
-            let Some(data) = &claim.data else { continue };
+            let claim = stranger.claim.clone().or_else(|| assumed_claim(facts, &own, stranger));
+            let side_claim = claimed.0.get(&stranger.node.slot);
+            let Some(side) = Side::of(claim.as_ref().and_then(|claim| claim.data.as_ref()), side_claim) else {
+                continue;
+            };
             let mut nth = 0;
-            if are_rivals(&own, &claim) {
-                nth = sides.iter().position(|side| side.data.cluster == data.cluster).unwrap_or(sides.len());
+            if claim.as_ref().is_some_and(|claim| are_rivals(&own, claim))
+                || own_side.zip(side_claim).is_some_and(|(own, other)| claimed.are_rivals(own, other))
+            {
+                nth = sides.iter().position(|known| known.id == side.id).unwrap_or(sides.len());
                 if nth == sides.len() {
-                    sides.push(Side::new(data, &claim));
+                    sides.push(side);
                 }
+                sides[nth].has_leader |= claim.as_ref().is_some_and(|claim| claim.running().is_some())
+                    || side_claim.is_some_and(SideClaim::has_leader);
                 taken.insert(stranger.node.slot);
             }
             sides[nth].slots.insert(stranger.node.slot);
@@ -255,12 +383,15 @@ impl Succession {
             let is_staying = stays.nodes.iter().any(|name| name == facts.options.name(slot));
             is_staying && claim.member_of != ClusterId::NONE && claim.member_of == facts.view.cluster
         };
-        if !is_named || facts.is_stopping || self.claims(facts).any(is_fellow_founder) {
+        let has_first_leader = !facts.view.is_founded() && self.claims(facts).any(is_fellow_founder);
+        if !is_named || facts.is_stopping || has_first_leader {
             return None;
         }
         let names = without.join(", ");
         let fate = if facts.has_journal() {
             format!("the journal files of {names} are set aside")
+        } else if self.loaded_side.is_some() {
+            format!("the shutdown snapshots of {names} are set aside")
         } else {
             format!("what {names} had in memory is lost for good. To save it, run `jumpgate export` there first")
         };
@@ -302,29 +433,57 @@ fn assumed_claim(facts: &Facts<'_>, own: &Claim, stranger: &Stranger) -> Option<
     Some(Claim { member_of: cluster, has_leader: true, data: Some(Pedigree { cluster, ..Pedigree::default() }) })
 }
 
-/// One cluster, and the slots with its data.
+impl Stranger {
+    /// What it has said about its side. A member whose release makes no such claim shows its generation by its announcements.
+    fn side_claim(&self, facts: &Facts<'_>) -> Option<SideClaim> {
+        if let Some((claim, _)) = &self.side {
+            return Some(claim.clone());
+        }
+        let will_claim = facts.releases.of(self.node).newest.has(Feature::SideClaims);
+        let is_later = self.member_of == facts.view.cluster && self.generation > facts.view.generation;
+        (is_later && !will_claim).then(|| SideClaim::assumed(self.node, self.member_of, self.generation))
+    }
+}
+
+/// One generation of one cluster, and the slots with its data.
 struct Side {
-    data: Pedigree,
+    id: (ClusterId, Generation),
+    force: Option<Force>,
+    /// See [`Pedigree::run`]; `None` if no journal or member has told it.
+    run: Option<u64>,
     has_leader: bool,
     slots: SlotSet,
 }
 
 impl Side {
-    fn new(data: &Pedigree, claim: &Claim) -> Self {
-        Self { data: data.clone(), has_leader: claim.running().is_some(), slots: SlotSet::EMPTY }
+    /// The side of a process, without slots and without a leader; `None` if the process has no data.
+    fn of(pedigree: Option<&Pedigree>, claim: Option<&SideClaim>) -> Option<Self> {
+        let id = claim.map(SideClaim::side).or(pedigree.map(|pedigree| (pedigree.cluster, Generation::ZERO)))?;
+        let (force, run) = (pedigree.and_then(|pedigree| pedigree.force), pedigree.map(|pedigree| pedigree.run));
+        Some(Self { id, force, run, has_leader: false, slots: SlotSet::EMPTY })
+    }
+
+    /// Whether an operator has forced this side since it parted from `other`.
+    fn is_forced_beside(&self, other: &Self) -> bool {
+        let ((cluster, generation), (other_cluster, other_generation)) = (self.id, other.id);
+        if cluster == other_cluster {
+            return generation != other_generation && generation.number() >= other_generation.number();
+        } else if self.force == other.force {
+            return self
+                .run
+                .zip(other.run)
+                .is_some_and(|(run, theirs)| run.saturating_sub(theirs) >= Promise::FORCED_LEAP / 2);
+        }
+        self.force.is_some_and(|force| other.force.is_none_or(|theirs| theirs.earlier != Some(force.leader)))
     }
 
     fn status(&self, facts: &Facts<'_>, all: &[Self]) -> RivalCluster {
         let mut status = RivalCluster::default();
-        status.cluster_id = self.data.cluster.to_string();
+        status.cluster_id = self.id.0.to_string();
+        status.generation = self.id.1.number();
         status.nodes = facts.names(self.slots);
         status.has_leader = self.has_leader;
-        if let Some(force) = self.data.force {
-            let lacks_it = |side: &Self| {
-                side.data.force.is_none_or(|theirs| theirs != force && theirs.earlier != Some(force.leader))
-            };
-            status.is_forced = all.iter().any(lacks_it);
-        }
+        status.is_forced = all.iter().any(|other| self.is_forced_beside(other));
         status
     }
 }

@@ -1,7 +1,7 @@
 //! The rules of succession. Each story goes well, and goes wrong if its rule is broken.
 
-use jumpgate_types::base::Level;
 use jumpgate_types::base::rule::Rule;
+use jumpgate_types::base::{Level, NodeId};
 
 use super::*;
 use crate::majorities::SERVES_WITHIN;
@@ -50,7 +50,9 @@ fn a_node_that_is_forced_with_its_old_files_does_not_succeed_the_majority() {
 
 #[test]
 fn a_forced_cluster_that_has_started_again_by_itself_is_still_forced() {
-    assert_needed(Rule::FoundingsHandOnTheForce, GIVEN_UP, &options(5), |operator| {
+    // With promises, the leap of the run number would show the force too.
+    let options = WorldOptions { restarts_need_all: true, ..options(5) };
+    assert_needed(Rule::FoundingsHandOnTheForce, GIVEN_UP, &options, |operator| {
         let mut fork = Fork::new(operator, set(&[3, 4]));
         fork.cut_off(true);
         fork.force();
@@ -230,9 +232,205 @@ fn a_node_returns_by_itself_to_a_cluster_that_a_majority_was_forced_to_found() {
     assert_eq!(outcome.complaints, [""; 0]);
 }
 
+/// Runs `recover` at the nodes in `slots`, which run behind a cut. Then both sides get keys.
+fn recover_behind_a_cut<'a, 'w>(operator: &'a mut Operator<'w>, slots: &[u8]) -> Fork<'a, 'w> {
+    let mut fork = Fork::new(operator, set(slots));
+    fork.divide();
+    fork.force();
+    fork.write(Some(Side::Majority));
+    fork.write(Some(Side::Forced));
+    fork.watch(SECOND);
+    fork
+}
+
+/// Restarts all nodes without journals, and with a folder for shutdown snapshots.
+fn turn_journals_off(operator: &mut Operator<'_>) {
+    operator.world.may_fork = true;
+    let all: Vec<u8> = (0..operator.world.options.nodes as u8).collect();
+    operator.kill(&all);
+    operator.world.options.journals = false;
+    operator.start(&all);
+}
+
+/// Like [`recover_behind_a_cut`] for n4 and n5. But a later process of n5 is recovered once more, which the majority has never
+/// known. Only that process runs on its side afterwards.
+fn recover_an_unknown_process<'a, 'w>(operator: &'a mut Operator<'w>) -> Fork<'a, 'w> {
+    let mut fork = recover_behind_a_cut(operator, &[3, 4]);
+    fork.operator.kill(&[4]);
+    fork.operator.start(&[4]);
+    fork.watch(SERVES_WITHIN);
+    fork.operator.kill(&[3]);
+    fork.watch(SYNCED_WITHIN);
+    fork.request(Slot(4), AdminAction::UnsafeRecover);
+    fork.watch(SECOND);
+    assert!(fork.operator.world.node(Slot(4)).is_some_and(|node| node.view().is_leader()), "n5 doesn't go on alone");
+    fork
+}
+
+impl Fork<'_, '_> {
+    /// Leaves the majority of n1 to n3 without a leader for this `time`.
+    fn disturb_the_majority(&mut self, time: Duration) {
+        for (one, other) in [(0, 1), (0, 2), (1, 2)] {
+            self.operator.world.network.cut_both_ways(Slot(one), Slot(other), true, true);
+        }
+        self.watch(time);
+        self.heal();
+        self.watch(SYNCED_WITHIN);
+    }
+
+    /// Expects that `side` stays, once the operator chooses it.
+    fn choose(&mut self, side: Side) {
+        self.expect_both_named();
+        self.keep(side);
+        self.expect_only(side);
+    }
+
+    /// Complains if n1 to n3 are no longer the processes `before`.
+    fn expect_the_same_majority(&mut self, before: &[Option<NodeId>]) {
+        if majority(self.operator.world) != before {
+            self.complain(&format!("a node of the majority {GIVEN_UP}"));
+        }
+    }
+}
+
+fn majority(world: &World) -> Vec<Option<NodeId>> {
+    (0..3).map(|slot| world.node(Slot(slot)).map(|node| node.view().me)).collect()
+}
+
+#[test]
+fn a_majority_that_serves_follows_no_generation_of_a_node_that_was_cut_off() {
+    for side in [Side::Majority, Side::Forced] {
+        assert_needed(Rule::LedMembersKeepTheirGeneration, GIVEN_UP, &options(5), |operator| {
+            turn_journals_off(operator);
+            let mut fork = recover_behind_a_cut(operator, &[3, 4]);
+            fork.heal();
+            fork.choose(side);
+        });
+    }
+}
+
+#[test]
+fn a_majority_that_first_hears_a_later_generation_during_an_election_stays() {
+    assert_needed(Rule::MembersAwaitTheirLeader, GIVEN_UP, &options(5), |operator| {
+        turn_journals_off(operator);
+        let mut fork = recover_an_unknown_process(operator);
+        let before = majority(fork.operator.world);
+        fork.heal();
+        fork.disturb_the_majority(2 * SECOND);
+        fork.expect_the_same_majority(&before);
+    });
+}
+
+#[test]
+fn a_majority_that_has_served_beside_a_later_generation_never_follows_it() {
+    assert_needed(Rule::RefusedGenerationsStayRefused, GIVEN_UP, &options(5), |operator| {
+        turn_journals_off(operator);
+        let mut fork = recover_an_unknown_process(operator);
+        let before = majority(fork.operator.world);
+        fork.heal();
+        fork.watch(SYNCED_WITHIN);
+        fork.disturb_the_majority(SERVES_WITHIN);
+        fork.expect_the_same_majority(&before);
+    });
+}
+
+#[test]
+fn a_majority_that_crashes_before_it_hears_the_later_generation_keeps_its_journals() {
+    for rule in [Rule::DroppedSurvivorsMakeRivals, Rule::FilesKeepTheirSide] {
+        assert_needed(rule, GIVEN_UP, &options(3), |operator| {
+            let mut fork = recover_behind_a_cut(operator, &[2]);
+            fork.operator.kill(&[0, 1]);
+            fork.heal();
+            for slot in [0, 1] {
+                fork.operator.start(&[slot]);
+                fork.watch(SYNCED_WITHIN);
+            }
+            fork.choose(Side::Majority);
+        });
+    }
+}
+
+#[test]
+fn a_node_that_restarts_without_files_returns_to_the_side_that_was_not_forced() {
+    assert_needed(Rule::ForcedSidesAdmitNoEmptyNode, GIVEN_UP, &options(5), |operator| {
+        turn_journals_off(operator);
+        let mut fork = recover_behind_a_cut(operator, &[4]);
+        fork.heal();
+        fork.expect_both_named();
+        // The forced node is the first that n1 hears.
+        fork.operator.kill(&[0]);
+        for other in 1..4 {
+            fork.operator.world.network.cut_both_ways(Slot(0), Slot(other), true, true);
+        }
+        fork.operator.start(&[0]);
+        fork.watch(SYNCED_WITHIN);
+        fork.heal();
+        fork.choose(Side::Majority);
+    });
+}
+
+#[test]
+fn after_a_stop_of_both_generations_the_operator_chooses() {
+    for (has_journals, side) in
+        [(true, Side::Majority), (true, Side::Forced), (false, Side::Majority), (false, Side::Forced)]
+    {
+        assert_needed(Rule::FirstLeadersCompareGenerations, GIVEN_UP, &options(5), |operator| {
+            if !has_journals {
+                turn_journals_off(operator);
+            }
+            let mut fork = recover_behind_a_cut(operator, &[3, 4]);
+            fork.heal();
+            fork.operator.world.stop_all(Duration::ZERO);
+            assert!(fork.operator.work_until(ENDS_WITHIN, |world| world.running().is_empty()));
+            fork.operator.start(&[0, 1, 2, 3, 4]);
+            fork.choose(side);
+        });
+    }
+}
+
+#[test]
+fn a_majority_that_has_started_again_behind_the_cut_is_no_successor_of_the_later_generation() {
+    assert_needed(Rule::LeapsShowUnrecordedForces, GIVEN_UP, &options(3), |operator| {
+        let mut fork = recover_behind_a_cut(operator, &[2]);
+        fork.restart(set(&[0, 1]));
+        fork.watch(SERVES_WITHIN);
+        fork.heal();
+        fork.restart(set(&[2]));
+        fork.choose(Side::Forced);
+    });
+}
+
+#[test]
+fn the_journal_of_a_generation_that_is_given_up_at_a_founding_is_set_aside() {
+    assert_needed(Rule::GivenUpFilesAreSetAside, "set aside", &options(3), |operator| {
+        let mut fork = recover_behind_a_cut(operator, &[2]);
+        fork.operator.kill(&[0, 1, 2]);
+        fork.heal();
+        fork.operator.start(&[0, 1, 2]);
+        fork.expect_both_named();
+        fork.request(Slot(2), AdminAction::InitForce { without: vec!["n3".to_owned()] });
+        // A power cut must not find the files in use.
+        fork.operator.work_until(4 * LOOK_EVERY, |_| false);
+        if fork.operator.disk(2).set_aside == 0 {
+            fork.complain("the journal of n3 isn't set aside at once");
+        }
+    });
+}
+
+#[test]
+fn nodes_with_shutdown_snapshots_do_not_join_a_cluster_that_a_minority_was_forced_to_found() {
+    assert_needed(Rule::FilesKeepTheirSide, GIVEN_UP, &options(3), |operator| {
+        turn_journals_off(operator);
+        let mut fork = fork(operator, false);
+        fork.heal();
+        fork.stop_and_start(set(&[0, 1]));
+        fork.choose(Side::Majority);
+    });
+}
+
 #[test]
 fn the_scenario_passes_some_seeds() {
-    for seed in 0..4 {
+    for seed in 0..6 {
         assert_eq!(Forced::of(3 + seed as usize % 3).run(seed).complaints, [""; 0], "seed {seed}");
     }
 }

@@ -59,7 +59,7 @@ pub fn lines(answer: &FullStatus) -> Vec<String> {
         let mut lines = vec![format!("warning: {}", RivalCluster::describe_all(rivals))];
         let is_founded = status.partitions.total > 0;
         if is_founded && journal.nodes.is_empty() {
-            lines.push("choose now, and restart no node: without a journal, it may join either cluster".to_owned());
+            lines.push("choose now: without journals, each cluster has its data only in memory".to_owned());
         } else if is_founded && !Level(status.level).has(Feature::Succession) {
             lines.push(
                 "choose now, and restart no node: until the upgrade is finished, it may join either cluster".to_owned(),

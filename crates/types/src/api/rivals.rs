@@ -9,11 +9,13 @@ use serde::{Deserialize, Serialize};
 pub struct RivalCluster {
     /// Its id.
     pub cluster_id: String,
+    /// Its generation. After a mistaken recovery, two rivals have one id.
+    pub generation: u32,
     /// The nodes that run it, or wait with its files.
     pub nodes: Vec<String>,
     /// Whether it has a leader.
     pub has_leader: bool,
-    /// Whether `init --force` has founded it, or a cluster that it comes from, since it parted from the others.
+    /// Whether an operator has forced it, or a cluster that it comes from, since it parted from the others.
     pub is_forced: bool,
 }
 
@@ -23,7 +25,8 @@ impl RivalCluster {
     pub fn describe(&self) -> String {
         let forced = if self.is_forced { "forced, " } else { "" };
         let state = if self.has_leader { "running" } else { "waiting" };
-        format!("{} on {} ({forced}{state})", self.cluster_id, self.nodes.join(", "))
+        let generation = if self.generation > 0 { format!(", generation {},", self.generation) } else { String::new() };
+        format!("{}{generation} on {} ({forced}{state})", self.cluster_id, self.nodes.join(", "))
     }
 
     /// Names all `rivals`, and says what an operator has to do.

@@ -166,6 +166,10 @@ pub enum Feature {
     OneServer,
     /// Processes without a cluster tell each other which nodes their files name as no members.
     OutsiderReports,
+
+    /// Processes tell each other which cluster and generation their data belongs to, also without journals. So neither side of a
+    /// mistaken recovery gives its data up for the other.
+    SideClaims,
 }
 
 impl Feature {
@@ -248,6 +252,7 @@ impl Feature {
             | Self::LargeMessages
             | Self::KeyLockingFlag
             | Self::OneServer => Level::SEVENTH,
+            Self::SideClaims => Level::EIGHTH,
         }
     }
 }

@@ -93,6 +93,12 @@ impl Generation {
         let id = survivor.incarnation.0 as u32 & ((1 << Self::SURVIVOR_BITS) - 1);
         Self((self.number() + 1) << Self::SURVIVOR_BITS | id)
     }
+
+    /// Whether one process has begun both generations.
+    #[must_use]
+    pub const fn has_same_survivor(self, other: Self) -> bool {
+        (self.0 ^ other.0).trailing_zeros() >= Self::SURVIVOR_BITS
+    }
 }
 
 impl fmt::Display for Generation {

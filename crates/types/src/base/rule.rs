@@ -548,7 +548,7 @@ rules! {
     ForcesNeedMajority,
     /// After a restart, a forced cluster passes for one that was never forced.
     FoundingsHandOnTheForce,
-    /// A cluster that was forced below level 7 passes for one that was never forced.
+    /// A cluster that was forced below level 7, or recovered without a majority, passes for one that was never forced.
     LeapsShowUnrecordedForces,
     /// Nodes found their cluster again while a forced one serves.
     NoFoundingBesideRivals,
@@ -558,6 +558,22 @@ rules! {
     MembersCallAbsentNodes,
     /// A node rejoins the cluster that an operator has just told it to give up.
     GivenUpClustersAreShunned,
+    /// A majority that serves gives up its data for a generation that a cut-off node has begun.
+    LedMembersKeepTheirGeneration,
+    /// A majority gives up its data for a later generation if it first hears of that during an election.
+    MembersAwaitTheirLeader,
+    /// A member that has served beside a later generation follows it after a few seconds without a leader.
+    RefusedGenerationsStayRefused,
+    /// A node whose cluster has gone on without the survivor of a later generation gives up its newer writes.
+    DroppedSurvivorsMakeRivals,
+    /// A restarted node gives up its files for any generation of its cluster, or its shutdown snapshot for any cluster.
+    FilesKeepTheirSide,
+    /// A forced cluster or generation takes in each restarted node of its rival, until the rival has lost its data.
+    ForcedSidesAdmitNoEmptyNode,
+    /// When all nodes restart, the files of a later generation win against those of a majority, and nobody is asked.
+    FirstLeadersCompareGenerations,
+    /// Files that an operator has chosen against stay in use, or are deleted.
+    GivenUpFilesAreSetAside,
     /// Restarted nodes found a cluster while a survivor still reads its journal, and the survivor's newest writes are lost.
     FoundersAwaitSurvivors,
     /// Which keys are evicted depends only on the node's setting, and not on that of their database.

@@ -58,7 +58,7 @@ use crate::control::{ControlState, FillingReport, Fullness, GossipView, HeldBack
 use crate::journal::{Holdings, LoadedCopy};
 use crate::placement::{KeyPlaces, PartitionSet, PlacementMap};
 use crate::raft::Raft;
-use crate::recovery::founding::{Announcement, Bootstrap, BootstrapOutput, LoadedFiles, found_without, is_placeholder};
+use crate::recovery::founding::{Announcement, Bootstrap, BootstrapOutput, KnownFiles, found_without, is_placeholder};
 use crate::recovery::{HostAction, Message, Pulse, Recovery};
 
 /// The control core of one node.
@@ -176,7 +176,7 @@ impl ControlCore {
         match admitted {
             Ok(Admitted::Pulses(envelope, messages)) => {
                 for message in messages {
-                    match self.check_envelope(now, &envelope) {
+                    match self.check_envelope(now, &envelope, matches!(message, PulseMessage::Raft(_))) {
                         Ok(()) => self.on_pulse(now, &envelope, message),
                         Err(reason) => self.reject(reason),
                     }
@@ -204,7 +204,8 @@ impl ControlCore {
             }
             return;
         }
-        let taken = self.check_envelope(now, envelope).and_then(|()| {
+        let is_raft = matches!(message, ControlMessage::Raft(_));
+        let taken = self.check_envelope(now, envelope, is_raft).and_then(|()| {
             self.member().filter(|member| member.cluster() == envelope.cluster).ok_or("outside")?;
             self.on_message(now, envelope.from, message)
         });
@@ -244,7 +245,7 @@ impl ControlCore {
                 None => member.handle_admin(now, &self.options, ticket, request, &mut out),
             },
             Phase::Bootstrapping(bootstrap) => {
-                let files = self.recovery.loaded_files(now);
+                let files = self.recovery.known_files(now);
                 out.extend(self.founding.handle(now, &self.options, files, bootstrap, ticket, request));
             }
             Phase::Ended => {
@@ -479,8 +480,8 @@ impl ControlCore {
     ///
     /// The check also changes the phase: only members address a process by its incarnation and with a cluster id, so a
     /// process without a cluster that gets such a message was let in, and becomes a learner of that cluster, unless that
-    /// is a rival of its files. So does a member that gets a message of a later generation.
-    fn check_envelope(&mut self, now: Instant, envelope: &Envelope) -> Result<(), &'static str> {
+    /// is a rival of its files. So does a member that gets a message of a later generation, unless that is a rival of its own.
+    fn check_envelope(&mut self, now: Instant, envelope: &Envelope, is_raft: bool) -> Result<(), &'static str> {
         self.concerns_me(envelope)?;
         let Envelope { cluster, generation, from, .. } = *envelope;
         if cluster == ClusterId::NONE {
@@ -495,8 +496,15 @@ impl ControlCore {
             self.drain_bootstrap(now);
             self.concerns_me(envelope)?;
         }
-        if matches!(self.phase, Phase::Bootstrapping(_)) && !self.recovery.may_join(&self.facts(now), from, cluster) {
+        if matches!(self.phase, Phase::Bootstrapping(_))
+            && !self.recovery.may_join(&self.facts(now), from, cluster, generation)
+        {
             return Err("other_cluster");
+        }
+        if self.member().is_some_and(|member| member.generation() < generation)
+            && !self.with_recovery(now, |recovery, facts, _| recovery.may_follow(facts, from, generation, is_raft))
+        {
+            return Err("other_generation");
         }
         let (requests, holds) = match &mut self.phase {
             Phase::Member(member) if forbids(Rule::MessagesNameGeneration, member.generation() > generation) => {
@@ -597,13 +605,13 @@ impl ControlCore {
             PulseMessage::Hearing(hearing) => return self.recovery.handle_pulse(now, from, Pulse::Hearing(hearing)),
             PulseMessage::Claim(claim) => return self.recovery.handle_pulse(now, from, Pulse::Claim(claim)),
             PulseMessage::Outsiders(slots) => return self.recovery.handle_pulse(now, from, Pulse::Outsiders(slots)),
+            PulseMessage::Side(claim) => return self.recovery.handle_pulse(now, from, Pulse::Side(claim)),
             PulseMessage::Announce(announcement) if is_outside => {
                 self.with_recovery(now, |recovery, facts, out| {
                     recovery.handle_announcement(facts, from, announcement, out)
                 });
                 let is_searching = !matches!(announcement, Announcement::Member { .. });
-                if is_searching && self.recovery.is_refused_by(&self.facts(now), from) {
-                    // The leader would add and drop it as a learner again and again.
+                if is_searching && self.recovery.keeps_out(&self.facts(now), from) {
                     self.on_hello(now, from);
                     return self.tell_levels(now, ClusterId::NONE, from);
                 }
@@ -922,7 +930,7 @@ impl FoundingRequests {
         &mut self,
         now: Instant,
         options: &Options,
-        files: LoadedFiles,
+        files: KnownFiles,
         bootstrap: &mut Bootstrap,
         ticket: u64,
         request: &AdminRequest,

@@ -329,7 +329,8 @@ impl Member {
             | PulseMessage::Standing(_)
             | PulseMessage::Hearing(_)
             | PulseMessage::Claim(_)
-            | PulseMessage::Outsiders(_) => {
+            | PulseMessage::Outsiders(_)
+            | PulseMessage::Side(_) => {
                 return false;
             }
         }
@@ -899,8 +900,7 @@ impl Member {
     ) {
         match announcement {
             Announcement::Member { cluster, generation } if !to_slot => {
-                // If the generations differ, the gossip makes the node with the lower generation learn of the higher
-                // one, and give way.
+                // If the generations differ, the answer to the gossip tells the earlier one that it is over.
                 let is_searching = self.raft.leader().is_none() || generation != self.generation;
                 if cluster == self.cluster && is_searching {
                     let entries = self.gossip.entries_to_tell(now, self.entry(now, load));

@@ -159,12 +159,12 @@ impl Member {
         {
             steps.push(format!("writes need {needed} nodes, so they are refused until more nodes have joined"));
         }
-        if options.journal_queue_bytes.is_none() {
-            steps.push("if the other nodes return, they start over empty".to_owned());
-        }
+        steps.push(format!(
+            "if {dead} return, they join empty. But if they have kept serving, there are two clusters until `jumpgate recover` \
+             is told which stays"
+        ));
         steps.extend(after.recovery().into_iter().flat_map(|found| self.name_databases(found)));
         steps.extend(self.warn_of_journals(now, &alive, options));
-        steps.extend(options.journal_queue_bytes.map(|_| crate::recovery::founding::warn_of_left_out(&dead)));
         let mut report = report(steps);
         if dry_run {
             report.recovered = after.recovery().map(Recovered::from);

@@ -17,6 +17,7 @@ use jumpgate_types::base::{Feature, Instant, Level, LogIndex, NodeId, Options, S
 
 use super::event::KeptEvent;
 use super::pedigree::Pedigree;
+use super::sides::{SideClaim, Sides};
 use super::standing::{Promises, Standing};
 use crate::control::{Command, Electorate, Force, Origin, Promise, Recovery, Restoration, Settings};
 use crate::journal::JournalReport;
@@ -270,6 +271,16 @@ impl FirstLeader {
         all.values().filter(is_last).map(rivals_of).min_by_key(|rivals| rivals.len()).unwrap_or_default()
     }
 
+    /// Like [`Self::rivals`], for the generations of one cluster.
+    fn rival_generations(&self, founders: &Founders, given_up: SlotSet) -> SlotSet {
+        let claim = |report: &FounderReport| {
+            let holdings = report.journal.as_ref().and_then(|journal| journal.holdings.as_ref());
+            Some((report.from.slot, SideClaim::of_files(&report.kept, holdings)?))
+        };
+        let reports = self.reports_of(founders).filter(|report| !given_up.contains(report.from.slot));
+        Sides(reports.filter_map(claim).collect()).fewest_rivals()
+    }
+
     /// The step that has to come before the founding command, if the founders hold promises.
     fn await_promises(&mut self, now: Instant, founders: &Founders, common: Level) -> Option<Decision> {
         let holders = Promises { electorate: founders.electorate, ..Promises::among(founders.standings()) };
@@ -333,8 +344,11 @@ impl FirstLeader {
             survivors: founders.survivors,
             absent: founders.absent,
         };
-        let rivals =
+        let mut rivals =
             if is_enforced(Rule::FirstLeadersCompareForces) { self.rivals(founders, given_up) } else { SlotSet::EMPTY };
+        if is_enforced(Rule::FirstLeadersCompareGenerations) {
+            rivals = rivals.union(self.rival_generations(founders, given_up.union(rivals)));
+        }
         let mut outcome = copies::choose(&kept.collect(), &journals.collect(), &witnesses, given_up.union(rivals))?;
         if !rivals.is_empty() {
             // Either side may have served last, so an operator has to agree.

@@ -24,6 +24,7 @@
 //! | `standing` | 1, 3 | [`Standing`]: which processes hold promises |
 //! | `links` | 1 | [`Hearing`]: which processes hear each other, and which majority of them founds the cluster |
 //! | `pedigree` | 1, 3 | [`Pedigree`]: which cluster is the successor of which |
+//! | `sides` | 1, 3 | [`SideClaim`]: which generations, and which shutdown snapshots, are rivals |
 //! | `first_leader` | 3 | `FirstLeader`: which founders the first leader waits for, and which level and command it proposes |
 //! | `operator` | 1, 3 | `jumpgate init --force`: leaving nodes out, and accepting the loss of their data |
 //! | `event` | | [`KeptEvent`]: what operators are told about a founding, and why it waits |
@@ -43,6 +44,7 @@ mod first_leader;
 mod links;
 mod operator;
 mod pedigree;
+mod sides;
 mod standing;
 
 pub(crate) use bootstrap::is_placeholder;
@@ -52,7 +54,9 @@ pub(crate) use event::WaitReason;
 pub(crate) use first_leader::{Decision, FirstLeader, Founder, Founders};
 pub use links::Hearing;
 pub(super) use links::Links;
-pub(crate) use operator::{LoadedFiles, found_without, plan_loss, warn_of_left_out};
+pub(crate) use operator::{KnownFiles, found_without, plan_loss};
 pub use pedigree::{Claim, Pedigree};
+pub use sides::SideClaim;
+pub(super) use sides::Sides;
 pub use standing::{Activity, Standing};
 pub(crate) use standing::{Promises, Standings};

@@ -16,10 +16,10 @@ use super::bootstrap::{Announcement, Bootstrap};
 use super::first_leader::{Consent, FirstLeader, Founders, recovery_of};
 use crate::recovery::journal_event::describe_cost;
 
-/// What a process without a cluster has loaded.
+/// What a process without a cluster knows about its own files, and those of its peers.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LoadedFiles {
-    /// Whether the files have any data, usable or not.
+pub(crate) struct KnownFiles {
+    /// Whether its own files have any data, usable or not.
     pub(crate) has_data: bool,
     /// The slots that these files, or those of another process, name as no members.
     pub(crate) outsiders: SlotSet,
@@ -33,7 +33,7 @@ pub(crate) struct LoadedFiles {
 pub(crate) fn found_without(
     now: Instant,
     options: &Options,
-    files: LoadedFiles,
+    files: KnownFiles,
     bootstrap: &mut Bootstrap,
     missing: SlotSet,
     dry_run: bool,
@@ -77,7 +77,10 @@ pub(crate) fn found_without(
     steps.push(format!("if a cluster with data lives on {missing}, there are two clusters from then on"));
     if options.journal_queue_bytes.is_some() {
         steps.push("a missing node joins empty when it is started without its files".to_owned());
-        steps.push(warn_of_left_out(&missing));
+        steps.push(format!(
+            "move the files out of the journal folders of {missing} before these nodes start again. Otherwise they may bring \
+             their old data back, or found a second cluster"
+        ));
     } else {
         steps.push("a missing node joins empty when it is started".to_owned());
     }
@@ -137,14 +140,6 @@ pub(crate) fn plan_loss(
     }
     let left = choice.map(|choice| recovery_of(&choice.plan));
     Ok((AdminReport { steps, recovered: left.as_ref().map(Recovered::from) }, Consent { given_up, left }))
-}
-
-/// The step of a plan that goes on without the nodes `names`, which have journals.
-pub(crate) fn warn_of_left_out(names: &str) -> String {
-    format!(
-        "move the files out of the journal folders of {names} before these nodes start again. Otherwise they may bring \
-         their old data back, or found a second cluster"
-    )
 }
 
 fn names(options: &Options, slots: SlotSet) -> String {

@@ -91,8 +91,7 @@ impl Pedigree {
             return descends && self.force.is_some_and(ends_it);
         }
         if descends {
-            let has_leapt = self.run.saturating_sub(earlier.run) >= Promise::FORCED_LEAP / 2;
-            return !forbids(Rule::LeapsShowUnrecordedForces, has_leapt && !self.level.has(Feature::Succession));
+            return !forbids(Rule::LeapsShowUnrecordedForces, self.has_leap_to(earlier));
         }
         // A common ancestor may be forgotten if the list is full.
         let is_related = self.ancestors.len() >= Origin::ANCESTORS_MAX
@@ -100,10 +99,17 @@ impl Pedigree {
         is_related && self.cluster != earlier.cluster && Promise::is_later_run(self.run, earlier.run)
     }
 
-    /// Whether a force lies between the two clusters, and neither has taken the place of the other.
+    /// Whether the run number of one cluster has leapt, and the other doesn't know. A recovery without a majority leaps, and
+    /// records no force.
+    fn has_leap_to(&self, other: &Self) -> bool {
+        self.run.abs_diff(other.run) >= Promise::FORCED_LEAP / 2
+    }
+
+    /// Whether a force or a recovery lies between the two clusters, and neither has taken the place of the other.
     pub(crate) fn is_divided_by_force_from(&self, other: &Self) -> bool {
+        let is_recovered = self.has_leap_to(other) && self.level.min(other.level).has(Feature::Succession);
         self.cluster != other.cluster
-            && self.force != other.force
+            && (self.force != other.force || is_recovered)
             && !self.is_successor_of(other)
             && !other.is_successor_of(self)
     }
@@ -139,6 +145,8 @@ mod tests {
             ("itself", own.clone(), false),
             ("a descendant", pedigree(&[1, 2, 3], LEAP + 6, first), true),
             ("a descendant that has forgotten it", pedigree(&far, LEAP + 50, first), true),
+            ("a descendant that has missed a recovery", pedigree(&[1, 2, 3], 6, first), false),
+            ("a descendant of a recovery that it has missed", pedigree(&[1, 2, 3], 2 * LEAP + 6, first), false),
             ("an ancestor", pedigree(&[1], LEAP + 4, first), false),
             ("a sibling with a later run", pedigree(&[1, 3], LEAP + 6, first), true),
             ("a sibling with the same run", pedigree(&[1, 3], LEAP + 5, first), false),

@@ -451,7 +451,7 @@ fn a_node_refuses_a_recovery_that_leaves_out_a_node_that_it_hears() {
 }
 
 #[test]
-fn two_survivors_that_went_on_alone_are_two_generations_of_which_one_gives_way() {
+fn two_survivors_that_went_on_alone_are_two_generations_until_an_operator_chooses() {
     let mut world = two_of_five(25, |world| cut_off(world, Slot(4), 5));
     for alone in [3, 4] {
         admin(&mut world, Slot(alone), AdminAction::UnsafeRecover).expect("it continues alone");
@@ -463,12 +463,15 @@ fn two_survivors_that_went_on_alone_are_two_generations_of_which_one_gives_way()
     world.run(Duration::from_secs(3));
     assert_eq!(generations(&world, &[3, 4]), apart);
     world.network.cuts.clear();
+    world.run(Duration::from_secs(8));
+    assert_eq!(generations(&world, &[3, 4]), apart, "either may have writes that the other lacks");
+    admin(&mut world, Slot(4), AdminAction::InitForce { without: vec!["n5".to_owned()] }).expect("n5 gives way");
     let is_one = |world: &World| {
         let both = generations(world, &[3, 4]);
         both[0] == both[1] && world.node(Slot(3)).is_some_and(|node| node.view().up.len() == 2)
     };
     assert!(world.run_until(PATIENCE, is_one), "{:?}", generations(&world, &[3, 4]));
-    assert_eq!(generations(&world, &[3]), [apart.into_iter().flatten().max()]);
+    assert_eq!(generations(&world, &[3]), [apart[0]]);
 }
 
 /// Three of five nodes are paused. An operator lets n5 ask n4, which has the longer log, to continue without them. n4
