@@ -1,4 +1,4 @@
-//! Real nodes read what releases 0.2.0 to 0.6.0 left on disk.
+//! Real nodes read what releases 0.2.0 to 0.7.0 left on disk.
 //!
 //! `tests/upgrades/` has what each released program wrote of one cluster with three nodes and four partitions: an
 //! export, an export with `--text`, and each node's kept file. What expires does so after a hundred years.
@@ -18,6 +18,10 @@
 //! the keys of database 5. `waiting` is from five nodes with zones and two copies: n1 and n5, which held database 1, were killed
 //! some seconds before the others. As `redis-server` with `appendonly`, the program loaded a dump of Redis, saved, changed a
 //! key, and was killed. Then it ran again, and was stopped.
+//!
+//! The cluster of 0.7.0 had `sync = "always"`. It imported the export of 0.6.0, and was killed. Its second run got the keys of
+//! database 6. `forced` is from three nodes with three copies: n3 was killed before a key changed, and then ran alone after
+//! `init --force`. The folders of `redis-server` were made as for 0.6.0, but the second run changed the key once more.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
@@ -29,7 +33,7 @@ use jumpgate_testing::cluster::{Builder, InProcess};
 use jumpgate_testing::processes::{PortBlock, Process};
 use jumpgate_testing::wait::until;
 use jumpgate_types::base::Level;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Run, Scratch, program, run_command};
 
@@ -140,6 +144,18 @@ impl Cluster {
         self.assert_has_the_records_of_0_6_0();
         assert_eq!(self.ask(0, &["EVALSHA", LOADED_SCRIPT, "0"]), Reply::text("7"));
         assert_eq!(self.0.core(0).level(), Level::SIXTH, "no operator has finished the upgrade");
+    }
+
+    fn assert_has_the_records_of_0_7_0(&self) {
+        self.assert_exports_like("0.7.0");
+        self.assert_serves_the_records_of_0_4_0();
+        assert_eq!(self.ask(6, &["GET", "synced"]), Reply::text("2"));
+    }
+
+    fn assert_continues_the_cluster_of_0_7_0(&self) {
+        self.assert_has_the_records_of_0_7_0();
+        assert_eq!(self.ask(0, &["EVALSHA", LOADED_SCRIPT, "0"]), Reply::text("7"));
+        assert_eq!(self.0.core(0).level(), Level::SEVENTH, "no operator has finished the upgrade");
     }
 
     fn assert_serves_the_records_of_0_4_0(&self) {
@@ -469,17 +485,23 @@ fn a_backup_of_0_6_0_is_restored_before_and_after_an_upgrade_is_finished() {
     }
 }
 
+/// A copy of the folder `name` of `redis-server`, with the journal of the folder `journal_of`.
+fn redis_folder(release: &str, name: &str, journal_of: &str) -> Scratch {
+    let folder = left_by(release, name, ".");
+    for (outer, inner) in [(journal_of, "jumpgate"), (name, "appendonlydir"), (name, "before-jumpgate")] {
+        let copy = left_by(release, &format!("{outer}/{inner}"), ".");
+        std::fs::rename(copy.folder(), folder.file(inner)).expect("both are on one disk");
+    }
+    folder
+}
+
 #[test]
 fn redis_server_continues_in_the_folders_of_0_6_0_and_replaces_their_saves() {
     // After a kill, only a save's time shows whether the journal has all of it.
     for (name, is_save_old, kept_files) in
         [("redis-server-killed", true, 1), ("redis-server-killed", false, 3), ("redis-server-stopped", false, 1)]
     {
-        let folder = left_by("0.6.0", name, ".");
-        for inner in ["jumpgate", "appendonlydir", "before-jumpgate"] {
-            let copy = left_by("0.6.0", &format!("{name}/{inner}"), ".");
-            std::fs::rename(copy.folder(), folder.file(inner)).expect("both are on one disk");
-        }
+        let folder = redis_folder("0.6.0", name, name);
         if is_save_old {
             let parts = std::fs::read_dir(folder.file("appendonlydir")).expect("it was copied").flatten();
             for path in parts.map(|part| part.path()).chain(["appendonlydir", "dump.rdb"].map(|name| folder.file(name)))
@@ -496,5 +518,78 @@ fn redis_server_continues_in_the_folders_of_0_6_0_and_replaces_their_saves() {
         ask(&["SAVE"]);
         let set_aside = std::fs::read_dir(folder.file("before-jumpgate")).expect("it was copied");
         assert_eq!(set_aside.count(), kept_files, "in {name}: the dump of Redis, and saves that may be newer");
+    }
+}
+
+#[test]
+fn a_cluster_continues_with_the_journals_of_0_7_0() {
+    let journals = left_by("0.7.0", "killed", ".journal.");
+    let cluster = start_with_journals(&journals);
+    cluster.assert_continues_the_cluster_of_0_7_0();
+    assert_are_replaced(&journals);
+}
+
+#[test]
+fn a_force_in_the_journals_of_0_7_0_lets_the_operator_choose() {
+    let journals = left_by("0.7.0", "forced", ".journal.");
+    let mut nodes = Builder::new("released", 3).partitions(4).with_redis_standalone().bind();
+    nodes.config.cluster.journal = Some(journals.folder().to_owned());
+    nodes.config.cluster.replicas = Replicas::Number(3);
+    nodes.start_all();
+    let cluster = Cluster(nodes);
+    for node in [0, 1] {
+        let forced = until("the status names the forced cluster", || {
+            let answer = cluster.0.http(node).ask("GET /v1/cluster", b"").ok()?;
+            let status: Value = serde_json::from_slice(&answer.body).ok()?;
+            status["rivals"].as_array()?.iter().find(|rival| rival["is_forced"] == true).cloned()
+        });
+        assert_eq!(forced["nodes"], json!(["n3"]));
+    }
+    let recover = cluster.run(&["recover", "--keep", "n1", "--yes"]);
+    assert_eq!(recover.code, 0, "{recover:?}");
+    assert_eq!(cluster.ask(0, &["GET", "key"]), Reply::text("late"));
+}
+
+#[test]
+fn a_cluster_continues_with_the_files_that_0_7_0_kept() {
+    let kept = left_by("0.7.0", "stopped", ".kept");
+    Cluster::start(Some(kept.folder())).assert_continues_the_cluster_of_0_7_0();
+}
+
+#[test]
+fn a_cluster_continues_with_the_kept_files_of_0_7_0_beside_its_journals() {
+    let files = left_by("0.7.0", "stopped", ".");
+    start_with_journals(&files).assert_continues_the_cluster_of_0_7_0();
+}
+
+#[test]
+fn exports_of_0_7_0_are_imported() {
+    import_exports("0.7.0", 29, Cluster::assert_has_the_records_of_0_7_0);
+}
+
+#[test]
+fn a_backup_of_0_7_0_is_restored_before_and_after_an_upgrade_is_finished() {
+    for level in [Level::SEVENTH, Level::NEWEST] {
+        let cluster = Cluster::start_with(level, |_| {});
+        let import = cluster.run(&["import", "--merge", &released_name("0.7.0", "released.backup")]);
+        assert_eq!(import.code, 0, "at level {level}: {import:?}");
+        cluster.assert_has_the_records_of_0_7_0();
+    }
+}
+
+#[test]
+fn redis_server_chooses_between_journal_and_save_by_the_record_of_0_7_0() {
+    let (killed, stopped) = ("redis-server-killed", "redis-server-stopped");
+    // The first save has 3, and its journal 4. The last row has a journal that ends before the save.
+    for (name, journal_of, value) in [(killed, killed, "4"), (stopped, stopped, "5"), (stopped, killed, "5")] {
+        let folder = redis_folder("0.7.0", name, journal_of);
+        let ports = PortBlock::claim();
+        let port = ports.first() + 1;
+        let _server = start_redis_server(&folder, port, &["--appendonly", "yes"]);
+        let ask = |command: &[&str]| until("it answers", || Redis::new(port, Some(3)).ask(command).ok());
+        assert_eq!(ask(&["GET", "followed"]), Reply::text(value), "{name} with the journal of {journal_of}");
+        ask(&["SAVE"]);
+        let set_aside = std::fs::read_dir(folder.file("before-jumpgate")).expect("it was copied");
+        assert_eq!(set_aside.count(), 1, "in {name}: only the dump of Redis");
     }
 }

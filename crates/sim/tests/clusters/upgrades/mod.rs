@@ -11,18 +11,19 @@ use jumpgate_types::api::{
     AdminAction, AdminReport, AdminRequest, Consistency, Error, Operation, Precondition, PutMode, Request, Response,
 };
 use jumpgate_types::base::rule::{Rule, with_broken};
-use jumpgate_types::base::{Blob, Level, Slot};
+use jumpgate_types::base::{Blob, Feature, Level, Slot};
 
 const PATIENCE: Duration = Duration::from_secs(10);
 const NODES: usize = 3;
 /// The level of each earlier release, with its name.
-const RELEASED: [(Level, &str); 6] = [
+const RELEASED: [(Level, &str); 7] = [
     (Level::FIRST, "0.1.0"),
     (Level::SECOND, "0.2.0"),
     (Level::THIRD, "0.3.0"),
     (Level::FOURTH, "0.4.0"),
     (Level::FIFTH, "0.5.0"),
     (Level::SIXTH, "0.6.0"),
+    (Level::SEVENTH, "0.7.0"),
 ];
 
 fn world(releases: [Level; NODES], seed: u64) -> World {
@@ -151,7 +152,11 @@ fn every_earlier_level_has_its_release() {
 
 #[test]
 fn journals_bring_back_the_data_and_the_level_in_each_state_of_an_upgrade() {
-    [Level::FOURTH, Level::FIFTH, Level::SIXTH].into_iter().for_each(kill_all_in_each_state);
+    for (level, _) in RELEASED {
+        if level.has(Feature::Journals) {
+            kill_all_in_each_state(level);
+        }
+    }
 }
 
 fn kill_all_in_each_state(old: Level) {

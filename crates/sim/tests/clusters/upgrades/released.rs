@@ -8,7 +8,8 @@
 //! of those earlier logs, at level 4 and with `Restore` for `Resume`. One of them tries that at level 3.
 //! Those of 0.5.0 have the commands of the logs of 0.4.0, at level 5, with
 //! promises between them. Some promises come before the level rises. Level 5 has added no cause. The logs of 0.6.0 are
-//! random. Most begin with the last sets of the log before them, and some reach level 6 only in their middle.
+//! random. Most begin with the last sets of the log before them, and some reach level 6 only in their middle. The logs of
+//! 0.7.0 are random too. In each, stand-ins wait for the disks of the owners.
 //!
 //! | file | a line is |
 //! |---|---|
@@ -157,6 +158,19 @@ fn messages_of_0_6_0_are_understood_and_written_as_before() {
     assert!(missing.is_empty(), "no message has {missing:?}");
 }
 
+#[test]
+fn messages_of_0_7_0_are_understood_and_written_as_before() {
+    let messages = check_messages("0.7.0", Level::SEVENTH);
+    let names: BTreeSet<&str> = messages.iter().flatten().map(String::as_str).collect();
+    let added = "Claim Pedigree Force Outsiders ForceReport Off SyncJournal JournalSynced LongSpanFollows LongSpan \
+                 SyncedSpaces RedisQuestion RedisAnswer ListClients KillClients Unblock Track FindScripts FlushScripts \
+                 SlowCommands CountSlowCommands ResetSlowLog Ids Peer Local User Subscribes Replica SecondsOld Set \
+                 Overrides Memory Auto Percent Bytes WhenFull Refuse Evict EvictInDatabases Expiring All DatabaseMemory \
+                 DatabaseWhenFull KeyspaceEvents SlowLogSlowerThan SlowLogLength";
+    let missing: Vec<_> = added.split(' ').filter(|name| !names.contains(name)).collect();
+    assert!(missing.is_empty(), "no message has {missing:?}");
+}
+
 /// Like [`decoded`], for a value that travels as a reply.
 fn check_reply<T: Debug>(digits: &str, says: &str, read: fn(Reply) -> T, write: fn(T) -> Reply) {
     let value = read(codec::decode(&from_hex(digits)).expect("a reply"));
@@ -297,4 +311,18 @@ fn a_log_of_0_5_0_leads_to_the_same_state_after_every_entry() {
 fn a_log_of_0_6_0_leads_to_the_same_state_after_every_entry() {
     let later = ["2 RaiseLevel", "4 Restore", "6 NoteJournals", "6 RestoreWithLastSets", "6 Revive", "6 SetLayout"];
     assert_eq!(replay_all("0.6.0"), [&FIRST_COMMANDS[..], &later].concat());
+}
+
+#[test]
+fn a_log_of_0_7_0_leads_to_the_same_state_after_every_entry() {
+    let later = [
+        "2 RaiseLevel",
+        "4 Restore",
+        "6 NoteJournals",
+        "6 RestoreWithLastSets",
+        "6 Revive",
+        "7 NoteJournals",
+        "7 SetForce",
+    ];
+    assert_eq!(replay_all("0.7.0"), [&FIRST_COMMANDS[..], &later].concat());
 }

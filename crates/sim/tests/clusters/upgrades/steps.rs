@@ -1,4 +1,4 @@
-//! The steps that levels 4 to 6 have added keep their encoding, and have the same effects at each level as in its release.
+//! The steps that levels 4 to 7 have added keep their encoding, and have the same effects at each level as in its release.
 //!
 //! A gateway of one release sends a step to a primary of the other, and a third node may lead the result later. So today's code
 //! builds each step and executes it on a map, and the whole transcript has to be the one in `tests/upgrades`.
@@ -11,9 +11,12 @@
 //! | `record` | a changed key's head or one of its rows, as in `records.txt` |
 //! | `expires`, `deleted` | a changed key, and for the first its milliseconds |
 //! | `rows`, `published`, `pack` | what the copies get besides records, in hexadecimal. The last two also have their meaning |
+//! | `large` | the size and the XXH3 of a large message, as the copies get it |
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::ops::{Bound, RangeBounds as _};
+use std::sync::Arc;
 
 use bincode::Encode;
 use jumpgate_collections::{End, Rows, with_tiny_trees};
@@ -26,15 +29,18 @@ use jumpgate_commands::loaded_scripts::Request;
 use jumpgate_commands::packed::{Packing, Piece};
 use jumpgate_commands::pubsub;
 use jumpgate_commands::run::{self, Outcome};
+use jumpgate_commands::script::{Host, Interpreter, ScriptCall, ScriptError};
 use jumpgate_commands::source::{DraftSource, Environment, Found, Halt, MemoryQuota, Query};
 use jumpgate_commands::tracking::committed_step;
 use jumpgate_types::api::follow::{Mark, Position};
 use jumpgate_types::api::members::{ExpiringPart, Member, Order, PageQuery, Part};
 use jumpgate_types::api::string_parts::{self, StringPart};
 use jumpgate_types::api::{CollectionId, CollectionKind, Database, Key, KeySpace};
-use jumpgate_types::base::{Incarnation, Level, NodeId, Slot, limits};
-use jumpgate_types::redis::{Access, Call, Failure, Protocol, Reply, Run, Step, TicketId, Words};
+use jumpgate_types::base::{Blob, Incarnation, Level, NodeId, Slot, limits};
+use jumpgate_types::redis::{Access, Call, Failure, Protocol, Reply, Run, Script, Step, TicketId, Words};
+use xxhash_rust::xxh3::xxh3_64;
 
+use super::RELEASED;
 use super::released::encoded;
 use super::stored::{assert_is_released, hex, record};
 
@@ -66,6 +72,12 @@ impl DraftSource for Primary {
             Query::Version(key) => Found::Number(if self.records.contains_key(&key) { 1000 } else { 0 }),
             Query::Count(_) => Found::Number(self.records.len() as u64),
             Query::Committed => Found::Number(300),
+            Query::Receivers { .. } => Found::Receivers { count: 2, patterns: Vec::new(), reached: None },
+            Query::Topics { start, count, .. } => {
+                let topics = [("news", 2), ("sport", 1)].map(|(name, count)| (Blob::from(name.as_bytes()), count));
+                let range = (start, Bound::Unbounded);
+                Found::Topics(topics.into_iter().filter(|(name, _)| range.contains(name)).take(count).collect())
+            }
             other => panic!("{other:?} is not expected"),
         })
     }
@@ -76,6 +88,15 @@ impl DraftSource for Primary {
 
     fn should_yield(&mut self) -> bool {
         false
+    }
+}
+
+/// Takes a script's arguments for the one command that it calls.
+struct CallsArguments;
+
+impl Interpreter for CallsArguments {
+    fn run(&mut self, call: &ScriptCall<'_>, host: &mut dyn Host) -> Result<Reply, ScriptError> {
+        host.call(call.arguments.iter().collect()).map_err(|_| ScriptError::Halted)
     }
 }
 
@@ -113,15 +134,26 @@ impl Primary {
 
     fn execute_run(&mut self, key: Key, steps: Vec<Step>) {
         steps.iter().for_each(|step| self.note("step", step));
+        self.execute_without_note(key, steps);
+    }
+
+    fn execute_without_note(&mut self, key: Key, steps: Vec<Step>) {
         let run = Run { key, steps, access: Access::ALL, protocol: Protocol::Resp2, settled: 0 };
-        let outcome = run::execute(&run, self.environment, self, None).expect("nothing halts it");
+        let outcome = run::execute(&run, self.environment, self, Some(&mut CallsArguments)).expect("nothing halts it");
         for reply in &outcome.replies {
             match reply {
                 Reply::Error(failure) => self.transcript.push(format!("reply {:?}", failure.code)),
                 reply => self.note("reply", reply),
             }
         }
-        outcome.published.iter().for_each(|publication| self.note("published", publication));
+        for publication in &outcome.published {
+            if publication.is_large() {
+                let bytes = encoded(publication);
+                self.transcript.push(format!("large {} {:016x}", bytes.len(), xxh3_64(&bytes)));
+            } else {
+                self.note("published", publication);
+            }
+        }
         for piece in &outcome.pieces {
             let Piece::Packed(pack) = piece else { panic!("{piece:?} is small enough for a pack") };
             let bytes = hex(&encoded(pack));
@@ -421,6 +453,27 @@ fn routes_of_channels(primary: &mut Primary) {
     }
 }
 
+fn scripts_of_level_7(primary: &mut Primary) {
+    let scripts = [
+        ("#!lua flags=allow-key-locking\n", "SET a 1"),
+        ("", "PUBSUB CHANNELS n*"),
+        ("", "PUBSUB NUMSUB sport weather"),
+        ("", "PUBSUB NUMPAT"),
+        ("", "PUBSUB SHARDCHANNELS"),
+        ("", "PUBSUB SHARDNUMSUB news"),
+    ];
+    for (text, command) in scripts {
+        let script = Arc::new(Script { digest: [0; 20], text: text.as_bytes().into() });
+        primary.execute(Step::Call(Call { script: Some(script), ..call(&format!("EVAL script 0 {command}")) }));
+    }
+}
+
+fn large_messages(primary: &mut Primary) {
+    let payload = "x".repeat(limits::MEMBER_STRING_BYTES_MAX + 1);
+    let words: Words = ["PUBLISH", "news", &payload].into_iter().collect();
+    primary.execute_without_note(key(""), vec![Step::Call(words.into())]);
+}
+
 fn play(level: Level, story: fn(&mut Primary)) -> Vec<String> {
     let mut primary = Primary::new(level);
     story(&mut primary);
@@ -432,10 +485,14 @@ fn play_in_both_forms(level: Level, story: fn(&mut Primary)) -> Vec<String> {
     [play(level, story), with_tiny_trees(|| play(level, story))].concat()
 }
 
+/// No released level has changed the steps of an earlier one.
+fn released_levels_from(first: Level) -> impl Iterator<Item = Level> {
+    RELEASED.into_iter().map(|(level, _)| level).filter(move |level| *level >= first)
+}
+
 #[test]
 fn steps_of_level_4_are_built_and_executed_as_in_0_4_0() {
-    // Levels 5 and 6 have changed none of them.
-    for level in [Level::FOURTH, Level::FIFTH, Level::SIXTH] {
+    for level in released_levels_from(Level::FOURTH) {
         let transcripts = [
             play_in_both_forms(level, fields_with_deadlines),
             play_in_both_forms(level, merges),
@@ -449,7 +506,7 @@ fn steps_of_level_4_are_built_and_executed_as_in_0_4_0() {
 
 #[test]
 fn steps_of_level_5_are_built_and_executed_as_in_0_5_0() {
-    for level in [Level::FIFTH, Level::SIXTH] {
+    for level in released_levels_from(Level::FIFTH) {
         let transcripts = [
             play(level, strings_in_parts),
             play_in_both_forms(level, merges_into_a_full_node),
@@ -464,12 +521,21 @@ fn steps_of_level_5_are_built_and_executed_as_in_0_5_0() {
 
 #[test]
 fn steps_of_level_6_are_built_and_executed_as_in_0_6_0() {
-    let level = Level::SIXTH;
-    let transcripts = [
-        play_in_both_forms(level, staged_merges),
-        play(level, commands_of_level_6),
-        play_in_both_forms(level, transactions_in_one_run),
-        play(level, routes_of_channels),
-    ];
-    assert_is_released("0.6.0", "steps.txt", &transcripts.concat());
+    for level in released_levels_from(Level::SIXTH) {
+        let transcripts = [
+            play_in_both_forms(level, staged_merges),
+            play(level, commands_of_level_6),
+            play_in_both_forms(level, transactions_in_one_run),
+            play(level, routes_of_channels),
+        ];
+        assert_is_released("0.6.0", "steps.txt", &transcripts.concat());
+    }
+}
+
+#[test]
+fn steps_of_level_7_are_built_and_executed_as_in_0_7_0() {
+    for level in released_levels_from(Level::SEVENTH) {
+        let transcripts = [play(level, scripts_of_level_7), play(level, large_messages)];
+        assert_is_released("0.7.0", "steps.txt", &transcripts.concat());
+    }
 }
