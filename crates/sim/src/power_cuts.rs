@@ -39,7 +39,7 @@ const SEEDS_FOR_AN_UPGRADE: u64 = 3;
 /// In one of this many seeds the nodes object to a promise.
 const SEEDS_WITHOUT_PROMISE: u64 = 4;
 /// The levels of the earlier releases with journals.
-const EARLIER: [Level; 3] = [Level::FOURTH, Level::FIFTH, Level::SIXTH];
+const EARLIER: [Level; 4] = [Level::FOURTH, Level::FIFTH, Level::SIXTH, Level::SEVENTH];
 /// The longest pause between two writes.
 const WRITE_EVERY: Duration = Duration::from_millis(60);
 

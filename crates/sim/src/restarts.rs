@@ -40,7 +40,8 @@ impl Restarts {
     pub fn run(&self, seed: u64) -> Outcome {
         let mut rng = Rng::new(seed ^ 0x4e57_a475);
         // Not drawn from `rng`, so that the seeds in tests keep their course.
-        let earlier = [Level::THIRD, Level::SECOND, Level::FOURTH, Level::SIXTH, Level::FIFTH][(seed % 5) as usize];
+        let older = [Level::THIRD, Level::SECOND, Level::FOURTH, Level::SIXTH, Level::FIFTH][(seed % 5) as usize];
+        let earlier = if seed / 5 % 3 == 2 { Level::SEVENTH } else { older };
         let upgrades_from = (rng.below(3) == 0).then_some(earlier);
         let releases = vec![upgrades_from.unwrap_or(Level::NEWEST); self.world.nodes];
         let has_tiny_steps = seed.is_multiple_of(2);

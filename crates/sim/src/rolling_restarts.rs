@@ -57,7 +57,7 @@ impl RollingRestarts {
         let mut options = self.world.clone();
         let is_upgrade = rng.below(4) == 0;
         if is_upgrade {
-            let earlier = if rng.below(3) == 0 { Level::FIFTH } else { Level::SIXTH };
+            let earlier = [Level::FIFTH, Level::SIXTH, Level::SEVENTH][rng.below(3) as usize];
             options.releases = vec![earlier; options.nodes];
         }
         outcome_of(World::new(options, seed), |world| {

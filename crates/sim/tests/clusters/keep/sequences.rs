@@ -488,9 +488,9 @@ fn a_node_without_files_learns_from_the_others_which_node_was_removed() {
 #[test]
 fn a_stop_and_start_leaves_an_upgrade_unfinished() {
     stop_and_start_during_an_upgrade(Level::SECOND, FORMAT);
-    stop_and_start_during_an_upgrade(Level::THIRD, FORMAT_WITH_LEVEL);
-    stop_and_start_during_an_upgrade(Level::FOURTH, FORMAT_WITH_LEVEL);
-    stop_and_start_during_an_upgrade(Level::FIFTH, FORMAT_WITH_LEVEL);
+    for earlier in (Level::THIRD.0..Level::NEWEST.0).map(Level) {
+        stop_and_start_during_an_upgrade(earlier, FORMAT_WITH_LEVEL);
+    }
 }
 
 fn stop_and_start_during_an_upgrade(earlier: Level, earlier_format: u32) {
