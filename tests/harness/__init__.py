@@ -2,7 +2,7 @@
 
 | to | import from |
 |---|---|
-| start, kill and ask nodes | `cluster`; `journals` for a cluster with journals |
+| start, kill and ask nodes | `cluster`; `journals` for a cluster with journals; `mixed` for one with a released node |
 | start a real Redis | `real_redis` |
 | make tokens and certificates | `credentials` |
 | speak RESP or HTTP | `resp`, `http_client`; `client` tells a failover's refusals from errors |

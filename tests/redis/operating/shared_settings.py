@@ -1,9 +1,9 @@
 """With `one_server`, CONFIG SET concerns all nodes and outlasts their restarts. Its events are those of a real Redis.
 
-    python3 -m tests.redis.operating.shared_settings JUMPGATE [RELEASE_0_6_0]
+    python3 -m tests.redis.operating.shared_settings JUMPGATE [RELEASED]
 
-With the program of release 0.6.0, it only checks a cluster in which one node runs that. The variable ONLY chooses
-checks by a part of their names.
+With the program of a release from 0.6.0 on, it only checks a cluster in which one node runs that. The variable ONLY
+chooses checks by a part of their names.
 """
 
 import contextlib
@@ -20,6 +20,7 @@ from threading import Event
 from tests.harness.checks import Failure, check
 from tests.harness.cluster import Cluster
 from tests.harness.command_line import is_chosen
+from tests.harness.mixed import OLD_NODE, Mixed, release_of
 from tests.harness.real_redis import RealServer
 from tests.harness.resp import Connection
 from tests.harness.waiting import PATIENCE, until
@@ -308,21 +309,30 @@ def a_node_that_is_away_holds_up_no_change_and_catches_up() -> None:
         has("the log", cluster.log(3), "exceeds its process's memory")
 
 
+def values_at_all_nodes(cluster: Cluster, name: str) -> list[str]:
+    return [config_get(Connection(cluster.standalone_port(node)), name) for node in NODES]
+
+
 def beside_release_0_6_0_each_node_keeps_its_own_settings() -> None:
-    class Mixed(Cluster):
-        def command(self, node: int) -> list[str]:
-            return [sys.argv[2] if node == 3 else self.program, *super().command(node)[1:]]
-
-    with tempfile.TemporaryDirectory() as work, Mixed(sys.argv[1], work, variables=ONE_SERVER) as cluster:
-
-        def values(name: str) -> list[str]:
-            return [config_get(Connection(cluster.standalone_port(node)), name) for node in NODES]
-
-        limit = values("maxmemory")[1]
+    with tempfile.TemporaryDirectory() as work, Mixed(sys.argv[1], sys.argv[2], work, True, ONE_SERVER) as cluster:
+        limit = values_at_all_nodes(cluster, "maxmemory")[1]
         config_set(Connection(cluster.standalone_port(1)), EVENTS, "Kx", "maxmemory", "50mb")
         restart(cluster, 2)
-        check("the flags", values(EVENTS), ["xK", "AKE", "AKE"])
-        check("the limits", values("maxmemory"), [str(50 * MIB), limit, str(50 * MIB)])
+        check("the flags", values_at_all_nodes(cluster, EVENTS), ["xK", "AKE", "AKE"])
+        check("the limits", values_at_all_nodes(cluster, "maxmemory"), [str(50 * MIB), limit, str(50 * MIB)])
+
+
+def old_and_new_nodes_share_their_settings() -> None:
+    with tempfile.TemporaryDirectory() as work, Mixed(sys.argv[1], sys.argv[2], work, True, ONE_SERVER) as cluster:
+        for asked, restarted, flags, size, policy in (
+            (1, OLD_NODE, "xK", 50 * MIB, "allkeys-lru"),
+            (OLD_NODE, 2, "xE", 60 * MIB, "noeviction"),
+        ):
+            expected = {EVENTS: flags, "maxmemory": str(size), "maxmemory-policy": policy}
+            config_set(Connection(cluster.standalone_port(asked)), *itertools.chain(*expected.items()))
+            restart(cluster, restarted)
+            for name, value in expected.items():
+                check(f"{name} from n{asked}", values_at_all_nodes(cluster, name), [value] * 3)
 
 
 if __name__ == "__main__":
@@ -340,7 +350,11 @@ if __name__ == "__main__":
         a_node_with_another_file_stops_no_writes,
         a_node_that_is_away_holds_up_no_change_and_catches_up,
     ]
-    for test in [beside_release_0_6_0_each_node_keeps_its_own_settings] if sys.argv[2:] else tests:
+    if sys.argv[2:] and release_of(sys.argv[2]) == "0.6.0":
+        tests = [beside_release_0_6_0_each_node_keeps_its_own_settings]
+    elif sys.argv[2:]:
+        tests = [old_and_new_nodes_share_their_settings]
+    for test in tests:
         if is_chosen(test.__name__):
             test()
             print("ok:", test.__name__.replace("_", " "), flush=True)

@@ -1,8 +1,9 @@
 """Three nodes with `one_server` reply as one real Redis does, whichever node a connection has. No fault hangs them.
 
-    python3 -m tests.redis.replies.compare_nodes JUMPGATE [RELEASE_0_6_0]
+    python3 -m tests.redis.replies.compare_nodes JUMPGATE [RELEASED]
 
-With the program of release 0.6.0, it compares with that instead: without the setting, and while one node runs it.
+With the program of a release from 0.6.0 on, it compares the replies while one node runs that, and both programs without
+the setting.
 """
 
 import hashlib
@@ -13,6 +14,7 @@ from collections.abc import Callable
 
 from tests.harness.checks import check, ensure
 from tests.harness.cluster import Cluster
+from tests.harness.mixed import Mixed, release_of
 from tests.harness.real_redis import RealServer
 from tests.harness.resp import Connection
 from tests.harness.waiting import until
@@ -250,15 +252,7 @@ def without_a_quorum_the_last_node_answers(cluster: Cluster) -> None:
     check("the replies without a quorum", repr(replies), "[:0, :0, +OK]")
 
 
-class Mixed(Cluster):
-    """The third node runs release 0.6.0."""
-
-    def command(self, node: int) -> list[str]:
-        words = super().command(node)
-        return ["env", "-u", *ONE_SERVER, sys.argv[2], *words[1:]] if node == 3 else words
-
-
-def beside_an_old_node_all_keep_to_themselves(cluster: Cluster) -> None:
+def beside_release_0_6_0_all_keep_to_themselves(cluster: Cluster) -> None:
     connect = connector(cluster)
     clients = {node: named(connect, node, f"at{node}") for node in (1, 2, 3)}
     digests = {node: evaluate(client, f"return {node}") for node, (client, _) in clients.items()}
@@ -304,23 +298,32 @@ def lists_and_counters(program: str) -> list[object]:
         return seen
 
 
-def main() -> None:
-    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    if sys.argv[2:]:
-        with tempfile.TemporaryDirectory() as work, Mixed(sys.argv[1], work, False, ONE_SERVER) as cluster:
-            beside_an_old_node_all_keep_to_themselves(cluster)
-        print("ok: beside an old node, all keep to themselves")
-        check("lists and counters", lists_and_counters(sys.argv[1]), lists_and_counters(sys.argv[2]))
-        print("as in 0.6.0: lists and counters without the setting")
-        return
-    with (
-        tempfile.TemporaryDirectory() as work,
-        RealServer(work) as real,
-        Cluster(sys.argv[1], work, False, ONE_SERVER) as cluster,
-    ):
+def compare_with_redis(cluster: Cluster) -> None:
+    with tempfile.TemporaryDirectory() as work, RealServer(work) as real:
         for case in (lists, unblocks, kills, redirects, scripts, slow_log):
             check(case.__name__, observe(case, cluster.standalone_port), observe(case, lambda _node: real.port))
             print("as in Redis:", case.__name__, flush=True)
+
+
+def compare_with_release(program: str, released: str) -> None:
+    release = release_of(released)
+    with tempfile.TemporaryDirectory() as work, Mixed(program, released, work, False, ONE_SERVER) as cluster:
+        if release == "0.6.0":
+            beside_release_0_6_0_all_keep_to_themselves(cluster)
+        else:
+            compare_with_redis(cluster)
+    print(f"ok: beside a node of {release}")
+    check("lists and counters", lists_and_counters(program), lists_and_counters(released))
+    print(f"as in {release}: lists and counters without the setting")
+
+
+def main() -> None:
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    if sys.argv[2:]:
+        compare_with_release(sys.argv[1], sys.argv[2])
+        return
+    with tempfile.TemporaryDirectory() as work, Cluster(sys.argv[1], work, False, ONE_SERVER) as cluster:
+        compare_with_redis(cluster)
         for test in (long_lists_come_in_pages, a_silent_node_is_named):
             test(cluster)
             print("ok:", test.__name__.replace("_", " "), flush=True)
