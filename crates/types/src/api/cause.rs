@@ -139,11 +139,12 @@ mod tests {
     use crate::redis::{ErrorCode, Failure, Reply};
 
     /// A line has a type, its bytes in hexadecimal, and the cause. Release 0.1.0 has none of these errors.
-    const RECORDED: [&str; 4] = [
+    const RECORDED: [&str; 5] = [
         include_str!("../../../../tests/upgrades/0.2.0/causes.txt"),
         include_str!("../../../../tests/upgrades/0.3.0/causes.txt"),
         include_str!("../../../../tests/upgrades/0.4.0/causes.txt"),
         include_str!("../../../../tests/upgrades/0.6.0/causes.txt"),
+        include_str!("../../../../tests/upgrades/0.7.0/causes.txt"),
     ];
 
     /// The bytes and the cause of each recorded value of this type.
@@ -174,13 +175,9 @@ mod tests {
         assert!(recorded(type_name).iter().any(|(released, _)| *released == bytes), "no release has sent {value:?}");
     }
 
-    fn released_causes() -> impl Iterator<Item = Cause> {
-        Cause::ALL.into_iter().filter(|cause| *cause != Cause::ReceiverLacksRoom)
-    }
-
     #[test]
     fn errors_of_released_nodes_have_their_causes() {
-        assert_eq!(check_causes("Error", Cause::of), released_causes().count());
+        assert_eq!(check_causes("Error", Cause::of), Cause::ALL.len());
     }
 
     #[test]
@@ -191,7 +188,7 @@ mod tests {
 
     #[test]
     fn causes_are_sent_as_released_nodes_send_them() {
-        for cause in released_causes() {
+        for cause in Cause::ALL {
             let error = if cause == Cause::KeptBusy { Cause::kept_busy("p0 busy") } else { cause.error() };
             assert_is_recorded("Error", &error);
         }
