@@ -261,6 +261,46 @@ fn an_upload_of_a_client_that_dies_changes_nothing() {
     }
 }
 
+/// A kernel closes the sockets of a killed client one after the other.
+#[test]
+#[ignore = "takes long: run with --include-ignored"]
+fn an_upload_whose_session_ends_just_after_its_data_changes_nothing() {
+    let cluster = Cluster::start(1, |_| {});
+    let mut other = cluster.ftp(0);
+    let old_files = ["replaced", "appended", "resumed", "kept alive"];
+    for name in old_files {
+        assert_eq!(other.give(&format!("STOR {name}"), b"whole"), 226);
+    }
+    let (mut sessions, mut connections) = (Vec::new(), Vec::new());
+    for command in ["STOR replaced", "APPE appended", "STOR resumed", "STOR kept alive", "STOR new"] {
+        let mut ftp = cluster.ftp(0);
+        let mut data = ftp.passive();
+        if command == "STOR resumed" {
+            assert_eq!(ftp.ask("REST 5").0, 350);
+        }
+        assert_eq!(ftp.ask(command).0, 150);
+        data.write_all(b"ha").expect("it is taken");
+        if command == "STOR kept alive" {
+            ftp.send(&b"NOOP\r\n".repeat(100));
+        }
+        sessions.push(ftp);
+        connections.push(data);
+    }
+    // After uploads this long the node waits longest, which leaves a busy machine time for the next steps.
+    std::thread::sleep(Duration::from_secs(5));
+    drop(connections);
+    std::thread::sleep(Duration::from_millis(30));
+    for ftp in &sessions {
+        ftp.control.get_ref().shutdown(Shutdown::Write).expect("it is open");
+    }
+    let codes: Vec<u16> = sessions.iter_mut().map(|ftp| ftp.reply().expect("a reply").0).collect();
+    assert_eq!(codes, [426; 5]);
+    for name in old_files {
+        assert_eq!(other.take(&format!("RETR {name}")), (226, b"whole".to_vec()), "{name}");
+    }
+    assert_eq!(other.ask("SIZE new").0, 550);
+}
+
 #[test]
 fn a_random_name_is_told() {
     let cluster = Cluster::start(1, |_| {});

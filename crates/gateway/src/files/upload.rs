@@ -53,6 +53,7 @@ pub struct Upload<S: Store> {
     path: FilePath,
     placement: Placement,
     conditions: Conditions,
+    has_found_file: bool,
     chunk_bytes: usize,
     chunker: Chunker,
     in_flight: FuturesUnordered<Putting>,
@@ -95,6 +96,7 @@ impl<S: Store> Upload<S> {
             path,
             placement,
             conditions,
+            has_found_file: entry.is_some(),
             chunk_bytes,
             chunker,
             in_flight,
@@ -108,6 +110,12 @@ impl<S: Store> Upload<S> {
     #[must_use]
     pub const fn size(&self) -> u64 {
         self.chunker.size()
+    }
+
+    /// Whether its path had a file when it began.
+    #[must_use]
+    pub const fn has_found_file(&self) -> bool {
+        self.has_found_file
     }
 
     /// Takes the next bytes. Returns when there is room for more.

@@ -5,14 +5,17 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use jumpgate_types::api::KeySpace;
 use rustls::ServerConfig;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest, Ready};
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::timeout;
+use tokio::task::coop::unconstrained;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::either::Either;
 
 use super::Server;
@@ -48,6 +51,14 @@ const READ_BYTES: usize = 64 << 10;
 const RESUMES_WITHIN_MS: u64 = 15 * 60 * 1000;
 /// The longest time that an upload is assumed to run if no node has recorded its end.
 const UPLOADS_WITHIN_MS: u64 = 45 * 60 * 1000;
+/// How long a session must outlast the data of any upload. A kernel closes the sockets of a process within microseconds.
+const OUTLASTING_MIN: Duration = Duration::from_millis(1);
+/// The same if a file is at stake. On a busy machine, a dying process waits for a processor between two sockets.
+const OUTLASTING_OVER_FILE_MIN: Duration = Duration::from_millis(20);
+/// The same after a long upload. It lets TCP send a lost FIN again, and a program end that has closed only the data connection.
+const OUTLASTING_MAX: Duration = Duration::from_millis(500);
+/// Between these limits, an upload gets longer by this part.
+const OUTLASTING_DIVISOR: u32 = 10;
 /// Options of `ls` that clients send by themselves. They are never taken for names.
 const USUAL_OPTIONS: [&str; 4] = ["a", "l", "al", "la"];
 
@@ -666,35 +677,50 @@ impl Session {
         }
     }
 
-    /// Stores the chunks of a whole upload.
+    /// Stores the chunks of a whole upload. Fails unless the session outlasts the data:
+    ///
+    /// 1. A client is killed, and its kernel closes both connections, one after the other.
+    /// 2. The end of the data arrives. Without TLS it looks like the end of the file.
+    /// 3. The end of the control connection arrives a moment later.
     async fn receive(&mut self, mut data: DataConnection, uploading: &mut Uploading) -> CommandResult {
-        let mut buffer = vec![0; READ_BYTES];
+        let (mut buffer, begun) = (vec![0; READ_BYTES], Instant::now());
         let received = async {
             loop {
                 match uploading.upload().meanwhile(data.read(&mut buffer)).await?? {
-                    0 => return Ok(uploading.upload().store_rest().await?),
+                    0 => break,
                     count => uploading.upload().write(&buffer[..count], now()).await?,
                 }
             }
+            let outlasted = sleep(outlasting(begun.elapsed(), uploading.upload().has_found_file()));
+            uploading.upload().store_rest().await?;
+            // Clients wait for TLS to close. An error doesn't matter: the whole file has arrived.
+            let _ = data.end().await;
+            outlasted.await;
+            // If this thread was held up, the runtime may have seen the time pass, and not yet what has arrived meanwhile.
+            yield_now().await;
+            Ok(())
         };
         let done = self.run_transfer(received).await?;
-        // Clients wait for TLS to close. An error doesn't matter: the whole file has arrived.
-        let _ = data.end().await;
-        // A client that dies during an upload closes the data connection first, so check the control connection too.
-        if let Some(line) = self.read_line().now_or_never() {
-            let quits = self.state.waiting.back().is_some_and(|last| parse(last).is_ok_and(|(verb, _)| verb == "QUIT"));
-            match line {
-                Ok(line) if parse(&line).is_ok_and(|(verb, _)| verb == "ABOR") => {
-                    self.state.waiting.push_front(line);
-                    return Err(Reply::new(426, "the transfer was aborted"));
-                }
-                Ok(line) => self.state.waiting.push_back(line),
-                Err(_) if quits => {}
-                Err(error) => return Err(Reply::new(426, error.to_string())),
-            }
+        // A transfer doesn't read on to the connection's end if too many commands wait.
+        if self.has_client_closed() && !self.has_quit() {
+            return Err(Reply::new(426, "the session has ended with the data, so that may be only a part"));
         }
         self.grant()?;
         Ok(done)
+    }
+
+    fn has_client_closed(&self) -> bool {
+        let stream = match &self.socket {
+            Either::Left(stream) => stream,
+            Either::Right(secured) => secured.get_ref().0,
+        };
+        let ready = unconstrained(stream.ready(Interest::READABLE)).now_or_never();
+        ready.is_some_and(|ready| ready.map_or(true, Ready::is_read_closed))
+    }
+
+    /// Whether the last command during a transfer was QUIT. The client then waits only for the end of the transfer.
+    fn has_quit(&self) -> bool {
+        self.state.waiting.back().is_some_and(|last| parse(last).is_ok_and(|(verb, _)| verb == "QUIT"))
     }
 
     /// Opens the data connection that the client has requested, and reserves a transfer.
@@ -734,8 +760,7 @@ impl Session {
                         return Err(Reply::new(426, "the transfer was aborted"));
                     }
                     Ok(line) => self.state.waiting.push_back(line),
-                    // After QUIT the client waits only for the end of the transfer.
-                    Err(_) if self.state.waiting.back().is_some_and(|last| is(last, "QUIT")) => {
+                    Err(_) if self.has_quit() => {
                         return transfer.await.map(|()| Reply::new(226, "Done"));
                     }
                     Err(error) => return Err(Reply::new(426, error.to_string())),
@@ -744,6 +769,13 @@ impl Session {
             }
         }
     }
+}
+
+/// How long a session must outlast data that `took` this long. Only a wait can show that, because an FTP client says nothing
+/// between its data and the reply. Clients are rarely killed within short uploads, and send many of them, so those wait least.
+fn outlasting(took: Duration, has_found_file: bool) -> Duration {
+    let least = if has_found_file { OUTLASTING_OVER_FILE_MIN } else { OUTLASTING_MIN };
+    (took / OUTLASTING_DIVISOR).clamp(least, OUTLASTING_MAX)
 }
 
 fn is_folder() -> Reply {
