@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `file` | the format |
 //! | `fetch` | fetches the parts of a snapshot, and starts it over if necessary |
+//! | `spool` | reads a cluster's keys from snapshots, for exports and comparisons |
 //! | `survey` | the keys in a backup, and which files are whole in it |
 //! | `supplement` | completes the files that have changed while the snapshots were made |
 //! | `folder` | the names of backups, and which ones stay |
@@ -19,6 +20,7 @@ pub(crate) mod fetch;
 pub(crate) mod file;
 pub(crate) mod folder;
 mod hand_over;
+pub(crate) mod spool;
 mod supplement;
 pub(crate) mod survey;
 

@@ -1,12 +1,17 @@
 //! `jumpgate export`: writes all values as lines of JSON or as commands of Redis, in the order of their keys, or as an RDB file.
+//!
+//! The keys come from `snapshots`. Where there can be none, they come from listings, with `collections` and `held`.
 
 mod collections;
 mod compat;
 mod held;
 mod rdb;
 mod redis_commands;
+mod snapshots;
+mod sorter;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -25,11 +30,12 @@ use serde::Serialize;
 use self::collections::Reading;
 use self::rdb::RdbExport;
 use self::redis_commands::Commands;
+use self::snapshots::Source;
 use super::clock::unix_ms;
 use super::failure::is_unknown_scope;
 use super::files::is_of_tree;
 use super::import::LINE_BYTES_MAX;
-use super::key_options::database;
+use super::key_options::{database, space_name};
 use super::output::{SURVIVORS, note, one_line, printable};
 use super::signals::Signals;
 use super::sink::{Sink, is_stdout, is_written_atomically};
@@ -57,9 +63,12 @@ key_base64 instead of key, and a key of a database has db. Releases 0.1.0 and 0.
 A collection or a stream has type and members, in lines of up to 1000 members. Releases 0.1.0 and 0.2.0 can't import those.
 Fields that expire add fields_expire_at_ms, and libraries of functions come last; both need release 0.4.0.
 
-An export is no snapshot; `jumpgate backup` is. A string that changes meanwhile is in it as it was before or after. A collection has every member that
-stays, once and in its order; those that come or go may be missing. If a file changes, or a collection is replaced again and again,
-its name is printed and the exit code is 1. An export with a prefix has no contents of files.
+Each database is in it at one moment, as in `jumpgate backup`, and so is each partition of the main key space. That needs room for a
+copy of the keys beside --output, or in TMPDIR. If an uploaded file changes meanwhile, its name may be printed, and the exit code is 1
+then. An export with a prefix has no contents of files.
+
+With a token that reaches only some keys, name those with --db or --prefix. They are read one after the other, as they are without a quorum.
+If a collection changes meanwhile, a member that has moved may be missing, so the exit code is 1.
 
 If the export is less than half the size of the file that --output replaces, that file is kept beside it as FILE.old-TIME. No
 export replaces or deletes such a file.
@@ -67,9 +76,8 @@ export replaces or deletes such a file.
 With --format redis, the export is commands for `redis-cli --pipe`. Database N goes to database N, and the main key space to
 database 0, or to that of `redis-cli -n`. Files and content types are left out.
 
-With --format rdb, it is a file that Redis 7 or later and Valkey load, with the same databases. Each of them is at one moment, as in
-`jumpgate backup`. That needs level 4, and room for the largest database beside --output, or in TMPDIR. With a token that reaches
-only some keys, name those with --db or --prefix; the file is no snapshot then.
+With --format rdb, it is a file that Redis 7 or later and Valkey load, with the same databases. It needs room only
+for the largest database.
 
 Examples:
   jumpgate export --output store.ndjson
@@ -153,84 +161,62 @@ impl Export {
         }
     }
 
-    /// The key spaces to export, in the order of their keys.
-    fn spaces(&self) -> Vec<KeySpace> {
-        match self.db {
-            Some(database) => vec![KeySpace::Database(database)],
-            None => std::iter::once(KeySpace::Main).chain(Database::all().map(KeySpace::Database)).collect(),
+    /// The key spaces to export.
+    fn spaces(&self) -> BTreeSet<KeySpace> {
+        if let Some(database) = self.db {
+            return [KeySpace::Database(database)].into();
         }
+        let mut spaces: BTreeSet<_> = Database::all().map(KeySpace::Database).collect();
+        if !self.standalone {
+            spaces.insert(KeySpace::Main);
+        }
+        spaces
     }
 
-    /// The scope and prefix of each listing of `space`, in the order of their keys.
-    fn listings(&self, space: KeySpace) -> Vec<(Scope, &str)> {
-        let scopes = Scope::all().filter(|scope| scope.space() == space);
-        let mut listings: Vec<_> = scopes.map(|scope| (scope, self.prefix.as_str())).collect();
-        if space == KeySpace::Main && self.prefix.is_empty() && self.format == Format::Json {
-            // The chunks of files are not in listings, but a full export needs them. They come after all other text.
-            listings.insert(1, (Scope::Text, RESERVED));
-        }
-        listings
-    }
-
-    async fn export(self, mut files: Box<dyn FileBackup>, check_library: CheckLibrary) -> Result<(), Failure> {
+    async fn export(self, files: Box<dyn FileBackup>, check_library: CheckLibrary) -> Result<(), Failure> {
         let (client, sink) = (self.target.client()?, Sink::open(self.output.as_deref())?);
-        if self.format == Format::Rdb && (self.standalone || rdb::may_read_snapshots(&client).await?) {
-            return rdb::export_snapshots(self, client, sink, check_library).await;
-        }
-        let rdb = match self.format {
-            Format::Rdb => Some(RdbExport::new(self.db.is_none(), false, rdb::cluster_id(&client).await?)),
+        let source = Source::choose(&self, &client, &sink).await?;
+        let rdb = match (self.format, &source) {
+            (Format::Rdb, Source::Snapshots(spool)) => {
+                return rdb::export_snapshots(&self, &client, spool, sink, check_library).await;
+            }
+            (Format::Rdb, _) => Some(RdbExport::new(self.db.is_none(), false, rdb::cluster_id(&client).await?)),
             _ => None,
         };
+        let has_all_keys = self.db.is_none() && self.prefix.is_empty();
         let mut exporter = Exporter {
             client,
             as_text: self.text,
             commands: (self.format == Format::Redis).then(Commands::default),
             rdb,
+            files,
+            follows_files: has_all_keys && self.format == Format::Json,
             files_left_out: 0,
             started: Instant::now(),
-            bar: spinner(matches!(sink, Sink::Stdout(_))),
+            bar: ProgressBar::hidden(),
             sink,
             keys: 0,
             bytes: 0,
             is_degraded: false,
-            left_out: Vec::new(),
+            lost: Vec::new(),
+            changed: Vec::new(),
             held: BTreeMap::new(),
-            no_longer_lists: Vec::new(),
             may_lack_held: false,
             refused_libraries: Vec::new(),
         };
-        'spaces: for space in self.spaces() {
-            exporter.read_held(space, self.prefix.as_bytes()).await?;
-            for (scope, prefix) in self.listings(space) {
-                let mut pages = exporter.client.pages_in(scope, prefix.as_bytes(), PAGE_ITEMS, true);
-                let mut page = match pages.next_keyed().await {
-                    // An earlier release, or an unfinished upgrade: there are only text keys.
-                    Err(error) if scope == Scope::Binary && is_unknown_scope(&error) => break 'spaces,
-                    page => page?,
-                };
-                while let Some(mut items) = page {
-                    if scope == Scope::Text && self.format != Format::Json {
-                        let listed = items.len();
-                        items.retain(|item| !is_of_tree(&item.json.key, item.json.content_type.as_deref()));
-                        exporter.files_left_out += listed - items.len();
-                    } else if scope == Scope::Text && self.prefix.is_empty() {
-                        items.retain(|item| is_wanted(&mut *files, &item.json));
-                    }
-                    items.retain(|item| item.kind.is_none() || !item.name().starts_with(STAGING.as_bytes()));
-                    items.retain(|item| item.name() != MARK.as_bytes());
-                    exporter.write_page(scope, &items).await?;
-                    exporter.on_progress(pages.is_degraded())?;
-                    page = pages.next_keyed().await?;
-                }
+        match source {
+            Source::Snapshots(spool) => exporter.write_snapshots(&self, spool).await?,
+            Source::Listings(reason) => {
+                exporter.write_listings(&self).await?;
+                exporter
+                    .bar
+                    .suspend(|| note(&one_line(&format!("{reason}, so the keys were read one after the other"))));
             }
-            // Held lists must be written now, because commands for Redis can't select the main key space's database
-            // again later.
-            exporter.write_held_lists()?;
         }
-        if self.db.is_none() && self.prefix.is_empty() {
+        if has_all_keys && exporter.rdb.is_none() {
             exporter.write_libraries(check_library).await?;
         }
-        exporter.finish(&*files)
+        exporter.finish()
     }
 }
 
@@ -242,6 +228,9 @@ struct Exporter {
     commands: Option<Commands>,
     /// With `--format rdb`.
     rdb: Option<RdbExport>,
+    files: Box<dyn FileBackup>,
+    /// Whether the export has the chunks of files.
+    follows_files: bool,
     files_left_out: usize,
     started: Instant,
     bar: ProgressBar,
@@ -249,12 +238,12 @@ struct Exporter {
     keys: u64,
     bytes: u64,
     is_degraded: bool,
-    /// Collections that were replaced during each attempt.
-    left_out: Vec<Key>,
-    /// The held jobs of the key space that is being written.
+    /// The messages about keys and held jobs that are missing.
+    lost: Vec<String>,
+    /// The key spaces in which a collection has changed while they were listed.
+    changed: Vec<KeySpace>,
+    /// The held jobs of the key space that is being listed.
     held: BTreeMap<Key, held::HeldListJobs>,
-    /// Keys that have held jobs, and another type.
-    no_longer_lists: Vec<Key>,
     /// Whether a gateway was too old to list all held jobs.
     may_lack_held: bool,
     /// The messages about the libraries that Redis would refuse.
@@ -262,6 +251,88 @@ struct Exporter {
 }
 
 impl Exporter {
+    /// Reads the keys one after the other. A member may move from a key that comes later to one that was read, so the
+    /// collections of each key space are listed once more afterwards.
+    async fn write_listings(&mut self, export: &Export) -> Result<(), Failure> {
+        self.show_progress();
+        for space in export.spaces() {
+            self.read_held(space, export.prefix.as_bytes()).await?;
+            let mut listed = Vec::new();
+            for scope in Scope::all().filter(|scope| scope.space() == space) {
+                let Some(versions) = self.write_listing(scope, &export.prefix).await? else { return Ok(()) };
+                listed.push((scope, versions));
+                if scope == Scope::Text && self.follows_files {
+                    // The chunks of files are not in other listings. They come after all other text.
+                    self.write_listing(scope, RESERVED).await?;
+                }
+            }
+            // Held lists must be written now, because commands for Redis can't select the main key space's database
+            // again later.
+            self.write_held_lists()?;
+            for (scope, versions) in listed {
+                if !self.is_degraded && self.list_versions(scope, &export.prefix).await? != versions {
+                    self.changed.push(space);
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the keys of one listing, and returns a checksum of the versions of its collections. Returns `None` if the cluster
+    /// has only text keys, as below level 3.
+    async fn write_listing(&mut self, scope: Scope, prefix: &str) -> Result<Option<u64>, Failure> {
+        let mut pages = self.client.pages_in(scope, prefix.as_bytes(), PAGE_ITEMS, true);
+        let mut page = match pages.next_keyed().await {
+            Err(error) if scope == Scope::Binary && is_unknown_scope(&error) => return Ok(None),
+            page => page?,
+        };
+        let mut versions = DefaultHasher::new();
+        while let Some(mut items) = page {
+            hash_versions(&items, &mut versions);
+            items.retain(|item| self.is_wanted(scope, item));
+            self.write_page(scope, &items).await?;
+            self.on_progress(pages.is_degraded())?;
+            page = pages.next_keyed().await?;
+        }
+        Ok(Some(versions.finish()))
+    }
+
+    /// The checksum that [`Self::write_listing`] would return now.
+    async fn list_versions(&self, scope: Scope, prefix: &str) -> Result<u64, Failure> {
+        let mut pages = self.client.pages_in(scope, prefix.as_bytes(), PAGE_ITEMS, false);
+        let mut versions = DefaultHasher::new();
+        while let Some(items) = pages.next_keyed().await? {
+            hash_versions(&items, &mut versions);
+        }
+        Ok(versions.finish())
+    }
+
+    /// Whether the export needs this item. Of files, it needs only the chunks that belong to files in this export.
+    fn is_wanted(&mut self, scope: Scope, item: &Listed) -> bool {
+        let ItemJson { key, value, content_type, .. } = &item.json;
+        if is_staging(item) || item.name() == MARK.as_bytes() {
+            return false;
+        }
+        if scope != Scope::Text {
+            return true;
+        }
+        if (self.commands.is_some() || self.rdb.is_some()) && is_of_tree(key, content_type.as_deref()) {
+            self.files_left_out += 1;
+            return false;
+        }
+        if self.follows_files && key.starts_with(RESERVED) {
+            return key != LAST_BACKUP && self.files.takes(key);
+        }
+        if self.follows_files
+            && key.starts_with(FILES)
+            && let Some(value) = value.as_deref().and_then(|value| from_base64(value).ok())
+        {
+            self.files.add(key, &value, content_type.as_deref().and_then(ContentType::new).as_ref());
+        }
+        true
+    }
+
     async fn write_page(&mut self, scope: Scope, items: &[Listed]) -> Result<(), Failure> {
         // Writing the page may take long, while its times to live count from now.
         let listed_at_ms = unix_ms();
@@ -329,6 +400,14 @@ impl Exporter {
         }
     }
 
+    /// Begins a progress line on stderr, unless the records go to a terminal, or stderr is no terminal.
+    fn show_progress(&mut self) {
+        if !(matches!(self.sink, Sink::Stdout(_)) && io::stdout().is_terminal()) {
+            self.bar = ProgressBar::new_spinner();
+            self.bar.enable_steady_tick(TICK);
+        }
+    }
+
     fn on_progress(&mut self, is_degraded: bool) -> Result<(), Failure> {
         self.is_degraded |= is_degraded;
         if self.is_degraded && self.sink.replaces_file() {
@@ -339,11 +418,10 @@ impl Exporter {
         Ok(())
     }
 
-    fn finish(self, files: &dyn FileBackup) -> Result<(), Failure> {
+    fn finish(self) -> Result<(), Failure> {
         self.bar.finish_and_clear();
         if let Some(rdb) = self.rdb {
             rdb.finish(self.sink, self.started)?;
-            note("this token reaches only some keys, so they were read one after the other, and aren't of one moment");
         } else {
             let kept = self.sink.finish_keeping_larger()?;
             note(&format!(
@@ -360,13 +438,13 @@ impl Exporter {
                  list them. Stop the workers first, or export through an upgraded node",
             );
         }
-        for key in &self.left_out {
-            note(&format!("{} was replaced each time it was read, and is missing", printable(&key.to_string())));
+        for text in &self.lost {
+            note(&one_line(text));
         }
-        for key in &self.no_longer_lists {
+        for space in &self.changed {
             note(&format!(
-                "{} is no list any more, so the jobs that are held for it are missing",
-                printable(&key.to_string())
+                "collections in {} have changed while they were read, so a member that has moved may be missing",
+                space_name(*space)
             ));
         }
         if self.files_left_out > 0 {
@@ -381,7 +459,7 @@ impl Exporter {
             note(&format!("{} is in the main key space and in database 0", printable(&key.to_string())));
         }
         self.refused_libraries.iter().for_each(|text| note(&one_line(text)));
-        match files.broken()[..] {
+        match self.files.broken()[..] {
             [] if self.is_degraded => Err(Failure::Failed(SURVIVORS.to_owned())),
             [] if !commands.twice.is_empty() => Err(Failure::Failed(
                 "these keys of database 0 replace those of the main key space, unless `redis-cli -n` puts that elsewhere"
@@ -390,7 +468,10 @@ impl Exporter {
             [] if !self.refused_libraries.is_empty() => {
                 Err(Failure::Failed("the export lacks the libraries that are named above".to_owned()))
             }
-            [] if self.left_out.is_empty() && self.no_longer_lists.is_empty() => Ok(()),
+            [] if !self.changed.is_empty() => Err(Failure::Failed(
+                "the export is not of one moment. Stop the writers, or remove the reason that is named above, and export again".to_owned(),
+            )),
+            [] if self.lost.is_empty() => Ok(()),
             [] => Err(Failure::Failed("all other keys are complete. Export again".to_owned())),
             [first, ref more @ ..] => Err(Failure::Failed(format!(
                 "{} changed during the export, so its copy is unusable{}. All other values are complete. Export again",
@@ -423,27 +504,15 @@ fn note_kept(kept: Option<PathBuf>) {
     }
 }
 
-/// Whether a full export needs this item. Of files, it needs only chunks that belong to files in this export.
-fn is_wanted(files: &mut dyn FileBackup, item: &ItemJson) -> bool {
-    if item.key.starts_with(RESERVED) {
-        return item.key != LAST_BACKUP && files.takes(&item.key);
-    }
-    if item.key.starts_with(FILES)
-        && let Some(value) = item.value.as_deref().and_then(|value| from_base64(value).ok())
-    {
-        files.add(&item.key, &value, item.content_type.as_deref().and_then(ContentType::new).as_ref());
-    }
-    true
+/// Whether this is a collection that an import keeps for itself.
+fn is_staging(item: &Listed) -> bool {
+    item.kind.is_some() && item.name().starts_with(STAGING.as_bytes())
 }
 
-/// A progress line on stderr. None if the records go to a terminal, or stderr is no terminal.
-fn spinner(to_stdout: bool) -> ProgressBar {
-    if to_stdout && io::stdout().is_terminal() {
-        return ProgressBar::hidden();
+fn hash_versions(items: &[Listed], versions: &mut DefaultHasher) {
+    for item in items.iter().filter(|item| item.kind.is_some() && !is_staging(item)) {
+        (item.name(), item.json.version).hash(versions);
     }
-    let bar = ProgressBar::new_spinner();
-    bar.enable_steady_tick(TICK);
-    bar
 }
 
 /// The fields `ttl_ms` and `expires_at_ms` of a key that had `expires_in_ms` left at `read_at_ms`.

@@ -128,7 +128,8 @@ fn an_export_says_that_a_gateway_of_0_3_0_lists_only_the_held_jobs_of_database_0
     let page = |body: &str| Canned { status: 200, headers: Vec::new(), body: body.to_owned() };
     let held = r#"{"items":[{"key_base64":"cQ==","db":0,"left":true,"popped_at_us":1,"values":["am9i"]}]}"#;
     for (database, is_whole) in [("0", true), ("1", false)] {
-        for answer in [Canned::problem(404, None), page(held), page(r#"{"items":[]}"#)] {
+        let (unknown, empty) = (Canned::problem(404, None), page(r#"{"items":[]}"#));
+        for answer in [unknown.clone(), unknown, page(held), empty.clone(), empty] {
             gateway.answer_next(answer);
         }
         let export = succeed(&gateway, &["export", "--db", database], b"");

@@ -19,7 +19,7 @@ fn database(number: u8) -> Scope {
 }
 
 impl Cluster {
-    fn url(&self) -> String {
+    pub(super) fn url(&self) -> String {
         format!("http://127.0.0.1:{}", self.ports[0].gateway)
     }
 

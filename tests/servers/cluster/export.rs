@@ -1,18 +1,21 @@
-//! Exports of real nodes: held jobs, slow readers, and the counters of streams.
+//! Exports of real nodes: jobs that move or are held, slow readers, and the counters of streams.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read as _;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::net::TcpStream;
 use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jumpgate::config::Replicas;
 use jumpgate_testing::resp::Resp;
+use jumpgate_testing::scratch::Scratch;
 use jumpgate_types::base::Level;
 use serde_json::Value;
 use tokio::net::TcpSocket;
 
 use super::Cluster;
 use super::collections::{DATABASE, MAIN};
+use super::restore::{proxy, run_at};
 
 /// More than the socket of a worker takes.
 const JOB_BYTES: usize = 32 << 10;
@@ -50,6 +53,100 @@ fn lists_with_job(export: &str) -> BTreeSet<String> {
         .filter(has_job)
         .map(|line| format!("{}/{}", line["db"], line["key"].as_str().expect("text")))
         .collect()
+}
+
+const MOVING_JOBS: usize = 2500;
+
+/// Fills two lists at `port`. Returns the URL of a proxy that moves a job from the later list to the earlier one before each request.
+fn moving_jobs(cluster: &Cluster, port: usize, token: Option<&str>) -> String {
+    let mut redis = BufReader::new(TcpStream::connect(("127.0.0.1", cluster.redis_ports[port])).expect("it listens"));
+    let mut ask = move |command: &str| {
+        redis.get_mut().write_all(format!("{command}\r\n").as_bytes()).expect("it is open");
+        let mut reply = String::new();
+        redis.read_line(&mut reply).expect("a reply");
+        if reply.starts_with('$') {
+            redis.read_line(&mut reply).expect("a job");
+        }
+        assert!(!reply.starts_with('-'), "{reply}");
+    };
+    if let Some(token) = token {
+        ask(&format!("AUTH {token}"));
+    }
+    let jobs: Vec<String> = (0..MOVING_JOBS).map(|job| format!("job-{job}-")).collect();
+    ask(&format!("RPUSH q{{1}}a {}", jobs[..200].join(" ")));
+    ask(&format!("RPUSH q{{1}}z {}", jobs[200..].join(" ")));
+    proxy(cluster.ports[0].gateway, move |bytes| {
+        if bytes.starts_with(b"GET ") || bytes.starts_with(b"POST ") {
+            ask("LMOVE q{1}z q{1}a RIGHT LEFT");
+        }
+        true
+    })
+}
+
+#[test]
+fn a_job_that_moves_during_an_export_is_in_it_once() {
+    let cluster = Cluster::new();
+    for port in [MAIN, DATABASE] {
+        cluster.flush();
+        let url = moving_jobs(&cluster, port, None);
+        for options in [&["--text"][..], &["--text", "--prefix", "q"], &["--format", "redis"]] {
+            let (code, export) = run_at(&url, &[&["export"], options].concat());
+            let jobs: Vec<&str> = export.split("job-").skip(1).filter_map(|rest| rest.split('-').next()).collect();
+            let different = BTreeSet::from_iter(&jobs).len();
+            assert_eq!((code, jobs.len(), different), (0, MOVING_JOBS, MOVING_JOBS), "{port} {options:?}");
+        }
+    }
+}
+
+#[test]
+fn a_token_with_a_prefix_exports_its_keys_and_fails_if_a_job_may_be_missing() {
+    let scratch = Scratch::new();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_jumpgate"));
+    command.args(["token", "--file", &scratch.file_name("tokens"), "--name", "q", "--role", "write", "--prefix", "q"]);
+    let token = String::from_utf8(command.output().expect("the program runs").stdout).expect("text");
+    let cluster = Cluster::start(|config| config.security.tokens_file = Some(scratch.file("tokens")));
+    let url = moving_jobs(&cluster, DATABASE, Some(token.trim()));
+    for format in ["json", "redis", "rdb"] {
+        let export = ["export", "--prefix", "q", "--format", format, "--token", token.trim()];
+        let (code, said) = run_at(&url, &export);
+        assert!(code == 1 && said.contains("collections in database 0 have changed"), "{format}: {code}");
+        let (code, said) = run_at(&cluster.url(), &export);
+        assert!(code == 0 && said.contains("exported 2 keys"), "{format}: {code}");
+    }
+}
+
+#[test]
+fn large_and_small_keys_of_all_partitions_are_sorted_with_or_without_a_temporary_file() {
+    let (cluster, scratch) = (Cluster::new(), Scratch::new());
+    for port in [MAIN, DATABASE] {
+        for nth in (0..90).map(|nth| nth * 7 % 90) {
+            let members = " member".repeat([1, 1, 1200][nth % 3]);
+            cluster.redis(port, &format!("{} {nth:02}{members}", ["SET", "RPUSH", "RPUSH"][nth % 3]));
+        }
+    }
+    let export_with = |folder: String| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_jumpgate"));
+        let output = command.args(["export", "--url", &cluster.url()]).env("TMPDIR", folder).output().expect("it runs");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).expect("text")
+    };
+    let export = export_with(scratch.file_name(""));
+    let place = |line: Value| (line["db"].as_u64(), line["key"].to_string(), line["offset"].as_u64());
+    let places: Vec<_> = lines(&export).map(place).collect();
+    assert!(places.len() == 240 && places.is_sorted(), "{places:?}");
+    assert!(export_with(scratch.file_name("missing")) == export);
+    assert_eq!(std::fs::read_dir(scratch.folder()).expect("the folder").count(), 0);
+}
+
+#[test]
+fn without_a_quorum_an_export_has_what_the_survivor_has() {
+    let mut cluster = Cluster::start(|config| config.cluster.replicas = Replicas::Number(3));
+    cluster.redis(DATABASE, "RPUSH q job");
+    cluster.nodes.stop_nodes(&[1, 2]);
+    let is_degraded = |answer: jumpgate_testing::http::Answer| answer.header("jumpgate-degraded") == "true";
+    cluster.retry(|| cluster.client(0).ask("GET /v1/db/0/kv", b"").is_ok_and(is_degraded).then_some(()));
+    let (code, said) = run_at(&cluster.url(), &["export", "--text", "--db", "0"]);
+    assert!(code == 1 && said.contains(r#"[{"text":"job"}]"#) && said.contains("surviving copies"), "{said}");
 }
 
 #[test]

@@ -28,7 +28,7 @@ fn small(when_full: WhenFull) -> impl Fn(&mut Config) {
 }
 
 /// The URL of a proxy for the gateway at `port`. `passes` sees what is sent either way, and breaks the connection instead by `false`.
-fn proxy(port: u16, passes: impl FnMut(&[u8]) -> bool + Send + 'static) -> String {
+pub(super) fn proxy(port: u16, passes: impl FnMut(&[u8]) -> bool + Send + 'static) -> String {
     let (listener, passes) = (TcpListener::bind("127.0.0.1:0").expect("a free port"), Arc::new(Mutex::new(passes)));
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     std::thread::spawn(move || {
@@ -52,7 +52,7 @@ fn proxy(port: u16, passes: impl FnMut(&[u8]) -> bool + Send + 'static) -> Strin
 }
 
 /// The exit code, and stdout followed by stderr.
-fn run_at(url: &str, arguments: &[&str]) -> (i32, String) {
+pub(super) fn run_at(url: &str, arguments: &[&str]) -> (i32, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_jumpgate"));
     let output = command.args(arguments).args(["--url", url, "--timeout", "60s"]).output().expect("the program runs");
     (output.status.code().expect("no signal"), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into())

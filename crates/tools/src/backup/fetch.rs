@@ -135,7 +135,7 @@ pub(crate) fn unreadable(folder: &Path, flaw: &Flaw) -> Failure {
 fn needs_upgrade() -> Failure {
     Failure::Failed(
         "this needs a cluster of level 4: upgrade all nodes to release 0.4.0 or later, then run `jumpgate upgrade --finish`. \
-         `jumpgate export` works at any level, also with --format redis"
+         `jumpgate export` works at any level"
             .to_owned(),
     )
 }

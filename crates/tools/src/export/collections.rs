@@ -5,7 +5,7 @@
 //! {"key":"q","type":"list","offset":1000,"ttl_ms":…,"expires_at_ms":…,"members":[…]}
 //! ```
 //!
-//! Written lines can't be taken back. If the collection is replaced or deleted after its first line, a line without
+//! Written lines can't be taken back. If a listed collection is replaced or deleted after its first line, a line without
 //! members cancels the earlier lines.
 
 use jumpgate_client::client::{Client, ClientError, MemberPages};
@@ -113,7 +113,7 @@ impl Exporter {
             }
             reading = Reading::of(&self.client, key.clone()).await;
         }
-        self.left_out.push(key);
+        self.lost.push(format!("{key} was replaced each time it was read, and is missing"));
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! Exports *held* jobs: those that a blocking command had popped, but that its worker hadn't acknowledged when the
+//! Adds *held* jobs to listings: those that a blocking command had popped, but that its worker hadn't acknowledged when the
 //! export of the key space began. The export has them at the ends of their lists, as if they had been put back.
 
 use std::collections::BTreeMap;
@@ -81,7 +81,7 @@ impl Exporter {
                 self.write_parts(&key, left.chunks(1).chain(right.chunks(1)).collect(), chunk)?;
                 self.keys += 1;
             } else if exported_as != Some(Some(kind)) {
-                self.no_longer_lists.push(key);
+                self.lost.push(format!("{key} is no list any more, so the jobs that are held for it are missing"));
             }
         }
         Ok(())

@@ -1,10 +1,5 @@
-//! An export as an RDB file. It is made from the same snapshots as a backup, so each database is of one moment.
-//!
-//! A snapshot is read twice, so it is stored in a temporary file until its keys are written. A snapshot has a whole
-//! partition, so for a token that reaches only some keys the file is made from listings, like other exports.
+//! An export as an RDB file. Its keys need no order, so they are written as the snapshots bring them.
 
-use std::collections::BTreeSet;
-use std::fs::File;
 use std::time::Instant;
 
 use indicatif::BinaryBytes;
@@ -18,13 +13,10 @@ use super::collections::Chunk;
 use super::redis_commands::SharedNames;
 use super::{CheckLibrary, Export, libraries, note_kept, refused_library, unix_ms};
 use crate::Failure;
-use crate::atomic_file::unnamed_file;
-use crate::backup::fetch::{Fetcher, unreadable};
-use crate::backup::file::{BackupFile, Head};
-use crate::backup::survey::Selection;
+use crate::backup::spool::Spool;
 use crate::files::is_of_tree;
 use crate::output::{note, one_line};
-use crate::sink::{Sink, cannot_write};
+use crate::sink::Sink;
 
 /// How many bytes are gathered for one write.
 const WRITTEN_BYTES: usize = 256 << 10;
@@ -48,15 +40,6 @@ pub(super) struct RdbExport {
     open: Option<Collection>,
 }
 
-/// Whether the client's token may read snapshots. If the node doesn't tell, the attempt will.
-pub(super) async fn may_read_snapshots(client: &Client) -> Result<bool, Failure> {
-    match client.write_limits().await {
-        Ok(limits) => Ok(limits.databases.is_none() && limits.prefixes().is_empty()),
-        Err(error) if error.is_unreachable() => Err(error.into()),
-        Err(_) => Ok(true),
-    }
-}
-
 /// The id of the client's cluster; `None` if the node doesn't tell it.
 pub(super) async fn cluster_id(client: &Client) -> Result<Option<String>, Failure> {
     match client.status().await {
@@ -67,28 +50,17 @@ pub(super) async fn cluster_id(client: &Client) -> Result<Option<String>, Failur
 }
 
 pub(super) async fn export_snapshots(
-    export: Export,
-    client: Client,
+    export: &Export,
+    client: &Client,
+    spool: &Spool,
     mut sink: Sink,
     check_library: CheckLibrary,
 ) -> Result<(), Failure> {
-    let started = Instant::now();
-    let folder = sink.folder().unwrap_or_else(std::env::temp_dir);
-    let spool_file = unnamed_file(&folder).map_err(|error| cannot_write(&folder, &error))?;
-    let head = Head { cluster: String::new(), began_at_ms: unix_ms() };
-    let mut spool = BackupFile::create(&spool_file, head).map_err(|error| cannot_write(&folder, &error))?;
-    let selection = Selection { space: export.db.map(KeySpace::Database), prefix: export.prefix.into_bytes() };
-    // `None` for all partitions.
-    let mut wanted: Option<BTreeSet<u16>> = None;
-    for database in Database::all().filter(|database| export.db.map_or(export.standalone, |only| only == *database)) {
-        wanted.get_or_insert_default().insert(client.locate(&any_key_of(database)).await?.partition);
-    }
-    let is_wanted = |key: &Key| selection.has(key) && !(export.standalone && key.space() == KeySpace::Main);
-    let cluster = if export.unnamed { None } else { cluster_id(&client).await? };
-    let mut rdb = RdbExport::new(wanted.is_none(), export.standalone, cluster);
-    let mut fetcher = Fetcher::new(&client, &folder);
-    if export.db.is_none() && selection.prefix.is_empty() {
-        for (name, code) in libraries(&client).await? {
+    let (started, spaces) = (Instant::now(), export.spaces());
+    let cluster = if export.unnamed { None } else { cluster_id(client).await? };
+    let mut rdb = RdbExport::new(spaces.contains(&KeySpace::Main), export.standalone, cluster);
+    if export.db.is_none() && export.prefix.is_empty() {
+        for (name, code) in libraries(client).await? {
             // Redis doesn't start with a file that has such a library.
             match check_library(&code) {
                 Ok(()) => rdb.writer.add_library(&code, &mut rdb.unwritten),
@@ -96,46 +68,19 @@ pub(super) async fn export_snapshots(
             }
         }
     }
-    let mut next = wanted.as_mut().map_or(Some(0), BTreeSet::pop_first);
-    while let Some(partition) = next {
-        let whole = fetcher
-            .fetch(partition, &mut spool, |file, snapshot| file.records(snapshot, &mut |_| {}).map(|()| snapshot));
-        if let Some(snapshot) = whole.await? {
-            let read = spool.entries(snapshot, &is_wanted, &mut |entry| {
-                let written = rdb.bytes;
-                rdb.add(&mut sink, entry);
-                if rdb.bytes > written {
-                    free_read_part(&spool_file);
-                }
-            });
-            read.map_err(|flaw| unreadable(&folder, &flaw)).and(rdb.written.clone())?;
-            spool.discard(snapshot);
+    let mut write = |entry| {
+        let written = rdb.bytes;
+        rdb.write(&mut sink, entry)?;
+        if rdb.bytes > written {
+            spool.free_read_part();
         }
-        next = wanted.as_mut().map_or(Some(partition + 1).filter(|next| fetcher.has(*next)), BTreeSet::pop_first);
-    }
-    drop(fetcher);
+        Ok(())
+    };
+    spool.read_keys(client, &spaces, export.prefix.as_bytes(), &mut write).await?;
     match rdb.missing.first() {
         Some(first) if export.standalone => Err(Failure::Failed(format!("the file would be incomplete: {first}"))),
         _ => rdb.finish(sink, started),
     }
-}
-
-/// Gives the disk the room of all before the position of `spool`. Keys come from a snapshot's last reading, so the
-/// snapshot shrinks as the export grows.
-fn free_read_part(spool: &File) {
-    #[cfg(target_os = "linux")]
-    {
-        use rustix::fs::{FallocateFlags, fallocate, tell};
-        // Some file systems can't do it.
-        _ = tell(spool)
-            .and_then(|read| fallocate(spool, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, read));
-    }
-    #[cfg(not(target_os = "linux"))]
-    let _ = spool;
-}
-
-fn any_key_of(database: Database) -> Key {
-    Key::in_space(KeySpace::Database(database), b"0").expect("it is short")
 }
 
 impl RdbExport {
@@ -162,7 +107,6 @@ impl RdbExport {
         }
     }
 
-    /// Adds a key from a listing.
     pub(super) fn write(&mut self, sink: &mut Sink, entry: Entry) -> Result<(), Failure> {
         self.add(sink, entry);
         self.written.clone()
