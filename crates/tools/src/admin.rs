@@ -209,8 +209,8 @@ impl UnsafeRecover {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 If every copy of a partition is gone, the cluster refuses reads and writes of its keys, so that no client takes them for
-keys that never existed. This command makes the partition usable again, without values. Then you can import an export. Use
---create for that, or it replaces newer values of the other partitions.
+keys that never existed. This command makes the partition usable again, without values. Then you can import a backup
+or an export.
 
 With journals, each partition without a primary continues with the best copy that a running node has, even if its last
 holders are only silent.

@@ -16,7 +16,10 @@
 //! A small collection is gathered like any record, and goes to `/v1/restore`. `collections` sends a larger one part by part.
 //! With `--merge` they go to `/v1/merge` instead. A dry run takes the same way, and `dry_run` answers in the cluster's place.
 //!
-//! A line whose key is under way waits for the answer, so that the later of two lines wins. Writes with an unknown
+//! Without `--replace`, a key that has a value keeps it. Without any option that fails the import, unless `summary` finds that the
+//! value is the record's. So an import that is repeated, or whose answers get lost, still succeeds.
+//!
+//! A line whose key is under way waits for the answer, so that two lines are stored in their order. Writes with an unknown
 //! outcome are retried, and no late attempt replaces a value.
 //!
 //! A record with an absolute expiry time gets its remaining time to live when it is sent, by this machine's clock. A
@@ -45,6 +48,7 @@ mod redis_keys;
 mod redis_server;
 mod report;
 mod strings;
+mod summary;
 mod table;
 mod verify;
 
@@ -100,12 +104,15 @@ const CLOCK_SLACK_MS: u64 = 60_000;
 /// The arguments of `import`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
+A key that has a value keeps it. If the source has another value for it, the key is named, all others are stored, and the exit code
+is 1. --merge, --replace and --create say what to do with such keys instead. If an import stops, you can run it again.
+
 A file of `jumpgate backup` is checked before anything is stored. --db N restores only that database, --main only the main key space, and
 --prefix only such keys. --from-db N with --db M restores one database into another. Keys that the backup lacks stay as they are.
 A key that can't be restored is named, and all others are. If the cluster evicts keys during an import, the exit code is 1.
 
-Other input is JSON or a table, in UTF-8 or UTF-16, and may be compressed with gzip. Existing values are replaced, and the later
-of two records with the same key wins. If an import stops, you can run it again.
+Other input is JSON or a table, in UTF-8 or UTF-16, and may be compressed with gzip. Of two records with the same key the first
+is stored, and with --replace the last.
 
 JSON has records on one line each, indented, or in a list: {\"key\":…,\"value\":…} with the value in base64, or
 {\"key\":…,\"text\":…}. The output of `jumpgate list --values --json` works, too. A table is CSV or TSV with a key and a text
@@ -147,6 +154,7 @@ Examples:
   jumpgate import store.ndjson --merge                  missing keys and members: newer ones stay
   jumpgate import store.ndjson --merge --merge-at left  for workers that pop with LPOP or BLPOP
   jumpgate import store.ndjson --create                 only missing keys: newer values stay
+  jumpgate import store.ndjson --replace                all keys: newer values are lost
   jumpgate import store.ndjson --continue-on-error      report bad lines and continue
   jumpgate import store.ndjson --relative-ttl           expired values live again
   jumpgate import prices.csv --db 2                     into database 2
@@ -164,9 +172,12 @@ pub struct Import {
     /// Number of requests under way at once, each with up to 1000 values
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=4096))]
     pub concurrency: u16,
-    /// Store only keys without a value; keep all others
+    /// Leave out the keys that have a value, and end with 0 all the same
     #[arg(long)]
     pub create: bool,
+    /// Overwrite the keys that have a value, even if that is newer
+    #[arg(long, conflicts_with_all = ["create", "merge"])]
+    replace: bool,
     /// Like --create, but add the missing members to lists, sets, sorted sets and hashes
     #[arg(long, conflicts_with = "create")]
     merge: bool,
@@ -201,7 +212,7 @@ pub struct Import {
     #[arg(long, conflicts_with_all = follow::CONFLICTS, conflicts_with_all = ["file", "from_db", "follow", "verify"])]
     unfollow: bool,
     /// Store nothing; compare the source with the cluster, and name the keys that differ
-    #[arg(long, conflicts_with_all = ["follow", "create", "merge", "dry_run", "relative_ttl", "prefix"])]
+    #[arg(long, conflicts_with_all = ["follow", "create", "replace", "merge", "dry_run", "relative_ttl", "prefix"])]
     verify: bool,
     #[command(flatten)]
     table: TableOptions,
@@ -242,7 +253,7 @@ impl Import {
             return follow::run(&self, client, merge_upload).await;
         }
         let end = if self.merge_at == Some(MergeAt::Left) { ListEnd::Left } else { ListEnd::Right };
-        let (merge, keeps_values) = (self.merge.then_some(end), self.create || self.merge);
+        let merge = self.merge.then_some(end);
         let (report, mut chunks) = self.open(files)?;
         if self.verify {
             return verify::run(&client, report, chunks, self.choice().into.as_slice()).await;
@@ -252,7 +263,8 @@ impl Import {
             collections::check_merges(&client).await?;
         }
         let mut importer = Importer {
-            mode: if keeps_values { PutMode::Create } else { PutMode::Upsert },
+            mode: if self.replace { PutMode::Upsert } else { PutMode::Create },
+            compares: !(self.replace || self.create || self.merge),
             merge,
             dry_run,
             continue_on_error: self.continue_on_error || self.dry_run,
@@ -361,11 +373,40 @@ struct Destination {
     has_lean_imports: bool,
     shortcuts: Shortcuts,
     may_overdraw: bool,
+    /// Whether the values that stay are compared with their records.
+    compares: bool,
 }
 
 impl Destination {
     /// Stores records of different keys, and returns the result of each.
-    async fn store(&self, mut records: Vec<Record>) -> Vec<Result<Stored, NotStored>> {
+    async fn store(&self, records: Vec<Record>) -> Vec<Result<Stored, NotStored>> {
+        if !self.compares {
+            return self.write(records).await;
+        }
+        let mut results = self.write(records.clone()).await;
+        let (mut left_out, mut taken) = (Vec::new(), Vec::new());
+        for (stored, record) in results.iter_mut().zip(records) {
+            match stored {
+                // The chunks of a file never change.
+                Ok(stored) if stored.is_left_out() && record.key.is_text() && record.key.is_reserved() => {
+                    *stored = stored.as_same();
+                }
+                Ok(stored) if stored.is_left_out() => {
+                    left_out.push(stored);
+                    taken.push(record.to_taken());
+                }
+                _ => {}
+            }
+        }
+        for (stored, is_same) in left_out.into_iter().zip(summary::are_same(&self.client, &taken).await) {
+            if is_same {
+                *stored = stored.as_same();
+            }
+        }
+        results
+    }
+
+    async fn write(&self, mut records: Vec<Record>) -> Vec<Result<Stored, NotStored>> {
         // The record of a file's chunks always comes alone.
         if matches!(&records[..], [record] if record.chunk.is_none() && record.is_of_upload()) {
             return vec![records.remove(0).put_upload(&self.client, self.merge_upload).await];
@@ -413,6 +454,8 @@ struct Importer {
     report: Report,
     concurrency: usize,
     mode: PutMode,
+    /// Whether a key that keeps another value than its record's fails the import.
+    compares: bool,
     /// Collections are merged, and lists at this end.
     merge: Option<ListEnd>,
     merge_upload: MergeUpload,
@@ -442,6 +485,8 @@ struct Importer {
     stored: u64,
     /// Keys that had a value, which was kept.
     kept: u64,
+    /// Keys that had the values of their records. They aren't in `kept`.
+    same: u64,
     joined: u64,
     merged_before: u64,
     /// Records that had ended.
@@ -464,6 +509,7 @@ impl Importer {
             report,
             concurrency: usize::from(concurrency),
             mode: PutMode::Upsert,
+            compares: false,
             merge: None,
             merge_upload,
             dry_run: None,
@@ -483,6 +529,7 @@ impl Importer {
             bytes_in_flight: 0,
             stored: 0,
             kept: 0,
+            same: 0,
             joined: 0,
             merged_before: 0,
             expired: 0,
@@ -629,6 +676,7 @@ impl Importer {
             // Only a part can tell a value that was there from that of a create whose answer was lost.
             shortcuts: Shortcuts::new(self.mode == PutMode::Upsert || memory.is_some()),
             may_overdraw: memory.is_some() && backup_bytes.is_some(),
+            compares: self.compares,
         });
         self.ledger =
             memory.as_ref().filter(|_| self.merge.is_some()).map(|memory| LedgerBudget::new(memory, backup_bytes));
@@ -659,9 +707,16 @@ impl Importer {
         if self.dry_run.is_some() {
             return self.report.tell(number, &format!("it has the library {name}"));
         }
-        match self.client.store_library(code, self.mode == PutMode::Upsert).await {
+        match self.client.store_library(code.clone(), self.mode == PutMode::Upsert).await {
             Ok(true) => self.report.tell(number, &format!("the library {name} is stored")),
             Ok(false) => {
+                if self.compares {
+                    let present = self.client.libraries().await.unwrap_or_default();
+                    if present.iter().any(|(_, other)| *other == code) {
+                        return;
+                    }
+                    self.kept += 1;
+                }
                 self.report.tell(number, &format!("the library {name} is left out: the cluster has one of that name"))
             }
             // The keys are stored all the same.
@@ -760,6 +815,7 @@ impl Importer {
         self.failing_since = None;
         let (count, reason) = match stored {
             Stored::Now => return self.stored += 1,
+            Stored::Same => return self.same += 1,
             Stored::Joined => return self.joined += 1,
             Stored::MergedBefore => (
                 &mut self.merged_before,
@@ -816,7 +872,7 @@ impl Importer {
     }
 
     const fn keys_done(&self) -> u64 {
-        self.stored + self.kept + self.joined + self.merged_before
+        self.stored + self.kept + self.same + self.joined + self.merged_before
     }
 
     /// Reports lines of a batch that failed for the same reason: the first one, and the number of others.
@@ -886,7 +942,10 @@ impl Importer {
             text +=
                 &format!("; {} were joined with present ones; {} were merged before", self.joined, self.merged_before);
         }
-        if self.mode == PutMode::Create {
+        if self.same > 0 {
+            text += &format!("; {} were there already", self.same);
+        }
+        if self.mode == PutMode::Create && (self.kept > 0 || !self.compares) {
             text += &format!("; {} had values, which stay", self.kept);
         }
         if self.expired > 0 {
@@ -909,6 +968,11 @@ impl Importer {
             (0, _) if evicted > 0 => Err(Failure::Failed(format!(
                 "{evicted} keys were evicted to make room, so keys of {} or others are missing; raise [limits] memory, and import it again",
                 self.report.name
+            ))),
+            (0, _) if self.compares && self.kept > 0 => Err(Failure::Failed(format!(
+                "{} keys of {} are left out, because they have other values; the rest is stored. --merge adds the members that \
+                 collections lack, and --replace overwrites those values",
+                self.kept, self.report.name
             ))),
             // If stdout is closed, the exit code still tells the result.
             (0, _) => told,

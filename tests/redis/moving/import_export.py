@@ -88,8 +88,12 @@ def passwords_are_taken_and_never_shown(stage: Stage) -> None:
     stage.run(1, "import", f"redis://:{ESCAPED}@{host}", says=[f"{server.url}: it refuses the user or the password"])
     stage.run(2, "import", f"redis://:{PASSWORD}@{host}", says=["%-escapes"])
     stage.run(0, "import", f"redis://reader:{ESCAPED}@{host}", says=["imported 4 keys"])
-    stage.run(0, "import", f"redis://reader@{host}", password=PASSWORD, says=["imported 4 keys"])
-    stage.run(0, "import", server.url, password=PASSWORD + "2", says=["imported 4 keys"])
+    stage.run(0, "import", f"redis://reader@{host}", password=PASSWORD, says=["4 were there already"])
+    stage.databases.ask("SET", "a", "newer")
+    stage.run(1, "import", server.url, password=PASSWORD + "2", says=["1 keys of", "--merge", "--replace"])
+    expect(stage.databases.ask("GET", "a").value, b"newer")
+    stage.run(0, "import", server.url, "--replace", password=PASSWORD + "2", says=["imported 4 keys"])
+    expect(stage.databases.ask("GET", "a").value, b"1")
     stage.run(
         2, "export", "--format", "redis", f"redis://:{ESCAPED}@{host}", says=[f"unexpected argument 'redis://…@{host}'"]
     )

@@ -157,7 +157,9 @@ def main() -> None:
         for fault, file in files:
             insist(other, "database", [["FLUSHALL"]])
             insist(other, "main", [["DEL", RUNNING, *LISTS, *ACCOUNT_KEYS]])
-            subprocess.run([options.jumpgate, "import", file, *url(other)], check=True, capture_output=True)
+            subprocess.run(
+                [options.jumpgate, "import", file, "--replace", *url(other)], check=True, capture_output=True
+            )
             states.update(check(other, space) for space in SPACES)
             print(f"{fault}: the sums are exact, and each job is there once", flush=True)
         assert len(states) > len(files), "the clients have hardly written"

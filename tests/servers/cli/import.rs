@@ -78,7 +78,7 @@ fn text_that_happens_to_be_base64_is_noticed() {
     let words = b"{\"key\":\"name\",\"value\":\"Anna\"}\n{\"key\":\"colour\",\"value\":\"blue\"}\n";
     let import = succeed(&gateway, &["import"], words);
     assert!(import.stderr.contains("look like text; \"text\" instead of \"value\""), "{}", import.stderr);
-    let import = succeed(&gateway, &["import"], b"{\"key\":\"name\",\"text\":\"Anna\"}\n");
+    let import = succeed(&gateway, &["import", "--replace"], b"{\"key\":\"name\",\"text\":\"Anna\"}\n");
     assert_eq!((import.stderr.as_str(), gateway.entry("name").expect("stored").value), ("", b"Anna".to_vec()));
 }
 
@@ -112,7 +112,10 @@ fn an_import_stops_at_the_first_bad_line_and_names_it() {
 
     let went_on = run(&gateway, &["import", &file, "--continue-on-error"], b"");
     assert_eq!(went_on.code, 1);
-    assert!(went_on.text().starts_with("imported 2 keys in "), "{went_on:?}");
+    assert!(
+        went_on.text().starts_with("imported 1 keys in ") && went_on.text().contains("1 were there already"),
+        "{went_on:?}"
+    );
     assert!(went_on.stderr.contains(":3: ") && went_on.stderr.contains(":5: not a record"), "{}", went_on.stderr);
     assert!(went_on.stderr.contains("2 lines of"), "{}", went_on.stderr);
     assert!(gateway.entry("three").is_some());
@@ -123,10 +126,13 @@ fn an_import_stops_at_the_first_bad_line_and_names_it() {
 }
 
 #[test]
-fn of_two_lines_with_one_key_the_later_wins() {
+fn of_two_lines_with_one_key_the_first_stays_unless_the_import_replaces() {
     let gateway = MockGateway::start();
     let lines: String = (0..200).map(|nth| format!("{{\"key\":\"k\",\"value\":\"{:04}\"}}\n", nth)).collect();
-    let import = succeed(&gateway, &["import"], lines.as_bytes());
+    let import = run(&gateway, &["import"], lines.as_bytes());
+    assert!(import.code == 1 && import.stderr.contains("199 keys of stdin are left out"), "{import:?}");
+    assert_eq!(succeed(&gateway, &["export"], b"").text(), "{\"key\":\"k\",\"value\":\"0000\"}\n");
+    let import = succeed(&gateway, &["import", "--replace"], lines.as_bytes());
     assert!(import.text().starts_with("imported 200 keys"), "{import:?}");
     let exported = succeed(&gateway, &["export"], b"");
     assert_eq!(exported.text(), "{\"key\":\"k\",\"value\":\"0199\"}\n");
@@ -154,7 +160,7 @@ fn an_import_sends_batches_and_large_records_alone() {
     // Three values of a third of a batch don't fit into one batch. The last line replaces the first value by one that
     // fits into no batch.
     let lines = [large("a", 300 << 10), large("b", 300 << 10), large("c", 300 << 10), large("a", 1 << 20)].concat();
-    let import = succeed(&gateway, &["import"], lines.as_bytes());
+    let import = succeed(&gateway, &["import", "--replace"], lines.as_bytes());
     assert!(import.text().starts_with("imported 4 keys in "), "{import:?}");
     assert_eq!(gateway.entry("a").expect("it is stored").value.len(), (1 << 20) / 3 * 3);
     let asked = gateway.asked();
@@ -166,14 +172,14 @@ fn an_import_sends_batches_and_large_records_alone() {
 fn only_records_that_replace_a_value_need_an_idempotency_key() {
     let (gateway, scratch) = (MockGateway::start(), Scratch::new());
     ["00007", "00042"].into_iter().for_each(|key| gateway.store(key, b"old"));
-    let import = succeed(&gateway, &["import", &numbered(&scratch, 100)], b"");
+    let import = succeed(&gateway, &["import", "--replace", &numbered(&scratch, 100)], b"");
     assert!(import.text().starts_with("imported 100 keys in "), "{import:?}");
     assert_eq!((gateway.idempotency_keys(), gateway.entry("00042").expect("it is there").value), (2, b"v".to_vec()));
 
     let file = numbered(&scratch, 10_000);
-    succeed(&gateway, &["import", &file], b"");
+    succeed(&gateway, &["import", "--replace", &file], b"");
     let before = gateway.asked().len();
-    succeed(&gateway, &["import", &file, "--concurrency", "1"], b"");
+    succeed(&gateway, &["import", "--replace", &file, "--concurrency", "1"], b"");
     let requests = gateway.asked().len() - before;
     assert!(requests < 20, "{requests} requests: records whose keys are taken were all sent twice");
 }
@@ -182,14 +188,14 @@ fn only_records_that_replace_a_value_need_an_idempotency_key() {
 fn a_batch_that_is_refused_as_a_whole_is_put_record_by_record() {
     let (gateway, scratch) = (MockGateway::start(), Scratch::new());
     gateway.answer_next(Canned::problem(413, Some("definite")));
-    succeed(&gateway, &["import", &numbered(&scratch, 100)], b"");
+    succeed(&gateway, &["import", "--replace", &numbered(&scratch, 100)], b"");
     assert_eq!(gateway.contents().len(), 100);
     let puts = gateway.asked().iter().filter(|asked| asked.starts_with("PUT /v1/kv/")).count();
     assert_eq!(puts, 100);
     // An unknown outcome is no refusal, so nothing else is sent instead.
     let gateway = MockGateway::start();
     (0..200).for_each(|_| gateway.answer_next(Canned::problem(504, Some("unknown"))));
-    let import = run(&gateway, &["import", &numbered(&scratch, 100), "--timeout", "300ms"], b"");
+    let import = run(&gateway, &["import", "--replace", &numbered(&scratch, 100), "--timeout", "300ms"], b"");
     assert!(import.text().starts_with("imported 0 keys in "), "{import:?}");
     let words = ["numbered.ndjson:1: it is not known whether", "99 more lines of its batch failed so", "(100 lines of"];
     assert!(words.iter().all(|word| import.stderr.contains(word)), "{}", import.stderr);
@@ -208,7 +214,7 @@ fn each_record_of_a_batch_has_an_outcome_of_its_own() {
     let file = numbered(&scratch, 3);
     let gateway = MockGateway::start();
     gateway.answer_next(first.clone());
-    let import = run(&gateway, &["import", &file], b"");
+    let import = run(&gateway, &["import", "--replace", &file], b"");
     assert!(import.text().starts_with("imported 2 keys in "), "the second one was asked for again: {import:?}");
     assert!(import.stderr.contains(".ndjson:3: the memory is full (HTTP 507)"), "{}", import.stderr);
     assert_eq!(gateway.contents().len(), 1, "only what was unknown was sent again");
@@ -216,7 +222,7 @@ fn each_record_of_a_batch_has_an_outcome_of_its_own() {
     let gateway = MockGateway::start();
     gateway.answer_next(first);
     (0..200).for_each(|_| gateway.answer_next(Canned::problem(503, Some("definite"))));
-    let import = run(&gateway, &["import", &file, "--timeout", "300ms"], b"");
+    let import = run(&gateway, &["import", "--replace", &file, "--timeout", "300ms"], b"");
     assert!(import.text().starts_with("imported 1 keys in "), "{import:?}");
     let words = [".ndjson:2: it is not known whether it happened", "(2 lines of"];
     assert!(words.iter().all(|word| import.stderr.contains(word)), "{}", import.stderr);

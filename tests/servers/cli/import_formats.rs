@@ -71,7 +71,7 @@ fn milliseconds_in_a_table_may_have_a_fraction_of_zero() {
 #[test]
 fn identifiers_that_happen_to_be_base64_get_a_warning() {
     let gateway = MockGateway::start();
-    let warning = |lines: &str| succeed(&gateway, &["import"], lines.as_bytes()).stderr;
+    let warning = |lines: &str| succeed(&gateway, &["import", "--replace"], lines.as_bytes()).stderr;
     let (uuid, md5) = ("550e8400-e29b-41d4-a716-446655440000", "9e107d9d372bb6826bd81d3542a419d6");
     let compact = |value: &str| format!("{{\"key\":\"id\",\"value\":\"{value}\"}}\n");
     let spaced = |value: &str| compact(value).replace("\":", "\": ");

@@ -367,12 +367,20 @@ impl State {
         ok(200, Vec::new(), serde_json::json!({ "deleted": page.len(), "changed": 0, "cursor": cursor }).to_string())
     }
 
-    /// Handles puts and creates, which are all that an import sends.
+    /// Handles gets, puts and creates, which are all that an import sends.
     fn batch(&mut self, body: &[u8]) -> Canned {
         let BatchJson { ops } = serde_json::from_slice(body).expect("a batch");
         assert!(body.len() <= limits::BATCH_BYTES_MIN, "a batch of {} bytes", body.len());
         let mut results = BatchResultsJson::default();
         for op in ops {
+            if op.op == BatchOpKind::Get {
+                let entry = self.entries.get(&op.key).cloned().expect("an import reads only keys that have values");
+                let (value, content_type) = (Some(STANDARD.encode(entry.value)), entry.content_type);
+                let found =
+                    BatchResultJson { value, content_type, expires_in_ms: entry.ttl_ms, ..BatchResultJson::default() };
+                results.results.push(BatchResultJson { status: 200, ..found });
+                continue;
+            }
             assert!(
                 op.op == BatchOpKind::Create || op.op == BatchOpKind::Put && op.idempotency_key.is_some(),
                 "{op:?}"

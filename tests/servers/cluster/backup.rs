@@ -93,7 +93,7 @@ fn held_jobs_come_back_and_newer_data_stays_if_that_is_asked_for() {
     drop(worker);
     ["SET count 2", "RPUSH q new"].into_iter().for_each(|command| _ = other.redis(DATABASE, command));
     for (options, expected) in
-        [(&["--create"][..], ["\"2\"", ":1"]), (&["--merge"], ["\"2\"", ":2"]), (&[], ["\"1\"", ":1"])]
+        [(&["--create"][..], ["\"2\"", ":1"]), (&["--merge"], ["\"2\"", ":2"]), (&["--replace"], ["\"1\"", ":1"])]
     {
         other.succeed(&[&["import", &file], options].concat(), "");
         assert_eq!(["GET count", "LLEN q"].map(|command| other.redis(DATABASE, command)), expected, "{options:?}");

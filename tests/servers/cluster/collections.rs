@@ -240,7 +240,7 @@ fn an_export_of_collections_is_imported_as_it_was() {
     let export = from.succeed(&["export"], "");
     assert_eq!(export.lines().count(), 2 * 9 + 2);
     for lines in [&export, &from.succeed(&["export", "--text"], "")] {
-        assert!(to.succeed(&["import"], lines).starts_with("imported 13 keys in "));
+        assert!(to.succeed(&["import", "--replace"], lines).starts_with("imported 13 keys in "));
         assert!(timeless(&to.succeed(&["export"], "")) == timeless(&export));
     }
     assert_eq!(to.redis(MAIN, "ZSCORE z exact"), "\"0.30000000000000004\"");
@@ -274,13 +274,16 @@ fn a_collection_is_imported_whole_or_not_at_all() {
         ([&first, &second, void], 0, "imported 0 keys"),
     ] {
         for option in ["--concurrency=1", "--continue-on-error"] {
-            let (exit, text) = cluster.run(&["import", option], &lines.concat());
+            let (exit, text) = cluster.run(&["import", "--replace", option], &lines.concat());
             assert!(exit == code && text.contains(words), "{lines:?} {option}: {exit}, {text}");
             assert_eq!([cluster.redis(DATABASE, "GET s"), cluster.redis(DATABASE, "DBSIZE")], ["\"old\"", ":1"]);
         }
     }
     let revived = line(2, "c", r#","ttl_ms":500000,"expires_at_ms":5"#);
-    cluster.succeed(&["import", "--relative-ttl"], &[&*first, void, "\n", &first, &second, &revived].concat());
+    cluster.succeed(
+        &["import", "--replace", "--relative-ttl"],
+        &[&*first, void, "\n", &first, &second, &revived].concat(),
+    );
     assert_eq!(cluster.redis(DATABASE, "SMEMBERS s"), r#"["a", "b", "c"]"#);
 }
 
@@ -323,7 +326,7 @@ fn a_stream_is_imported_with_its_groups_and_pending_entries() {
     let export = from.succeed(&["export"], "");
     assert_eq!(export.lines().count(), 3);
     for lines in [&export, &from.succeed(&["export", "--text"], "")] {
-        assert!(to.succeed(&["import"], lines).starts_with("imported 2 keys in "));
+        assert!(to.succeed(&["import", "--replace"], lines).starts_with("imported 2 keys in "));
         for command in ["XINFO STREAM s FULL COUNT 0", "XINFO STREAM empty FULL"] {
             assert!(to.redis(DATABASE, command) == from.redis(DATABASE, command), "{command}");
         }

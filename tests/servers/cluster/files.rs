@@ -55,12 +55,14 @@ fn exports_and_backups_are_restored_over_files() {
         assert_eq!(cluster.ask(0, "PUT /v1/files/b", b"new").status, 201);
         cluster.succeed(&["import", source, "--create"], stdin);
         assert_eq!(cluster.ask(1, "GET /v1/files/b", b"").body, b"new");
-        cluster.succeed(&["import", source], stdin);
+        assert_eq!(cluster.run(&["import", source], stdin).0, 1);
+        assert_eq!(["a", "b"].map(|name| cluster.ask(1, &format!("GET /v1/files/{name}"), b"").body), [b"new"; 2]);
+        cluster.succeed(&["import", source, "--replace"], stdin);
         assert_eq!(cluster.ask(1, "GET /v1/files/a", b"").body, file.as_bytes());
         assert_eq!(cluster.ask(1, "GET /v1/kv/files/b", b"").body, b"value");
     }
     // The bad line makes it fail, so its messages are returned.
-    let (_, said) = cluster.run(&["import"], "{\"key\":\"files/a\",\"text\":\"x\"}\nbad\n");
+    let (_, said) = cluster.run(&["import", "--replace"], "{\"key\":\"files/a\",\"text\":\"x\"}\nbad\n");
     assert!(said.contains("files/a was a file or a folder, and is a value now"), "{said}");
 }
 

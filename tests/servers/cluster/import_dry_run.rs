@@ -50,7 +50,7 @@ fn a_dry_run_refuses_broken_collections_and_what_exceeds_the_limits() {
         (vec![json!({"key": "a", "text": large})], "[limits] value"),
         (vec![set("s", 0, &large, false)], "[limits] value"),
     ] {
-        cluster.agrees(&[], &lines, 1, words);
+        cluster.agrees(&["--replace"], &lines, 1, words);
     }
 }
 

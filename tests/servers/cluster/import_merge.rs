@@ -126,6 +126,60 @@ fn a_merge_wakes_a_worker() {
 }
 
 #[test]
+fn an_import_keeps_newer_values_and_fails_only_for_those_that_differ() {
+    let (cluster, scratch) = (Cluster::new(), Scratch::new());
+    let redis = |commands: &[&str]| commands.iter().for_each(|command| drop(cluster.redis(DATABASE, command)));
+    let library = |result: u8| {
+        let code = format!("#!lua name=l\nredis.register_function('f', function() return {result} end)");
+        json!({"library": "l", "text": code}).to_string()
+    };
+    let long = format!("RPUSH long{}", " old".repeat(2500));
+    redis(&[&long, "RPUSH short old", "SET text old", "SET lasting old", "SET session old EX 5000", "SET lost old"]);
+    redis(&["SETBIT bitmap 20000000 1", "HSET hash a old", "XADD stream 1-1 a old", "ZADD sorted 1 old"]);
+    assert_eq!(cluster.ask(0, "PUT /v1/files/file", b"old").status, 201);
+    assert_eq!(cluster.ask(0, "PUT /v1/kv/typed\r\nContent-Type: text/x", b"old").status, 201);
+    cluster.imports(&[], &library(1), &["the library l is stored"]);
+    let backup = std::fs::read(cluster.back_up(scratch.folder(), &[])).expect("it is there");
+    let sources = [backup, cluster.succeed(&["export"], "").into_bytes()];
+    let old = cluster.contents();
+    for source in sources {
+        // As after an import that was interrupted.
+        redis(&["DEL lost"]);
+        let (code, text) = cluster.import(&[], &source);
+        assert!(code == 0 && text.contains("12 were there already") && !text.contains("left out"), "{text}");
+
+        redis(&["LSET long 2499 new", "RPUSH short new", "SET text new", "EXPIRE lasting 5000", "SETBIT bitmap 7 1"]);
+        assert_eq!(cluster.ask(0, "PUT /v1/kv/typed\r\nContent-Type: text/y", b"old").status, 204);
+        cluster.imports(&["--replace"], &library(2), &["the library l is stored"]);
+        let new = cluster.contents();
+        redis(&["DEL lost"]);
+        let (code, text) = cluster.import(&[], &source);
+        let told = [": 7 keys of ", "long in database 0 is left out", "library l is left out", "--merge", "--replace"];
+        assert!(code == 1 && told.iter().all(|words| text.contains(words)), "{code}, {text}");
+        assert!(cluster.contents() == new);
+
+        assert_eq!(cluster.import(&["--replace"], &source).0, 0);
+        assert!(cluster.contents() == old);
+    }
+}
+
+#[test]
+fn tables_and_rdb_files_replace_nothing_either() {
+    let cluster = Cluster::new();
+    for source in [&b"key,value\ns,old\n"[..], b"REDIS0002\xfe\x00\x00\x01s\x03old\xff"] {
+        cluster.redis(DATABASE, "SET s new");
+        for (options, code, value) in [(&["--db", "0"][..], 1, "\"new\""), (&["--db", "0", "--replace"], 0, "\"old\"")]
+        {
+            let (found, text) = cluster.import(options, source);
+            assert_eq!((found, &*cluster.redis(DATABASE, "GET s")), (code, value), "{text}");
+        }
+    }
+    for other in ["--create", "--merge", "--follow", "--verify"] {
+        assert_eq!(cluster.import(&["--replace", other], "").0, 2, "{other}");
+    }
+}
+
+#[test]
 fn create_names_the_keys_that_it_leaves_out() {
     let cluster = Cluster::new();
     for command in ["RPUSH short new", "RPUSH long new", "SET a new", "SET b new"] {

@@ -139,6 +139,20 @@ fn any_data_that_has_filled_a_cluster_is_restored_while_answers_get_lost() {
 }
 
 #[test]
+fn an_import_whose_answers_get_lost_does_not_take_its_own_keys_for_newer_ones() {
+    let (cluster, scratch, mut rng) = (Cluster::new(), Scratch::new(), Rng::new(1));
+    for port in [MAIN, DATABASE] {
+        cluster.fill_with(port, |nth| (nth < 240).then(|| draw_command(&mut rng, nth % 12, nth)));
+    }
+    let (expected, file) = (cluster.contents(), cluster.back_up(scratch.folder(), &[]));
+    cluster.flush();
+    let url = proxy(cluster.ports[1].gateway, move |bytes| !bytes.starts_with(b"HTTP/1.1 ") || rng.below(3) > 0);
+    let (code, said) = run_at(&url, &["import", &file]);
+    assert_eq!(code, 0, "{said:.2000}");
+    assert!(cluster.contents() == expected);
+}
+
+#[test]
 #[ignore = "takes long: run with --include-ignored"]
 fn small_hashes_that_have_fitted_into_a_cache_fit_again_and_a_queue_is_still_merged_once() {
     let (cluster, scratch) = (Cluster::start(small(WhenFull::Evict)), Scratch::new());

@@ -12,6 +12,7 @@ use jumpgate_types::api::{CollectionKind, Key, PutMode, Scope};
 use super::dry_run::memory_of;
 use super::outcome::{Cause, NotStored, Stored, of_part};
 use super::record::Record;
+use super::summary::{Summary, Taken};
 use super::{Destination, Importer, in_two_groups};
 use crate::Failure;
 use crate::clock::unix_ms;
@@ -63,6 +64,11 @@ pub(super) struct Upload {
     id: Option<String>,
     /// It has failed or isn't needed, so its other lines are skipped.
     is_skipped: bool,
+    /// Its members so far, if the import compares.
+    summary: Summary,
+    began_at_ms: u64,
+    /// Its result, if its key has a value that is compared with it after its last line.
+    left_out: Option<Stored>,
 }
 
 /// Whether a record is a string, or a whole collection that is small enough for one part.
@@ -147,6 +153,9 @@ impl Importer {
             None => self.begin_upload(line, &record.key, chunk.kind).await,
         };
         let more = chunk.more;
+        if self.compares {
+            upload.summary.add_members(chunk.kind, &chunk.members, &chunk.deadlines, upload.began_at_ms);
+        }
         if upload.is_skipped || self.stopped {
             self.discard(&mut upload).await;
         } else if chunk.offset != upload.offset {
@@ -159,12 +168,23 @@ impl Importer {
         } else {
             self.send_chunk(to, line, &mut upload, &record, chunk).await;
         }
-        self.upload = Some(upload).filter(|_| more);
+        if more {
+            self.upload = Some(upload);
+        } else if let Some(stored) = upload.left_out {
+            let Upload { key, summary, began_at_ms, .. } = upload;
+            let expires = record.options.ttl.is_some() || record.expires_at_ms.is_some();
+            let taken = Taken { key, summary, expires, bytes: 0, began_at_ms };
+            let stored = if taken.is_same(&self.client).await { stored.as_same() } else { stored };
+            self.note_stored(upload.line, &taken.key, &stored);
+        }
     }
 
     /// Discards a collection whose last line is missing.
     pub(super) async fn abandon_upload(&mut self) {
         let Some(mut upload) = self.upload.take() else { return };
+        if let Some(stored) = &upload.left_out {
+            self.note_stored(upload.line, &upload.key, stored);
+        }
         if !upload.is_skipped && !self.stopped && self.report.ended_early().is_ok() {
             self.fail(upload.line, &format!("{} is not stored: its last line is missing", upload.key));
         }
@@ -173,10 +193,20 @@ impl Importer {
 
     async fn begin_upload(&mut self, line: u64, key: &Key, kind: CollectionKind) -> Upload {
         self.abandon_upload().await;
-        // Earlier lines are stored first, also if this one fails. Of two with the same key, the later one wins.
+        // Earlier lines are stored first, also if this one fails. Two with the same key are stored in their order.
         self.send_gathered().await;
         while self.keys_in_flight.contains(key) && self.wait_for_one().await {}
-        Upload { key: key.clone(), kind, line, offset: 0, id: None, is_skipped: false }
+        Upload {
+            key: key.clone(),
+            kind,
+            line,
+            offset: 0,
+            id: None,
+            is_skipped: false,
+            summary: Summary::default(),
+            began_at_ms: unix_ms(),
+            left_out: None,
+        }
     }
 
     async fn send_chunk(&mut self, to: &Destination, line: u64, upload: &mut Upload, record: &Record, chunk: Chunk) {
@@ -193,7 +223,12 @@ impl Importer {
                 Ok(Stored::Now) if more => upload.offset += count,
                 Ok(stored) => {
                     (upload.id, upload.is_skipped) = (None, true);
-                    return self.note_stored(upload.line, &upload.key, &stored);
+                    if self.compares && stored.is_left_out() {
+                        upload.left_out = Some(stored);
+                    } else {
+                        self.note_stored(upload.line, &upload.key, &stored);
+                    }
+                    return;
                 }
                 Err(mut error) => {
                     if error.cause == Cause::Full && self.merge.is_some() {

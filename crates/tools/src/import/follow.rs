@@ -37,8 +37,8 @@ use super::redis_server::{Server, is_url};
 use crate::{Failure, MergeUpload};
 
 /// The options that don't go with `--follow`.
-pub(super) const CONFLICTS: [&str; 7] =
-    ["create", "merge", "dry_run", "relative_ttl", "prefix", "continue_on_error", "main"];
+pub(super) const CONFLICTS: [&str; 8] =
+    ["create", "replace", "merge", "dry_run", "relative_ttl", "prefix", "continue_on_error", "main"];
 
 /// Follows the Redis that `import` names, or replays its append-only file.
 pub(super) async fn run(import: &Import, client: Client, merge_upload: MergeUpload) -> Result<(), Failure> {
@@ -50,8 +50,17 @@ pub(super) async fn run(import: &Import, client: Client, merge_upload: MergeUplo
         }
         (false, _) => None,
     };
-    let Import { create, merge, dry_run, relative_ttl, continue_on_error, main, verify, .. } = *import;
-    if create || merge || dry_run || relative_ttl || continue_on_error || main || verify || import.prefix.is_some() {
+    let Import { create, replace, merge, dry_run, relative_ttl, continue_on_error, main, verify, .. } = *import;
+    if create
+        || replace
+        || merge
+        || dry_run
+        || relative_ttl
+        || continue_on_error
+        || main
+        || verify
+        || import.prefix.is_some()
+    {
         return Err(Failure::Usage(
             "an append-only file takes only the options --from-db, --db and --concurrency".to_owned(),
         ));

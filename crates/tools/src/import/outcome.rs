@@ -17,10 +17,24 @@ pub(super) enum Stored {
     Before(Option<CollectionKind>),
     /// Its key has a value, which may be from an attempt whose answer was lost.
     Perhaps,
+    /// Its key has this very value, perhaps from an earlier import.
+    Same,
     /// Its key had a collection, which has all its members now.
     Joined,
     /// An earlier merge has added it.
     MergedBefore,
+}
+
+impl Stored {
+    /// Whether the key has kept a value that may be another than the record's.
+    pub(super) const fn is_left_out(&self) -> bool {
+        matches!(self, Self::Before(_) | Self::Perhaps)
+    }
+
+    /// The result of a record that [was left out](Self::is_left_out), if its key has the same value.
+    pub(super) const fn as_same(&self) -> Self {
+        if matches!(self, Self::Perhaps) { Self::Now } else { Self::Same }
+    }
 }
 
 /// Why a record may not be stored.

@@ -30,8 +30,10 @@ use super::collections::Chunk;
 use super::mistaken_text::Written;
 use super::outcome::{NotStored, Stored, is_kept};
 use super::strings;
+use super::summary::{Summary, Taken};
 use crate::MergeUpload;
 use crate::backup::survey::may_be_manifest;
+use crate::clock::unix_ms;
 use crate::failure::is_unknown_scope;
 use crate::output::{note, one_line};
 
@@ -271,6 +273,20 @@ impl Record {
         op.keyed(&self.key)
     }
 
+    /// What is compared with the cluster if the key of a string or of a whole collection has a value.
+    pub(super) fn to_taken(&self) -> Taken {
+        let (mut summary, began_at_ms) = (Summary::default(), unix_ms());
+        match &self.chunk {
+            Some(chunk) => summary.add_members(chunk.kind, &chunk.members, &chunk.deadlines, began_at_ms),
+            None if self.pieces.is_empty() => {
+                summary = Summary::of_typed(&self.value, self.options.content_type.as_ref())
+            }
+            None => summary = Summary::of_typed(&strings::joined(&self.pieces), None),
+        }
+        let bytes = self.value.len() + strings::length(&self.pieces);
+        Taken { key: self.key.clone(), summary, expires: self.options.ttl.is_some(), bytes, began_at_ms }
+    }
+
     pub(super) fn may_be_manifest(&self) -> bool {
         may_be_manifest(self.key.as_bytes(), self.options.content_type.as_ref().map(ContentType::stored_bytes))
     }
@@ -308,7 +324,7 @@ impl Record {
         status == 409 && self.options.mode == PutMode::Upsert && self.key.as_bytes().starts_with(FILES.as_bytes())
     }
 
-    /// An import replaces whatever a key holds. A gateway allows that for a file if the put names its version.
+    /// `--replace` replaces whatever a key holds. A gateway allows that for a file if the put names its version.
     async fn replace_file(&self, client: &Client, value: Bytes) -> Result<(), ClientError> {
         let present = client.get(&self.key, Consistency::Linearizable).await?;
         let mut options = self.options.clone();

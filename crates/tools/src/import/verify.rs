@@ -3,110 +3,25 @@
 //! Each key of the source is remembered with a checksum of its value. Then the cluster's snapshots are read, as for a backup.
 
 use std::collections::{BTreeSet, HashMap};
-use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use jumpgate_backup::snapshot::{Contents, Entry};
 use jumpgate_client::client::Client;
-use jumpgate_types::api::follow::mark_key;
-use jumpgate_types::api::members::{Member, take_page};
-use jumpgate_types::api::stream_members::StreamMember;
-use jumpgate_types::api::{CollectionKind, Key, KeySpace};
+use jumpgate_types::api::members::take_page;
+use jumpgate_types::api::{Key, KeySpace};
 use tokio::sync::mpsc;
 
 use super::lines::Line;
 use super::record::Record;
 use super::report::Report;
 use super::strings;
+use super::summary::Summary;
 use crate::Failure;
-use crate::atomic_file::unnamed_file;
-use crate::backup::fetch::{Fetcher, unreadable};
-use crate::backup::file::{BackupFile, Head};
+use crate::backup::spool::Spool;
 use crate::backup::survey::Selection;
 use crate::clock::unix_ms;
 use crate::key_options::space_name;
 use crate::members::PAGE_MEMBERS;
 use crate::output::{Output, one_line};
-use crate::sink::cannot_write;
-
-/// Expiry times may differ by this much: a time to live is sent as a duration, and a failover delays it.
-const EXPIRY_SLACK_MS: u64 = 5000;
-/// Fields that expire this soon after the start aren't compared. They may be gone before the second side is read.
-const FIELD_SLACK_MS: u64 = 600_000;
-
-/// What is compared of a key.
-#[derive(Clone, Copy, Default)]
-struct Summary {
-    kind: Option<CollectionKind>,
-    /// The sum of the checksums of the members, so that their order doesn't matter; and the number of those.
-    sum: u64,
-    count: u64,
-    expires_at_ms: Option<u64>,
-}
-
-impl Summary {
-    fn of_string(value: &[u8]) -> Self {
-        // Redis caches the count of a HyperLogLog in these bytes.
-        let parts = if value.len() >= 16 && value.starts_with(b"HYLL") {
-            (&value[..8], &value[16..])
-        } else {
-            (value, &[][..])
-        };
-        let mut summary = Self::default();
-        summary.add(parts);
-        summary
-    }
-
-    fn add(&mut self, part: impl Hash) {
-        let mut hasher = DefaultHasher::new();
-        part.hash(&mut hasher);
-        (self.sum, self.count) = (self.sum.wrapping_add(hasher.finish()), self.count + 1);
-    }
-
-    /// Adds the next members. `deadlines` is empty if none expires.
-    fn add_members(&mut self, kind: CollectionKind, members: &[Member], deadlines: &[Option<u64>], began_at_ms: u64) {
-        self.kind = Some(kind);
-        for (nth, member) in members.iter().enumerate() {
-            let (strings, deadline) =
-                (member.strings().map(|it| &it[..]).collect::<Vec<_>>(), deadlines.get(nth).copied().flatten());
-            match member {
-                _ if deadline.is_some_and(|at_ms| at_ms < began_at_ms + FIELD_SLACK_MS) => {}
-                Member::Plain(_) => self.add((strings, (kind == CollectionKind::List).then_some(self.count))),
-                Member::Field(..) => self.add((strings, deadline)),
-                // Adding 0 makes -0 the same as 0.
-                Member::Scored(_, score) => self.add((strings, (score + 0.0).to_bits())),
-                // Redis doesn't replicate the times of consumers, and its releases count entries differently.
-                Member::Stream(member) => match &**member {
-                    StreamMember::State(state) => self.add((0, state.last_id.0)),
-                    StreamMember::Entry(id, _) => self.add((1, strings, id.0)),
-                    StreamMember::Group(group) => self.add((2, strings, group.last_id.0)),
-                    StreamMember::Pending(pending) => self.add((3, strings, pending.id.0)),
-                    StreamMember::Consumer(_) => {}
-                },
-            }
-        }
-    }
-
-    /// Whether the key may be missing on the other side, because it has expired or is about to.
-    fn may_be_gone(&self) -> bool {
-        self.count == 0 || self.expires_at_ms.is_some_and(|at_ms| at_ms <= unix_ms() + EXPIRY_SLACK_MS)
-    }
-
-    fn difference(&self, other: &Self) -> Option<&'static str> {
-        let has_same_expiry = match (self.expires_at_ms, other.expires_at_ms) {
-            (Some(one), Some(other)) => {
-                one.abs_diff(other) <= EXPIRY_SLACK_MS || one.max(other) <= unix_ms() + EXPIRY_SLACK_MS
-            }
-            (one, other) => one == other,
-        };
-        if self.kind != other.kind {
-            Some("has another type in the cluster")
-        } else if (self.sum, self.count) != (other.sum, other.count) {
-            Some("has another value in the cluster")
-        } else {
-            (!has_same_expiry).then_some("has another expiry in the cluster")
-        }
-    }
-}
 
 struct Comparison {
     began_at_ms: u64,
@@ -142,7 +57,11 @@ pub(super) async fn run(
     report.bar.finish_and_clear();
     report.ended_early()?;
     let spaces: BTreeSet<KeySpace> = comparison.expected.keys().map(Key::space).chain(chosen.iter().copied()).collect();
-    read_cluster(client, &spaces, &mut |entry| comparison.compare(entry)).await?;
+    let mut compare = |entry| {
+        comparison.compare(entry);
+        Ok(())
+    };
+    Spool::new(std::env::temp_dir())?.read_keys(client, &spaces, b"", &mut compare).await?;
     let mut missing: Vec<Key> =
         comparison.expected.drain().filter(|(_, it)| !it.may_be_gone()).map(|(key, _)| key).collect();
     missing.sort_unstable();
@@ -158,35 +77,6 @@ pub(super) async fn run(
     _ = printed.and_then(|()| output.flush());
     let unread = if lost > 0 { format!(", and {lost} could not be compared") } else { String::new() };
     Err(Failure::Failed(format!("{different} keys differ between {name} and the cluster{unread}; {equal} are equal")))
-}
-
-/// Passes on each key that the cluster has in `spaces`.
-async fn read_cluster(
-    client: &Client,
-    spaces: &BTreeSet<KeySpace>,
-    take: &mut dyn FnMut(Entry),
-) -> Result<(), Failure> {
-    let folder = std::env::temp_dir();
-    let file = unnamed_file(&folder).map_err(|error| cannot_write(&folder, &error))?;
-    let head = Head { cluster: String::new(), began_at_ms: unix_ms() };
-    let mut file = BackupFile::create(&file, head).map_err(|error| cannot_write(&folder, &error))?;
-    let mut partitions = BTreeSet::new();
-    for database in spaces.iter().filter_map(|space| space.database()) {
-        partitions.insert(client.locate(&mark_key(database)).await?.partition);
-    }
-    let (mut fetcher, all) = (Fetcher::new(client, &folder), Selection::default());
-    let mut wanted: Box<dyn Iterator<Item = u16>> =
-        if spaces.contains(&KeySpace::Main) { Box::new(0..=u16::MAX) } else { Box::new(partitions.into_iter()) };
-    while let Some(partition) = wanted.next().filter(|it| !spaces.contains(&KeySpace::Main) || fetcher.has(*it)) {
-        let whole = fetcher
-            .fetch(partition, &mut file, |file, snapshot| file.records(snapshot, &mut |_| {}).map(|()| snapshot));
-        if let Some(snapshot) = whole.await? {
-            let read = file.entries(snapshot, &|key| all.has(key) && spaces.contains(&key.space()), take);
-            read.map_err(|flaw| unreadable(&folder, &flaw))?;
-            file.discard(snapshot);
-        }
-    }
-    Ok(())
 }
 
 impl Comparison {
