@@ -273,7 +273,10 @@ fn each_mistake_has_its_message() {
         ),
         ("[database.1]\nname = 'a'\n[database.2]\nname = 'a'", "4: [database.2] name: database 1 has that name, too"),
         ("[timing]\ndown = '80ms'", "2: [timing] down: the lease (80ms) has to be shorter than down (80ms)"),
-        ("[limits]\nwhen_full = 'drop'", r#"2: [limits] when_full: "drop" is not allowed; write "refuse" or "evict""#),
+        (
+            "[limits]\nwhen_full = 'drop'",
+            r#"2: [limits] when_full: "drop" is not allowed; write "refuse" or "evict" or "evict-expiring""#,
+        ),
         (
             "[gateway]\nfollowers = 'proxy'",
             r#"2: [gateway] followers: "proxy" is not allowed; write "relay" or "redirect" or "route""#,

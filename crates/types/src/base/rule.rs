@@ -152,6 +152,10 @@ rules! {
     FaultsCastDoubt,
     /// Time confirms a job although its worker's note may have been refused.
     RefusalsCastDoubt,
+    /// The planned stop of a node without Redis clients puts delivered jobs back, and they run twice.
+    ClientlessStopsCastNoDoubt,
+    /// A node that gets a Redis client while it stops doesn't say so, and a job is lost with that client's note.
+    LateClientsCastDoubt,
     /// A close confirms a job at once, before the node can know why its worker has closed.
     ClosesConfirmNothing,
     /// Time confirms a job whose note still waits behind other writes, and may be refused.
@@ -408,6 +412,8 @@ rules! {
     LostVotesShrinkQuorum,
     /// A value is evicted although a write of its key isn't committed.
     PendingValuesStay,
+    /// A value without an expiry is evicted although the settings allow that only for those with one.
+    LastingValuesStay,
     /// A partition loses values although another one of its shard has older ones.
     OldestPartitionEvicts,
     /// A shard evicts its values although another one of its node has older ones.
@@ -879,6 +885,9 @@ mod switch {
         /// value had been evicted.
         pub const OF_EVICTION: [Self; 1] = [Self::PendingValuesStay];
 
+        /// `crates/sim/tests/clusters/eviction.rs` notices this where only values with an expiry may be evicted.
+        pub const OF_EXPIRING_CACHES: [Self; 1] = [Self::LastingValuesStay];
+
         /// `crates/sim/tests/clusters/eviction.rs` notices these. They need a cache that is full.
         pub const OF_FULL_CACHES: [Self; 5] = [
             Self::OldestPartitionEvicts,
@@ -956,6 +965,9 @@ mod switch {
         /// The same test notices these. They need workers that note their jobs.
         pub const OF_NOTED_JOBS: [Self; 4] =
             [Self::FaultsCastDoubt, Self::ClosesConfirmNothing, Self::RefusalsCastDoubt, Self::HoldsLendRoom];
+
+        /// The same test notices these when nodes without Redis clients stop.
+        pub const OF_CLIENTLESS_STOPS: [Self; 2] = [Self::ClientlessStopsCastNoDoubt, Self::LateClientsCastDoubt];
 
         /// The same test notices these beside scripts that take seconds.
         pub const OF_WAITING_JOBS: [Self; 3] =
