@@ -3,7 +3,7 @@
 //! Both are JSON, because people and programs see them in the feed. A viewer of `files/` gets each upload's name, size,
 //! tag and type. Readers trust nothing in a manifest, because any client may write under `files/`.
 
-use jumpgate_types::api::{ContentType, HeadersJson, Key, Value};
+use jumpgate_types::api::{ContentType, FILES, HeadersJson, Item, Key, Value};
 use jumpgate_types::base::{Blob, Version, limits};
 use serde::{Deserialize, Serialize};
 
@@ -146,6 +146,12 @@ pub(crate) fn is_file_or_folder(key: &Key, bytes: &[u8], kind: Option<&ContentTy
     } else {
         Manifest::read(bytes, kind).is_some()
     }
+}
+
+/// Whether a listed key is a file's manifest or a folder's marker, by its type. It needs no value.
+pub(crate) fn is_listed_file_or_folder(item: &Item) -> bool {
+    let kind = item.content_type.as_ref().map(ContentType::as_str);
+    item.key.as_bytes().starts_with(FILES.as_bytes()) && matches!(kind, Some(FILE_TYPE | FOLDER_TYPE))
 }
 
 /// Mixes the headers into the tag. Otherwise a cache would keep the headers of an earlier upload of the same content.

@@ -2,6 +2,9 @@
 //!
 //! Listings and counts may be limited to the node's [own hash slots](crate::redis::own_slots). A flush never is: keys whose slots moved between the
 //! flushes of two nodes would stay.
+//!
+//! Files are no keys to these commands, unless a pattern begins with `files/`. So neither a flush deletes them, nor a client
+//! that deletes all keys that it has listed.
 
 use std::time::Duration;
 
@@ -10,8 +13,8 @@ use jumpgate_commands::keyspace::{self, KeyspaceCommand, SCANNED, Scan};
 use jumpgate_requests::retry;
 use jumpgate_types::api::members::STAGING;
 use jumpgate_types::api::{
-    CensusScope, ClusterCensus, ClusterStatus, CollectionKind, Error, Item, Key, KeySpace, Match, Operation, Page,
-    Precondition, RESERVED, Request, Response,
+    CensusScope, ClusterCensus, ClusterStatus, CollectionKind, Error, FILES, Item, Key, KeySpace, Match, Operation,
+    Page, Precondition, RESERVED, Request, Response,
 };
 use jumpgate_types::base::{Blob, Feature, SlotSet, limits};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
@@ -20,6 +23,7 @@ use tokio::time::Instant as Moment;
 use super::command_charge::CommandCharge;
 use super::executor::Executor;
 use super::time_slice::TimeSlice;
+use crate::files::is_listed_file_or_folder;
 use crate::redis::own_slots::OwnSlots;
 use crate::shared::pages::hide_reserved;
 use crate::shared::{GRACE, Shared, no_quorum, wait};
@@ -56,7 +60,7 @@ fn name(item: &Item) -> Reply {
     Reply::Text(Blob::from(item.key.name()))
 }
 
-/// A page of keys whose names begin with `prefix`, without internal ones. Those that are no text come last.
+/// A page of keys whose names begin with `prefix`, without internal ones and files. Those that are no text come last.
 async fn page(shared: &Shared, prefix: &[u8], after: Option<Key>, limit: u32) -> Result<Page, Failure> {
     // With such a first byte, the store would take the prefix for that of other key spaces.
     let may_be_text = prefix < &KeySpace::BINARY_PREFIX[..] && after.as_ref().is_none_or(Key::is_text);
@@ -94,6 +98,9 @@ async fn stored_page(shared: &Shared, prefix: &[u8], after: Option<Key>, limit: 
         Ok(Response::Page(mut page)) => {
             if !prefix.starts_with(RESERVED.as_bytes()) && !prefix.starts_with(&KeySpace::BINARY_PREFIX) {
                 hide_reserved(&mut page);
+            }
+            if !prefix.starts_with(FILES.as_bytes()) {
+                page.items.retain(|item| !is_listed_file_or_folder(item));
             }
             Ok(page)
         }
@@ -184,7 +191,9 @@ async fn random(shared: &Shared, executor: &mut Executor) -> Result<Reply, Failu
 async fn count(shared: &Shared, servers: Option<SlotSet>) -> Result<Reply, Failure> {
     let Some(servers) = servers else { return count_all(shared).await };
     if let Some(counts) = shared.census_of(servers).await {
-        return Ok(Reply::number(counts.keys));
+        // While another node's partitions can't be listed, the count is an estimate.
+        let files = count_files(shared, &OwnSlots::of(shared, Some(servers))).await.unwrap_or(0);
+        return Ok(Reply::number(counts.keys.saturating_sub(files)));
     }
     // There is no census below level 3, or without a quorum.
     let slots = OwnSlots::of(shared, Some(servers));
@@ -197,6 +206,20 @@ async fn count(shared: &Shared, servers: Option<SlotSet>) -> Result<Reply, Failu
         }
     }
     Ok(Reply::number(count))
+}
+
+/// How many files and folders the nodes' counts include in `slots`, among the first [`COUNTED_MAX`] keys below `files/`.
+async fn count_files(shared: &Shared, slots: &OwnSlots) -> Result<u64, Failure> {
+    let (mut after, mut files) = (None, 0);
+    for _ in 0..COUNTED_MAX.div_ceil(limits::PAGE_ITEMS_MAX) {
+        let page = stored_page(shared, FILES.as_bytes(), after, limits::PAGE_ITEMS_MAX as u32).await?;
+        files += page.items.iter().filter(|item| is_listed_file_or_folder(item) && slots.has(&item.key)).count() as u64;
+        after = page.next_after;
+        if after.is_none() {
+            break;
+        }
+    }
+    Ok(files)
 }
 
 async fn count_all(shared: &Shared) -> Result<Reply, Failure> {

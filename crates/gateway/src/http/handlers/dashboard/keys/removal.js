@@ -1,7 +1,7 @@
 // Deletes many keys, after the user has seen their number.
 //
 // The keys are listed first, and each is deleted only in the version that was listed. So no key goes that wasn't
-// counted.
+// counted. Without a search this is a flush, so files stay.
 
 // The page keeps the listed keys in memory.
 const REMOVED_AT_ONCE_MAX = 100000;
@@ -24,7 +24,8 @@ async function changeManyKeys(act) {
 async function removeMatches() {
   const { root, search } = keys;
   const { items, hasMore } = await listMatches(root, search);
-  note('keys-news', '', '');
+  const isFlush = !search && dbOf(root) === null;
+  note('keys-news', '', isFlush && items.length === 0 ? 'Only files are left. Search for files/ to delete them.' : '');
   if (items.length === 0 || root !== keys.root || search !== keys.search || shownView !== 'keys') return;
   const which = search
     ? `that ${isPattern(search) ? 'match the pattern' : 'begin with'} ${shownName(search)} in`
@@ -33,6 +34,7 @@ async function removeMatches() {
   const words = [
     `This deletes the ${hasMore ? `first ${count(items.length)} ` : ''}keys ${which} ${spaceInWords(root)}.`,
     files > 0 ? `That includes ${counted(files, 'file')}.` : '',
+    isFlush ? 'Files stay.' : '',
     "It can't be undone.",
   ];
   const action = `Delete ${counted(items.length, 'key')}`;
@@ -63,7 +65,7 @@ async function listMatches(root, search) {
     note('keys-news', '', `Counting: ${count(items.length)} so far …`);
     const limit = Math.min(10000, REMOVED_AT_ONCE_MAX - items.length);
     const page = json(succeeded(await askForKeys({ root, search }, cursor, limit)));
-    items.push(...page.items);
+    items.push(...page.items.filter((item) => search || !fileKindOf(root, item.key, item.content_type)));
     cursor = page.cursor;
   } while (cursor && items.length < REMOVED_AT_ONCE_MAX && search === keys.search);
   return { items, hasMore: Boolean(cursor) };

@@ -44,7 +44,7 @@ async function runCommand(root, words) {
 // Asks whether to flush a key space, with the number of its keys.
 async function confirmedFlush(root) {
   const number = Number(await runCommand(root, ['DBSIZE']));
-  const files = dbOf(root) === null ? ' All files go with them.' : '';
+  const files = dbOf(root) === null ? ' Files stay.' : '';
   const words = `This deletes all its keys, ${count(number)} at this moment.${files} It can't be undone.`;
   return confirmed(`Flush ${spaceInWords(root)}?`, words, `Delete ${counted(number, 'key')}`);
 }
