@@ -164,7 +164,7 @@ fn configuration(conf: &RedisConf, folder: &Path, sockets: &RedisSockets) -> Res
         config.limits.memory_bytes = conf.memory_bytes.max(1 << 20);
     }
     if let Some(evicts_all) = conf.evicts_all {
-        config.limits.when_full = WhenFull::Evict;
+        config.limits.when_full = if evicts_all { WhenFull::Evict } else { WhenFull::EvictExpiring };
         config.limits.evict_in_databases = if evicts_all { EvictInDatabases::All } else { EvictInDatabases::Expiring };
     }
     Ok(config)

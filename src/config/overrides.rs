@@ -9,7 +9,7 @@ use std::mem::discriminant;
 use jumpgate_types::api::{
     Database, EvictionPolicy, MemoryOverride, MemoryValue, Override, OverrideStamp, SettingValue,
 };
-use jumpgate_types::base::{DatabaseLimit, EvictInDatabases, Slot, WhenFull};
+use jumpgate_types::base::{DatabaseLimit, EvictInDatabases, Feature, Level, Slot, WhenFull};
 
 use super::tables::limits::{MEMORY_BYTES_MAX, MEMORY_BYTES_MIN};
 use super::{Config, Memory};
@@ -66,6 +66,7 @@ impl Overrides {
     /// Notes what other nodes have `offered`. A limit beyond `process_bytes` may be why this node was killed.
     /// Without that limit, it takes no rule that evicts, because the rule would work at the file's limit.
     pub(crate) fn adopt(&mut self, file: &Config, mut offered: Vec<Override>, process_bytes: u64) -> Adoption {
+        recognize_volatile_policies(&mut offered);
         let has_same_file = |offer: &Override| offer.replaced == file.value_of(&offer.value);
         // Rules come after the limits, and the best offer for a setting comes first.
         offered.sort_by_key(|offer| {
@@ -82,8 +83,8 @@ impl Overrides {
                 SettingValue::Memory(MemoryValue::Bytes(bytes)) | SettingValue::DatabaseMemory(_, Some(bytes)) => {
                     bytes > process_bytes
                 }
-                SettingValue::WhenFull(WhenFull::Evict)
-                | SettingValue::DatabaseWhenFull(_, Some(WhenFull::Evict))
+                SettingValue::WhenFull(WhenFull::Evict | WhenFull::EvictExpiring)
+                | SettingValue::DatabaseWhenFull(_, Some(WhenFull::Evict | WhenFull::EvictExpiring))
                 | SettingValue::EvictInDatabases(EvictInDatabases::All) => {
                     without_limit.contains(&database_of(&offer.value))
                 }
@@ -116,9 +117,20 @@ impl Overrides {
         }
     }
 
-    /// The answer for other nodes.
-    pub(crate) fn offered(&self) -> Vec<Override> {
-        self.entries.iter().map(|entry| entry.known.clone()).collect()
+    /// The answer for other nodes in a cluster of `level`.
+    pub(crate) fn offered(&self, level: Level) -> Vec<Override> {
+        let mut offered: Vec<Override> = self.entries.iter().map(|entry| entry.known.clone()).collect();
+        if !level.has(Feature::ExpiringEviction) {
+            let pairs = stamps_of_expiring_databases(&offered);
+            for offer in &mut offered {
+                if offer.value == SettingValue::WhenFull(WhenFull::EvictExpiring) && pairs.contains(&offer.stamp) {
+                    offer.value = SettingValue::WhenFull(WhenFull::Evict);
+                }
+                offer.replaced.take_if(|value| evicts_only_expiring(value));
+            }
+            offered.retain(|offer| !evicts_only_expiring(&offer.value));
+        }
+        offered
     }
 
     /// Whether a limit or a rule of memory may be overridden at some node.
@@ -142,6 +154,31 @@ impl Overrides {
         self.entries.retain(|entry| !is_same_setting(&entry.known.value, &known.value));
         self.entries.push(Entry { known, has_ended: false });
     }
+}
+
+/// Without [`Feature::ExpiringEviction`], a `volatile-…` policy travels as `when_full = "evict"` and
+/// `evict_in_databases = "expiring"` with one stamp. No other policy gives that pair. Taken at its word, it would evict
+/// the main key space's keys without an expiry, also after the upgrade.
+fn recognize_volatile_policies(offered: &mut [Override]) {
+    let pairs = stamps_of_expiring_databases(offered);
+    for offer in offered {
+        if offer.value == SettingValue::WhenFull(WhenFull::Evict) && pairs.contains(&offer.stamp) {
+            offer.value = SettingValue::WhenFull(WhenFull::EvictExpiring);
+        }
+    }
+}
+
+fn stamps_of_expiring_databases(offered: &[Override]) -> Vec<OverrideStamp> {
+    let expiring = SettingValue::EvictInDatabases(EvictInDatabases::Expiring);
+    offered.iter().filter(|offer| offer.value == expiring).map(|offer| offer.stamp).collect()
+}
+
+const fn evicts_only_expiring(value: &SettingValue) -> bool {
+    matches!(
+        value,
+        SettingValue::WhenFull(WhenFull::EvictExpiring)
+            | SettingValue::DatabaseWhenFull(_, Some(WhenFull::EvictExpiring))
+    )
 }
 
 /// Whether `value` says what happens at a limit.
@@ -178,14 +215,11 @@ impl Config {
             });
         }
         let Some(policy) = asked.policy else { return Ok(values) };
-        if policy == EvictionPolicy::ExpiringKeys && (own.is_some() || asked.database.is_none()) {
-            return Err(
-                "here 'maxmemory-policy' takes noeviction or allkeys-lru. Only databases without a [database.N] \
-                        memory or when_full can keep their keys without an expiry"
-                    .to_owned(),
-            );
-        }
-        let when_full = if policy == EvictionPolicy::NoKeys { WhenFull::Refuse } else { WhenFull::Evict };
+        let when_full = match policy {
+            EvictionPolicy::NoKeys => WhenFull::Refuse,
+            EvictionPolicy::ExpiringKeys => WhenFull::EvictExpiring,
+            EvictionPolicy::AllKeys => WhenFull::Evict,
+        };
         values.push(match own {
             Some(database) => SettingValue::DatabaseWhenFull(database, Some(when_full)),
             None => SettingValue::WhenFull(when_full),
@@ -289,7 +323,11 @@ mod tests {
     }
 
     fn adopt(node: &mut Overrides, file_mib: u64, others: &[&Overrides]) -> Adoption {
-        node.adopt(&file_with(file_mib), others.iter().flat_map(|other| other.offered()).collect(), PROCESS_BYTES)
+        node.adopt(
+            &file_with(file_mib),
+            others.iter().flat_map(|other| other.offered(Level::NEWEST)).collect(),
+            PROCESS_BYTES,
+        )
     }
 
     #[test]
@@ -328,8 +366,31 @@ mod tests {
             file.values_for(asked).map(|values| lines(&file, &file.with_values(&values)))
         };
         assert_eq!(set(1, EvictionPolicy::AllKeys).expect("allowed"), [r#"[database.1] when_full = "evict""#]);
-        assert!(set(1, EvictionPolicy::ExpiringKeys).is_err());
+        let volatile = set(1, EvictionPolicy::ExpiringKeys).expect("allowed");
+        assert_eq!(volatile, [r#"[database.1] when_full = "evict-expiring""#]);
         assert_eq!(set(0, EvictionPolicy::AllKeys).expect("allowed").len(), 2);
+    }
+
+    #[test]
+    fn a_volatile_policy_keeps_its_meaning_through_an_upgrade() {
+        let (file, earlier) = (config(""), Level(Feature::ExpiringEviction.level().0 - 1));
+        let rule_after = |offered: Vec<Override>| {
+            file.with_values(&Overrides::default().adopt(&file, offered, PROCESS_BYTES).taken).limits.when_full
+        };
+        let policies =
+            [(EvictionPolicy::ExpiringKeys, WhenFull::EvictExpiring), (EvictionPolicy::AllKeys, WhenFull::Evict)];
+        for (policy, rule) in policies {
+            let asked = MemoryOverride { memory_bytes: None, policy: Some(policy), ..memory(0, 0) };
+            let mut node = Overrides::default();
+            node.admit(&file, file.values_for(asked).expect("allowed"), at(1));
+            assert_eq!(node.offered(earlier)[0].value, SettingValue::WhenFull(WhenFull::Evict));
+            assert_eq!([earlier, Level::NEWEST].map(|level| rule_after(node.offered(level))), [rule; 2]);
+        }
+
+        let mut node = Overrides::default();
+        let file = config("[limits]\nwhen_full = 'evict-expiring'");
+        node.admit(&file, vec![SettingValue::WhenFull(WhenFull::Refuse)], at(1));
+        assert_eq!(node.offered(earlier)[0].replaced, None, "an earlier release couldn't decode the file's value");
     }
 
     #[test]

@@ -36,6 +36,10 @@ pub enum ControlInput {
     Stop,
     /// The process was told to stop.
     Signal,
+    /// Like [`Self::Signal`], for a process without Redis clients.
+    ClientlessSignal,
+    /// A Redis client has connected since [`Self::ClientlessSignal`].
+    LateClient,
     /// The kept files that the process has found in its folder, in answer to the core's request.
     Folder(Box<Folder>),
     /// The files that are set aside.

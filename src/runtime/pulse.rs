@@ -254,6 +254,8 @@ impl<L: PulseTransport> Pulse<L> {
                 let _ = reply.send(offer);
             }
             ControlInput::Signal => self.core.handle_signal(now),
+            ControlInput::ClientlessSignal => self.core.handle_clientless_signal(now),
+            ControlInput::LateClient => self.core.handle_late_client(now),
             ControlInput::Folder(folder) => self.core.handle_folder(now, *folder),
             ControlInput::Files(files) => self.core.handle_files(now, *files),
             ControlInput::SetAside(set_aside) => self.core.handle_set_aside(set_aside),

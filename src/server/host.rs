@@ -1,5 +1,6 @@
 //! Carries out the control core's orders about kept files and the end of the process.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -218,11 +219,11 @@ impl Server {
     /// If that file can't be written, or the node's state is inconsistent.
     pub async fn leave(&self, name: &str) -> Result<(), ServerError> {
         self.leaving.store(true, Ordering::Relaxed);
-        self.engine.submit_control(ControlInput::Signal).await;
         let mut ending = self.ending.clone();
         let ending = tokio::select! {
             Ok(ending) = ending.wait_for(Option::is_some) => ending.clone(),
             () = self.broken() => None,
+            never = self.pass_signal_on() => match never {},
         };
         let why = match ending.ok_or_else(|| self.failure())? {
             Ending::Unfounded => return Ok(()),
@@ -241,6 +242,20 @@ impl Server {
             hand_over::tell_only_kept(&last, name);
         }
         kept.map(drop)
+    }
+
+    /// Tells the control core to stop, and whether Redis clients are connected, now or later.
+    async fn pass_signal_on(&self) -> Infallible {
+        let mut writers = self.redis_writers.clone();
+        if *writers.borrow_and_update() > 0 {
+            self.engine.submit_control(ControlInput::Signal).await;
+        } else {
+            self.engine.submit_control(ControlInput::ClientlessSignal).await;
+            if writers.changed().await.is_ok() {
+                self.engine.submit_control(ControlInput::LateClient).await;
+            }
+        }
+        std::future::pending().await
     }
 
     /// Why the node has stopped serving by itself.

@@ -181,6 +181,8 @@ pub struct Server {
     counters: Arc<Counters>,
     /// Whether clients are asked to connect to other nodes.
     leaving: Arc<AtomicBool>,
+    /// See [`GatewayOptions::redis_writers`].
+    redis_writers: watch::Receiver<usize>,
     gateway_shutdown: CancellationToken,
     gateway: TaskTracker,
     shutdown: CancellationToken,
@@ -317,6 +319,7 @@ impl Server {
                 pulse,
                 counters,
                 leaving,
+                redis_writers: options.redis_writers.subscribe(),
                 gateway_shutdown,
                 gateway,
                 shutdown,

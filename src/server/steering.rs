@@ -9,9 +9,12 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use jumpgate_gateway::service::Core as _;
 use jumpgate_gateway::{GatewayOptions, LiveSettings, Steering};
-use jumpgate_types::api::{MemoryOverride, NodeSettings, Override, OverrideStamp, SettingChange, SettingValue};
-use jumpgate_types::base::Slot;
+use jumpgate_types::api::{
+    EvictionPolicy, MemoryOverride, NodeSettings, Override, OverrideStamp, SettingChange, SettingValue,
+};
+use jumpgate_types::base::{Feature, Slot, WhenFull};
 use tokio::sync::Notify;
 use tracing::{info, warn};
 
@@ -30,6 +33,8 @@ use crate::runtime::{Engine, unix_ms};
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const NO_FILE: &str =
     "this process was started without a cluster.toml; change its limits with CONFIG SET, or restart it";
+const LASTING_KEYS_AT_RISK: &str =
+    "with a volatile policy, nodes of release 0.7.0 or earlier evict keys without an expiry outside of the databases";
 
 /// The settings of one node.
 pub(super) struct NodeSteering {
@@ -129,8 +134,17 @@ impl NodeSteering {
         }
     }
 
+    /// Whether every node evicts only keys with an expiry if a policy says so.
+    fn do_all_spare_lasting_keys(&self) -> bool {
+        self.engine.options().slots == 1 || self.engine.level().has(Feature::ExpiringEviction)
+    }
+
     /// Puts the `values` of overrides in force.
     fn take(&self, state: &mut State, values: Vec<SettingValue>) -> NodeSettings {
+        // A node of an earlier release has accepted the policy.
+        if values.contains(&SettingValue::WhenFull(WhenFull::EvictExpiring)) && !self.do_all_spare_lasting_keys() {
+            warn!("{LASTING_KEYS_AT_RISK}. Upgrade them, or send CONFIG SET maxmemory-policy noeviction");
+        }
         let running = state.running.with_values(&values);
         let memory = state.memory.replanned(&running);
         for value in values.into_iter().filter(|value| !value.concerns_memory()) {
@@ -277,6 +291,9 @@ impl Steering for NodeSteering {
     }
 
     fn check(&self, values: MemoryOverride) -> Result<(), String> {
+        if values.policy == Some(EvictionPolicy::ExpiringKeys) && !self.do_all_spare_lasting_keys() {
+            return Err(format!("{LASTING_KEYS_AT_RISK}. Finish the upgrade first: jumpgate upgrade --finish"));
+        }
         lock(&self.state).configured.values_for(values).map(drop)
     }
 
@@ -308,7 +325,7 @@ impl Steering for NodeSteering {
     }
 
     fn overrides(&self) -> Vec<Override> {
-        lock(&self.state).overrides.offered()
+        lock(&self.state).overrides.offered(self.engine.level())
     }
 
     fn has_memory_overrides(&self) -> bool {

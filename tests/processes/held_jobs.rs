@@ -129,6 +129,21 @@ async fn a_job_goes_back_if_the_node_of_its_note_dies() {
 }
 
 #[tokio::test]
+async fn the_stop_of_a_node_repeats_a_pop_only_if_that_node_has_redis_clients() {
+    for (has_client, length) in [(false, ":0"), (true, ":1")] {
+        let mut cluster = Cluster::start_with(3, calm);
+        let stopped = if cluster.leader() == 2 { 1 } else { 2 };
+        let mut noting = connect(&cluster, if has_client { stopped } else { 0 }).await;
+        let mut popping = connect(&cluster, 0).await;
+        assert_eq!(noting.ask("RPUSH q permit").await, ":1");
+        assert_eq!(popping.ask("BLPOP q 0").await, "[\"q\", \"permit\"]");
+        assert!(cluster.stop(stopped).success());
+        drop(popping);
+        assert_eq!(settled_length(&cluster).await, length, "it has a client: {has_client}");
+    }
+}
+
+#[tokio::test]
 async fn a_full_node_takes_the_note_of_a_job_or_puts_the_job_back() {
     let cluster = Cluster::start_with(1, |config| {
         calm(config);

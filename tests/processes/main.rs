@@ -26,6 +26,7 @@
 //! | `disks` | full, slow and shared disks, swapped folders, a wrong clock |
 //! | `sync_always` | writes that wait for a disk that hangs, in every protocol |
 //! | `memory_limit` | nodes find their limit of memory, and warn of a setting that doesn't fit |
+//! | `spared` | what Redis' eviction policies and flushes leave alone |
 //! | `stops` | stopping nodes that have the last copies |
 //! | `threads` | busy clients of nodes with 1, 2 and 8 worker threads |
 //! | `transactions` | transfers by Redis clients under overlapping faults |
@@ -55,6 +56,7 @@ mod patience;
 mod pauses;
 mod secrets;
 mod service;
+mod spared;
 mod start;
 mod stops;
 mod sync_always;

@@ -17,10 +17,17 @@ impl World {
         let used = shards.flat_map(|(shard, seen)| shard.used_since(*seen));
         let rings = used.filter(|replica| replica.is_primary()).map(|replica| replica.ring());
         let entries = rings.flat_map(|ring| ring.after(ring.base()).into_iter().flatten());
+        let mut lasting = None;
         for (key, version) in entries.filter_map(|entry| evicted(&entry.effect)) {
             if self.clients.evict(key, version) {
                 *self.counts.entry("eviction").or_default() += 1;
+                if self.options.evicts_only_expiring && !is_brief(key) {
+                    lasting = Some(key.clone());
+                }
             }
+        }
+        if let Some(key) = lasting {
+            self.complain(format!("{key} has no expiry, and is evicted"));
         }
     }
 }

@@ -95,16 +95,34 @@ impl Host {
 impl World {
     /// Tells the process of `slot` to stop, like SIGTERM. It ends when its core says so.
     pub fn signal(&mut self, slot: Slot) {
+        // Only the workers of a job queue care whether a node that stops has clients.
+        let is_clientless = match &self.jobs {
+            Some(jobs) => !jobs.has_worker_at(slot),
+            None => (self.nodes[slot.index()].lives + u64::from(slot.0)).is_multiple_of(2),
+        };
         let process = &mut self.nodes[slot.index()];
         if process.paused_until > self.now {
             let (at, life) = (process.paused_until, process.lives);
             return self.push(at, Event::Signal { slot, life });
         }
         let Some(node) = &mut process.node else { return };
-        node.handle_signal(process.clock.show(self.now));
+        if is_clientless {
+            node.handle_clientless_signal(process.clock.show(self.now));
+        } else {
+            node.handle_signal(process.clock.show(self.now));
+        }
         process.host.is_told = true;
         self.note(|| format!("{slot} gets a signal"));
         self.settle(slot);
+    }
+
+    /// Tells the process of `slot` that it has a Redis client, if it is stopping.
+    pub(crate) fn note_client(&mut self, slot: Slot) {
+        let process = &mut self.nodes[slot.index()];
+        if let Some(node) = process.node.as_mut().filter(|_| process.host.is_told) {
+            node.handle_late_client(process.clock.show(self.now));
+            self.settle(slot);
+        }
     }
 
     /// Tells all running nodes to stop within `spread`, and waits until they have ended.

@@ -118,6 +118,8 @@ impl Scenario {
             SECRET.clone_into(&mut options.secrets);
         }
         options.evicts |= has_shortages(seed) && Rng::new(seed ^ 0xe_71c7).below(2) == 0;
+        // A scenario that asks for evictions gets many of them.
+        options.evicts_only_expiring |= !self.world.evicts && Rng::new(seed ^ 0x701a).below(4) == 0;
         if Rng::new(seed ^ 0xda7a_ba5e).below(2) == 0 && !self.has_job_queue {
             options.evict_in_databases = EvictInDatabases::All;
         }

@@ -92,6 +92,8 @@ pub struct WorldOptions {
     pub footprint: Footprint,
     /// Whether nodes evict values when they run short of memory.
     pub evicts: bool,
+    /// Whether they then spare all values without an expiry. A release that can't do that evicts nothing.
+    pub evicts_only_expiring: bool,
     /// Which keys of databases they evict.
     pub evict_in_databases: EvictInDatabases,
     /// The limits and rules that databases have for themselves.
@@ -108,6 +110,18 @@ pub struct WorldOptions {
     pub script_budget: ScriptBudget,
     /// With this many uncommitted effects, a partition queues further writes.
     pub tail_effects_max: usize,
+}
+
+impl WorldOptions {
+    /// The rule of a node that knows levels up to `release`.
+    fn when_full(&self, release: Level) -> WhenFull {
+        let (rule, feature) = if self.evicts_only_expiring {
+            (WhenFull::EvictExpiring, Feature::ExpiringEviction)
+        } else {
+            (WhenFull::Evict, Feature::EvictionEvents)
+        };
+        if self.evicts && release.has(feature) { rule } else { WhenFull::Refuse }
+    }
 }
 
 impl Default for WorldOptions {
@@ -137,6 +151,7 @@ impl Default for WorldOptions {
             process_bytes: Vec::new(),
             footprint: Footprint::default(),
             evicts: false,
+            evicts_only_expiring: false,
             evict_in_databases: EvictInDatabases::default(),
             releases: Vec::new(),
             is_staggered: true,
@@ -492,10 +507,7 @@ impl World {
             } else {
                 DatabaseLimits::NONE
             },
-            when_full: match self.options.evicts && self.releases[slot.index()].has(Feature::EvictionEvents) {
-                true => WhenFull::Evict,
-                false => WhenFull::Refuse,
-            },
+            when_full: self.options.when_full(self.releases[slot.index()]),
             requests_max: 1000,
             tail_effects_max: self.options.tail_effects_max,
             // One or two chunks at a time.

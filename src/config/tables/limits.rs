@@ -105,7 +105,8 @@ const MEMORY_AUTO: u64 = Memory::AUTO_BYTES_MAX - 1;
 const CONNECTIONS_MAX: usize = 1_000_000;
 const THREADS_MAX: usize = 1024;
 
-pub(super) const WHEN_FULL: [(&str, WhenFull); 2] = [("refuse", WhenFull::Refuse), ("evict", WhenFull::Evict)];
+pub(super) const WHEN_FULL: [(&str, WhenFull); 3] =
+    [("refuse", WhenFull::Refuse), ("evict", WhenFull::Evict), ("evict-expiring", WhenFull::EvictExpiring)];
 const EVICT_IN_DATABASES: [(&str, EvictInDatabases); 2] =
     [("expiring", EvictInDatabases::Expiring), ("all", EvictInDatabases::All)];
 
@@ -142,7 +143,7 @@ const SETTINGS: &[Setting] = &[
     .commented_if_default(),
     Setting::new(
         "when_full",
-        "refuse writes | evict what was used least recently",
+        "refuse writes | evict what was used least recently | evict-expiring: only keys with an expiry",
         |config, raw| set(&mut config.limits.when_full, values::choice(raw, &WHEN_FULL)),
         |config| show::choice(config.limits.when_full, &WHEN_FULL),
     ),

@@ -166,6 +166,15 @@ async fn databases_may_evict_all_keys() {
 }
 
 #[tokio::test]
+async fn a_volatile_policy_is_refused_while_an_earlier_release_may_run() {
+    for (nodes, answer) in [(1, "OK"), (2, "Finish the upgrade first: jumpgate upgrade --finish")] {
+        let served = Served::cluster(nodes, Level::SEVENTH, |_| {}).await;
+        let given = served.connect_standalone(0).await.ask("CONFIG SET maxmemory-policy volatile-ttl").await;
+        assert!(given.ends_with(answer), "{given}");
+    }
+}
+
+#[tokio::test]
 async fn the_peak_of_memory_stays_when_keys_go() {
     let served = Served::cluster(1, Level::NEWEST, |config| config.limits.memory_bytes = 16 << 20).await;
     let mut client = served.connect().await;

@@ -117,6 +117,11 @@ pub enum Command {
     SetLayout(Layout),
     /// Records the last force in the history of the cluster that is about to be founded.
     SetForce(Option<Force>),
+    /// Like [`Self::Stopping`], for a node without Redis clients. A later [`Self::Stopping`] says that it has got one.
+    StoppingClientless {
+        /// The node.
+        node: NodeId,
+    },
 }
 
 /// The decision with what a partition without a primary continues.
@@ -296,6 +301,7 @@ impl Command {
             Self::Revive(_) => Feature::Revivals.level(),
             Self::SetLayout(_) => Feature::Layouts.level(),
             Self::SetForce(_) => Feature::Succession.level(),
+            Self::StoppingClientless { .. } => Feature::ClientlessStops.level(),
         }
     }
 
@@ -314,7 +320,10 @@ impl Command {
         };
         match self {
             Self::Found { settings, founders, .. } => settings.is_sound() && are_sound(founders),
-            Self::NodeUp { node } | Self::NodeDown { node, .. } | Self::Stopping { node } => is_sound(node),
+            Self::NodeUp { node }
+            | Self::NodeDown { node, .. }
+            | Self::Stopping { node }
+            | Self::StoppingClientless { node } => is_sound(node),
             Self::Recover { survivors } => are_sound(survivors),
             Self::RaiseLevel { to } => to.has(Feature::Upgrades),
             Self::Resume { settings, founders, in_sync, complete, .. } => {

@@ -58,6 +58,8 @@ pub struct ControlState {
     revived: Revived,
     layout: Arc<Layout>,
     force: Option<Force>,
+    /// See [`Self::clientless`]. A slot means nothing here unless its node was told to stop.
+    clientless: SlotSet,
 }
 
 /// The node registered in one slot.
@@ -155,7 +157,8 @@ impl ControlState {
             Command::SetRoster { before, after } => self.roster == *before && self.on_set_roster(epoch, *after),
             Command::Recover { survivors } => self.on_recover(epoch, survivors),
             Command::AcceptLoss => self.on_accept_loss(epoch),
-            Command::Stopping { node } => self.on_stopping(*node),
+            Command::Stopping { node } => self.on_stopping(*node, false),
+            Command::StoppingClientless { node } => self.on_stopping(*node, true),
             Command::RaiseLevel { to } => self.on_raise_level(*to),
             Command::Resume { settings, slots, founders, in_sync, complete, found, key_hash } => {
                 let is_founded = self.found(epoch, *settings, *key_hash, *slots, founders);
@@ -188,11 +191,18 @@ impl ControlState {
     }
 
     fn on_node_down(&mut self, epoch: Epoch, node: NodeId, witnesses: SlotSet) -> bool {
-        let Some(entry) = self.nodes.get_mut(node.slot.index()) else { return false };
+        let entry = self.node(node.slot);
         if entry.node != Some(node) {
             return false;
         }
-        entry.up = false;
+        // A node that fails while it stops may cut off writes, or have a client that it couldn't tell of.
+        if entry.up
+            && self.clientless.contains(node.slot)
+            && !(witnesses.contains(node.slot) && self.leads_nothing(node.slot))
+        {
+            self.clientless.remove(node.slot);
+        }
+        self.nodes[node.slot.index()].up = false;
         let alive = self.up().intersection(witnesses);
         self.for_each_record(epoch, SlotSet::EMPTY, |_, record| {
             record.learners.remove(node.slot);
@@ -817,6 +827,12 @@ impl ControlState {
         self.slots_where(|entry| !entry.up && entry.stopping)
     }
 
+    /// The slots whose nodes are stopping or were let go, and have had no Redis client since they were told to stop.
+    #[must_use]
+    pub fn clientless(&self) -> SlotSet {
+        self.clientless.intersection(self.slots_where(|entry| entry.stopping))
+    }
+
     /// Whether `slot` is neither the primary of a partition nor a former primary, which may still believe that it
     /// leads.
     #[must_use]
@@ -872,11 +888,17 @@ impl ControlState {
         entry.node == Some(node) && entry.stopping
     }
 
-    fn on_stopping(&mut self, node: NodeId) -> bool {
-        let Some(entry) = self.nodes.get_mut(node.slot.index()) else { return false };
-        let changes = entry.node == Some(node) && entry.up && !entry.stopping;
-        entry.stopping |= changes;
-        changes
+    fn on_stopping(&mut self, node: NodeId, is_clientless: bool) -> bool {
+        let Some(entry) = self.nodes.get_mut(node.slot.index()).filter(|entry| entry.node == Some(node)) else {
+            return false;
+        };
+        let begins = entry.up && !entry.stopping;
+        entry.stopping |= begins;
+        if begins && is_clientless {
+            self.clientless.insert(node.slot);
+        }
+        let has_got_client = !is_clientless && self.clientless.remove(node.slot);
+        begins || has_got_client
     }
 }
 

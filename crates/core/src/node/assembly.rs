@@ -371,6 +371,18 @@ impl Node {
         self.drain(now);
     }
 
+    /// See [`ControlCore::handle_clientless_signal`].
+    pub fn handle_clientless_signal(&mut self, now: Instant) {
+        self.control.handle_clientless_signal(now);
+        self.drain(now);
+    }
+
+    /// See [`ControlCore::handle_late_client`].
+    pub fn handle_late_client(&mut self, now: Instant) {
+        self.control.handle_late_client(now);
+        self.drain(now);
+    }
+
     /// The next order to the process, until there is none. Take them before [`Node::poll_output`].
     pub fn poll_action(&mut self) -> Option<HostAction> {
         self.control.poll_action()

@@ -525,11 +525,11 @@ fn process_takes(bytes: u64, bytes_max: u64, fullness: Fullness) -> String {
 const fn follows(fullness: Fullness, when_full: WhenFull) -> &'static str {
     match fullness {
         Fullness::Ample => "it accepts everything",
-        Fullness::Crowded | Fullness::Tight if matches!(when_full, WhenFull::Evict) => {
+        Fullness::Crowded | Fullness::Tight if when_full.evicts() => {
             "from 90 % on, new values replace the least recently used ones"
         }
-        Fullness::Full if matches!(when_full, WhenFull::Evict) => "it evicts more than is written",
-        Fullness::Overfull if matches!(when_full, WhenFull::Evict) => {
+        Fullness::Full if when_full.evicts() => "it evicts more than is written",
+        Fullness::Overfull if when_full.evicts() => {
             "it evicts more than is written, and takes only needed copies that its process has room for"
         }
         Fullness::Crowded => "writes are refused at the limit",

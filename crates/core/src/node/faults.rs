@@ -1,11 +1,14 @@
 //! When a node last saw a fault: a node went down or began to stop, or this node had no lease for a while. Its gateway
 //! treats jobs that were popped around that time as suspect, because their workers' writes may have been refused.
+//!
+//! The planned stop of a node without Redis clients is no fault: it cuts off no write, and closes no worker's connection.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use jumpgate_requests::blocking::Faults;
-use jumpgate_types::base::{Instant, Timing};
+use jumpgate_types::base::rule::{Rule, is_enforced};
+use jumpgate_types::base::{Instant, SlotSet, Timing};
 
 use super::View;
 
@@ -29,8 +32,12 @@ pub(super) struct FaultWatch {
 impl FaultWatch {
     /// Notes the view that replaces `before`.
     pub(super) fn note_view(&self, now: Instant, before: &View, view: &View) {
-        let is_gone = |slot| !view.up.contains(slot) || view.registered(slot) != before.registered(slot);
-        if before.up.iter().any(is_gone) || !view.stopping.is_subset(before.stopping) {
+        let is_same = |slot| view.registered(slot) == before.registered(slot);
+        let excused = if is_enforced(Rule::ClientlessStopsCastNoDoubt) { view.clientless } else { SlotSet::EMPTY };
+        let is_gone = |slot| !view.up.union(excused).contains(slot) || !is_same(slot);
+        let has_begun_to_stop = !view.stopping.is_subset(before.stopping.union(excused));
+        let has_got_client = before.clientless.difference(view.clientless).iter().any(is_same);
+        if before.up.iter().any(is_gone) || has_begun_to_stop || has_got_client {
             self.fault_at.store(now.0, Ordering::SeqCst);
         }
     }

@@ -208,7 +208,7 @@ impl LoadWatch {
     ) -> Option<ControlEvent> {
         self.load = load;
         self.measure(now, load.filling.sent_bytes);
-        let (evicts, bytes) = (when_full == WhenFull::Evict, load.memory_bytes);
+        let (evicts, bytes) = (when_full.evicts(), load.memory_bytes);
         let before = self.by_data;
         let has_new_limit = std::mem::take(&mut self.has_new_limit);
         let fullness = fullness_of(bytes, bytes_max, if has_new_limit { Fullness::Ample } else { before });

@@ -153,6 +153,7 @@ impl ControlMessage {
             Self::Answer { answer, .. } => answer.feature().level(),
             Self::Layout(_) => Feature::Layouts.level(),
             Self::ForceReport(_) => Feature::Succession.level(),
+            Self::StoppingClientless => Feature::ClientlessStops.level(),
             Self::SyncJournal { .. } | Self::JournalSynced { .. } => Feature::SyncRounds.level(),
         }
     }
@@ -296,6 +297,8 @@ pub enum ControlMessage {
     },
     /// Like [`Self::EvidenceReport`], from a founder whose files have recorded a force.
     ForceReport(Box<(keep::Report, JournalReport, Evidence, Force)>),
+    /// Like [`Self::Stopping`], from a node without Redis clients.
+    StoppingClientless,
 }
 
 impl From<recovery::Message> for ControlMessage {

@@ -53,6 +53,9 @@ pub struct View {
     pub stopping: SlotSet,
     /// The slots whose nodes were let go. They aren't up any more, but finish what they have begun.
     pub let_go: SlotSet,
+    /// The slots among `stopping` and `let_go` whose nodes have no Redis clients. No worker's write ends with such a node,
+    /// so its stop is no reason to deliver a job again.
+    pub clientless: SlotSet,
     /// The nodes that are short of memory, by their last report.
     pub shortage: Shortage,
     /// How much memory each node's process has left. This changes without a new view.

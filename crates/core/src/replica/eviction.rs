@@ -4,7 +4,7 @@
 //! then clients can read the value. The shard decides when memory is needed, and how much.
 //!
 //! A value with an uncommitted write stays, because the eviction would remove the new value. Files stay, because their chunks
-//! and manifests need each other. In databases, keys without an expiry stay unless the setting says otherwise: they may be a
+//! and manifests need each other. The settings say for each key space whether keys without an expiry stay: they may be a
 //! queue, and the write that needs the memory may belong to a cache.
 
 use std::sync::Arc;
@@ -36,7 +36,8 @@ impl Replica {
 
     /// About `count` random records from all over each key space, without those that must stay.
     pub fn evictable(&self, random: u64, count: usize) -> impl Iterator<Item = &Stored> {
-        let main = self.evictable_keys(KeySpace::Main).into_iter().flat_map(move |_| self.table.sample(random, count));
+        let scope = self.evictable_keys(KeySpace::Main);
+        let main = scope.into_iter().flat_map(move |scope| self.table.sample_main(scope, random, count));
         let in_databases = self.table.databases().flat_map(move |database| self.evictable_in(database, random, count));
         main.filter(|stored| self.may_evict(stored)).chain(in_databases)
     }
@@ -54,7 +55,8 @@ impl Replica {
     /// search longer.
     #[must_use]
     pub fn first_evictable(&self) -> Option<&Stored> {
-        let mut main = self.evictable_keys(KeySpace::Main).into_iter().flat_map(|_| self.table.values());
+        let mut main =
+            self.evictable_keys(KeySpace::Main).into_iter().flat_map(|scope| self.table.values_of_main(scope));
         let in_databases = || self.table.databases().find_map(|database| self.all_evictable_in(database).next());
         main.find(|stored| self.may_evict(stored)).or_else(in_databases)
     }
@@ -81,12 +83,13 @@ impl Replica {
         let Some(scope) = self.evictable_keys(database.map_or(KeySpace::Main, KeySpace::Database)) else {
             return false;
         };
+        let is_in_scope = requires(Rule::LastingValuesStay, expires || scope == EvictInDatabases::All);
         match database {
-            None => !Key::is_of_file(key),
+            None => is_in_scope && !Key::is_of_file(key),
             Some(database) if database.is_hidden() => false,
             // The staged parts of a restore have an expiry, but the collection that they become may have none.
             Some(_) if matches!(key, [_, _, name @ ..] if name.starts_with(STAGING.as_bytes())) => false,
-            Some(_) => expires || scope == EvictInDatabases::All,
+            Some(_) => is_in_scope,
         }
     }
 

@@ -30,6 +30,20 @@ impl Table {
         before.chain(after.take_while(|stored| stored.key_bytes() < RESERVED.as_bytes())).chain(self.binary())
     }
 
+    /// Like [`Table::sample`]. If `scope` has only the keys with an expiry, they may be too few for that sample. So up to
+    /// `count` more come from the index of deadlines.
+    pub fn sample_main(&self, scope: EvictInDatabases, bits: u64, count: usize) -> impl Iterator<Item = &Stored> {
+        let expiring = (scope == EvictInDatabases::Expiring).then(|| self.main.expiry.sample(bits, count));
+        self.sample(bits, count).chain(expiring.into_iter().flatten().filter_map(|key| self.main.index.find(key)))
+    }
+
+    /// The records of the main key space that `scope` covers. It reads no others.
+    pub fn values_of_main(&self, scope: EvictInDatabases) -> impl Iterator<Item = &Stored> {
+        let expiring = (scope == EvictInDatabases::Expiring).then(|| self.main.expiry.keys());
+        let all = (scope == EvictInDatabases::All).then(|| self.values());
+        expiring.into_iter().flatten().filter_map(|key| self.main.index.find(key)).chain(all.into_iter().flatten())
+    }
+
     /// The clients' databases that may have records here.
     pub fn databases(&self) -> impl Iterator<Item = Database> {
         self.databases.iter().filter_map(|records| records.space.database()).filter(|it| !it.is_hidden())

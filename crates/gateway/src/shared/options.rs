@@ -10,6 +10,7 @@ use std::time::Duration;
 use jumpgate_requests::lane;
 use jumpgate_types::api::{Database, MemoryLimits};
 use jumpgate_types::base::{DatabaseLimits, EvictInDatabases, WhenFull, limits};
+use tokio::sync::watch;
 
 use super::guard::Guard;
 use super::subnets::Subnets;
@@ -116,6 +117,8 @@ pub struct GatewayOptions {
     /// Set when the node is about to stop. Every answer then closes its connection, so that no client sends a request
     /// on a connection that is about to close.
     pub leaving: Arc<AtomicBool>,
+    /// The number of connections at the Redis ports that take writes.
+    pub redis_writers: watch::Sender<usize>,
     /// The source of `/metrics`.
     pub metrics: MetricsSource,
     /// Counts requests.
@@ -272,6 +275,7 @@ impl Default for GatewayOptions {
             guard: Arc::new(Guard::new(Access::open())),
             slow_request: Duration::from_secs(1),
             leaving: Arc::default(),
+            redis_writers: watch::Sender::new(0),
             metrics: MetricsSource::default(),
             traffic: Arc::default(),
         }

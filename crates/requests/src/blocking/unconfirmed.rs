@@ -29,6 +29,7 @@ pub(super) const WRITES_CHECKED_EVERY: Duration = Duration::from_millis(100);
 #[non_exhaustive]
 pub struct Faults {
     /// The time since a node was last declared down or began to stop, or since this one stood still or lacked a lease.
+    /// The planned stop of a node without Redis clients doesn't count.
     pub last_ago: Option<Duration>,
     /// The time in which a worker notes its job, and in which the cluster notices a fault.
     pub grace: Duration,

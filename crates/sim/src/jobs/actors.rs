@@ -64,6 +64,8 @@ pub(super) struct Gateway {
     stepped_at: (Instant, Instant),
     failed_at: BTreeMap<Slot, Instant>,
     paused_at: Option<Instant>,
+    /// Whether a worker has connected since its last step.
+    has_new_client: bool,
 }
 
 /// A client with one write: the producer, or the sender of a long script.
@@ -159,7 +161,8 @@ impl Gateway {
     /// Notes the faults that this process can't have missed.
     fn observe(&mut self, now: Instant, local: Instant, view: &Arc<View>) {
         let (before, (then, local_then)) = (std::mem::replace(&mut self.view, Arc::clone(view)), self.stepped_at);
-        let failed = before.up.difference(view.up).union(view.stopping.difference(before.stopping));
+        let failed =
+            before.up.difference(view.up).union(view.stopping.difference(before.stopping).difference(view.clientless));
         self.failed_at.extend(failed.iter().map(|slot| (slot, now)));
         if local.since(local_then) >= Duration::from_secs(1) {
             self.paused_at = Some(then);
@@ -227,8 +230,12 @@ impl JobQueue {
                 stepped_at: (world.now, world.clock(slot)),
                 failed_at: BTreeMap::new(),
                 paused_at: None,
+                has_new_client: false,
             });
             gateway.observe(world.now, world.clock(slot), view);
+            if std::mem::take(&mut gateway.has_new_client) {
+                world.note_client(slot);
+            }
             self.write_notes(world, slot);
             self.write(world, slot);
             self.settle(world, slot);
@@ -236,6 +243,17 @@ impl JobQueue {
             (0..workers).try_for_each(|nth| self.work(world, slot, nth))?;
         }
         Ok(())
+    }
+
+    /// Whether a worker has one of its connections at the node in `slot`.
+    pub(crate) fn has_worker_at(&self, slot: Slot) -> bool {
+        self.workers.iter().flatten().any(|worker| worker.slot == slot || worker.notes_at.0 == slot)
+    }
+
+    /// Whether a new worker can connect to the node in `slot`. One that was let go is about to close its ports.
+    fn takes_workers(&self, slot: Slot) -> bool {
+        self.avoided != Some(slot)
+            && self.gateways.get(&slot).is_some_and(|gateway| !gateway.view.let_go.contains(slot))
     }
 
     pub(super) fn has_open_script(&self) -> bool {
@@ -302,9 +320,17 @@ impl JobQueue {
 
     fn work(&mut self, world: &mut World, slot: Slot, nth: usize) -> Result<(), String> {
         let (local, address) = (world.clock(slot), nth % ADDRESSES);
-        if self.workers[nth].is_none() && self.phase != Phase::Filling && self.rng.below(10) == 0 {
-            let other = self.gateways.iter().nth(self.rng.below(self.gateways.len() as u64) as usize);
-            let notes_at = other.map(|(slot, gateway)| (*slot, gateway.life)).expect("this node runs");
+        if self.workers[nth].is_none()
+            && self.phase != Phase::Filling
+            && self.rng.below(10) == 0
+            && self.takes_workers(slot)
+        {
+            let open: Vec<Slot> = self.gateways.keys().copied().filter(|slot| self.takes_workers(*slot)).collect();
+            let other = open[self.rng.below(open.len() as u64) as usize];
+            let notes_at = (other, self.gateways[&other].life);
+            for connected in [slot, other] {
+                self.gateways.entry(connected).and_modify(|gateway| gateway.has_new_client = true);
+            }
             let stage = Stage::Blocked(self.begin_pop(world, slot));
             let (requests, unconfirmed) = Default::default();
             self.workers[nth] = Some(Worker { slot, stage, requests, unconfirmed, notes_at });

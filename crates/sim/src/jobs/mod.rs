@@ -49,6 +49,8 @@ pub(crate) struct JobQueue {
     was_filled: bool,
     /// Whether other clients send scripts that keep all writes of the queue waiting for seconds.
     has_long_scripts: bool,
+    /// The node to which no new worker connects.
+    avoided: Option<Slot>,
     writers: Vec<Writer>,
     workers: Vec<Option<Worker>>,
     /// The living processes, by their slots.
@@ -89,6 +91,7 @@ impl World {
             phase: Phase::Calm,
             was_filled: false,
             has_long_scripts: false,
+            avoided: None,
             writers: Vec::new(),
             workers: (0..WORKERS).map(|_| None).collect(),
             gateways: BTreeMap::new(),
@@ -134,6 +137,18 @@ impl World {
         if let Some(jobs) = &mut self.jobs {
             jobs.has_long_scripts = true;
             jobs.phase = if jobs.phase == Phase::Filling { Phase::Draining } else { jobs.phase };
+        }
+    }
+
+    /// Lets new workers connect to any node but `avoided`, and waits until that one has none.
+    pub fn keep_workers_off(&mut self, avoided: Option<Slot>) {
+        if let Some(jobs) = &mut self.jobs {
+            jobs.avoided = avoided;
+        }
+        let has_worker =
+            |world: &Self| world.jobs.as_ref().zip(avoided).is_some_and(|(jobs, slot)| jobs.has_worker_at(slot));
+        if !self.run_until(DRAINED_WITHIN, |world| !has_worker(world)) && !self.is_broken() {
+            self.complain(format!("jobs: workers never leave {avoided:?}"));
         }
     }
 

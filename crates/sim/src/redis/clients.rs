@@ -321,7 +321,8 @@ impl World {
         let mut ledger = Ledger::default();
         let options = &self.options;
         let evicts = |space: KeySpace| match options.databases.of(space).when_full {
-            Some(own) => (own == WhenFull::Evict).then_some((space, true)),
+            Some(own) => own.evicts().then_some((space, own == WhenFull::Evict)),
+            None if options.evicts_only_expiring => options.evicts.then_some((space, false)),
             None => options
                 .evicts
                 .then_some((space, space == KeySpace::Main || options.evict_in_databases == EvictInDatabases::All)),

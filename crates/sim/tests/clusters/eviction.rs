@@ -146,6 +146,38 @@ fn a_full_cache_goes_on_when_a_node_dies_and_has_all_copies_when_it_is_back() {
     assert!(!world.is_broken(), "{:?}", world.complaints());
 }
 
+/// Fills a cache that spares values without an expiry: first with values that have one, then with others until it refuses
+/// them. Returns how many of the former are left, and how many of the latter are gone.
+fn overfill_expiring_cache() -> (usize, usize) {
+    let mut world = cache_with(WorldOptions { evicts_only_expiring: true, ..WorldOptions::default() });
+    let name = |nth: usize| format!("{}lasting {nth}", ["", "binary:"][nth % 2]);
+    for nth in 0..30 {
+        put(&mut world, &name(nth), 10 * VALUE_BYTES);
+    }
+    let expiring: Vec<String> = (0..FITTING / 5).map(|nth| format!("expiring {nth}")).collect();
+    for name in &expiring {
+        let (mode, precondition, value) = (PutMode::Upsert, Precondition::NONE, Blob::from(vec![7; 10 * VALUE_BYTES]));
+        let put =
+            Operation::Put { key: key(name), value, content_type: None, ttl_ms: Some(3_600_000), mode, precondition };
+        let answer = world.ask(Slot(0), Request::new(put, 5000)).expect("it runs");
+        assert!(matches!(answer, Ok(Response::Written { .. })), "{name}: {answer:?}");
+    }
+    let is_written = |nth: &usize| {
+        world.ask(Slot(0), Request::new(put_of(&name(*nth), 10 * VALUE_BYTES), 5000)).expect("it runs").is_ok()
+    };
+    let written = 30 + (30..FITTING / 5).take_while(is_written).count();
+    let left = expiring.iter().filter(|name| is_there(&mut world, name)).count();
+    (left, (0..written).filter(|nth| !is_there(&mut world, &name(*nth))).count())
+}
+
+#[test]
+fn a_cache_of_expiring_values_evicts_those_and_then_refuses_writes() {
+    assert_eq!(overfill_expiring_cache(), (0, 0));
+    for rule in Rule::OF_EXPIRING_CACHES {
+        assert!(with_broken(rule, overfill_expiring_cache).1 > 0, "{rule:?}");
+    }
+}
+
 // ---- which values go ------------------------------------------------------------------------------------------------
 
 /// A value of this size takes a hundredth of a node's memory.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_sim::{Outcome, Scenario, World, WorldOptions, is_whole};
-use jumpgate_types::api::{Idempotency, Operation, Request, Response};
+use jumpgate_types::api::{AdminAction, AdminRequest, Idempotency, Operation, Request, Response};
 use jumpgate_types::base::rule::Rule;
 use jumpgate_types::base::{Rng, Slot};
 use jumpgate_types::redis::{
@@ -96,6 +96,72 @@ fn without_a_fault_no_job_comes_twice_however_its_worker_closes() {
     world.drain_job_queue();
     assert!(!world.is_broken() && world.counts["job delivered"] > 300, "{:?}", world.complaints());
     assert_eq!((world.counts["job delivered again"], world.counts["job dropped"]), (0, 0));
+}
+
+/// Stops and restarts each node while it has no workers. If they `come_late`, they connect just after the signal. Returns
+/// the complaints, and says if a job has come twice.
+fn stop_each_node_without_workers(come_late: bool, seed: u64) -> String {
+    // With kept files a stop takes two seconds.
+    let mut world = World::new(WorldOptions { keeps: come_late || seed % 2 == 1, ..WorldOptions::default() }, seed);
+    assert!(world.run_until(PATIENCE, is_whole));
+    world.add_job_queue(Rng::new(seed));
+    for slot in (0..3).map(Slot) {
+        world.keep_workers_off(Some(slot));
+        // The node confirms the jobs of its last workers.
+        world.run(Duration::from_millis(1500));
+        world.signal(slot);
+        if come_late {
+            world.run(Duration::from_millis(500));
+            world.keep_workers_off(None);
+        }
+        let has_ended = world.run_until(PATIENCE, |world| world.node(slot).is_none());
+        if world.is_broken() {
+            return world.complaints().join("; ");
+        }
+        assert!(has_ended, "seed {seed}");
+        world.start(slot);
+        assert!(world.run_until(PATIENCE, is_whole) || world.is_broken(), "seed {seed}");
+    }
+    world.drain_job_queue();
+    let count = |name| world.counts.get(name).copied().unwrap_or(0);
+    assert!(world.is_broken() || count("job delivered") > 100, "seed {seed}");
+    let is_repeated = !come_late && count("job delivered again") > 0;
+    world.complaints().join("; ") + if is_repeated { "a job has come twice" } else { "" }
+}
+
+#[test]
+fn each_rule_of_clientless_stops_is_needed() {
+    let cases = [(false, "twice"), (true, "neither queued")];
+    for (rule, (come_late, words)) in Rule::OF_CLIENTLESS_STOPS.into_iter().zip(cases) {
+        let seed =
+            killing_seed(rule, 2 * SEEDS, |seed| stop_each_node_without_workers(come_late, seed).contains(words));
+        assert_eq!(stop_each_node_without_workers(come_late, seed), "", "{rule:?}, seed {seed}");
+    }
+}
+
+#[test]
+#[ignore = "takes long: run with --include-ignored"]
+fn stops_of_nodes_without_workers_repeat_no_job_and_late_workers_lose_none() {
+    for seed in 0..6 {
+        for come_late in [false, true] {
+            assert_eq!(stop_each_node_without_workers(come_late, seed), "", "seed {seed}, {come_late}");
+        }
+    }
+}
+
+#[test]
+fn a_transfer_of_leadership_and_a_drain_repeat_no_job() {
+    let mut world = formed(3, 2);
+    world.add_job_queue(Rng::new(2));
+    for action in [AdminAction::Transfer { to: None }, AdminAction::Drain { node: "n2".to_owned() }] {
+        let leader = world.leader().expect("one leads");
+        let answer = world.request(leader, &AdminRequest { action, dry_run: false }, PATIENCE);
+        assert!(matches!(answer, Some(Ok(_))), "{answer:?}");
+        world.run(Duration::from_secs(3));
+    }
+    world.drain_job_queue();
+    assert!(!world.is_broken() && world.counts["job delivered"] > 100, "{:?}", world.complaints());
+    assert_eq!(world.counts["job delivered again"], 0);
 }
 
 /// A cluster whose limits allow long scripts.

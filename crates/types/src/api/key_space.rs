@@ -132,6 +132,9 @@ impl DatabaseLimits {
     ) -> Option<EvictInDatabases> {
         match (self.of(space).when_full, node, space) {
             (Some(WhenFull::Refuse), ..) | (None, WhenFull::Refuse, _) => None,
+            (Some(WhenFull::EvictExpiring), ..) | (None, WhenFull::EvictExpiring, _) => {
+                Some(EvictInDatabases::Expiring)
+            }
             (Some(WhenFull::Evict), ..) | (None, _, KeySpace::Main) => Some(EvictInDatabases::All),
             (None, WhenFull::Evict, KeySpace::Database(_)) => Some(in_databases),
         }

@@ -295,7 +295,7 @@ pub struct NodeStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_limit_bytes: Option<u64>,
     /// The values that it has evicted to make room, as their primary. Only for the answering node, and only if
-    /// `when_full` is `evict`.
+    /// `when_full` lets it evict.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub evicted_keys: Option<u64>,
     /// Its gateway's traffic. Only for the answering node.

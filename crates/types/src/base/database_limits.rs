@@ -10,7 +10,7 @@ pub(crate) const DATABASES: usize = 16;
 pub struct DatabaseLimit {
     /// The most memory for one copy of the database.
     pub memory_bytes: Option<u64>,
-    /// Whether all of its keys may be evicted, or none.
+    /// Which of its keys may be evicted.
     pub when_full: Option<WhenFull>,
 }
 
@@ -33,15 +33,15 @@ impl DatabaseLimits {
     /// Whether some database evicts by a setting of its own.
     #[must_use]
     pub fn has_cache(&self) -> bool {
-        self.0.iter().any(|limit| limit.when_full == Some(WhenFull::Evict))
+        self.0.iter().any(|limit| limit.when_full.is_some_and(WhenFull::evicts))
     }
 
     /// Whether some keys are evicted only when the node is full, on a node with the rule `node`.
     #[must_use]
     pub fn has_unlimited_cache(&self, node: WhenFull) -> bool {
         let is_unlimited_cache =
-            |it: &DatabaseLimit| it.when_full == Some(WhenFull::Evict) && it.memory_bytes.is_none();
-        node == WhenFull::Evict || self.0.iter().any(is_unlimited_cache)
+            |limit: &DatabaseLimit| limit.when_full.is_some_and(WhenFull::evicts) && limit.memory_bytes.is_none();
+        node.evicts() || self.0.iter().any(is_unlimited_cache)
     }
 
     /// The sum of each database's [`DatabaseLimit::claimed_bytes`]. The limits *fit* if a node may hold that much.

@@ -170,6 +170,10 @@ pub enum Feature {
     /// Processes tell each other which cluster and generation their data belongs to, also without journals. So neither side of a
     /// mistaken recovery gives its data up for the other.
     SideClaims,
+    /// Nodes know the rule that evicts only keys with an expiry, in every key space.
+    ExpiringEviction,
+    /// The log says whether a stopping node has Redis clients. If it has none, its stop casts no doubt on popped jobs.
+    ClientlessStops,
 }
 
 impl Feature {
@@ -252,7 +256,7 @@ impl Feature {
             | Self::LargeMessages
             | Self::KeyLockingFlag
             | Self::OneServer => Level::SEVENTH,
-            Self::SideClaims => Level::EIGHTH,
+            Self::SideClaims | Self::ExpiringEviction | Self::ClientlessStops => Level::EIGHTH,
         }
     }
 }

@@ -82,7 +82,11 @@ impl Level {
                 "`jumpgate status` names the nodes that lack the others' `sync = \"always\"`",
                 "scripts may have the flag `allow-key-locking`, as those of Upstash's rate limiters do",
             ],
-            Self::EIGHTH => &["every node follows the rules of 0.8.0, because earlier releases can no longer join"],
+            Self::EIGHTH => &[
+                "every node follows the rules of 0.8.0, because earlier releases can no longer join",
+                "CONFIG SET of a `volatile-…` policy, which evicts no key without an expiry",
+                "the stop of a node without Redis clients repeats no popped job",
+            ],
             _ => &[],
         }
     }

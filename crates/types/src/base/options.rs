@@ -63,6 +63,17 @@ pub enum WhenFull {
     Refuse,
     /// Makes room by evicting the least recently used values.
     Evict,
+    /// Like [`Self::Evict`], but a value without an expiry always stays. Other nodes know it with
+    /// [`Feature::ExpiringEviction`].
+    EvictExpiring,
+}
+
+impl WhenFull {
+    /// Whether any values may be evicted.
+    #[must_use]
+    pub const fn evicts(self) -> bool {
+        !matches!(self, Self::Refuse)
+    }
 }
 
 /// Which keys of the numbered databases [`WhenFull::Evict`] may remove.
@@ -235,7 +246,7 @@ impl Options {
     /// Whether the node, or some database, evicts keys.
     #[must_use]
     pub fn evicts_any(&self) -> bool {
-        self.when_full == WhenFull::Evict || self.databases.has_cache()
+        self.when_full.evicts() || self.databases.has_cache()
     }
 
     /// The copies for `replicas = "auto"`: enough to survive the loss of half of the nodes, rounded down.

@@ -3,7 +3,7 @@
 //! | first byte | format |
 //! |---|---|
 //! | 0, 1 | that of release 0.1.0, which begins with the tag of `settings`; the level is 1 |
-//! | 2 | the level, then the fields of release 0.1.0, the partitions' reserves and the hash of keys; from level 4 on also the origin, from level 5 on the promise, from level 6 on the last sets, revivals and layout, and from level 7 on the force |
+//! | 2 | the level, then the fields of release 0.1.0, the partitions' reserves and the hash of keys; from level 4 on also the origin, from level 5 on the promise, from level 6 on the last sets, revivals and layout, from level 7 on the force, and from level 8 on the clientless nodes |
 //!
 //! A state is written in the oldest format that can hold it. So during an upgrade, nodes of the earlier release can
 //! still join.
@@ -36,6 +36,7 @@ impl Encode for ControlState {
             revived,
             layout,
             force,
+            clientless,
         } = self;
         // Each level appends its fields together, so one feature stands for all of that level.
         if level.has(Feature::Upgrades) {
@@ -59,6 +60,9 @@ impl Encode for ControlState {
         }
         if level.has(Feature::Succession) {
             force.encode(encoder)?;
+        }
+        if level.has(Feature::ClientlessStops) {
+            clientless.encode(encoder)?;
         }
         Ok(())
     }
@@ -114,6 +118,9 @@ impl Decode<()> for ControlState {
         }
         if level.has(Feature::Succession) {
             state.force = Decode::decode(decoder)?;
+        }
+        if level.has(Feature::ClientlessStops) {
+            state.clientless = Decode::decode(decoder)?;
         }
         Ok(state)
     }

@@ -51,6 +51,8 @@ pub(super) struct Departure {
     /// The last moment at which running on could still save data. [`HAND_OVER_TIMEOUT`] counts from here.
     useful_at: Instant,
     reports_at: Instant,
+    /// Whether the process has had no Redis client since the signal.
+    is_clientless: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -78,7 +80,29 @@ impl Departure {
 impl ControlCore {
     /// The process was told to stop. A [`HostAction::Exit`] says when and how it ends.
     pub fn handle_signal(&mut self, now: Instant) {
-        let begun = Departure { step: Step::HandingOver, since: now, looks_at: now, useful_at: now, reports_at: now };
+        self.begin_departure(now, false);
+    }
+
+    /// Like [`Self::handle_signal`], for a process without Redis clients. It must call [`Self::handle_late_client`] when
+    /// one connects.
+    pub fn handle_clientless_signal(&mut self, now: Instant) {
+        self.begin_departure(now, true);
+    }
+
+    /// A Redis client has connected since the signal.
+    pub fn handle_late_client(&mut self, now: Instant) {
+        if let Some(departure) = &mut self.departure {
+            departure.is_clientless = false;
+        }
+        if let Phase::Member(member) = &mut self.phase {
+            member.set_clientless(now, false);
+        }
+        self.advance(now);
+    }
+
+    fn begin_departure(&mut self, now: Instant, is_clientless: bool) {
+        let step = Step::HandingOver;
+        let begun = Departure { step, since: now, looks_at: now, useful_at: now, reports_at: now, is_clientless };
         self.departure.get_or_insert(begun);
         self.advance(now);
     }
@@ -118,6 +142,7 @@ impl ControlCore {
     /// The step after the hand-over; `None` while it goes on.
     fn hand_over(&mut self, now: Instant, departure: &mut Departure) -> Option<Step> {
         let Phase::Member(member) = &mut self.phase else { return Some(self.exit(Ending::Unfounded)) };
+        member.set_clientless(now, departure.is_clientless);
         member.begin_stopping(now);
         let (waited, keeps) = (now.since(departure.since), self.options.keeps);
         if member.state().settings().is_none() && keeps && is_enforced(Rule::StoppedFoundersKeepData) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_types::api::{ChosenPrimary, LayoutStatus, ZoneStatus};
-use jumpgate_types::base::{Feature, Instant, NodeId, SlotSet, Term, WhenFull};
+use jumpgate_types::base::{Feature, Instant, NodeId, SlotSet, Term};
 
 use super::{ControlCore, ControlOutput, Phase};
 use crate::control::{Command, ControlState};
@@ -110,7 +110,7 @@ impl ControlCore {
             database_bytes: load.database_bytes,
             data_bytes: load.memory_bytes,
             data_bytes_max: by_limit.min(by_process),
-            evicts: self.options.when_full == WhenFull::Evict,
+            evicts: self.options.when_full.evicts(),
         }
     }
 

@@ -838,6 +838,7 @@ impl ControlCore {
             up: state.up(),
             stopping: state.stopping(),
             let_go: state.let_go(),
+            clientless: state.clientless(),
             shortage: self.shortage(),
             rooms: Arc::clone(self.room.rooms()),
             elsewhere_bytes: Arc::clone(&self.view.elsewhere_bytes),

@@ -8,7 +8,7 @@ use jumpgate_types::api::{
     UpgradeStatus, VerificationStatus,
 };
 use jumpgate_types::base::rule::{Rule, requires};
-use jumpgate_types::base::{ClusterId, Instant, NodeId, PartitionId, Slot, SlotSet, Term, WhenFull};
+use jumpgate_types::base::{ClusterId, Instant, NodeId, PartitionId, Slot, SlotSet, Term};
 
 use super::Phase;
 use crate::control::{NodeKind, PeerReport};
@@ -259,7 +259,7 @@ impl ControlCore {
         status.keys = Some(self.load().keys);
         status.memory_bytes = Some(self.load().memory_bytes);
         status.memory_limit_bytes = Some(self.view().memory_bytes_max(self.options()));
-        status.evicted_keys = (self.options().when_full == WhenFull::Evict).then_some(self.load().evicted_keys);
+        status.evicted_keys = self.options().when_full.evicts().then_some(self.load().evicted_keys);
         status.verification = Some(VerificationStatus {
             verified_ms: self.load().verified_at.map(|at| now.since(at).as_millis() as u64),
             differences: self.load().differences,

@@ -105,6 +105,8 @@ pub(super) struct Member {
     held_back: Vec<HeldBackReport>,
     /// When this node next tells the leader that it stops; `None` if it wasn't told to stop.
     stops_told_at: Option<Instant>,
+    /// Whether this process is known to have had no Redis client since it was told to stop.
+    is_clientless: bool,
     /// Whether this process was let in, and has yet to apply the entry that registers it.
     is_joining: bool,
     /// The leader has told this node that it was removed.
@@ -187,6 +189,7 @@ impl Member {
             requests: Vec::new(),
             held_back: Vec::new(),
             stops_told_at: None,
+            is_clientless: false,
             is_joining: false,
             is_removed: false,
             recovering: Recovering::default(),
@@ -370,7 +373,8 @@ impl Member {
                 self.raft.handle_stream(now, from, message);
             }
             ControlMessage::Proposals(changes) => self.note_proposals(now, changes),
-            ControlMessage::Stopping => self.supervisor.handle_stopping(from),
+            ControlMessage::Stopping => self.supervisor.handle_stopping(from, false),
+            ControlMessage::StoppingClientless => self.supervisor.handle_stopping(from, true),
             ControlMessage::Recover { survivors } => self.handle_recover(now, options, from, &survivors, true, out),
             ControlMessage::AskRecovery { survivors, confirms } => {
                 let is_confirmed = self.has_confirmed(now, from, confirms);
@@ -594,7 +598,8 @@ impl Member {
             | Command::SetForce(_)
             | Command::NoteJournals { .. }
             | Command::Revive(_)
-            | Command::Stopping { .. } => {}
+            | Command::Stopping { .. }
+            | Command::StoppingClientless { .. } => {}
             Command::Resume { found, .. } => {
                 out.push(ControlOutput::Event(ControlEvent::Kept(KeptEvent::Resumed(found))))
             }

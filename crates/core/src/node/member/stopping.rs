@@ -4,13 +4,16 @@
 //! that it stops, until the log says so. Its shards give their partitions away, and the leader declares it down while
 //! it still acknowledges writes. So no node waits for it after it has ended.
 //!
+//! The process also says whether it has Redis clients, and tells the leader again when it gets its first one. Their
+//! connections end with it, which casts [doubt](crate::node::View::clientless) on jobs at other nodes.
+//!
 //! If all nodes that are up stop, there is no node to hand over to. The leader then holds still, and all write kept files.
 
 use std::time::Duration;
 
 use jumpgate_types::api::Error;
 use jumpgate_types::base::rule::{Rule, forbids, requires};
-use jumpgate_types::base::{Instant, Options};
+use jumpgate_types::base::{Feature, Instant, Options};
 
 use super::Member;
 use crate::control::is_settled;
@@ -38,17 +41,27 @@ impl Member {
         }
     }
 
+    /// Notes whether this process has had no Redis client since it was told to stop.
+    pub(in crate::node) fn set_clientless(&mut self, now: Instant, is_clientless: bool) {
+        if std::mem::replace(&mut self.is_clientless, is_clientless) && !is_clientless && self.stops() {
+            self.stops_told_at = Some(now);
+        }
+    }
+
     /// When this node must next tell the leader that it stops.
     pub(super) fn stopping_deadline(&self) -> Instant {
         self.stops_told_at.filter(|_| self.has_to_tell()).unwrap_or(Instant::FAR)
     }
 
-    /// Whether there is a leader, and the log doesn't say yet that this node stops.
+    /// Whether there is a leader, and the log doesn't say yet that this node stops, or that it has got a client.
     fn has_to_tell(&self) -> bool {
         let entry = self.state.node(self.me.slot);
         let is_up = entry.node == Some(self.me) && entry.up && !entry.stopping;
+        let is_wrongly_clientless =
+            entry.node == Some(self.me) && !self.is_clientless && self.state.clientless().contains(self.me.slot);
+        let has_news = is_up || forbids(Rule::LateClientsCastDoubt, is_wrongly_clientless);
         // The first leader must not count on the kept copies of a founder that is about to end.
-        self.raft.leader().is_some() && (is_up || self.state.settings().is_none())
+        self.raft.leader().is_some() && (has_news || self.state.settings().is_none())
     }
 
     pub(super) fn advance_stopping(&mut self, now: Instant, out: &mut Vec<ControlOutput>) {
@@ -56,15 +69,17 @@ impl Member {
             return;
         }
         self.stops_told_at = Some(now + TELL_EVERY);
+        let is_clientless = self.is_clientless && self.state.level().has(Feature::ClientlessStops);
         match self.raft.leader() {
             Some(leader) if leader != self.me => {
-                out.push(ControlOutput::Stream { to: leader, message: ControlMessage::Stopping });
+                let message = if is_clientless { ControlMessage::StoppingClientless } else { ControlMessage::Stopping };
+                out.push(ControlOutput::Stream { to: leader, message });
             }
             // A leader that is handing over waits, because the log accepts no entries during a transfer, so it could
             // give no partition away. A leader without a successor records its own stop, and ends together with the
             // others.
             Some(_) if self.state.settings().is_none() || self.handover.is_none() && self.successor(now).is_none() => {
-                self.supervisor.handle_stopping(self.me);
+                self.supervisor.handle_stopping(self.me, is_clientless);
                 self.supervise_at = now;
             }
             _ => {}

@@ -90,8 +90,8 @@ pub(super) struct Supervisor {
     /// Until when a former primary may still hold a lease from before its handback, by its slot and the epoch that the
     /// handback began.
     former_read_until: BTreeMap<(Slot, Epoch), Instant>,
-    /// Nodes that said that they were told to stop.
-    stopping: BTreeSet<NodeId>,
+    /// Nodes that said that they were told to stop, and whether they are without Redis clients.
+    stopping: BTreeMap<NodeId, bool>,
     pub(super) first_leader: FirstLeader,
     /// The release and levels of each node.
     pub(super) releases: Arc<Releases>,

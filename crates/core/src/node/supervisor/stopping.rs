@@ -27,31 +27,34 @@ const ENDS_TOGETHER_WITHIN: Duration = Duration::from_secs(2);
 
 impl Supervisor {
     /// Notes that `node` was told to stop. A node that doesn't lead ignores this, and `node` repeats its message.
-    pub(in crate::node) fn handle_stopping(&mut self, node: NodeId) {
+    pub(in crate::node) fn handle_stopping(&mut self, node: NodeId, is_clientless: bool) {
         if self.leadership.is_some() {
-            self.stopping.insert(node);
+            *self.stopping.entry(node).or_insert(true) &= is_clientless;
         }
     }
 
     /// Whether `node` has said that it stops, and the log doesn't say so yet.
     pub(in crate::node) fn is_stopping(&self, node: NodeId) -> bool {
-        self.stopping.contains(&node)
+        self.stopping.contains_key(&node)
     }
 
-    /// Proposes `Stopping` for the nodes that have said that they stop.
+    /// Proposes `Stopping` for the nodes that have said that they stop, or that they have got a client since.
     pub(super) fn propose_stops(&mut self, now: Instant, raft: &mut Raft, state: &ControlState) {
         let Some(leadership) = self.leadership.as_mut().filter(|_| state.settings().is_some()) else { return };
         leadership.stopping.retain(|_, index| state.applied() < *index);
         let told: Vec<NodeId> = state.stopping().iter().filter_map(|slot| state.node(slot).node).collect();
         leadership.told_at.retain(|node, _| told.contains(node));
         told.into_iter().for_each(|node| _ = leadership.told_at.entry(node).or_insert(now));
-        self.stopping.retain(|node| {
+        self.stopping.retain(|node, is_clientless| {
             let entry = state.node(node.slot);
-            entry.node == Some(*node) && !entry.stopping
+            let has_got_client = !*is_clientless && state.clientless().contains(node.slot);
+            entry.node == Some(*node) && (!entry.stopping || has_got_client)
         });
-        for &node in self.stopping.iter().filter(|node| state.node(node.slot).up) {
-            if !leadership.stopping.contains_key(&node)
-                && let Some(index) = propose(now, raft, &Command::Stopping { node })
+        for (&node, &is_clientless) in &self.stopping {
+            let command = if is_clientless { Command::StoppingClientless { node } } else { Command::Stopping { node } };
+            if (state.node(node.slot).up || state.is_going(node))
+                && !leadership.stopping.contains_key(&node)
+                && let Some(index) = propose(now, raft, &command)
             {
                 leadership.stopping.insert(node, index);
             }

@@ -21,6 +21,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 
 use self::client::Client;
 use super::execution::ServerState;
@@ -38,6 +39,22 @@ const PLAIN_REFUSAL: &[u8] = b"-ERR this port speaks TLS only: use rediss://\r\n
 /// The idle time before the kernel checks the connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(300);
 
+/// Counts a connection in [`GatewayOptions::redis_writers`](crate::GatewayOptions::redis_writers) until it is dropped.
+struct CountedWriter<'a>(&'a watch::Sender<usize>);
+
+impl<'a> CountedWriter<'a> {
+    fn new(count: &'a watch::Sender<usize>) -> Self {
+        count.send_modify(|count| *count += 1);
+        Self(count)
+    }
+}
+
+impl Drop for CountedWriter<'_> {
+    fn drop(&mut self) {
+        self.0.send_modify(|count| *count -= 1);
+    }
+}
+
 /// Serves one connection.
 pub(crate) async fn serve(
     stream: TcpStream,
@@ -48,6 +65,7 @@ pub(crate) async fn serve(
     allows_plain: bool,
 ) {
     let shared = Arc::clone(&connection.shared);
+    let _writer = (port.1 == Role::Master).then(|| CountedWriter::new(&shared.options.redis_writers));
     let served = async {
         // This task has one waker for its whole life, so a command needn't register it again.
         let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;

@@ -13,7 +13,7 @@ use jumpgate_commands::number;
 use jumpgate_types::api::{
     Database, EvictionPolicy, KeySpace, MemoryOverride, NodeQuestion, SettingValue, SyncedSpaces,
 };
-use jumpgate_types::base::{EvictInDatabases, Feature};
+use jumpgate_types::base::{EvictInDatabases, Feature, WhenFull};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 
 use super::cluster;
@@ -198,7 +198,12 @@ async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<R
         {
             fsync_always = Some(pair[1].eq_ignore_ascii_case("always"));
         } else if [MEMORY, POLICY].iter().any(|name| pair[0].eq_ignore_ascii_case(name))
-            && should_override(shared, executor, check_unchanged(shared, &settings, &pair[0], &pair[1]).is_ok())?
+            && should_override(
+                shared,
+                executor,
+                check_unchanged(shared, &settings, &pair[0], &pair[1]).is_ok()
+                    && !spares_more(shared, executor, &pair[1]),
+            )?
         {
             add_override(&mut memory, &pair[0], &pair[1])?;
         } else {
@@ -294,6 +299,14 @@ fn should_override(shared: &Shared, executor: &Executor, is_unchanged: bool) -> 
         }
         _ => Ok(false),
     }
+}
+
+/// Whether an admin's `policy` spares keys that the node evicts now. `when_full = "evict"` is `volatile-lru` to the client
+/// of a database, but it evicts any key of the main key space.
+fn spares_more(shared: &Shared, executor: &Executor, policy: &str) -> bool {
+    is_admin(executor)
+        && EvictionPolicy::of_redis(policy) == Some(EvictionPolicy::ExpiringKeys)
+        && shared.settings.get().when_full == WhenFull::Evict
 }
 
 fn add_override(memory: &mut MemoryOverride, name: &str, text: &str) -> Result<(), Failure> {
