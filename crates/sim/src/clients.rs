@@ -472,8 +472,16 @@ fn is_write_done(response: &Response) -> bool {
 
 /// Whether the values of `key` expire.
 pub(super) fn is_brief(key: &Key) -> bool {
-    let number = key.as_str().strip_prefix(PREFIX).and_then(|number| number.parse::<u64>().ok());
-    number.is_some_and(|number| number < BRIEF_KEYS)
+    number_of(key).is_some_and(|number| number < BRIEF_KEYS)
+}
+
+/// Whether `key` is one of the clients' keys that never get an expiry.
+pub(super) fn is_lasting(key: &Key) -> bool {
+    number_of(key).is_some_and(|number| number >= BRIEF_KEYS)
+}
+
+fn number_of(key: &Key) -> Option<u64> {
+    key.as_str().strip_prefix(PREFIX)?.parse().ok()
 }
 
 fn unknown() -> Error {

@@ -4,7 +4,7 @@ use jumpgate_core::store::Effect;
 use jumpgate_types::api::Key;
 use jumpgate_types::base::{Slot, Version};
 
-use super::clients::is_brief;
+use super::clients::{is_brief, is_lasting};
 use super::redis::is_redis_key;
 use super::world::World;
 
@@ -21,7 +21,7 @@ impl World {
         for (key, version) in entries.filter_map(|entry| evicted(&entry.effect)) {
             if self.clients.evict(key, version) {
                 *self.counts.entry("eviction").or_default() += 1;
-                if self.options.evicts_only_expiring && !is_brief(key) {
+                if self.options.evicts_only_expiring && is_lasting(key) {
                     lasting = Some(key.clone());
                 }
             }
