@@ -105,6 +105,7 @@ fn configuration(nodes: u16, port: u16, ftp: bool) -> Config {
         })
         .collect();
     let mut config = Config::loopback("dev", &ports);
+    config.cluster.is_keep_off = true;
     if ftp {
         server::add_ftp(&mut config, port);
     }
@@ -126,6 +127,7 @@ mod tests {
         let (read, warnings) =
             Config::parse("cluster.toml", &printed.to_toml(), std::iter::empty()).expect("a configuration");
         assert_eq!((&read, warnings.len()), (&printed, 0));
+        assert!(read.require_keep_choice().is_ok() && read.kept_file(Slot(0)).is_none());
         assert_eq!(read.nodes.len(), 5);
         assert_eq!(read.nodes[0].advertise, "http://127.0.0.1:9001");
         let ftp = |slot| read.ftp_address(Slot(slot)).map(|address| address.to_string());

@@ -15,8 +15,12 @@ use crate::server::{self, ConfigFile, LogFormat, ServerError};
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The node runs until SIGINT or SIGTERM. Then it finishes its requests and ends with exit code 0. A node that starts again is
-filled by the others. If all nodes end, all data is gone, unless [cluster] journal names a folder for it. [cluster] keep
-is enough for a planned stop. SIGHUP lets the node read its file again, as `jumpgate reload` does for all nodes.
+filled by the others. SIGHUP lets the node read its file again, as `jumpgate reload` does for all nodes.
+
+It starts only if one of these lines under [cluster] says where the data goes when all nodes stop:
+  journal = \"/var/lib/jumpgate\"     the data stays, even if all nodes die
+  keep = \"/var/lib/jumpgate\"        the data stays if they are stopped
+  keep = \"off\"                      the data is gone
 
 Examples:
   jumpgate serve --config cluster.toml --node n1
@@ -57,6 +61,7 @@ impl Serve {
             Failure::Usage(format!("--node or JUMPGATE_NODE must say which node this is; the nodes are {known}"))
         })?;
         let slot = config.node(&node).map_err(usage)?;
+        config.require_keep_choice().map_err(usage)?;
         let file = Some(ConfigFile::new(&self.config, &text));
         server::serve_with_file(file, config, slot, self.insecure, self.log_format).map_err(Failure::from)
     }

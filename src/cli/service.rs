@@ -37,7 +37,8 @@ impl Service {
         };
         let text =
             text::read(&bytes).map_err(|error| Failure::Usage(format!("{VARIABLES}:{}: {error}", error.line())))?;
-        Ok(Some(Self { variables: variables_in(&format!("JUMPGATE_CLUSTER_KEEP={KEEP_FOLDER}\n{text}")) }))
+        let of_unit = format!("JUMPGATE_CLUSTER_KEEP={KEEP_FOLDER}\nJUMPGATE_CLUSTER_KEEP_ON_DISK={STATE_FOLDER}");
+        Ok(Some(Self { variables: variables_in(&format!("{of_unit}\n{text}")) }))
     }
 
     /// Goes to the service's working directory. In a process of root, this thread also becomes the service's user for good.
@@ -66,7 +67,8 @@ impl Service {
     /// What keeps the shipped unit from starting with `config`. They are only warnings, because an operator may have changed the unit.
     pub(super) fn doubts(&self, config: &Config) -> Vec<String> {
         let has_node = self.variables.iter().any(|(name, value)| name == "JUMPGATE_NODE" && !value.is_empty());
-        let folders = [&config.cluster.journal, &config.cluster.keep].into_iter().flatten();
+        let folders =
+            [&config.cluster.journal, &config.cluster.keep, &config.cluster.keep_on_disk].into_iter().flatten();
         let read_only = folders.filter(|folder| !folder.starts_with(STATE_FOLDER) && !folder.starts_with("/dev/shm"));
         let security = &config.security;
         let files = [
@@ -91,7 +93,10 @@ impl Service {
         if fs::metadata(STATE_FOLDER).is_ok_and(|folder| folder.uid() == geteuid().as_raw()) {
             return;
         }
-        for folder in [&mut config.cluster.journal, &mut config.cluster.keep] {
+        let cluster = &mut config.cluster;
+        // The choice still counts when its folder is gone.
+        cluster.is_keep_off |= cluster.journal.is_some() || cluster.keep.is_some();
+        for folder in [&mut cluster.journal, &mut cluster.keep, &mut cluster.keep_on_disk] {
             folder.take_if(|folder| folder.starts_with(STATE_FOLDER));
         }
     }

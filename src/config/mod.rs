@@ -203,6 +203,24 @@ impl Config {
         Some(certificates::path(folder, id).join(format!("{id}.kept")))
     }
 
+    /// The folder of `keep_on_disk` for the node in `slot`; `None` if that isn't set.
+    pub(crate) fn keep_on_disk_folder(&self, slot: Slot) -> Option<PathBuf> {
+        Some(certificates::path(self.cluster.keep_on_disk.as_ref()?, &self.nodes.get(slot.index())?.id))
+    }
+
+    /// Refuses a configuration that doesn't say where a stop of all nodes leaves the data. No folder is guessed: nodes
+    /// that start with another one would serve an empty store.
+    pub(crate) fn require_keep_choice(&self) -> Result<(), ConfigError> {
+        let ClusterConfig { journal, keep, is_keep_off, .. } = &self.cluster;
+        if journal.is_some() || keep.is_some() || *is_keep_off {
+            return Ok(());
+        }
+        let problem = "the configuration doesn't say where the data goes when all nodes stop. Write one of these lines under \
+             [cluster]: `journal = \"/var/lib/jumpgate\"` keeps it even if all nodes die; `keep = \"/var/lib/jumpgate\"` keeps \
+             it if they are stopped; `keep = \"off\"` gives it up. Or set JUMPGATE_CLUSTER_JOURNAL or JUMPGATE_CLUSTER_KEEP";
+        Err(ConfigError::new(Place::Argument, None, problem))
+    }
+
     /// The folder for the journal of the node in `slot`; `None` if `journal` isn't set.
     #[must_use]
     pub fn journal_folder(&self, slot: Slot) -> Option<PathBuf> {

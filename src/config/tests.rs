@@ -197,7 +197,7 @@ fn each_mistake_has_its_message() {
         ("cluster = 1", "1: [cluster]: has to be a table"),
         (
             "[cluster]\nreplica = 2",
-            "2: [cluster] replica: there is no such setting; did you mean replicas? allowed are name, replicas, min_copies, partitions, keep, journal, sync, restart_quorum, accept_loss_up_to, trust_folders, zone_file, sync_interval, replace_after, demote_after, log_level, watch_config",
+            "2: [cluster] replica: there is no such setting; did you mean replicas? allowed are name, replicas, min_copies, partitions, keep, keep_on_disk, journal, sync, restart_quorum, accept_loss_up_to, trust_folders, zone_file, sync_interval, replace_after, demote_after, log_level, watch_config",
         ),
         (
             "[cluster]\nname = ''",

@@ -13,6 +13,7 @@ use crate::config::{Address, Config, Transport};
 /// All reasons why the node in `slot` couldn't start. Logs the warnings of a start, and changes no file.
 pub(crate) fn obstacles(config: &Config, slot: Slot, insecure: bool) -> Vec<ServerError> {
     let results = [
+        config.require_keep_choice().map_err(|error| ServerError::Refused(error.to_string())),
         refuse_open_network(config, slot, insecure),
         secrets::load(config.security.secret_file.as_deref()).map(drop),
         tokens::load_at_start(config).map(drop),

@@ -32,7 +32,7 @@ trap remove_containers EXIT
 
 # Three nodes. Clients use only n1's port.
 configuration() {
-    printf '[cluster]\nname = "bad-input"\npartitions = 64\n[security]\nsecret_file = "/run/jumpgate/secret"\n'
+    printf '[cluster]\nname = "bad-input"\npartitions = 64\nkeep = "off"\n[security]\nsecret_file = "/run/jumpgate/secret"\n'
     for node in n1 n2 n3; do
         printf '[[node]]\nid = "%s"\npulse = "%s:8501"\nstream = "%s:9501"\ngateway = "%s:7501"\n' $node $node $node $node
         printf 'bind_pulse = "0.0.0.0:8501"\nbind_stream = "0.0.0.0:9501"\nbind_gateway = "0.0.0.0:7501"\n'
@@ -137,6 +137,10 @@ sed 's/^pulse/pulze/' "$work/cluster.toml" >"$work/broken.toml"
 chmod 644 "$work/broken.toml"
 refused "a misspelt setting" 2 'cluster.toml:[0-9]+.*pulze' \
     --env JUMPGATE_NODE=n1 --volume "$work/broken.toml:/etc/jumpgate/cluster.toml:ro"
+sed '/^keep/d' "$work/cluster.toml" >"$work/undecided.toml"
+chmod 644 "$work/undecided.toml"
+refused "no word on where a stop leaves the data" 2 'journal = .*keep = .*keep = "off"' \
+    --env JUMPGATE_NODE=n1 --volume "$work/undecided.toml:/etc/jumpgate/cluster.toml:ro"
 
 # --- the secret
 refused "no secret in the volume" 2 'secret_file: /run/jumpgate/secret.*No such file' --env JUMPGATE_NODE=n1 "${mounts[@]}"

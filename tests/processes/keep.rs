@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use jumpgate_testing::processes::{Cluster, Scratch, contents, program, until};
+use jumpgate_testing::processes::{Cluster, Process, Scratch, Start, contents, program, until};
 
 use super::traffic::during_traffic;
 
@@ -267,6 +267,99 @@ fn the_last_node_of_a_stopped_majority_founds_the_next_cluster_with_it() {
     (0..2).for_each(|node| cluster.spawn(node));
     cluster.wait_until_whole();
     cluster.expect(&[0, 1, 2], &stored);
+}
+
+fn start_all(cluster: &mut Cluster) {
+    for node in 0..cluster.config.nodes.len() {
+        cluster.spawn(node);
+    }
+    cluster.wait_until_whole();
+}
+
+/// The exit code and the log of n1, which must end by itself.
+fn refused_start(cluster: &Cluster) -> (Option<i32>, String) {
+    let mut process = Process::start(cluster.command(0), cluster.scratch(), "refused");
+    (process.wait().code(), process.log())
+}
+
+#[test]
+fn a_node_starts_only_if_it_is_told_where_a_stop_leaves_the_data() {
+    let (code, said) = refused_start(&Cluster::prepare(1, |config| config.cluster.is_keep_off = false));
+    assert_eq!(code, Some(2), "{said}");
+    for line in [r#"journal = "/var/lib/jumpgate""#, r#"keep = "/var/lib/jumpgate""#, r#"keep = "off""#] {
+        assert!(said.contains(line), "{line} is not in {said}");
+    }
+}
+
+#[test]
+fn off_is_no_folder() {
+    let (mut cluster, folder) = (Cluster::prepare(1, |_| {}), Scratch::new());
+    let prefix = ["/usr/bin/env".to_owned(), format!("--chdir={}", folder.folder().display())].into();
+    cluster.start_by(0, Start { prefix, ..Start::default() });
+    start_all(&mut cluster);
+    cluster.put(0, "job", b"1");
+    stop_all(&mut cluster);
+    assert_eq!(fs::read_dir(folder.folder()).expect("it is listed").count(), 0);
+}
+
+#[test]
+fn files_move_from_memory_to_the_disk_and_back_and_outlast_a_reboot_there() {
+    let [memory, disk] = Scratch::in_memory_and_on_disk();
+    let mut cluster = Cluster::start_with(3, |config| config.cluster.keep = Some(memory.file("{node}")));
+    let stored = contents("kept/", 50);
+    cluster.put_all(&[0, 1, 2], &stored);
+    stop_all(&mut cluster);
+
+    cluster.set_views(|_, config| config.cluster.keep_on_disk = Some(disk.file("{node}")));
+    start_all(&mut cluster);
+    cluster.expect(&[0, 1, 2], &stored);
+    stop_all(&mut cluster);
+    // As a reboot does.
+    for node in ["n1", "n2", "n3"] {
+        fs::remove_dir_all(memory.file(node)).expect("it has the link");
+    }
+    start_all(&mut cluster);
+    cluster.expect(&[0, 1, 2], &stored);
+    stop_all(&mut cluster);
+
+    cluster.set_views(|_, _| {});
+    start_all(&mut cluster);
+    cluster.expect(&[0, 1, 2], &stored);
+}
+
+#[test]
+fn a_node_does_not_start_without_a_file_that_it_can_not_move_to_the_disk() {
+    let [memory, disk] = Scratch::in_memory_and_on_disk();
+    let mut cluster = Cluster::start_with(1, |config| config.cluster.keep = Some(memory.file("{node}")));
+    let stored = contents("kept/", 50);
+    cluster.put_all(&[0], &stored);
+    stop_all(&mut cluster);
+
+    cluster.set_views(|_, config| config.cluster.keep_on_disk = Some(disk.file("{node}")));
+    let obstacle = disk.file("n1/n1.kept.moving");
+    fs::create_dir_all(&obstacle).expect("it is made");
+    let (code, said) = refused_start(&cluster);
+    assert!(code == Some(2) && said.contains("a file stays in memory"), "{said}");
+    fs::remove_dir(obstacle).expect("it is empty");
+    start_all(&mut cluster);
+    cluster.expect(&[0], &stored);
+}
+
+#[test]
+fn without_a_journal_a_stop_waits_for_the_disk_instead_of_writing_to_memory() {
+    let [memory, disk] = Scratch::in_memory_and_on_disk();
+    let mut cluster = Cluster::start_with(1, |config| {
+        config.cluster.keep = Some(memory.file("{node}"));
+        config.cluster.keep_on_disk = Some(disk.file("{node}"));
+    });
+    cluster.put(0, "job", b"1");
+    let obstacle = disk.file("n1/n1.kept.part");
+    fs::create_dir(&obstacle).expect("it is made");
+    cluster.process(0).signal("TERM");
+    until("the disk refuses the file", || cluster.process(0).log().contains("can't be written").then_some(()));
+    fs::remove_dir(obstacle).expect("it is empty");
+    assert!(cluster.wait(0).success());
+    assert!(file(&disk, 0).exists() && !file(&memory, 0).exists());
 }
 
 #[test]

@@ -24,8 +24,12 @@ pub struct ClusterConfig {
     pub min_copies: u8,
     /// The number of partitions of a new cluster.
     pub partitions: u16,
-    /// The folder for a node's data while all nodes are stopped; by default nothing is kept. See [`Config::kept_file`].
+    /// The folder for a node's data while all nodes are stopped. See [`Config::kept_file`].
     pub keep: Option<PathBuf>,
+    /// `keep = "off"`: the operator has chosen to have no such folder. A folder in [`Self::keep`] counts more.
+    pub is_keep_off: bool,
+    /// The folder that takes the place of a `keep` in memory, for a node without a journal.
+    pub keep_on_disk: Option<PathBuf>,
     /// The folder for a node's journal; by default there is none. See [`Config::journal_folder`].
     pub journal: Option<PathBuf>,
     /// `sync = "always"`: a write is acknowledged only once it is on disks. A database may have its own setting.
@@ -94,6 +98,8 @@ impl Default for ClusterConfig {
             min_copies: 2,
             partitions: Self::partitions_default(3),
             keep: None,
+            is_keep_off: false,
+            keep_on_disk: None,
             journal: None,
             syncs_always: false,
             restarts_need_all: false,
@@ -126,6 +132,8 @@ pub(in crate::config) const SECTION: Section = Section {
     check: |config, table| check_sync(config.cluster.syncs_always, config, table),
     when_default: DefaultSection::Printed,
 };
+
+const OFF: &str = "off";
 
 const NEEDS_ALL: [(&str, bool); 2] = [("majority", false), ("all", true)];
 
@@ -165,9 +173,19 @@ const SETTINGS: &[Setting] = &[
     .always_printed(),
     Setting::new(
         "keep",
-        "a node keeps its data here when all are stopped; {node} stands for its id",
-        |config, raw| set(&mut config.cluster.keep, values::path(raw)),
-        |config| show::path(config.cluster.keep.as_ref()?),
+        "the folder for a node's data while all are stopped; {node} stands for its id | off: none",
+        read_keep,
+        |config| match &config.cluster.keep {
+            Some(folder) => show::path(folder),
+            None if config.cluster.is_keep_off => show::text(OFF),
+            None => None,
+        },
+    ),
+    Setting::new(
+        "keep_on_disk",
+        "takes the place of a keep that is in memory, and gets the files that are there",
+        |config, raw| set(&mut config.cluster.keep_on_disk, folder_or_off(raw)),
+        |config| show::path(config.cluster.keep_on_disk.as_ref()?),
     ),
     Setting::new(
         "journal",
@@ -254,6 +272,19 @@ fn read_replicas(config: &mut Config, raw: &Raw<'_>) -> Result<(), String> {
     };
     config.cluster.min_copies = ClusterConfig::min_copies_default(config.replicas());
     Ok(())
+}
+
+fn read_keep(config: &mut Config, raw: &Raw<'_>) -> Result<(), String> {
+    config.cluster.keep = folder_or_off(raw)?;
+    config.cluster.is_keep_off = config.cluster.keep.is_none();
+    Ok(())
+}
+
+fn folder_or_off(raw: &Raw<'_>) -> Result<Option<PathBuf>, String> {
+    if raw.as_text() == Some(OFF) {
+        return Ok(None);
+    }
+    values::path(raw).map(Some).map_err(|problem| format!(r#"{problem}, or "{OFF}""#))
 }
 
 fn read_min_copies(config: &mut Config, raw: &Raw<'_>) -> Result<(), String> {

@@ -12,6 +12,7 @@ use jumpgate_core::keep::Reader;
 use jumpgate_types::base::Slot;
 
 use super::journal_folder::JournalPaths;
+use super::kept_folder::{self, folder_of};
 use crate::config::Config;
 
 /// So many files are enough to show an operator what has happened.
@@ -30,8 +31,9 @@ pub(super) struct ForeignFiles {
 
 impl ForeignFiles {
     pub(super) fn of(config: &Config, slot: Slot) -> Self {
-        let kept = config.kept_file(slot).and_then(|file| Some(file.parent()?.to_owned()));
-        let mut folders: Vec<PathBuf> = kept.into_iter().chain(config.journal_folder(slot)).collect();
+        let kept = config.kept_file(slot).into_iter().chain(kept_folder::kept_file(config, slot));
+        let kept = kept.map(|file| folder_of(&file).to_owned());
+        let mut folders: Vec<PathBuf> = kept.chain(config.journal_folder(slot)).collect();
         folders.dedup();
         let nodes: Vec<String> = config.nodes.iter().map(|node| node.id.clone()).collect();
         Self { cluster: config.cluster.name.clone(), node: nodes[slot.index()].clone(), nodes, folders }

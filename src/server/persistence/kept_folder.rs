@@ -1,9 +1,9 @@
 //! Chooses the folder for a node's kept file, and moves files there that an earlier start has left in another one.
 //!
-//! A kept file in memory costs over a third of a node's capacity. So a node with a journal on a disk writes its file
-//! beside that, even if `[cluster] keep` names a folder in memory. A link there, `n1.kept.moved`, leads a later start
-//! without the journal to the files. While the disk is full, the file goes to the folder in memory after all: see
-//! [`fallback_file`].
+//! A kept file in memory is lost in a reboot, and costs over a third of a node's capacity. So if `[cluster] keep` names a
+//! folder in memory, a node writes its file beside its journal, or else into the folder of `keep_on_disk`. A link in
+//! memory, `n1.kept.moved`, leads a later start without those settings to the files. While a journal's disk is full,
+//! the file goes to the folder in memory after all: see [`fallback_file`].
 
 use std::ffi::OsString;
 use std::os::unix::fs::symlink;
@@ -26,18 +26,23 @@ const MOVING: &str = ".moving";
 /// The kept file of the node in `slot`; `None` if neither `keep` nor `journal` is set.
 pub(in crate::server) fn kept_file(config: &Config, slot: Slot) -> Option<PathBuf> {
     let configured = config.kept_file(slot)?;
-    if let Some(journal) = config.journal_folder(slot)
+    let mut others = config.journal_folder(slot).into_iter().chain(config.keep_on_disk_folder(slot));
+    if config.cluster.keep.is_some()
         && would_be_on_tmpfs(&configured)
-        && !would_be_on_tmpfs(&journal)
+        && let Some(on_disk) = others.find(|folder| !would_be_on_tmpfs(folder))
         && let Some(name) = configured.file_name()
     {
-        return Some(journal.join(name));
+        return Some(on_disk.join(name));
     }
     Some(configured)
 }
 
 /// Where the kept file of the node in `slot` goes if the disk doesn't take it: the folder in memory that `keep` names.
+///
+/// A node without a journal has no fallback, and waits for room instead. Otherwise it would end with success, and a
+/// reboot would take all of its data.
 pub(in crate::server) fn fallback_file(config: &Config, slot: Slot) -> Option<PathBuf> {
+    config.cluster.journal.as_ref()?;
     config.kept_file(slot).filter(|configured| kept_file(config, slot).as_ref() != Some(configured))
 }
 
@@ -66,13 +71,18 @@ pub(in crate::server) fn move_earlier_files(config: &Config, slot: Slot) -> io::
     if file == configured {
         return if linked.is_some() { fs::remove_file(link) } else { Ok(()) };
     }
-    if let Err(error) = move_files(&configured, &file, config.cluster.trust_folders) {
-        warn!("[cluster] keep: a file stays in memory, because it can't go to {}: {error}", folder_of(&file).display());
-    }
-    // This also makes the link's folder.
+    let moved = move_files(&configured, &file, config.cluster.trust_folders);
+    // Even after an error, some files may have moved. This also makes the link's folder.
     private_files::replace(&link)?;
     fs::remove_file(&link)?;
-    symlink(std::path::absolute(file)?, link)
+    symlink(std::path::absolute(&file)?, link)?;
+    let Err(error) = moved else { return Ok(()) };
+    let why = format!("a file stays in memory, because it can't go to {}: {error}", folder_of(&file).display());
+    if fallback_file(config, slot).is_none() {
+        return Err(io::Error::new(error.kind(), why));
+    }
+    warn!("[cluster] keep: {why}");
+    Ok(())
 }
 
 /// Moves each file whose name is that of `from`, or that with a suffix, to the same name beside `to`.

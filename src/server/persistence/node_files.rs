@@ -97,7 +97,6 @@ impl NodeFiles {
         if config.cluster.keep.is_some()
             && let Some(configured) = config.kept_file(slot)
         {
-            kept_folder::move_earlier_files(config, slot).map_err(|error| refusal(&error, folder_of(&configured)))?;
             match files.require_folder(files.folder()) {
                 // Nothing shows whether this is the node's first start, and an upgrade must not keep a node from
                 // starting.
@@ -105,6 +104,7 @@ impl NodeFiles {
                 Err(refusal) if files.fallback.is_some() => warn!("{refusal}"),
                 Err(refusal) => return Err(refusal),
             }
+            kept_folder::move_earlier_files(config, slot).map_err(|error| refusal(&error, folder_of(&configured)))?;
         }
         Ok(Some(Arc::new(files)))
     }

@@ -36,6 +36,8 @@ pub(crate) fn run(old: &Path, rounds: usize, writes: u64, seed: u64) -> Row {
     let has_journals = has_databases && !version.ends_with(" 0.3.0");
     let mut cluster = Cluster::prepare(NODES as u16, |config| {
         config.cluster.partitions = PARTITIONS;
+        // New nodes start only with the journal, or with the folder for `keep` below.
+        config.cluster.is_keep_off = false;
         config.cluster.journal = has_journals.then(|| kept.file("{node}"));
         if has_redis {
             add_redis(config);

@@ -76,9 +76,8 @@ class HostedCluster(Cluster):
         super().__init__(program, work)
 
     def settings(self, *options: str) -> str:
-        lines = ["[cluster]", 'name = "jobs"']
-        if self.keeps:
-            lines.append(f'keep = "{self.work}/kept"')
+        keep = self.work / "kept" if self.keeps else "off"
+        lines = ["[cluster]", 'name = "jobs"', f'keep = "{keep}"']
         lines += ["[security]", f'secret_file = "{self.work}/secret"', "[redis]", 'patience = "30s"']
         ports = {
             "pulse": 8401,

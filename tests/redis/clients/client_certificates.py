@@ -227,7 +227,7 @@ def settings_that_would_keep_no_client_out_are_named() -> None:
             (f'{tls}tls_client_authority = "{made.work}/none"\n', 2, "tls_client_authority: "),
             (f'{tls}{authority}[gateway]\nhttp = "on"\n', 0, "clients without TLS need no certificate"),
         ):
-            (made.work / "cluster.toml").write_text(f"[security]\n{settings}{nodes}")
+            (made.work / "cluster.toml").write_text(f'[cluster]\nkeep = "off"\n[security]\n{settings}{nodes}')
             done = run(PROGRAM, "check", "--config", made.work / "cluster.toml")
             check(done.stderr, (done.returncode, words in done.stderr), (code, True))
 

@@ -8,6 +8,9 @@ use jumpgate_testing::scratch::Scratch;
 
 use super::{Run, program, run_command};
 
+/// The choice that every node needs.
+const KEEP_OFF: (&str, &str) = ("JUMPGATE_CLUSTER_KEEP", "off");
+
 fn run_in(scratch: &Scratch, arguments: &[&str], environment: &[(&str, &str)]) -> Run {
     let mut command = program(arguments);
     command.current_dir(scratch.folder()).env_remove("RUST_LOG").envs(environment.iter().copied());
@@ -74,8 +77,25 @@ fn a_sound_configuration_passes_beside_its_node_and_nothing_is_left_behind() {
 fn a_port_that_a_node_would_take_twice_is_named() {
     let scratch = Scratch::new();
     fs::write(scratch.file("cluster.toml"), nodes(7000) + "bind_gateway = \"0.0.0.0:23\"\n").expect("it is written");
-    let run = run_in(&scratch, &["check", "--insecure"], &[]);
+    let run = run_in(&scratch, &["check", "--insecure"], &[KEEP_OFF]);
     assert_problems(&run, &["n3 would listen at port 23 for both stream and gateway"]);
+}
+
+#[test]
+fn a_configuration_has_to_say_where_a_stop_leaves_the_data() {
+    let scratch = Scratch::new();
+    let check = |line: &str| {
+        fs::write(scratch.file("cluster.toml"), format!("[cluster]\n{line}\n{}", nodes(1))).expect("it is written");
+        run_in(&scratch, &["check"], &[])
+    };
+    for line in ["", "keep_on_disk = 'data'"] {
+        assert_problems(&check(line), &["doesn't say where the data goes when all nodes stop"]);
+    }
+    assert!(check("keep = false").stderr.contains(r#"write a path in quotes, or "off""#));
+    for line in ["journal = 'data'", "keep = 'data'", "keep = 'off'", "keep = 'off'\njournal = 'data'"] {
+        let run = check(line);
+        assert_eq!(run.code, 0, "{line}: {}", run.stderr);
+    }
 }
 
 #[test]
@@ -100,7 +120,7 @@ fn every_wrong_setting_is_named_with_its_place() {
     let scratch = Scratch::new();
     let check = |text: &str, arguments: &[&str], environment: &[(&str, &str)]| {
         fs::write(scratch.file("cluster.toml"), text).expect("it is written");
-        run_in(&scratch, &[&["check"], arguments].concat(), environment)
+        run_in(&scratch, &[&["check"], arguments].concat(), &[environment, &[KEEP_OFF]].concat())
     };
     let tables = "[cluster]\nreplicas = 3\nreplica = 2\n[limits]\nvalue = \"8MiX\"\nkey = 0\n[timeing]\n\
                   [stream]\ntransport = \"quic\"\n[security]\nsecret_file = \"missing\"\n";

@@ -190,7 +190,8 @@ pub fn contents(prefix: &str, count: usize) -> Contents {
 /// How to start a node's process.
 #[derive(Clone, Debug, Default)]
 pub struct Start {
-    /// The program of another release, instead of the one under test.
+    /// The program of another release, instead of the one under test. Up to 0.7.0 it takes `keep = "off"` for a folder's
+    /// name, so clear `is_keep_off` in its configuration.
     pub program: Option<PathBuf>,
     /// The program that starts it, with arguments; empty to start it directly.
     pub prefix: Vec<String>,
@@ -235,6 +236,7 @@ impl Cluster {
         let ports = PortBlock::claim();
         let builder = Builder::new("processes", nodes.into()).partitions(PARTITIONS).timing(slow_timing(500, 400, 450));
         let mut config = builder.config(&ports.of_nodes(nodes));
+        config.cluster.is_keep_off = true;
         change(&mut config);
         let scratch = Scratch::new();
         fs::write(scratch.file("cluster.toml"), config.to_toml()).expect("a file");

@@ -242,6 +242,7 @@ impl Drill {
         let addresses: Result<Vec<Ipv4Addr>, _> = cluster.gateway_hosts.iter().map(|host| host.parse()).collect();
         let mut processes = Processes {
             program: self.script.old.clone().map_or_else(|| self.program(), Ok)?,
+            earlier_program: self.script.old.clone(),
             folder: work.path()?.to_owned(),
             names: cluster.ids.clone(),
             running: BTreeMap::new(),

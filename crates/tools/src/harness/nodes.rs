@@ -68,6 +68,8 @@ impl Nodes {
 pub struct Processes {
     /// The program for nodes that start from now on.
     pub program: PathBuf,
+    /// An earlier release among the programs. It would take `keep = "off"` for a folder's name, so only the others get that.
+    pub earlier_program: Option<PathBuf>,
     /// It has `cluster.toml`, and gets the logs.
     pub folder: PathBuf,
     /// The nodes, in the order of the network's hosts.
@@ -88,6 +90,9 @@ impl Processes {
             command.arg(namespace).arg(&self.program);
         }
         command.args(["serve", "--node", name, "--config"]).arg(self.folder.join("cluster.toml")).stdin(Stdio::null());
+        if self.earlier_program.as_ref() != Some(&self.program) {
+            command.env("JUMPGATE_CLUSTER_KEEP", "off");
+        }
         self.running.insert(name.to_owned(), Process::start(command, &self.folder, name)?);
         Ok(())
     }
