@@ -1,6 +1,6 @@
 # Five nodes of one image on one network: `docker compose up --detach --wait` (or `docker-compose up -d`).
 #
-# After a change of the image or this file it recreates all nodes at once. They keep their data in the host's memory
+# After a change of the image or this file it recreates all nodes at once. They keep their data in the volume `journal`
 # and continue with it after some seconds. `docker compose build && deploy/rolling-restart.sh` restarts them in turn, so
 # that clients notice nothing. Release 0.1.0 keeps nothing: from there use that script, or the cluster is empty.
 #
@@ -17,8 +17,8 @@
 # All nodes read cluster.toml; JUMPGATE_NODE selects the container's node. Peers are names, looked up again when a
 # container returns with another address.
 #
-# By default nothing is on disk: if the host fails, or all containers are killed at once, all data is lost. This line in
-# the file .env turns on the journal (docs/operating/journal.md), in the volume `journal`:
+# The data outlasts a stop and a reboot; in the volume it is unencrypted. But if the host fails, or all containers are killed
+# at once, all data is lost. This line in the file .env turns on the journal (docs/operating/journal.md), which prevents that:
 #
 #   JUMPGATE_CLUSTER_JOURNAL=/var/lib/jumpgate
 #
@@ -30,8 +30,7 @@
 #
 #   COMPOSE_FILE=docker-compose.yml:deploy/compose-ftp.yml
 #
-# `docker compose down` leaves the data for the next `up`. To delete it, with the backups: `docker compose down --volumes`, and
-# `sudo rm -r /dev/shm/jumpgate`, with the name of your project.
+# `docker compose down` leaves the data for the next `up`. To delete it, with the backups: `docker compose down --volumes`.
 
 x-image: &image
   image: ${JUMPGATE_IMAGE:-jumpgate}
@@ -44,10 +43,12 @@ x-image: &image
     driver: json-file
     options: {max-size: 10m, max-file: "3"}
 
-# Where nodes without a journal keep their data while all of them are stopped: in the host's memory, which the limit below
-# counts, too. Docker Desktop has no such folder: set JUMPGATE_KEPT=./kept.
+# Where nodes keep their data while all of them are stopped: in the volume. An image of 0.7.0 or earlier uses the host's
+# /dev/shm instead, so a start takes over what is there, and leaves a link for the way back. JUMPGATE_KEPT names a folder on the
+# host's disk that replaces both. Docker Desktop needs that: JUMPGATE_KEPT=./kept.
 x-kept: &kept
   JUMPGATE_CLUSTER_KEEP: /kept/${COMPOSE_PROJECT_NAME:-jumpgate}
+  JUMPGATE_CLUSTER_KEEP_ON_DISK: /var/lib/jumpgate
   # Empty is off. Releases before 0.4.0 only warn of this variable.
   JUMPGATE_CLUSTER_JOURNAL: ${JUMPGATE_CLUSTER_JOURNAL:-}
 
@@ -84,8 +85,7 @@ x-node: &node
   # A stopping node ends within seconds, unless it has the last copy of some data. Then it waits until others have
   # copies: ten minutes suffice for 4 GiB at 100 Mbit/s.
   stop_grace_period: 10m
-  # A node takes 40 % of this for data, 2 GiB, or up to 65 % with the journal. The rest is for copies of dead nodes, clients,
-  # the allocator and kept data.
+  # A node takes 40 to 65 % of this for data. The rest is for copies of dead nodes, clients and the allocator.
   mem_limit: 5200m
   pids_limit: 256
   # Open files are limited by the engine, whose default suffices. Otherwise set ulimits: {nofile: 65536}.
