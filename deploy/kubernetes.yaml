@@ -5,11 +5,12 @@
 #   the secret    jumpgate secret secret && kubectl create secret generic jumpgate-secret --from-file=secret
 #
 # In another namespace than `default`, replace that name in `hosts`. Each pod needs its own machine. With fewer than
-# five machines some pods stay pending, and the cluster is never founded.
+# five machines some pods stay pending, and the cluster is never founded. Each pod gets a volume of the default StorageClass.
+# Kubernetes refuses this file for a StatefulSet that runs without volumes: see docs/reference/helm-chart.md, "Without Helm".
 #
 # Nodes have the names of their pods. A deleted or moved pod returns empty under its old name, and the others fill it.
-# If all pods stop at once, all data is lost. `kubectl rollout restart statefulset jumpgate` restarts one by one, and
-# waits until each has its copies.
+# If all pods are stopped at once, they keep their data on the volumes; if all die at once, it is lost.
+# `kubectl rollout restart statefulset jumpgate` restarts one by one, and waits until each has its copies.
 #
 # Redis clients find one Redis server at jumpgate:6380, a Sentinel at jumpgate:26379 and a Redis Cluster at jumpgate:6379.
 # The last two send them on to jumpgate-N.jumpgate-nodes, which resolves only in this namespace. For clients in others,
@@ -213,6 +214,7 @@ spec:
             - name: JUMPGATE_NODE
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            - {name: JUMPGATE_CLUSTER_KEEP, value: "/var/lib/jumpgate/journal"}
             - {name: JUMPGATE_CLUSTER_WATCH_CONFIG, value: "on"}
             - {name: JUMPGATE_REDIS_CLUSTER, value: "6379"}
             - {name: JUMPGATE_REDIS_SENTINEL, value: "26379"}
@@ -228,7 +230,7 @@ spec:
           startupProbe:
             httpGet: {path: /healthz, port: gateway}
             periodSeconds: 1
-            failureThreshold: 60
+            failureThreshold: 3600
           # Ready once the pod has had all its copies; only then the next one is restarted. /readyz doesn't wait for
           # them.
           readinessProbe:
@@ -254,6 +256,7 @@ spec:
           volumeMounts:
             - {name: config, mountPath: /etc/jumpgate, readOnly: true}
             - {name: secret, mountPath: /run/jumpgate, readOnly: true}
+            - {name: journal, mountPath: /var/lib/jumpgate}
       volumes:
         - name: config
           configMap: {name: jumpgate}
@@ -261,3 +264,10 @@ spec:
           secret:
             secretName: jumpgate-secret
             defaultMode: 0440 # with fsGroup: readable only by the program's group
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata: {name: journal}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: 4Gi}}

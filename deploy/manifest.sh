@@ -20,11 +20,12 @@ cat <<'END'
 #   the secret    jumpgate secret secret && kubectl create secret generic jumpgate-secret --from-file=secret
 #
 # In another namespace than `default`, replace that name in `hosts`. Each pod needs its own machine. With fewer than
-# five machines some pods stay pending, and the cluster is never founded.
+# five machines some pods stay pending, and the cluster is never founded. Each pod gets a volume of the default StorageClass.
+# Kubernetes refuses this file for a StatefulSet that runs without volumes: see docs/reference/helm-chart.md, "Without Helm".
 #
 # Nodes have the names of their pods. A deleted or moved pod returns empty under its old name, and the others fill it.
-# If all pods stop at once, all data is lost. `kubectl rollout restart statefulset jumpgate` restarts one by one, and
-# waits until each has its copies.
+# If all pods are stopped at once, they keep their data on the volumes; if all die at once, it is lost.
+# `kubectl rollout restart statefulset jumpgate` restarts one by one, and waits until each has its copies.
 #
 # Redis clients find one Redis server at jumpgate:6380, a Sentinel at jumpgate:26379 and a Redis Cluster at jumpgate:6379.
 # The last two send them on to jumpgate-N.jumpgate-nodes, which resolves only in this namespace. For clients in others,

@@ -55,11 +55,15 @@ tls:
   # Without it the chart makes an authority and one certificate, which applications can use too.
   existingClientSecret: ""
 
-# With the journal, the data outlasts the death of all pods. Each node gets a volume.
+# Whether each node has a volume, on which its data outlasts a stop of all pods: true, false or auto. With auto, a new
+# installation gets volumes, and an upgrade changes nothing. Their size and class are those below.
+volumes: auto
+
+# With the journal, the data also outlasts the death of all pods. It needs the volumes, and turns them on.
 journal:
   enabled: false
   sync: everysec # always: a write is acknowledged only once it is on disks
-  size: 4Gi # four times the data, or 2.5 times `memory`
+  size: 4Gi # four times the data, or 2.5 times `memory`; without the journal, `memory` is enough
   storageClass: ""
 
 backup:
@@ -77,8 +81,9 @@ backup:
   resources: {}
 
 # Each is preferred, required or none. Only with `machines: required` does the death of a machine cost one node at most.
+# With auto, a new installation has that, and an upgrade changes nothing.
 spread:
-  machines: preferred
+  machines: auto
   zones: preferred
 # Tells each node the label topology.kubernetes.io/zone of its machine, so that a partition's copies lie in two zones. It needs a
 # ClusterRole that reads machines.

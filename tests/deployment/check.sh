@@ -129,7 +129,7 @@ operator=metrics.podMonitor=true,metrics.alerts=true
 if command -v helm >/dev/null; then
     for wrong in nodes=2 node=5 memory=1GB journal.enable=true spread.machines=always primaryService.database=16 \
         settings.JUMPGATE_REDIS_PRIMARY=store-3 settings.JUMPGATE_DATABASE_1_PRIMARY=n1 zones.enabled=true,image=jumpgate:0.5.0 \
-        journal.sync=always journal.enabled=true,journal.sync=always,image=jumpgate:0.6.0 \
+        volumes=yes memory=8Gi journal.sync=always journal.enabled=true,journal.sync=always,image=jumpgate:0.6.0 \
         tls.clientCertificates=required tls.enabled=true,tls.clientCertificates=required,image=jumpgate:0.6.0; do
         refuses "values of the chart ($wrong)" chart --set "$wrong"
     done
@@ -137,8 +137,8 @@ if command -v helm >/dev/null; then
     good "the chart with all parts, by helm lint" helm lint --strict deploy/helm --kube-version 1.34.0 --set "$all_on,$operator"
     good "the chart lets writes wait for disks" renders '{name: JUMPGATE_CLUSTER_SYNC, value: "always"}' journal.enabled=true,journal.sync=always
     fixed_limit='{name: JUMPGATE_LIMITS_MEMORY, value: "3257MiB"}'
-    good "the chart gives 0.5.0 40 % of a large container" renders "$fixed_limit" image=jumpgate:0.5.0,memory=8Gi
-    good "resources override the chart's memory" renders "$fixed_limit" image=jumpgate:0.5.0,resources.limits.memory=8Gi
+    good "the chart gives 0.5.0 40 % of a large container" renders "$fixed_limit" image=jumpgate:0.5.0,memory=8Gi,journal.size=8Gi
+    good "resources override the chart's memory" renders "$fixed_limit" image=jumpgate:0.5.0,resources.limits.memory=8Gi,journal.size=8Gi
     good "the chart lets this release size itself" has_no_fixed_limit
     good "the chart keeps its pods for another limit" keeps_pods image=jumpgate JUMPGATE_DATABASE_0_MEMORY=1GiB
     good "the chart writes that limit into the file" renders '[database.0]' settings.JUMPGATE_DATABASE_0_MEMORY=1GiB

@@ -28,6 +28,17 @@ fn nodes_of_the_compose_file_keep_their_data_when_all_are_recreated() {
     assert!(nodes.clone().count() == 5 && nodes.into_iter().all(|line| line.contains("<<: [*kept,")), "{text}");
 }
 
+#[test]
+fn all_that_is_shipped_leaves_its_data_on_a_disk() {
+    assert_eq!(value("docker-compose.yml", "JUMPGATE_CLUSTER_KEEP_ON_DISK:"), "/var/lib/jumpgate");
+    assert!(value("docker-compose.yml", "- journal:").starts_with("/var/lib/jumpgate "));
+    assert_eq!(value("deploy/jumpgate.service", "Environment=JUMPGATE_CLUSTER_KEEP_ON_DISK="), "/var/lib/jumpgate");
+    assert_eq!(value("deploy/jumpgate.service", "StateDirectory="), "jumpgate");
+    assert!(value("deploy/kubernetes.yaml", "- {name: JUMPGATE_CLUSTER_KEEP, value:").contains("/var/lib/jumpgate/"));
+    assert_eq!(value("deploy/kubernetes.yaml", "- {name: journal, mountPath:"), "/var/lib/jumpgate}");
+    assert_eq!(value("deploy/kubernetes.yaml", "kind: PersistentVolumeClaim"), "");
+}
+
 /// The first `docker compose up` in the document `name`, with the lines around it.
 fn beside_compose_up(name: &str) -> String {
     let text = document(name);

@@ -66,6 +66,17 @@ bind_gateway = "[::]:7501"
 {{- end }}
 {{- if .Values.journal.enabled }}
 {{- $_ := set $all "JUMPGATE_CLUSTER_JOURNAL" "/var/lib/jumpgate/journal" }}
+{{- else if include "jumpgate.hasVolumes" . }}
+{{- /* A node with a journal has its snapshot in this folder too, so turning the journal on or off loses none. */}}
+{{- $_ := set $all "JUMPGATE_CLUSTER_KEEP" "/var/lib/jumpgate/journal" }}
+{{- else if not (regexMatch ":v?0\\.[1-7]([.@-]|$)" .Values.image) }}
+{{- /* Those releases would take it for a folder's name. */}}
+{{- $_ := set $all "JUMPGATE_CLUSTER_KEEP" "off" }}
+{{- end }}
+{{- range .Values.extraEnv }}
+{{- if eq .name "JUMPGATE_CLUSTER_KEEP" }}
+{{- $_ := unset $all .name }}
+{{- end }}
 {{- end }}
 {{- if eq (toString .Values.journal.sync) "always" }}
 {{- if or (not .Values.journal.enabled) (regexMatch ":v?0\\.[1-6]([.@-]|$)" .Values.image) }}

@@ -158,6 +158,42 @@ upgrade that makes them.
   {{- end }}
 {{- end }}
 
+{{/*
+The spec of the pods that run already, as JSON; empty for a new installation, and for `helm template`, which can't look. A
+StatefulSet is missing for a while when its claims change, and then a pod tells.
+*/}}
+{{- define "jumpgate.runningPod" -}}
+{{- $spec := dig "spec" "template" "spec" dict (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name) }}
+{{- if and (not $spec) .Release.IsUpgrade }}
+{{- $spec = dig "spec" dict (lookup "v1" "Pod" .Release.Namespace (print .Release.Name "-0")) }}
+{{- end }}
+{{- if $spec }}{{ toJson $spec }}{{ end }}
+{{- end }}
+
+{{/* Whether each node has a volume. It is called `journal` even without one, because a claim's name can never change. */}}
+{{- define "jumpgate.hasVolumes" -}}
+{{- $running := include "jumpgate.runningPod" . }}
+{{- $wanted := toString .Values.volumes }}
+{{- if or .Values.journal.enabled (eq $wanted "true") -}}
+yes
+{{- else if and (ne $wanted "false") (or (not $running) (contains `{"mountPath":"/var/lib/jumpgate","name":"journal"}` $running)) -}}
+yes
+{{- end }}
+{{- end }}
+
+{{/* Whether each node needs a machine of its own: required, preferred or none. */}}
+{{- define "jumpgate.machineSpread" -}}
+{{- $running := include "jumpgate.runningPod" . }}
+{{- $rules := dig "affinity" "podAntiAffinity" dict ($running | default "{}" | fromJson) }}
+{{- if ne .Values.spread.machines "auto" -}}
+{{ .Values.spread.machines }}
+{{- else if or (not $running) $rules.requiredDuringSchedulingIgnoredDuringExecution -}}
+required
+{{- else -}}
+{{ ternary "preferred" "none" (hasKey $rules "preferredDuringSchedulingIgnoredDuringExecution") }}
+{{- end }}
+{{- end }}
+
 {{/* The spec of a volume claim. Takes `journal` or `backup` of the values. */}}
 {{- define "jumpgate.claim" -}}
 accessModes: [ReadWriteOnce]

@@ -99,7 +99,7 @@ spec:
             {{- range $folders }}
             - {name: stand-in, mountPath: {{ . }}, readOnly: true}
             {{- end }}
-            {{- if .Values.journal.enabled }}
+            {{- if include "jumpgate.hasVolumes" . }}
             - {name: journal, mountPath: /var/lib/jumpgate}
             {{- end }}
             {{- range $mounts }}
@@ -108,7 +108,7 @@ spec:
       volumes:
         - name: stand-in
           secret: {secretName: {{ $name }}, defaultMode: 0440}
-        {{- if .Values.journal.enabled }}
+        {{- if include "jumpgate.hasVolumes" . }}
         - name: journal
           emptyDir: {}
         {{- end }}

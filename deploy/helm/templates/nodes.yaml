@@ -23,6 +23,13 @@
 {{- end }}
 {{- $hasHelpers := include "jumpgate.hasHelpers" . }}
 {{- $memory := include "jumpgate.memory" . }}
+{{- $hasVolumes := include "jumpgate.hasVolumes" . }}
+{{- $machineSpread := include "jumpgate.machineSpread" . }}
+{{- /* A node takes up to 65 % of its container for data. If that didn't fit, a stop of all pods would lose it. */}}
+{{- $snapshotBytes := mulf (include "jumpgate.bytes" $memory) 0.65 }}
+{{- if and $hasVolumes (not .Values.journal.enabled) (lt (include "jumpgate.bytes" .Values.journal.size | float64) $snapshotBytes) }}
+{{- fail (printf "a volume of %s may be too small for the data of a node with %s: set journal.size=%s" .Values.journal.size $memory $memory) }}
+{{- end }}
 {{- $scheme := ternary ", scheme: HTTPS" "" .Values.tls.enabled }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -58,10 +65,10 @@ spec:
       # copies: ten minutes suffice for 4 GiB at 100 Mbit/s.
       terminationGracePeriodSeconds: 600
       {{- include "jumpgate.pod" . | nindent 6 }}
-      {{- if ne .Values.spread.machines "none" }}
+      {{- if ne $machineSpread "none" }}
       affinity:
         podAntiAffinity:
-          {{- if eq .Values.spread.machines "required" }}
+          {{- if eq $machineSpread "required" }}
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
@@ -105,8 +112,8 @@ spec:
           startupProbe:
             httpGet: {path: /healthz, port: gateway{{ $scheme }}}
             periodSeconds: 1
-            {{- /* A node answers nothing while it reads its journal. A restart would only begin that again. */}}
-            failureThreshold: {{ ternary 3600 60 .Values.journal.enabled }}
+            {{- /* A node answers nothing while it reads its files. A restart would only begin that again. */}}
+            failureThreshold: {{ ternary 60 3600 (empty $hasVolumes) }}
           # Ready once the pod has had all its copies; only then the next one is restarted. /readyz doesn't wait for
           # them.
           readinessProbe:
@@ -142,7 +149,7 @@ spec:
             {{- if include "jumpgate.asksForCertificates" . }}
             - {name: client-tls, mountPath: /run/client-tls, readOnly: true}
             {{- end }}
-            {{- if .Values.journal.enabled }}
+            {{- if $hasVolumes }}
             - {name: journal, mountPath: /var/lib/jumpgate}
             {{- end }}
             {{- if (.Values.zones).enabled }}
@@ -176,7 +183,7 @@ spec:
         {{- if $hasHelpers }}
         {{- include "jumpgate.helperVolumes" . | nindent 8 }}
         {{- end }}
-  {{- if .Values.journal.enabled }}
+  {{- if $hasVolumes }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim

@@ -16,7 +16,7 @@ spec:
       env:
         {{- include "jumpgate.clientVariables" (list $root (include "jumpgate.nodes" $root) "admin-token") | nindent 8 }}
         {{- /* No option, because a toolsImage of 0.4.0 would refuse it. */}}
-        - {name: CHART_HAS_VOLUMES, value: {{ quote $root.Values.journal.enabled }}}
+        - {name: CHART_HAS_VOLUMES, value: {{ include "jumpgate.hasVolumes" $root | empty | not | quote }}}
       {{- include "jumpgate.resources" (list $root ($root.Values.jobs).resources) | nindent 6 }}
       {{- include "jumpgate.container" $root | nindent 6 }}
       volumeMounts:

@@ -2,14 +2,15 @@
 
 python3 -m tests.deployment.kubernetes.drill [PART...]
 
-install    the defaults, on one machine; the commands of the notes work, and clients need the password
-life       under a queue, and as an arbitrary user: an upgrade from RELEASED and back, the journal, scaling both ways
-           and by a rollback, a drain, the death of all pods, and a backup with its restore
+install    the defaults want three machines; on one, the commands of the notes work, clients need the password, and
+           the data outlasts a stop of all pods
+life       under a queue, and as an arbitrary user: an upgrade from the released chart and back, volumes, the journal,
+           scaling both ways and by a rollback, a drain, the death of all pods, and a backup with its restore
 tls        scaling with TLS; without a leader, no pod goes
 settings   an upgrade with a wrong setting fails and changes nothing; all pods keep the class Guaranteed; client
            certificates are turned on, and the probes, the labellers, the backups and the jobs go on
 outage     an upgrade lets pods start that had no machine, while the cluster has no quorum
-down       an upgrade that begins while one pod is down loses no job
+down       an upgrade that begins while one pod is down loses no job, with volumes and without
 template   syncs as by Argo CD, with `helm template`, keep the generated secrets
 manifest   a cluster of the released deploy/kubernetes.yaml takes today's
 zones      a cluster of RELEASED takes the zones of its machines; a pod that moves, a machine without a zone, and a
@@ -41,6 +42,7 @@ from tests.harness.processes import ROOT
 
 CHART = ROOT / "deploy/helm"
 NEW, RELEASED = "jumpgate-drill:new", "jumpgate-drill:released"
+RELEASED_COMMIT = "9c1e87f8"
 PATIENCE_S = 600
 ZONE = "topology.kubernetes.io/zone"
 # What the journal may lose at the death of all nodes.
@@ -48,6 +50,8 @@ JOURNAL_S = 2
 # As OpenShift gives them.
 USER = 1000680000
 AS_USER = ",".join(f"podSecurityContext.{it}" for it in (f"runAsUser={USER}", "runAsGroup=0", f"fsGroup={USER}"))
+# There are only two machines.
+SHARING = "spread.machines=preferred"
 TOLERATING = """--set-json 'tolerations=[{"operator": "Exists"}]'"""
 
 
@@ -86,6 +90,31 @@ def secret(key: str) -> str:
 
 def helm(command: str, fails: bool = False) -> str:
     return run(f"helm {command}" + f" --timeout {PATIENCE_S}s" * ("--timeout" not in command), fails=fails)
+
+
+def install_chart(values: str) -> None:
+    """Installs today's chart and image, as an arbitrary user."""
+    make_volumes(5)
+    helm(f"install jumpgate {CHART} --wait --set image={NEW},{SHARING},{AS_USER},{values}")
+
+
+def install_released_chart(values: str) -> None:
+    with tempfile.TemporaryDirectory() as folder:
+        run(f"git -C {ROOT} archive --output {folder}/deploy.tar {RELEASED_COMMIT} deploy")
+        run(f"tar -x -C {folder} -f {folder}/deploy.tar")
+        helm(f"install jumpgate {folder}/deploy/helm --wait --set image={RELEASED},{values}")
+
+
+def has_volumes() -> bool:
+    return "volumeClaimTemplates" in get("statefulset jumpgate")["spec"]
+
+
+def stop_all_pods() -> None:
+    """As the shutdown of all machines does. The pods then get new containers."""
+    before = status()["cluster_id"]
+    run("kubectl delete pods -l app.kubernetes.io/name=jumpgate")
+    settle(get("statefulset jumpgate")["spec"]["replicas"])
+    assert status()["cluster_id"] != before, "the pods have not stopped together"
 
 
 def upgrade(values: str, flags: str = "--wait", fails: bool = False) -> str:
@@ -175,7 +204,8 @@ def make_volumes(count: int) -> None:
     """Folders that every machine sees, like volumes on a network."""
     for _ in range(count):
         folder = Path(tempfile.mkdtemp(prefix="volume-", dir=Path(os.environ["KUBECONFIG"]).parent))
-        os.chown(folder, USER, USER)
+        # The parts run as different users, and Kubernetes doesn't give a folder of the host to a pod's group.
+        folder.chmod(0o777)
         spec = {"capacity": {"storage": "10Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": str(folder)}}
         volume = {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"generateName": "volume-"}, "spec": spec}
         run("kubectl create -f -", json.dumps(volume))
@@ -186,9 +216,19 @@ def make_volumes(count: int) -> None:
 
 
 def install() -> None:
+    make_volumes(3)
+    with step("by default no two nodes share a machine, also after an upgrade"):
+        helm(f"install jumpgate {CHART} --set image={NEW}")
+        helm(f"upgrade jumpgate {CHART} --set image={NEW}")
+        until("one pod has no machine", lambda: "anti-affinity" in run("kubectl get events"))
+        until("two have one", lambda: sorted(pod["spec"].get("nodeName", "") for pod in pods()) == ["", "m1", "m2"])
+        assert "required" in json.dumps(get("statefulset jumpgate")["spec"]["template"]["spec"]["affinity"])
+        assert has_volumes()
+        helm("uninstall jumpgate --wait")
+        until("the pods are gone", lambda: not pods())
     with step("helm install, on one machine"):
         run("kubectl cordon m2")
-        notes = helm(f"install jumpgate {CHART} --set image={NEW}")
+        notes = helm(f"install jumpgate {CHART} --set image={NEW},{SHARING}")
         commands = [line.strip() for line in notes.splitlines() if line.startswith("  kubectl ")]
         password, _, _, greeting, state = (run(f"sh -ec {shlex.quote(command)}") for command in commands)
         assert greeting == "hello" and "all full" in state, (greeting, state)
@@ -203,22 +243,26 @@ def install() -> None:
         before = [pod["metadata"]["uid"] for pod in pods()]
         upgrade("nodes=3", "--wait --wait-for-jobs")
         assert [pod["metadata"]["uid"] for pod in pods()] == before and secret("password") == password
+    with step("a stop of all pods"):
+        stop_all_pods()
+        assert jumpgate("get greeting --db 0") == "hello"
 
 
 def life() -> None:
-    helm(f"install jumpgate {CHART} --wait --set image={RELEASED},toolsImage={NEW},{AS_USER}")
+    install_released_chart(AS_USER)
     queue = Queue("jumpgate.life", secret("password"))
     with step("the released image", queue):
         settle(3, RELEASED)
-    for part in (upgrades, journal, scaling, faults, backups, no_journal):
+    for part in (upgrades, volumes, journal, scaling, faults, backups, no_journal):
         part(queue)
     queue.ended.set()
 
 
 def upgrades(queue: Queue) -> None:
-    with step("a new image", queue):
-        upgrade(f"image={NEW}")
+    with step("a new chart and image, whose defaults leave the pods without volumes, and on shared machines", queue):
+        helm(f"upgrade jumpgate {CHART} --wait --set image={NEW},{AS_USER}")
         settle(3)
+        assert not has_volumes()
     with step("helm rollback", queue):
         helm("rollback jumpgate --wait")
         settle(3, RELEASED)
@@ -235,14 +279,20 @@ def upgrades(queue: Queue) -> None:
         settle(3)
 
 
+def volumes(queue: Queue) -> None:
+    with step("volumes are turned on", queue):
+        make_volumes(6)
+        upgrade("volumes=true,toolsImage=jumpgate-drill:none", "--timeout 10s", fails=True)
+        assert not has_volumes(), "a hook that failed has changed the StatefulSet"
+        upgrade("volumes=true")
+        settle(3)
+    with step("a stop of all pods", queue):
+        stop_all_pods()
+
+
 def journal(queue: Queue) -> None:
     with step("the journal is turned on", queue):
-        make_volumes(6)
-        upgrade("journal.enabled=true,toolsImage=jumpgate-drill:none", "--timeout 10s", fails=True)
-        assert "volumeClaimTemplates" not in get("statefulset jumpgate")["spec"], (
-            "a hook that failed has changed the StatefulSet"
-        )
-        upgrade("journal.enabled=true")
+        upgrade("journal.enabled=true,volumes=auto")
         settle(3)
         until("all is on disks", lambda: len(status()["journal"]["nodes"]) == 3 and status()["journal"]["behind_ms"])
 
@@ -306,7 +356,11 @@ def no_journal(queue: Queue) -> None:
     with step("the journal is turned off", queue):
         upgrade("journal.enabled=false")
         settle(3)
-        assert not status().get("journal", {}).get("nodes")
+        assert not status().get("journal", {}).get("nodes") and has_volumes()
+    with step("volumes are turned off", queue):
+        upgrade("volumes=false")
+        settle(3)
+        assert not has_volumes()
 
 
 def lose_two_pods() -> None:
@@ -319,7 +373,7 @@ def lose_two_pods() -> None:
 
 def tls() -> None:
     with step("nodes=4, with TLS and a password of one's own"):
-        helm(f"install jumpgate {CHART} --wait --set image={NEW},tls.enabled=true,auth.password=drill-password")
+        install_chart("volumes=false,tls.enabled=true,auth.password=drill-password")
         jumpgate("put greeting hello --db 0")
         upgrade("nodes=4")
         settle(4)
@@ -339,11 +393,10 @@ def tls() -> None:
 
 
 def settings() -> None:
-    make_volumes(5)
     label_machines()
     values = "tls.enabled=true,zones.enabled=true,primaryService.enabled=true,journal.enabled=true,"
     values += "cpu=300m,resources.limits.cpu=300m"
-    helm(f"install jumpgate {CHART} --wait --set image={NEW},auth.password=drill-password,{values},{AS_USER}")
+    install_chart(f"auth.password=drill-password,{values}")
     with step("the helpers keep the class Guaranteed"):
         assert [pod["status"]["qosClass"] for pod in pods()] == ["Guaranteed"] * 3
     for flags in ("", "--atomic"):
@@ -373,8 +426,7 @@ def settings() -> None:
 
 
 def outage() -> None:
-    make_volumes(3)
-    helm(f"install jumpgate {CHART} --wait --set image={NEW},journal.enabled=true,{AS_USER}")
+    install_chart("journal.enabled=true")
     with step("an upgrade gives two pending pods a toleration"):
         jumpgate("put greeting hello --db 0")
         time.sleep(JOURNAL_S)
@@ -389,23 +441,31 @@ def outage() -> None:
 
 
 def down() -> None:
-    helm(f"install jumpgate {CHART} --wait --set image={NEW}")
-    queue = Queue("jumpgate.down", secret("password"))
     # Kubernetes stops the last pod although the first is down, and no journal has the data.
-    with step("an upgrade while a pod has no machine", queue):
+    def upgrade_without_first_pod() -> None:
         run("kubectl cordon m1 m2")
         run("kubectl delete pod jumpgate-0 --grace-period 1")
         until("it is pending", lambda: [pod["status"]["phase"] for pod in pods()] == ["Pending", "Running", "Running"])
         upgrade("nodes=3", f"--wait {TOLERATING}")
         settle(3)
         run("kubectl uncordon m1 m2")
+
+    install_chart("nodes=3")
+    queue = Queue("jumpgate.down", secret("password"))
+    with step("an upgrade while a pod has no machine", queue):
+        upgrade_without_first_pod()
+    with step("the same without volumes", queue):
+        upgrade("volumes=false", "--wait --set-json tolerations=[]")
+        settle(3)
+        upgrade_without_first_pod()
     queue.ended.set()
 
 
 def template() -> None:
     def sync(values: str) -> tuple[Any, dict[str, Any]]:
         """The hooks by their weights, then the rest."""
-        text = run(f"helm template jumpgate {CHART} --namespace template --set image={NEW},tls.enabled=true,{values}")
+        values = f"image={NEW},{SHARING},tls.enabled=true,{values}"
+        text = run(f"helm template jumpgate {CHART} --namespace template --set {values}")
         waves = {}
         for document in text.split("\n---\n"):
             weight = re.search(r'hook-weight"?: ?"(-?\d+)"', document)
@@ -419,6 +479,7 @@ def template() -> None:
         settle(3)
         return rest, {name: get(f"secret jumpgate-{name}")["data"] for name in ("secret", "auth", "tls")}
 
+    make_volumes(3)
     with step("the first sync, whose hooks run before the install"):
         first = sync("nodes=3")
         jumpgate("put greeting hello --db 0")
@@ -434,21 +495,34 @@ def template() -> None:
 
 
 def manifest() -> None:
-    def apply(text: str, image: str) -> None:
+    def apply(text: str, image: str, fails: bool = False) -> None:
         """The five nodes have to share two small machines."""
         text = re.sub(r"image: jumpgate #.*", f"image: {image}", text)
         text = re.sub(r"requests: \{cpu: .*", "requests: {cpu: 100m, memory: 256Mi}", text)
-        run("kubectl apply -f -", re.sub(r"      affinity:\n(        .*\n)+", "", text))
+        run("kubectl apply -f -", re.sub(r"      affinity:\n(        .*\n)+", "", text), fails)
 
     run(f"kubectl create secret generic jumpgate-secret --from-literal secret={os.urandom(16).hex()}")
-    apply(run(f"git -C {ROOT} show f7b33a0d:deploy/kubernetes.yaml"), RELEASED)
+    apply(run(f"git -C {ROOT} show {RELEASED_COMMIT}:deploy/kubernetes.yaml"), RELEASED)
     run(f"kubectl rollout status statefulset jumpgate --timeout {PATIENCE_S}s")
     queue = Queue("jumpgate.manifest")
     with step("the released manifest", queue):
         pass
-    with step("today's manifest", queue):
-        apply((ROOT / "deploy/kubernetes.yaml").read_text(), NEW)
+    todays = (ROOT / "deploy/kubernetes.yaml").read_text()
+    with step("Kubernetes refuses today's manifest, and the pods stay", queue):
+        before = pod_ids()
+        apply(todays, NEW, fails=True)
+        assert pod_ids() == before
+    with step("today's manifest, by the steps of the manual", queue):
+        make_volumes(5)
+        run("kubectl delete statefulset jumpgate --cascade=orphan")
+        apply(todays, NEW)
+        for ordinal in range(5):
+            run(f"kubectl delete pod jumpgate-{ordinal}")
+            until("it is back", lambda: len(pods()) == 5)
+            run(f"kubectl wait pod jumpgate-{ordinal} --for condition=Ready --timeout {PATIENCE_S}s")
         settle(5)
+    with step("a stop of all pods", queue):
+        stop_all_pods()
     queue.ended.set()
 
 
@@ -481,9 +555,7 @@ def zones() -> None:
         return run("kubectl logs jumpgate-1 -c zone")
 
     label_machines()
-    helm(
-        f"install jumpgate {CHART} --wait --set image={RELEASED},toolsImage={NEW},settings.JUMPGATE_CLUSTER_REPLICAS=2"
-    )
+    install_released_chart("settings.JUMPGATE_CLUSTER_REPLICAS=2")
     queue = Queue("jumpgate.zones", secret("password"))
     with step("a new image, with zones and the primary's service", queue):
         upgrade(f"image={NEW},zones.enabled=true,primaryService.enabled=true")
@@ -578,7 +650,7 @@ def await_primary(name: str, database: int = 0, nodes: int = 3) -> None:
 def primary() -> None:
     label_machines()
     values = "zones.enabled=true,primaryService.enabled=true,settings.JUMPGATE_REDIS_PRIMARY=jumpgate-1"
-    helm(f"install jumpgate {CHART} --wait --set image={NEW},{values}")
+    install_chart(values)
     with step("the service leads to the chosen primary"):
         await_primary("jumpgate-1")
         await_zones()

@@ -97,6 +97,7 @@ def an_upgrade_fails_with_a_setting_from_which_no_node_starts() -> None:
     named = f"{volume},extraVolumes[0].emptyDir.medium=Memory"
     for values in (
         "settings.JUMPGATE_DATABASE_0_MEMORY=1GiB",
+        "volumes=false",
         all_files,
         unnamed,
         f"{named},settings.JUMPGATE_CLUSTER_KEEP=/own",
@@ -124,6 +125,36 @@ def an_upgrade_fails_with_a_setting_from_which_no_node_starts() -> None:
         assert ended.returncode != 0 and words in ended.stderr, (values, ended.stderr)
 
 
+def nodes_of(values: str) -> dict:
+    """The spec of the StatefulSet."""
+    [nodes] = [document["spec"] for document in render(values) if document["kind"] == "StatefulSet"]
+    return nodes
+
+
+def a_new_installation_survives_a_stop_of_all_pods_and_the_death_of_a_machine() -> None:
+    nodes = nodes_of("nodes=3")
+    pod = nodes["template"]["spec"]
+    [claim], [container] = nodes["volumeClaimTemplates"], pod["containers"]
+    [folder] = [mount["mountPath"] for mount in container["volumeMounts"] if mount["name"] == claim["metadata"]["name"]]
+    [keep] = [variable["value"] for variable in container["env"] if variable["name"] == "JUMPGATE_CLUSTER_KEEP"]
+    assert Path(keep).is_relative_to(folder), (keep, folder)
+    [rule] = pod["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+    assert rule["topologyKey"] == "kubernetes.io/hostname"
+
+
+def pods_without_volumes_are_told_so_unless_they_would_misread_it() -> None:
+    for values, expected in (
+        ("image=jumpgate", ["off"]),
+        ("image=jumpgate:0.7.0", []),
+        ("settings.JUMPGATE_CLUSTER_KEEP=/own", ["/own"]),
+        ("extraEnv[0].name=JUMPGATE_CLUSTER_KEEP,extraEnv[0].value=/own", ["/own"]),
+    ):
+        nodes = nodes_of(f"volumes=false,{values}")
+        variables = nodes["template"]["spec"]["containers"][0]["env"]
+        found = [variable["value"] for variable in variables if variable["name"] == "JUMPGATE_CLUSTER_KEEP"]
+        assert found == expected and "volumeClaimTemplates" not in nodes, (values, found)
+
+
 def the_production_values_give_the_journal_what_the_chart_asks_for() -> None:
     factor = re.search(r"or ([0-9.]+) times `memory`", (ROOT / "deploy/helm/values.yaml").read_text())[1]
     values = yaml.safe_load(
@@ -137,4 +168,6 @@ if __name__ == "__main__":
     every_container_follows_the_class_of_the_nodes()
     the_resources_of_every_container_can_be_set()
     an_upgrade_fails_with_a_setting_from_which_no_node_starts()
+    a_new_installation_survives_a_stop_of_all_pods_and_the_death_of_a_machine()
+    pods_without_volumes_are_told_so_unless_they_would_misread_it()
     the_production_values_give_the_journal_what_the_chart_asks_for()

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Takes the Helm chart and deploy/kubernetes.yaml through their life on a real Kubernetes of two machines:
-# `tests/deployment/kubernetes/run.sh PROGRAM RELEASED [PART...]`. RELEASED is the program of f7b33a0d; drill.py lists the parts. It needs
+# `tests/deployment/kubernetes/run.sh PROGRAM RELEASED [PART...]`. RELEASED is the program of 9c1e87f8; drill.py lists the parts. It needs
 # helm, Docker to make the images, and what cluster.sh needs.
 set -euo pipefail
 if [ $# -lt 2 ]; then
