@@ -181,7 +181,7 @@ def reboot_all() -> None:
 class Keys:
     """Those that the steps so far have written."""
 
-    CURL = "curl -sS --retry 5 --cacert certificates/authority.pem --oauth2-bearer $(cat ~/app.token)"
+    CURL = "curl -sS --retry 5 --cacert certificates/authority.pem --oauth2-bearer $(cat app.token)"
 
     def __init__(self) -> None:
         self.steps = 0
@@ -193,7 +193,7 @@ class Keys:
         """All nodes have to run `version`, with all keys."""
         for server in SERVERS:
             until(server, f"curl -fs --cacert certificates/authority.pem https://10.0.0.{server}:7501/readyz/copies")
-            assert on(server, "/proc/$(systemctl show jumpgate -p MainPID --value)/exe --version") == version
+            assert f'version="{version}"' in on(server, f"{self.CURL} https://10.0.0.{server}:7501/metrics")
         for step in range(self.steps):
             found = on(1, f"{self.CURL} -w '\\n' {self.urls(step)}").splitlines().count(f"value{step}")
             assert found == 2 * KEYS, f"after {what}, {found} of the {2 * KEYS} keys of step {step} remain"
@@ -208,7 +208,7 @@ def upgrade_and_go_back(package: str, released_program: str) -> None:
     def install(name: str) -> str:
         for server in SERVERS:
             on(server, f"dpkg -i /root/{name}.deb")
-        return on(1, "jumpgate --version")
+        return on(1, "jumpgate --version").split()[1]
 
     def restart_in_turn() -> None:
         for server in SERVERS:
@@ -223,7 +223,7 @@ def upgrade_and_go_back(package: str, released_program: str) -> None:
             docker("cp", package, f"{NAME}-{server}:/root/new.deb")
         version = install("released")
         without_journal = re.sub(r"(?m)^journal = .*\n", "", configuration)
-        on(1, f"cat > cluster.toml <<'END'\n{without_journal}END\n{secrets}")
+        on(1, f"cat > cluster.toml <<'END'\n{without_journal}END\n{secrets}\ncp ~/app.token .")
         share_configuration()
         for server in SERVERS:
             on(server, start.replace("=n1", f"=n{server}"))
