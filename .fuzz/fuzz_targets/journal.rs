@@ -35,6 +35,12 @@ impl Disk for Folder {
     fn list(&self) -> io::Result<Listing> {
         Ok(Listing { numbers: vec![1, 2], highest: 2, is_behind: false, promise: self.0.clone() })
     }
+    fn sync_file(&mut self, _: u64) -> io::Result<()> {
+        Ok(())
+    }
+    fn drop_cache(&mut self, _: u64) -> io::Result<()> {
+        Ok(())
+    }
     fn open(&mut self, _: u64) -> io::Result<Box<dyn Read>> {
         Ok(Box::new(Cursor::new(self.0.clone())))
     }

@@ -233,7 +233,14 @@ fn drive(folder: &Path, jobs: &Receiver<Job>, done: &Sender<io::Result<()>>) {
                 let _ = done.send(result);
                 alarm.hurry();
             }
-            Job::SyncFolder => _ = sync_folder(),
+            Job::SyncFolder => {
+                // A journal that fails comes here at each try, and one warning is enough.
+                if let Err(error) = sync_folder()
+                    && !std::mem::replace(&mut owes_folder, true)
+                {
+                    warn!("{} can't be synced, so a power cut may undo its last changes: {error}", folder.display());
+                }
+            }
             Job::Remove(path) => {
                 if let Err(error) = fs::remove_file(&path).or_else(private_files::ignore_not_found) {
                     warn!("{} can't be deleted: {error}", path.display());
@@ -308,10 +315,17 @@ impl Disk for JournalFolder {
         })
     }
 
+    fn sync_file(&mut self, number: u64) -> io::Result<()> {
+        File::open(self.paths.file(number))?.sync_data()?;
+        private_files::sync_folder(&self.paths.folder)
+    }
+
+    fn drop_cache(&mut self, number: u64) -> io::Result<()> {
+        Ok(fadvise(File::open(self.paths.file(number))?, 0, None, Advice::DontNeed)?)
+    }
+
     fn open(&mut self, number: u64) -> io::Result<Box<dyn Read>> {
         let file = private_files::open(&self.paths.file(number), self.is_trusted)?;
-        // A disk that has become read-only still has its data.
-        let _ = file.sync_data();
         Ok(Box::new(BufReader::with_capacity(BUFFER_BYTES, ReadOnce(file))))
     }
 

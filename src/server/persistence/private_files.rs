@@ -8,12 +8,31 @@ use std::path::Path;
 /// Creates a file with mode 600, and its folder if that is missing. Fails if the file exists.
 pub(in crate::server) fn create(path: &Path) -> io::Result<File> {
     // Cleaners of temporary files remove empty folders at any time.
-    if let Some(folder) = path.parent().filter(|folder| !folder.is_dir()) {
-        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-        // Sync the parent folders. Otherwise a power cut could lose the new folder, even with synced files in it.
-        folder.ancestors().skip(1).for_each(|above| _ = sync_folder(above));
+    if let Some(folder) = std::path::absolute(path)?.parent() {
+        create_folder(folder)?;
     }
     OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
+}
+
+/// Creates what is missing of an absolute `folder`, and syncs each new name. Otherwise a power cut could lose the
+/// folder, even with synced files in it.
+fn create_folder(folder: &Path) -> io::Result<()> {
+    let Some(parent) = folder.parent() else { return Ok(()) };
+    if folder.is_dir() {
+        return Ok(());
+    }
+    create_folder(parent)?;
+    // Another node may make the same folder at the same time.
+    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    let synced = match sync_folder(parent) {
+        // The parent may be written, but not read.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            File::open(folder).and_then(|folder| Ok(rustix::fs::syncfs(folder)?))
+        }
+        result => result,
+    };
+    // The next try must not find the folder, and take it for synced.
+    synced.inspect_err(|_| _ = fs::remove_dir(folder))
 }
 
 /// Opens a file that only this user can have written, or any file of a folder that `is_trusted`.

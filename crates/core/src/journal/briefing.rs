@@ -119,6 +119,8 @@ pub struct DiskReport {
     pub bytes: u64,
     /// Why the journal can't write.
     pub trouble: Option<String>,
+    /// The disk's last error, until the journal has caught up. A disk that is only too slow has none.
+    pub disk_error: Option<String>,
     /// Whether some copies lack their snapshot in the newest file.
     pub is_rewriting: bool,
     /// Whether a later snapshot on some disk has replaced each copy that the process loaded.

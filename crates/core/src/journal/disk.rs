@@ -29,7 +29,13 @@ pub trait Disk {
     /// Lists the files. A folder that doesn't exist is empty.
     fn list(&self) -> io::Result<Listing>;
 
-    /// Syncs a file and opens it for reading, so that the bytes read survive a power cut. A failed sync is ignored.
+    /// Syncs a file and its name, which an earlier process may have left unsynced, and waits for that.
+    fn sync_file(&mut self, number: u64) -> io::Result<()>;
+
+    /// Drops a file from the system's cache, except for the pages that are still to be written.
+    fn drop_cache(&mut self, number: u64) -> io::Result<()>;
+
+    /// Opens a file for reading.
     fn open(&mut self, number: u64) -> io::Result<Box<dyn Read>>;
 
     /// Is called again and again while a file is replayed, with the accounted size of all loaded tables. If the process

@@ -17,10 +17,13 @@
 //!
 //! Integers outside of bincode are little-endian.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::io::{self, Read};
 use std::sync::Arc;
 
 use bincode::{Decode, Encode};
+use crc32fast::Hasher;
 use jumpgate_types::base::limits::FRAME_BYTES_MAX;
 use jumpgate_types::base::{ClusterId, LogIndex, NodeId, PartitionId, Position, Version};
 use jumpgate_types::codec;
@@ -38,6 +41,8 @@ pub const FORMAT: u32 = 1;
 const MAGIC: [u8; 8] = *b"jgjrnl\r\n";
 const FILE_HEADER_BYTES: usize = 20;
 const BLOCK_HEADER_BYTES: usize = 32;
+/// The part of a block's header before its checksum.
+const CHECKED_HEADER_BYTES: usize = 28;
 const ENTRY_HEADER_BYTES: usize = 6;
 /// A block ends with the entry that brings it to this size.
 const BLOCK_BYTES: usize = 256 << 10;
@@ -47,6 +52,8 @@ const BLOCK_BYTES_MAX: usize = BLOCK_BYTES + ENTRY_HEADER_BYTES + FRAME_BYTES_MA
 const BUFFERED_BYTES_MAX: usize = 2 * BLOCK_BYTES;
 /// The entries with data come first, so that a survey can skip them by their first byte.
 const KINDS_WITH_DATA: u8 = 2;
+/// A [`shift`] by so many bytes changes no CRC-32. So a shift by the rest of this period undoes another.
+const CHECKSUM_PERIOD_BYTES: u64 = u32::MAX as u64;
 
 /// One entry of a file. The variants up to `Released` are about the partition in the entry's header.
 #[derive(Clone, Debug, PartialEq, Encode, Decode)]
@@ -86,12 +93,15 @@ pub(super) enum Entry {
     Force(Force),
 }
 
-/// Why a file isn't read to its end.
+/// What is wrong with a file.
 #[derive(Debug, Error)]
 pub enum Flaw {
     /// It ends in a part that was never synced.
     #[error("its end is torn at byte {0}, as after a power cut")]
     Torn(u64),
+    /// Its sync has failed when it was read, so a power cut may still take a part that was never synced.
+    #[error("its sync has failed: {0}")]
+    Unsynced(io::Error),
     /// A part differs from what was synced.
     #[error("it is damaged at byte {0}")]
     Damaged(u64),
@@ -116,7 +126,7 @@ impl Flaw {
     /// Whether synced data may be missing from what was read. A torn end was never synced.
     #[must_use]
     pub const fn hides_data(&self) -> bool {
-        !matches!(self, Self::Torn(_))
+        !matches!(self, Self::Torn(_) | Self::Unsynced(_))
     }
 }
 
@@ -177,9 +187,9 @@ impl BlockWriter {
     fn end_block(&mut self) {
         let Some(at) = self.block_at.take() else { return };
         let (header, entries) = self.buffer[at..].split_at_mut(BLOCK_HEADER_BYTES);
-        header[24..28].copy_from_slice(&(entries.len() as u32).to_le_bytes());
+        header[24..CHECKED_HEADER_BYTES].copy_from_slice(&(entries.len() as u32).to_le_bytes());
         let sum = checksum(self.salt, header, entries);
-        header[28..].copy_from_slice(&sum.to_le_bytes());
+        header[CHECKED_HEADER_BYTES..].copy_from_slice(&sum.to_le_bytes());
     }
 
     /// Passes all added entries to `append`, a few whole blocks at a time.
@@ -208,8 +218,8 @@ impl BlockWriter {
 }
 
 fn checksum(salt: u64, header: &[u8], entries: &[u8]) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
-    [&salt.to_le_bytes(), &header[..28], entries].iter().for_each(|bytes| hasher.update(bytes));
+    let mut hasher = Hasher::new();
+    [&salt.to_le_bytes(), &header[..CHECKED_HEADER_BYTES], entries].iter().for_each(|bytes| hasher.update(bytes));
     hasher.finalize()
 }
 
@@ -246,11 +256,13 @@ pub(super) fn read(
     let is_whole = read_more(&mut source, &mut block, FILE_HEADER_BYTES)?;
     if block.iter().zip(MAGIC).any(|(found, wanted)| *found != wanted && *found != 0) {
         return Err(Flaw::Foreign);
-    } else if !is_whole || block[..8] != MAGIC {
-        return Err(flaw_at(0, block, source));
+    } else if !is_whole {
+        return Err(Flaw::Torn(0));
     }
     let (format, salt) = (number_at(&block, 8) as u32, number_at(&block, 12));
-    if format != FORMAT {
+    if block[..8] != MAGIC {
+        return Err(flaw_at(0, salt, block, source));
+    } else if format != FORMAT {
         return Err(Flaw::OtherFormat(format));
     }
     let mut offset = FILE_HEADER_BYTES as u64;
@@ -259,7 +271,7 @@ pub(super) fn read(
         match read_block(&mut source, &mut block, offset, salt)? {
             true => {}
             false if block.is_empty() => return Ok(()),
-            false => return Err(flaw_at(offset, block, source)),
+            false => return Err(flaw_at(offset, salt, block, source)),
         }
         let (unix_ms, mut rest) = (number_at(&block, 16), &block[BLOCK_HEADER_BYTES..]);
         offset += block.len() as u64;
@@ -282,10 +294,15 @@ fn read_block(source: &mut impl Read, block: &mut Vec<u8>, offset: u64, salt: u6
     if !read_more(source, block, BLOCK_HEADER_BYTES)? || number_at(block, 0) != offset {
         return Ok(false);
     }
-    let (length, sum) = (number_at(block, 24) as u32 as usize, (number_at(block, 24) >> 32) as u32);
+    let (length, sum) = length_and_checksum(block);
     Ok(length <= BLOCK_BYTES_MAX
         && read_more(source, block, length)?
         && checksum(salt, block, &block[BLOCK_HEADER_BYTES..]) == sum)
+}
+
+fn length_and_checksum(header: &[u8]) -> (usize, u32) {
+    let both = number_at(header, 24);
+    (both as u32 as usize, (both >> 32) as u32)
 }
 
 /// Appends up to `count` bytes. Returns whether all were there.
@@ -295,25 +312,127 @@ fn read_more(source: &mut impl Read, bytes: &mut Vec<u8>, count: usize) -> io::R
 
 /// Classifies the bad block at `offset`, whose first bytes are in `window`. It is damage if a later block says that
 /// `offset` had been synced, and otherwise a torn end.
-fn flaw_at(offset: u64, mut window: Vec<u8>, mut source: impl Read) -> Flaw {
-    let mut begins_at = offset;
-    // No sync ends inside the file's header. Such small numbers are common in entries, which could pass for a block.
-    let synced_min = (offset + 1).max(FILE_HEADER_BYTES as u64);
+fn flaw_at(offset: u64, salt: u64, mut window: Vec<u8>, mut source: impl Read) -> Flaw {
+    let mut search = WitnessSearch::new(offset, salt);
+    let mut window_at = offset;
     loop {
         let has_more = match read_more(&mut source, &mut window, BLOCK_BYTES) {
             Ok(has_more) => has_more,
             Err(error) => return error.into(),
         };
-        let proves = |(at, header): (u64, &[u8])| {
-            number_at(header, 0) == at && (synced_min..=at).contains(&number_at(header, 8))
-        };
-        if (begins_at..).zip(window.windows(16)).any(proves) {
+        if search.finds_witness(window_at, &window) {
             return Flaw::Damaged(offset);
         } else if !has_more {
             return Flaw::Torn(offset);
         }
-        begins_at += window.drain(..window.len() - 15).len() as u64;
+        // The next header may begin in the bytes that stay.
+        window_at += window.drain(..=window.len() - BLOCK_HEADER_BYTES).len() as u64;
     }
+}
+
+/// Looks behind a bad block for a *witness*: a sound block which says that the bad one had been synced.
+///
+/// Stored values may look like headers, so only a block's checksum makes it a witness. A value may have thousands of
+/// such headers, each of which claims megabytes. So each byte is summed only once, and a block's checksum is derived
+/// from the running sums at its two ends.
+struct WitnessSearch {
+    bad_at: u64,
+    /// The CRC-32 of the salt in the file's header.
+    salt_sum: u32,
+    /// Whether a sound block has confirmed that salt. If not, the header itself may be the damaged part, and a witness
+    /// may also have the same salt as the block right before it.
+    knows_salt: bool,
+    /// The sum of the bytes from `bad_at` up to `summed_to`.
+    running: Hasher,
+    summed_to: u64,
+    /// Those whose ends the search hasn't reached.
+    candidates: BinaryHeap<Reverse<Candidate>>,
+    /// Where the last candidate has ended, and the sum of the salt with which it would be sound.
+    last: Option<(u64, u32)>,
+}
+
+/// Bytes that begin like a block.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    ends_at: u64,
+    /// How many bytes its checksum covers after the salt.
+    checked_bytes: u64,
+    /// Its checksum, without the part that the header and the running sum before its entries explain.
+    unexplained: u32,
+    says_synced: bool,
+    /// The sum of the salt of the candidate right before it, if that counts.
+    previous_salt_sum: Option<u32>,
+}
+
+impl WitnessSearch {
+    fn new(bad_at: u64, salt: u64) -> Self {
+        Self {
+            bad_at,
+            salt_sum: crc32fast::hash(&salt.to_le_bytes()),
+            knows_salt: bad_at > FILE_HEADER_BYTES as u64,
+            running: Hasher::new(),
+            summed_to: bad_at,
+            candidates: BinaryHeap::new(),
+            last: None,
+        }
+    }
+
+    /// Searches the next `window`, which begins at the offset `window_at`.
+    fn finds_witness(&mut self, window_at: u64, window: &[u8]) -> bool {
+        for (at, header) in (window_at..).zip(window.windows(BLOCK_HEADER_BYTES)) {
+            let reached = at + BLOCK_HEADER_BYTES as u64;
+            if number_at(header, 0) == at {
+                let running_sum = self.sum_up_to(reached, window_at, window);
+                self.maybe_add_candidate(at, header, running_sum);
+            }
+            while self.candidates.peek().is_some_and(|Reverse(next)| next.ends_at == reached)
+                && let Some(Reverse(candidate)) = self.candidates.pop()
+            {
+                let of_salt = candidate.unexplained ^ self.sum_up_to(reached, window_at, window);
+                let salt_sum = shift(of_salt, CHECKSUM_PERIOD_BYTES - candidate.checked_bytes);
+                let is_sound = salt_sum == self.salt_sum || Some(salt_sum) == candidate.previous_salt_sum;
+                if is_sound && candidate.says_synced {
+                    return true;
+                }
+                self.last = Some((reached, salt_sum));
+            }
+        }
+        self.sum_up_to(window_at + window.len() as u64, window_at, window);
+        false
+    }
+
+    fn sum_up_to(&mut self, end: u64, window_at: u64, window: &[u8]) -> u32 {
+        self.running.update(&window[(self.summed_to - window_at) as usize..(end - window_at) as usize]);
+        self.summed_to = end;
+        self.running.clone().finalize()
+    }
+
+    /// `running_sum` includes the `header`, which is at the offset `at`.
+    fn maybe_add_candidate(&mut self, at: u64, header: &[u8], running_sum: u32) {
+        let synced = number_at(header, 8);
+        let says_synced = synced > self.bad_at;
+        let (length, sum) = length_and_checksum(header);
+        if synced > at || length > BLOCK_BYTES_MAX || self.knows_salt && !says_synced {
+            return;
+        }
+        let header_sum = crc32fast::hash(&header[..CHECKED_HEADER_BYTES]);
+        let previous = self.last.filter(|(ended_at, _)| *ended_at == at && !self.knows_salt);
+        self.candidates.push(Reverse(Candidate {
+            ends_at: at + (BLOCK_HEADER_BYTES + length) as u64,
+            checked_bytes: (CHECKED_HEADER_BYTES + length) as u64,
+            unexplained: sum ^ shift(header_sum ^ running_sum, length as u64),
+            says_synced,
+            previous_salt_sum: previous.map(|(_, salt_sum)| salt_sum),
+        }));
+    }
+}
+
+/// What a part with this CRC-32 adds to the CRC-32 of a whole in which so many `bytes` follow it: the sum of `a` and
+/// then `b` is `shift(sum(a), b.len()) ^ sum(b)`.
+fn shift(sum: u32, bytes: u64) -> u32 {
+    let mut hasher = Hasher::new_with_initial(sum);
+    hasher.combine(&Hasher::new_with_initial_len(0, bytes));
+    hasher.finalize()
 }
 
 #[cfg(test)]
@@ -362,13 +481,62 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_header_is_damage_only_if_a_block_says_that_all_of_it_was_synced() {
-        let flaw_with = |synced: u64| {
-            let block = [64u64.to_le_bytes(), synced.to_le_bytes()].concat();
-            entries(&[vec![0; 64], block].concat()).1
+    fn a_lost_header_is_damage_only_if_a_block_says_that_it_was_synced() {
+        let (mut bytes, synced) = file();
+        bytes[..FILE_HEADER_BYTES + 1].fill(0);
+        assert!(matches!(entries(&bytes).1, Some(Flaw::Damaged(0))));
+        assert!(matches!(entries(&bytes[..synced]).1, Some(Flaw::Torn(0))));
+    }
+
+    /// [`file`], and then the beginning of a block whose entries are the `value` for their offset.
+    fn torn_inside(value: impl FnOnce(u64) -> Vec<u8>) -> (Vec<u8>, u64) {
+        let (mut bytes, _) = file();
+        let block_at = bytes.len() as u64;
+        bytes.extend([block_at, block_at, 1000, BLOCK_BYTES_MAX as u64].map(u64::to_le_bytes).concat());
+        bytes.extend(value(bytes.len() as u64));
+        (bytes, block_at)
+    }
+
+    #[test]
+    fn repeated_numbers_that_look_like_a_header_prove_no_damage() {
+        for distance in [0, 8, 4000] {
+            let (bytes, block_at) = torn_inside(|at| (at + distance).to_le_bytes().repeat(2000));
+            let (found, flaw) = entries(&bytes);
+            assert!(found.len() == 6 && matches!(flaw, Some(Flaw::Torn(at)) if at == block_at), "{flaw:?}");
+        }
+    }
+
+    #[test]
+    fn stored_blocks_prove_no_damage_unless_they_are_in_their_place_and_have_the_salt_of_the_file() {
+        let blocks = |salt: u64, at: u64| {
+            let mut writer = BlockWriter { written: at, synced: at, buffer: Vec::new(), ..BlockWriter::new(salt) };
+            let mut bytes = Vec::new();
+            for number in 0..3 {
+                writer.add(1000, PartitionId(3), &life(number));
+                writer.write(|more| io::Write::write_all(&mut bytes, more)).expect("memory takes it");
+            }
+            bytes
         };
-        assert!(matches!(flaw_with(FILE_HEADER_BYTES as u64 - 1), Some(Flaw::Torn(0))));
-        assert!(matches!(flaw_with(FILE_HEADER_BYTES as u64), Some(Flaw::Damaged(0))));
+        let is_damaged = |(bytes, _): (Vec<u8>, u64)| entries(&bytes).1.expect("it is torn").hides_data();
+        assert!(!is_damaged(torn_inside(|_| file().0)));
+        assert!(!is_damaged(torn_inside(|at| blocks(8, at))));
+        assert!(is_damaged(torn_inside(|at| blocks(7, at))));
+    }
+
+    /// A search that summed each of these candidates on its own would read over 30 GB.
+    #[test]
+    fn a_witness_is_found_among_many_false_headers_that_claim_its_bytes() {
+        const CLAIMED_BYTES: u64 = 1 << 20;
+        let header = |at: u64| [at, at, 1000, CLAIMED_BYTES].map(u64::to_le_bytes).concat();
+        let (mut bytes, block_at) =
+            torn_inside(|at| (at..at + 2 * CLAIMED_BYTES).step_by(BLOCK_HEADER_BYTES).flat_map(header).collect());
+        assert!(matches!(entries(&bytes).1, Some(Flaw::Torn(at)) if at == block_at));
+        let written = bytes.len() as u64;
+        let mut writer = BlockWriter { written, synced: written, buffer: Vec::new(), ..BlockWriter::new(7) };
+        let long = Entry::Head { name: "n".repeat(2 * BLOCK_BYTES), follows: None, version: Version(1) };
+        writer.add(1000, PartitionId(3), &long);
+        writer.write(|more| io::Write::write_all(&mut bytes, more)).expect("memory takes it");
+        assert!(matches!(entries(&bytes).1, Some(Flaw::Damaged(at)) if at == block_at));
     }
 
     #[test]

@@ -1,11 +1,12 @@
 //! The start of a node with a journal: [`load`] picks its best copy of each partition from the journal and the kept file.
 //!
-//! 1. Survey each journal file, as far as it is sound.
+//! 1. Survey each journal file, as far as the disk has it and it is sound.
 //! 2. Find the last cluster that the node knew (`last_known_state`). Only the files of its lineage count: those of that
 //!    cluster, and of the clusters that it was founded from.
 //! 3. Choose each partition's best copy (`choose_copies`). A later cluster's copy beats an earlier cluster's, and within
 //!    one cluster the higher position wins. The kept file wins a tie.
-//! 4. Replay the chosen snapshots, delete the files that later files replace, and begin the next file.
+//! 4. Replay the chosen snapshots. If some part can't be read again, go back to step 2 without it.
+//! 5. Delete the files that later files replace, and begin the next file.
 //!
 //! Whether the cluster uses these copies is decided later, by [`choose`](super::choose).
 
@@ -44,7 +45,7 @@ pub struct Loaded {
     pub files: Files,
     /// Why the kept file can't be used.
     pub kept_error: Option<KeptError>,
-    /// The journal's files that weren't read to their end, by number; 0 stands for the folder.
+    /// What is wrong with the journal's files, by number; 0 stands for the folder.
     pub flaws: Vec<(u64, Flaw)>,
     /// The new journal, which has begun its first file.
     pub journal: Journal,
@@ -66,7 +67,7 @@ pub struct Files {
     pub run: RecordedRun,
     /// The last force that the journal has recorded for the cluster of the loaded copies.
     pub force: Option<Force>,
-    /// The loaded copies that the journal itself has, to their last effects.
+    /// The loaded copies that the journal itself has on the disk, to their last effects.
     pub journaled: PartitionSet,
     /// The first report of the new journal.
     pub disk: DiskReport,
@@ -130,25 +131,24 @@ pub fn has_recorded_cluster(source: impl Read, name: &str) -> bool {
 
 /// Adds the journal to what `folder` reports and `staging` has.
 fn load_journal(
-    StagingStorage { storage, mut copies }: StagingStorage<'_>,
+    mut staging: StagingStorage<'_>,
     mut folder: Folder,
     disk: &mut dyn Disk,
     options: JournalOptions,
     now: Instant,
     unix_ms: u64,
 ) -> Loaded {
-    storage.drop_given();
+    staging.storage.drop_given();
     let (listing, mut flaws) = sorted_listing(disk);
     let mut surveys: Vec<Survey> =
         listing.numbers.iter().map(|number| Survey::of(disk, *number, &options.cluster_name)).collect();
 
     let follows = folder.report.offer().map(|offer| offer.life);
-    let mut holdings = last_known_state(&mut folder.report, &surveys);
+    let (mut holdings, chains) =
+        load_copies(&mut staging, &mut folder, &mut surveys, disk, &options.cluster_name, now, unix_ms);
+    let StagingStorage { storage, copies } = staging;
     let (mut replaced, mut journaled) = (Vec::new(), PartitionSet::default());
     if let Some(holdings) = &mut holdings {
-        let chains = choose_copies(holdings, &mut folder.report, &surveys, &mut copies);
-        // After a boot the clock may be behind the files. Times to live must count at least up to their end.
-        replay_all(disk, &mut surveys, &chains, &mut copies, now, unix_ms.max(holdings.unix_ms));
         holdings.note_loaded(&copies);
         journaled = journaled_copies(holdings, &surveys, &chains);
         holdings.leap_for_unrecorded_runs(&surveys);
@@ -192,13 +192,52 @@ fn load_journal(
     for (number, _) in files.extract_if(.., |(number, _)| !is_damaged && replaced.contains(number)) {
         disk.remove(number);
     }
-    flaws.extend(surveys.into_iter().filter_map(|survey| Some((survey.number, survey.flaw?))));
+    for survey in surveys {
+        let number = survey.number;
+        flaws.extend(survey.into_flaws().map(|flaw| (number, flaw)));
+    }
     let (highest, has_inherited) = (listing.highest, !listing.numbers.is_empty());
     let inheritance = Inheritance { files, highest, loaded, follows, is_behind, promise, journaled: journaled.clone() };
     let journal = Journal::begin(options, inheritance, disk, now, unix_ms);
     let disk = journal.report().clone();
     let files = Files { folder, report, journal: disk.journal, has_inherited, run, force, journaled, disk };
     Loaded { files, kept_error: None, flaws, journal }
+}
+
+/// Leaves the best copies that can be read in `staging`. Returns what the node holds, and the snapshots that were replayed.
+fn load_copies(
+    staging: &mut StagingStorage<'_>,
+    folder: &mut Folder,
+    surveys: &mut [Survey],
+    disk: &mut dyn Disk,
+    name: &str,
+    now: Instant,
+    unix_ms: u64,
+) -> (Option<Holdings>, BTreeMap<PartitionId, Chain>) {
+    loop {
+        let unjudged = folder.report.clone();
+        let Some(mut holdings) = last_known_state(&mut folder.report, surveys) else { return (None, BTreeMap::new()) };
+        let chains = choose_copies(&mut holdings, &mut folder.report, surveys, &mut staging.copies);
+        // After a boot the clock may be behind the files. Times to live must count at least up to their end.
+        if replay_all(disk, name, surveys, &chains, &mut staging.copies, now, unix_ms.max(holdings.unix_ms)) {
+            return (Some(holdings), chains);
+        }
+        // The chosen snapshots have displaced other copies. A kept file still has those, but a survivor doesn't.
+        if folder.read.is_some() {
+            staging.copies.clear();
+            *folder = Folder::load(staging, name, now, unix_ms).0;
+            continue;
+        }
+        staging.copies.retain(|partition, _| !chains.contains_key(partition));
+        folder.report = unjudged;
+        if let KeptData::Offer(offer) = &mut folder.report.data {
+            for (partition, copy) in (0..).map(PartitionId).zip(&mut offer.copies) {
+                if chains.contains_key(&partition) {
+                    *copy = None;
+                }
+            }
+        }
+    }
 }
 
 /// The files on `disk`, the oldest first. If the folder can't be read, there are none, and a flaw says why.
@@ -212,17 +251,25 @@ fn sorted_listing(disk: &dyn Disk) -> (Listing, Vec<(u64, Flaw)>) {
     }
 }
 
-/// The loaded copies that the journal has without a kept file.
+/// The loaded copies that the journal has on the disk, without a kept file.
 fn journaled_copies(holdings: &Holdings, surveys: &[Survey], chains: &BTreeMap<PartitionId, Chain>) -> PartitionSet {
     let is_journaled = |partition: PartitionId, copy: &LoadedCopy| {
         let is_whole_in = |survey: &Survey| {
             let snapshot = survey.snapshots.get(&partition).filter(|_| survey.cluster() == Some(copy.cluster));
-            snapshot.is_some_and(|snapshot| snapshot.base.is_none() && snapshot.last == copy.last)
+            survey.is_on_disk()
+                && snapshot.is_some_and(|snapshot| snapshot.base.is_none() && snapshot.last == copy.last)
         };
-        chains.get(&partition).map_or_else(|| surveys.iter().any(is_whole_in), |chain| chain[0].1.base.is_none())
+        match chains.get(&partition) {
+            Some(chain) => chain[0].1.base.is_none() && is_on_disk(chain, surveys),
+            None => surveys.iter().any(is_whole_in),
+        }
     };
     let copies = (0..).map(PartitionId).zip(&holdings.copies);
     copies.filter(|(partition, copy)| copy.is_some_and(|copy| is_journaled(*partition, &copy))).map(|it| it.0).collect()
+}
+
+fn is_on_disk(chain: &Chain, surveys: &[Survey]) -> bool {
+    chain.iter().all(|(place, _)| surveys[*place].is_on_disk())
 }
 
 /// The last state that the node has recorded, in its journal or its kept file, with only the kept file's copies so far.
@@ -322,8 +369,11 @@ fn replaced_files(
     copies: &BTreeMap<PartitionId, KeptCopy>,
 ) -> Vec<u64> {
     // A kept file may be on tmpfs and vanish in a power cut, so no file is deleted while a copy depends on a kept file.
-    let stands_alone =
-        |chain: &Chain| chain[0].1.base.is_none() && chain.last().is_some_and(|(_, last)| last.checkpoint.is_some());
+    let stands_alone = |chain: &Chain| {
+        chain[0].1.base.is_none()
+            && chain.last().is_some_and(|(_, last)| last.checkpoint.is_some())
+            && is_on_disk(chain, surveys)
+    };
     let is_suspect = holdings.state.origin.is_agreed || holdings.state.has_suspect_files;
     let suffice = chains.keys().eq(copies.keys()) && chains.values().all(stands_alone) && !is_suspect;
     let mut used: BTreeSet<usize> = chains.values().flatten().map(|(place, _)| *place).collect();

@@ -23,6 +23,7 @@
 //!
 //! 1. A node gives up a snapshot only when a later snapshot of that partition is on a disk.
 //! 2. Without an operator, a partition continues only with a [current](crate::control::LastSets) copy, or with a better one.
+//! 3. A file whose sync has failed gets no further byte, and a start builds only on what the disk has of it.
 //!
 //! | file | has |
 //! |---|---|

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use jumpgate_types::base::rule::{Rule, is_enforced};
+use jumpgate_types::base::rule::{Rule, is_enforced, requires};
 use jumpgate_types::base::{Instant, Mover, PartitionId};
 
 use super::disk::Disk;
@@ -23,15 +23,21 @@ const OFFERED_EVERY_BYTES: u64 = 1 << 20;
 /// The snapshots that make up a copy, the earliest first. Each comes with the index of its file's survey.
 pub(super) type Chain = Vec<(usize, Snapshot)>;
 
-/// Replays `chains` into `copies`. A copy whose snapshots can't be read to their ends is dropped.
+/// Replays `chains` into `copies`, from the files of a node in the cluster `name`.
+///
+/// Returns false if the files have less than `surveys` have promised. Then some copies are missing, and `surveys` no
+/// longer have the unusable parts. So the caller chooses again, and each copy falls back to the last state that can be read.
+#[must_use]
 pub(super) fn replay_all(
     disk: &mut dyn Disk,
+    name: &str,
     surveys: &mut [Survey],
     chains: &BTreeMap<PartitionId, Chain>,
     copies: &mut BTreeMap<PartitionId, KeptCopy>,
     now: Instant,
     unix_ms: u64,
-) {
+) -> bool {
+    let mut is_as_surveyed = true;
     for (place, survey) in surveys.iter_mut().enumerate() {
         let mut replays = BTreeMap::new();
         for (partition, chain) in chains {
@@ -41,19 +47,22 @@ pub(super) fn replay_all(
             replays.extend(copy.map(|copy| (*partition, replay(copy))));
         }
         let Some(ends_at) = replays.values().map(|replay| replay.snapshot.ends_at).max() else { continue };
-        let mut mismatch = None;
+        let mut mismatches = Vec::new();
         let mut offered_at = 0;
+        let mut unread_from = 0;
         let source = disk.open(survey.number).map_err(Flaw::Io);
         let mut visit = |raw: RawEntry<'_>| {
             if let Some(replay) = replays.get_mut(&raw.partition)
                 && (replay.snapshot.begins_at..=replay.snapshot.ends_at).contains(&raw.at)
             {
-                replay.has_ended = raw.at == replay.snapshot.ends_at;
-                if !replay.apply(raw.decode()?, now, unix_ms.saturating_sub(raw.unix_ms)) {
+                if replay.apply(raw.decode()?, now, unix_ms.saturating_sub(raw.unix_ms)) {
+                    replay.has_ended = raw.at == replay.snapshot.ends_at;
+                } else {
                     replays.remove(&raw.partition);
-                    mismatch = Some(Flaw::Mismatch(raw.partition));
+                    mismatches.push(raw.partition);
                 }
             }
+            unread_from = raw.at + 1;
             if raw.at >= offered_at + OFFERED_EVERY_BYTES {
                 offered_at = raw.at;
                 offer_tables(disk, &mut replays, chains, copies);
@@ -61,13 +70,25 @@ pub(super) fn replay_all(
             Ok(raw.at < ends_at)
         };
         let read = source.and_then(|source| file::read(source, &mut visit));
-        survey.flaw = read.err().or(mismatch).or(survey.flaw.take());
+        let missed_ends = replays.values().filter(|replay| !replay.has_ended).map(|replay| replay.snapshot.ends_at);
+        if let Some(missed_end) = missed_ends.min() {
+            // Each try leaves out at least one more entry, so the tries come to an end.
+            let end = unread_from.min(missed_end);
+            survey.cut(disk, name, end, read.err().unwrap_or(Flaw::Torn(end)));
+            is_as_surveyed = false;
+        }
+        for partition in mismatches {
+            survey.snapshots.remove(&partition);
+            survey.flaw = Some(Flaw::Mismatch(partition));
+            is_as_surveyed = false;
+        }
         for (partition, Replay { snapshot, mut copy, .. }) in replays.into_iter().filter(|(_, replay)| replay.has_ended)
         {
             copy.table.note_loaded(copy.version_max, now, unix_ms);
             copies.insert(partition, KeptCopy { last: snapshot.last, ..copy });
         }
     }
+    requires(Rule::UnreadableCopiesFallBack, is_as_surveyed)
 }
 
 /// Lets the process defragment the copies that are being replayed, and those from earlier files.
@@ -179,6 +200,12 @@ mod tests {
         fn list(&self) -> io::Result<Listing> {
             unreachable!()
         }
+        fn sync_file(&mut self, _: u64) -> io::Result<()> {
+            unreachable!()
+        }
+        fn drop_cache(&mut self, _: u64) -> io::Result<()> {
+            unreachable!()
+        }
         fn create(&mut self, _: u64) -> io::Result<()> {
             unreachable!()
         }
@@ -238,7 +265,7 @@ mod tests {
         puts().for_each(|effect| surviving.table.apply(Instant::ZERO, &effect));
         let digest = surviving.table.digest();
         let mut copies = BTreeMap::from([(PartitionId(2), surviving)]);
-        replay_all(&mut disk, &mut surveys, &chains.into(), &mut copies, Instant::ZERO, 0);
+        assert!(replay_all(&mut disk, "", &mut surveys, &chains.into(), &mut copies, Instant::ZERO, 0));
         assert_eq!(disk.offers, [(3, 1), (4, 2), (6, 3), (7, 4)]);
         assert_eq!(copies.values().map(|copy| copy.table.digest()).collect::<Vec<_>>(), [digest; 3]);
     }

@@ -54,25 +54,33 @@ pub(super) fn best_copy(
 
 impl Search {
     /// Looks for the wanted copies in the surveyed files, and gives those that are to be loaded to the node's `shard_count`
-    /// shards.
+    /// shards. `name` is the cluster's.
     pub(super) fn run(
         &self,
         mut surveys: Vec<Survey>,
         disk: &mut dyn Disk,
+        name: &str,
         shards: &mut dyn Shards,
         shard_count: u16,
-        now: Instant,
-        unix_ms: u64,
+        (now, unix_ms): (Instant, u64),
     ) -> Vec<Finding> {
-        let mut chains = BTreeMap::new();
-        let mut findings = Vec::new();
-        for wanted in &self.wanted {
-            let (spare, chain) = best_copy(wanted.partition, &surveys, &self.clusters, None).unzip();
-            chains.extend(chain.filter(|_| wanted.loads).map(|chain| (wanted.partition, chain)));
-            findings.push(Finding { partition: wanted.partition, epoch: wanted.epoch, spare });
-        }
-        let mut copies = BTreeMap::new();
-        replay_all(disk, &mut surveys, &chains, &mut copies, now, unix_ms);
+        let (mut findings, chains, mut copies) = loop {
+            let mut chains = BTreeMap::new();
+            let mut findings = Vec::new();
+            for wanted in &self.wanted {
+                let (spare, chain) = best_copy(wanted.partition, &surveys, &self.clusters, None).unzip();
+                if wanted.loads
+                    && let Some(chain) = chain
+                {
+                    chains.insert(wanted.partition, chain);
+                }
+                findings.push(Finding { partition: wanted.partition, epoch: wanted.epoch, spare });
+            }
+            let mut copies = BTreeMap::new();
+            if replay_all(disk, name, &mut surveys, &chains, &mut copies, now, unix_ms) {
+                break (findings, chains, copies);
+            }
+        };
         for Finding { partition, epoch, spare } in
             findings.iter_mut().filter(|found| chains.contains_key(&found.partition))
         {

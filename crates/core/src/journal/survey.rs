@@ -1,8 +1,9 @@
 //! The first pass over a journal file, which finds its snapshots and checkpoints. It decodes no record or effect.
 
 use std::collections::BTreeMap;
+use std::io;
 
-use jumpgate_types::base::rule::{Rule, requires};
+use jumpgate_types::base::rule::{Rule, is_enforced, requires};
 use jumpgate_types::base::{ClusterId, Epoch, LogIndex, NodeId, PartitionId, Position, Version};
 
 use super::briefing::RecordedRun;
@@ -41,6 +42,9 @@ pub(super) struct Survey {
     pub(super) unix_ms: u64,
     pub(super) version_max: Version,
     pub(super) flaw: Option<Flaw>,
+    /// Why the disk may lack some of what was read. The file is read all the same, because a disk that has become
+    /// read-only still has its data.
+    pub(super) sync_error: Option<io::Error>,
 }
 
 /// One snapshot in a file.
@@ -69,11 +73,40 @@ pub(super) struct Checkpoint {
 }
 
 impl Survey {
-    /// Reads the file `number` of a node in the cluster `name`.
+    /// Reads what the disk has of the file `number` of a node in the cluster `name`. A sync alone doesn't ensure that:
+    ///
+    /// 1. A sync of an earlier process fails. Linux keeps the unwritten pages in its cache, and marks them as clean.
+    /// 2. This sync finds nothing to write, and succeeds.
+    /// 3. The next journal continues copies whose last writes only the cache has, and a power cut takes its base.
     pub(super) fn of(disk: &mut dyn Disk, number: u64, name: &str) -> Self {
+        let mut result = disk.sync_file(number);
+        if is_enforced(Rule::StartsReadTheDisk) {
+            result = result.and(disk.drop_cache(number));
+        }
+        Self { sync_error: result.err(), ..Self::of_beginning(disk, number, name, u64::MAX) }
+    }
+
+    /// Forgets the entries from the offset `end` on, which can't be read again because of `flaw`.
+    pub(super) fn cut(&mut self, disk: &mut dyn Disk, name: &str, end: u64, flaw: Flaw) {
+        let shorter = Self::of_beginning(disk, self.number, name, end);
+        let flaws = [self.flaw.take(), shorter.flaw, Some(flaw)];
+        *self = Self {
+            flaw: flaws.into_iter().flatten().max_by_key(Flaw::hides_data),
+            sync_error: self.sync_error.take(),
+            // Clients may have seen the versions of the lost writes.
+            version_max: self.version_max,
+            ..shorter
+        };
+    }
+
+    /// Reads the entries before the offset `end`.
+    fn of_beginning(disk: &mut dyn Disk, number: u64, name: &str, end: u64) -> Self {
         let mut survey = Self { number, ..Self::default() };
         let mut scanned = BTreeMap::new();
         let mut visit = |raw: RawEntry<'_>| {
+            if raw.at >= end {
+                return Ok(false);
+            }
             survey.unix_ms = raw.unix_ms;
             if !raw.has_data() {
                 survey.note(&raw, name, &mut scanned)?;
@@ -93,6 +126,16 @@ impl Survey {
     /// Whether synced data may be missing from what was read.
     pub(super) fn hides_data(&self) -> bool {
         self.flaw.as_ref().is_some_and(Flaw::hides_data)
+    }
+
+    /// Whether all that was read survives a power cut.
+    pub(super) fn is_on_disk(&self) -> bool {
+        requires(Rule::UnsyncedFilesAreNotOnDisk, self.sync_error.is_none())
+    }
+
+    /// All that is wrong with the file.
+    pub(super) fn into_flaws(self) -> impl Iterator<Item = Flaw> {
+        self.flaw.into_iter().chain(self.sync_error.map(Flaw::Unsynced))
     }
 
     /// Notes one entry. `scanned` has the snapshots that aren't whole yet.

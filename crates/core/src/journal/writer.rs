@@ -21,6 +21,7 @@ use jumpgate_types::base::{
     ClusterId, Instant, LogIndex, NodeId, Options, PartitionId, Position, Seq, ShardId, Version,
 };
 use jumpgate_types::redis::JournalActivity;
+use thiserror::Error;
 
 use super::briefing::{Briefing, DiskReport, Fate, RecordedRun, Search};
 use super::disk::{Copies, Disk, Shards};
@@ -102,7 +103,7 @@ pub(super) struct Inheritance {
     pub(super) is_behind: bool,
     /// The promise to go on with; `None` if the journal was behind or is damaged.
     pub(super) promise: Option<Promise>,
-    /// The loaded copies that the earlier files have, to their last effects.
+    /// The loaded copies that the earlier files have on the disk, to their last effects.
     pub(super) journaled: PartitionSet,
 }
 
@@ -270,6 +271,11 @@ struct Sync {
     scan_bytes: usize,
 }
 
+/// A shard's queue of changes has overflowed. The disk itself has reported no error.
+#[derive(Debug, Error)]
+#[error("the disk takes less than clients write")]
+struct Overflow;
+
 impl Journal {
     /// Begins the next file, and waits until that is on the disk.
     pub(super) fn begin(
@@ -322,7 +328,7 @@ impl Journal {
         let promised = journal.inherited.promise.map_or(Ok(()), |promise| journal.promise.begin(promise, disk));
         if let Err(error) = promised.and_then(|()| journal.open_file(disk)).and_then(|()| journal.write_and_wait(disk))
         {
-            journal.fail(error.to_string(), disk);
+            journal.fail(&error, disk);
         }
         journal
     }
@@ -369,7 +375,7 @@ impl Journal {
             self.record_empty_beginning();
         }
         let is_scanning = self.try_step(briefing, shards, disk).unwrap_or_else(|error| {
-            self.fail(error.to_string(), disk);
+            self.fail(&error, disk);
             false
         });
         if self.files.iter().all(|file| !file.is_open) {
@@ -490,8 +496,9 @@ impl Journal {
         }
         let inherited = self.inherited.files.iter().map(|(number, _)| *number);
         let numbers = inherited.chain(self.files.iter().map(|file| file.number));
-        let surveys = numbers.map(|number| Survey::of(disk, number, &self.options.cluster_name)).collect();
-        let findings = search.run(surveys, disk, shards, self.options.shards, self.now, self.unix_ms);
+        let name = &self.options.cluster_name;
+        let surveys = numbers.map(|number| Survey::of(disk, number, name)).collect();
+        let findings = search.run(surveys, disk, name, shards, self.options.shards, (self.now, self.unix_ms));
         self.report.found = Arc::new((search.clone(), findings));
     }
 
@@ -679,6 +686,7 @@ impl Journal {
                 disk.set_behind(false);
             }
             (self.retry, self.report.trouble) = (None, None);
+            self.report.disk_error = None;
         }
         if !self.inherited.is_behind {
             self.promise.note_caught_up();
@@ -748,7 +756,7 @@ impl Journal {
     }
 
     /// Handles a disk error or an overflow: ends all snapshots, notes that the journal is behind, and pauses.
-    fn fail(&mut self, why: String, disk: &mut dyn Disk) {
+    fn fail(&mut self, error: &io::Error, disk: &mut dyn Disk) {
         for file in self.files.iter_mut().filter(|file| file.is_open) {
             self.ended_at.extend(std::mem::take(&mut file.live).into_keys().map(|partition| (partition, self.now)));
             file.is_open = false;
@@ -763,7 +771,10 @@ impl Journal {
         disk.set_behind(true);
         self.inherited.is_behind = true;
         let pause = self.retry.map_or(RETRY_AFTER_MIN, |(_, pause)| (2 * pause).min(RETRY_AFTER_MAX));
-        (self.retry, self.report.trouble) = (Some((self.now + pause, pause)), Some(why));
+        (self.retry, self.report.trouble) = (Some((self.now + pause, pause)), Some(error.to_string()));
+        if !error.get_ref().is_some_and(|cause| cause.is::<Overflow>()) {
+            self.report.disk_error = Some(error.to_string());
+        }
         (self.scan, self.pending, self.unsynced_checkpoint, self.unsynced_scan_bytes) = (None, None, None, 0);
     }
 
@@ -795,7 +806,7 @@ impl Journal {
         changes.shrink_to(1 << 16);
         self.changes = changes;
         if has_overflowed {
-            return Err(io::Error::other("the disk takes less than clients write"));
+            return Err(io::Error::other(Overflow));
         }
         Ok(part.map(|part| self.add_part(part)))
     }

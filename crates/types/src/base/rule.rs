@@ -494,6 +494,12 @@ rules! {
     LoadedCopiesAreContinued,
     /// A journal snapshot that continues a loaded copy counts as its successor.
     ContinuedCopiesStay,
+    /// A start reads pages from the cache that a failed sync has never written, and continues copies that the disk lacks.
+    StartsReadTheDisk,
+    /// A file counts as being on the disk, although its sync has failed when it was read.
+    UnsyncedFilesAreNotOnDisk,
+    /// A copy is dropped whole if its replay can't read all that the first pass has found.
+    UnreadableCopiesFallBack,
     /// A kept file counts as complete if the power was cut before its new name was on the disk.
     LoadedFilesAreOutdated,
     /// A journal that has fallen behind, or is damaged, counts as proof of when the cluster ended.
@@ -931,6 +937,10 @@ mod switch {
             Self::OutagesCountForExpiry,
             Self::SurvivorsJoinJournals,
         ];
+
+        /// `crates/sim/tests/clusters/journal.rs` notices these. They need a failed sync, and a start without a reboot.
+        pub const OF_FAILED_SYNCS: [Self; 3] =
+            [Self::StartsReadTheDisk, Self::UnsyncedFilesAreNotOnDisk, Self::UnreadableCopiesFallBack];
 
         /// `crates/sim/tests/clusters/patience.rs` notices this. It needs a long outage.
         pub const OF_PATIENCE: [Self; 1] = [Self::PatientRepliesStay];

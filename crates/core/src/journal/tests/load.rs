@@ -38,6 +38,8 @@ fn a_file_gives_the_copies_in_its_sound_beginning() {
         ("commits after the last checkpoint count", killed(1).cut(2, 16017), up_to_16017),
         ("a cut inside a block drops that block", killed(1).cut(2, 16100), up_to_16017),
         ("damage inside a block drops all later blocks", killed(1).damaged(2, 16100), up_to_16017),
+        ("what only the cache has doesn't count", killed(1).cached_beyond(2, 16100), up_to_16017),
+        ("a read error in the replay drops only what follows it", killed(1).decaying(2, 16100), up_to_16017),
         ("a snapshot counts before its first checkpoint", killed(1).cut(2, 9280),
             "p1 killed 4.27, p2 killed 4.5, p3 killed 4.27"),
         ("a partition that has moved away counts until it is released, with its own last checkpoint",
@@ -64,6 +66,10 @@ fn of_several_files_the_best_copy_of_each_partition_is_loaded() {
         ("a continued copy is dropped if the earlier file is missing", stopped(3).without_kept().cut(3, 564), "none"),
         ("a continued copy is dropped if the earlier file ends before its base",
             both_journals(3).cut(2, 23839).cut(3, 564), "p0 killed 4.39 @19258, p1 stopped 4.43 @22478"),
+        ("the earlier journal serves if the replay can't read the later one", both_journals(3).decaying(3, 103),
+            "p0 killed 4.40 @22478, p1 killed 4.42 @22478"),
+        ("a copy is still continued if the replay can't read its next snapshot", both_journals(3).decaying(3, 564),
+            "p0 stopped 4.41 @22478, p1 stopped 4.43 @22478"),
         ("a kept file alone has no checkpoints", stopped(3).without_journal(), "p0 kept 52.42, p1 kept 53.44"),
         ("the kept file wins a tie, and gets the journal's checkpoint", stopped(3),
             "p0 kept 52.42 @32732, p1 kept 53.44 @32732"),
@@ -93,6 +99,7 @@ fn a_replayed_journal_has_the_same_records_as_the_kept_file() {
 fn report(Loaded { files, flaws, .. }: Loaded) -> String {
     let flaws = flaws.iter().map(|(number, flaw)| match flaw {
         Flaw::Io(_) => format!("{number} Io"),
+        Flaw::Unsynced(_) => format!("{number} Unsynced"),
         flaw => format!("{number} {flaw:?}"),
     });
     let kept = match files.folder.report.data {
@@ -106,8 +113,6 @@ fn report(Loaded { files, flaws, .. }: Loaded) -> String {
 
 #[test]
 fn only_sound_journals_are_witnesses_and_any_sign_of_data_is_reported() {
-    let mut unreadable = empty();
-    unreadable.disk.fault = Some(DiskFault::Unreadable);
     #[rustfmt::skip]
     let cases = [
         ("an empty folder", empty().load(), "flaws none; witnesses 0; kept nothing"),
@@ -123,13 +128,17 @@ fn only_sound_journals_are_witnesses_and_any_sign_of_data_is_reported() {
             "flaws 2 Damaged(16017); witnesses 0; kept unusable"),
         ("damage in an earlier file silences all witnesses", both_journals(1).damaged(2, 16100).load(),
             "flaws 2 Damaged(16017); witnesses 0; kept unusable"),
+        ("a read error in the replay is damage", killed(1).decaying(2, 16100).load(),
+            "flaws 2 Io; witnesses 0; kept unusable"),
+        ("a failed sync is reported, and is no damage", killed(1).with_fault(DiskFault::SyncsFail).load(),
+            "flaws 2 Unsynced; witnesses 1; kept unusable"),
         ("a journal that was behind", killed(1).behind().load(), "flaws none; witnesses 0; kept unusable"),
         ("a file of another program", killed(1).damaged(2, 0).load(), "flaws 2 Foreign; witnesses 0; kept unusable"),
         ("a file of another format", killed(1).damaged(2, 8).load(),
             "flaws 2 OtherFormat(17); witnesses 0; kept unusable"),
         ("a file of a cluster with another name", killed(1).load_as("other"),
             "flaws 2 OtherCluster(\"released\"); witnesses 0; kept unusable"),
-        ("a folder that can't be listed", unreadable.load(), "flaws 0 Io; witnesses 0; kept unusable"),
+        ("a folder that can't be listed", empty().with_fault(DiskFault::Unreadable).load(), "flaws 0 Io; witnesses 0; kept unusable"),
         ("a kept file beside its journal", stopped(1).load(), "flaws none; witnesses 1; kept offered"),
         ("a kept file that is cut off", stopped(1).kept_cut().load(), "flaws none; witnesses 1; kept unusable"),
         ("a kept file that is marked as used", stopped(1).kept_used().load(), "flaws none; witnesses 1; kept outdated"),
@@ -146,6 +155,8 @@ fn a_start_deletes_only_files_that_the_next_start_would_not_miss() {
     let cases = [
         ("the only file stays, and the next one begins", killed(3), "2 3"),
         ("whole snapshots under a checkpoint replace the earlier file", with_older(killed(3), 3), "2 3"),
+        ("a file whose sync fails replaces nothing", with_older(killed(3), 3).with_fault(DiskFault::SyncsFail),
+            "1 2 behind"),
         ("the last file from before a founding stays", with_older(both_journals(3), 3), "2 3 4"),
         ("continued copies need the earlier file", both_journals(3).cut(3, 564), "2 3 4"),
         ("an empty file goes", killed(1).with_journal(1, Vec::new()), "2 3"),
@@ -158,6 +169,17 @@ fn a_start_deletes_only_files_that_the_next_start_would_not_miss() {
         files.load();
         files.disk.describe()
     });
+}
+
+#[test]
+fn only_copies_whose_files_could_be_synced_count_as_being_on_the_disk() {
+    let cases = [
+        ("a sound disk", killed(1), "p1 p2 p3"),
+        ("a failed sync", killed(1).with_fault(DiskFault::SyncsFail), "none"),
+        ("a sound disk with the same copies as the kept file", stopped(3), "p0 p1"),
+        ("a failed sync beside the kept file", stopped(3).with_fault(DiskFault::SyncsFail), "none"),
+    ];
+    check(cases, |mut files| list(files.load().files.journaled.iter(), " "));
 }
 
 #[test]

@@ -131,6 +131,23 @@ impl NodeFiles {
         self
     }
 
+    /// The disk has only `length` bytes of the journal file `number`, and the cache has all.
+    fn cached_beyond(mut self, number: u64, length: usize) -> Self {
+        self.disk.written_lengths.insert(number, length);
+        self
+    }
+
+    /// After the first pass, reading the journal file `number` fails at `offset`.
+    fn decaying(mut self, number: u64, offset: usize) -> Self {
+        self.disk.bad_offsets.insert(number, offset);
+        self
+    }
+
+    fn with_fault(mut self, fault: DiskFault) -> Self {
+        self.disk.fault = Some(fault);
+        self
+    }
+
     /// Cuts the last byte off the kept file.
     pub(crate) fn kept_cut(mut self) -> Self {
         self.kept.files.values_mut().for_each(|bytes| _ = bytes.pop());
@@ -230,6 +247,20 @@ struct MemoryDisk {
     fault: Option<DiskFault>,
     /// How often the journal has tried to create a file.
     creations: usize,
+    /// What is left of these files once they leave the cache.
+    written_lengths: BTreeMap<u64, usize>,
+    /// Where reading these files fails once they are among the `opened` ones.
+    bad_offsets: BTreeMap<u64, usize>,
+    opened: BTreeSet<u64>,
+}
+
+/// A sector that can't be read.
+struct BadSector;
+
+impl Read for BadSector {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        Err(io::Error::other("a bad sector"))
+    }
 }
 
 impl MemoryDisk {
@@ -253,8 +284,24 @@ impl Disk for MemoryDisk {
         Ok(Listing { numbers, highest, is_behind: self.is_behind, promise })
     }
 
+    fn sync_file(&mut self, _: u64) -> io::Result<()> {
+        self.fail_if(DiskFault::SyncsFail, ErrorKind::Other)
+    }
+
+    fn drop_cache(&mut self, number: u64) -> io::Result<()> {
+        if let Some(length) = self.written_lengths.remove(&number) {
+            self.files.get_mut(&number).expect("the file is there").truncate(length);
+        }
+        Ok(())
+    }
+
     fn open(&mut self, number: u64) -> io::Result<Box<dyn Read>> {
-        Ok(Box::new(Cursor::new(self.files[&number].clone())))
+        let bytes = Cursor::new(self.files[&number].clone());
+        let is_first_pass = self.opened.insert(number);
+        Ok(match self.bad_offsets.get(&number) {
+            Some(offset) if !is_first_pass => Box::new(bytes.take(*offset as u64).chain(BadSector)),
+            _ => Box::new(bytes),
+        })
     }
 
     fn create(&mut self, number: u64) -> io::Result<()> {
