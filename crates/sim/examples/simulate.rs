@@ -18,6 +18,7 @@
 //! | `--majorities` | another scenario: a majority with journals has to go on while the others are absent, and members change |
 //! | `--overlaps` | another scenario: nodes with journals crash, pause, lose disks and links independently, while copies are filled |
 //! | `--synced` | with one of those three: the reply to each write waits for the disks, as under `sync = "always"` |
+//! | `--failed-syncs` | another scenario: syncs fail, and the nodes start without a reboot before they lose their power |
 //! | `--rolling` | another scenario: nodes with slow disks are restarted in turn, as the manual says |
 //! | `--forced` | another scenario: an operator forces a second cluster behind a cut, and later chooses one of the two |
 //! | `--zones` | another scenario: zones and chosen primaries change amid power cuts, and whole zones are lost |
@@ -34,7 +35,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use jumpgate_sim::{
-    Forced, Layouts, Majorities, Outcome, Overlaps, PowerCuts, Restarts, RollingRestarts, Scenario, WorldOptions,
+    FailedSyncs, Forced, Layouts, Majorities, Outcome, Overlaps, PowerCuts, Restarts, RollingRestarts, Scenario,
+    WorldOptions,
 };
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +62,7 @@ struct Arguments {
     majorities: bool,
     overlaps: bool,
     synced: bool,
+    failed_syncs: bool,
     rolling: bool,
     forced: bool,
     zones: bool,
@@ -84,6 +87,11 @@ impl Arguments {
             let mut scenario = Overlaps::of(nodes);
             scenario.world.verbose = verbose;
             scenario.world.syncs_writes = self.synced;
+            return scenario.run(seed);
+        }
+        if self.failed_syncs {
+            let mut scenario = FailedSyncs::of(nodes);
+            scenario.world.verbose = verbose;
             return scenario.run(seed);
         }
         if self.rolling {
@@ -126,6 +134,7 @@ impl Arguments {
             (self.majorities, " --majorities"),
             (self.overlaps, " --overlaps"),
             (self.synced, " --synced"),
+            (self.failed_syncs, " --failed-syncs"),
             (self.rolling, " --rolling"),
             (self.forced, " --forced"),
             (self.zones, " --zones"),
@@ -320,6 +329,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
         majorities: false,
         overlaps: false,
         synced: false,
+        failed_syncs: false,
         rolling: false,
         forced: false,
         zones: false,
@@ -344,6 +354,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Arguments, String> {
             "--majorities" => arguments.majorities = true,
             "--overlaps" => arguments.overlaps = true,
             "--synced" => arguments.synced = true,
+            "--failed-syncs" => arguments.failed_syncs = true,
             "--rolling" => arguments.rolling = true,
             "--forced" => arguments.forced = true,
             "--zones" => arguments.zones = true,

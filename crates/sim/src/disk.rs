@@ -1,9 +1,12 @@
 //! A simulated disk for a journal. A power cut loses, tears and reorders the writes that weren't synced. The disk can
 //! also stall, fill up, refuse even empty files, become read-only, behave like a network share, and hold another node's files.
+//!
+//! Its syncs can fail as they do under Linux. The pages that weren't written stay in the cache, and count as clean. So they
+//! can be read, and the next sync succeeds without them. They are gone when they leave the cache.
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, ErrorKind, Read};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 use jumpgate_core::journal::{self, Listing};
@@ -19,6 +22,29 @@ pub(super) struct Trace {
     /// The numbers of the files' last write, and of the last one that was lost with it.
     pub(super) writes: RangeInclusive<u64>,
     pub(super) files: Vec<u64>,
+}
+
+/// A time in which a disk writes nothing back, or only some sectors.
+#[derive(Clone, Debug)]
+pub(super) struct FailingSyncs {
+    pub(super) until: Instant,
+    pub(super) kind: SyncFailure,
+    /// Whether only the files of earlier processes fail, as if the disk got room while a start reads them.
+    pub(super) spares_new_files: bool,
+    pub(super) rng: Rng,
+}
+
+/// What becomes of the pages that a sync has failed to write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SyncFailure {
+    /// They count as clean, and the disk has zeros in their place.
+    Zeros,
+    /// They count as clean, and reading them from the disk fails until a reboot.
+    Unreadable,
+    /// They stay dirty, so they can't be dropped from the cache.
+    StayDirty,
+    /// They stay dirty until the file has been read. Then their writeback fails too, and they leave the cache.
+    Evicted,
 }
 
 /// One node's folder.
@@ -40,6 +66,7 @@ pub(super) struct Disk {
     pub(super) syncs_no_folder: bool,
     /// It reports each sync as done, and makes nothing last.
     pub(super) ignores_syncs: bool,
+    pub(super) failing_syncs: Option<FailingSyncs>,
     /// The files of another node that lie in this folder.
     pub(super) foreign: Option<Box<Self>>,
     /// When the present sync ends, and the sizes that it makes last.
@@ -69,6 +96,47 @@ struct File {
     synced: Option<usize>,
     is_open: bool,
     is_aside: bool,
+    /// What only the cache has, and no sync will write.
+    failed: Vec<Range<usize>>,
+    /// Where a read from the disk fails, until a reboot.
+    unreadable_from: Option<usize>,
+    /// Whether a writeback has failed, and no sync has reported that yet.
+    has_unreported_error: bool,
+}
+
+impl File {
+    /// Fails to write the first `length` bytes back: all that aren't synced, or some of their sectors.
+    fn fail_writeback(&mut self, length: usize, failing: &mut FailingSyncs) {
+        let from = self.synced.unwrap_or(0);
+        if failing.kind == SyncFailure::StayDirty || from >= length {
+            return;
+        }
+        let fails_one_in = [1, 1, 8][failing.rng.below(3) as usize];
+        for at in (from - from % SECTOR_BYTES..length).step_by(SECTOR_BYTES) {
+            if failing.rng.below(fails_one_in) == 0 {
+                self.failed.push(at.max(from)..length.min(at + SECTOR_BYTES));
+            }
+        }
+        if failing.kind == SyncFailure::Unreadable {
+            self.unreadable_from = self.failed.iter().map(|failed| failed.start).chain(self.unreadable_from).min();
+        }
+    }
+
+    /// Leaves what the disk has in the place of the failed pages.
+    fn drop_cache(&mut self) {
+        for failed in self.failed.drain(..) {
+            self.bytes[failed].fill(0);
+        }
+    }
+}
+
+/// The end of a file that can't be read.
+struct BadSector;
+
+impl Read for BadSector {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        Err(io::Error::other("a sector can't be read"))
+    }
 }
 
 impl Disk {
@@ -77,9 +145,19 @@ impl Disk {
         self.files.values().filter(|file| !file.is_aside).map(|file| file.bytes.len()).sum()
     }
 
-    /// Notes that its process has ended. What that has written stays.
+    /// Notes that its process has ended. What that has written stays, if only in the cache.
     pub(super) fn handle_exit(&mut self) {
         self.sync = None;
+        if let Some(failing) = &mut self.failing_syncs
+            && self.now < failing.until
+            && !failing.spares_new_files
+            && matches!(failing.kind, SyncFailure::Zeros | SyncFailure::Unreadable)
+        {
+            for file in self.files.values_mut().filter(|file| file.is_open) {
+                file.fail_writeback(file.bytes.len(), failing);
+                file.has_unreported_error = !file.failed.is_empty();
+            }
+        }
         self.files.values_mut().for_each(|file| file.is_open = false);
     }
 
@@ -94,7 +172,11 @@ impl Disk {
             synced.clone_from(promise)
         }
         self.files.retain(|_, file| file.synced.is_some() || rng.below(2) == 0);
-        for File { bytes, synced, .. } in self.files.values_mut() {
+        for file in self.files.values_mut() {
+            file.drop_cache();
+            file.unreadable_from = None;
+            file.has_unreported_error = false;
+            let File { bytes, synced, .. } = file;
             let from = synced.unwrap_or(0);
             match rng.below(4) {
                 0 => bytes.truncate(from),
@@ -128,7 +210,12 @@ impl Disk {
 
     /// The least that a power cut would leave.
     pub(super) fn synced_part(&self) -> Self {
-        let synced = |file: &File| Some(File { bytes: file.bytes[..file.synced?].to_vec(), is_open: false, ..*file });
+        let synced = |file: &File| {
+            let mut left = file.clone();
+            left.drop_cache();
+            left.bytes.truncate(file.synced?);
+            Some(File { is_open: false, unreadable_from: None, has_unreported_error: false, ..left })
+        };
         let files = self.files.iter().filter_map(|(number, file)| Some((*number, synced(file)?))).collect();
         let promise = &self.promise[1];
         Self { files, promise: [promise.clone(), promise.clone(), Vec::new()], ..Self::default() }
@@ -157,6 +244,21 @@ impl Disk {
         if is_refused { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
+    /// Fails the sync of the first `length` bytes of a file, if syncs fail at the moment.
+    fn write_back(&mut self, number: u64, length: usize) -> io::Result<()> {
+        let Some(failing) = self.failing_syncs.as_mut().filter(|failing| self.now < failing.until) else {
+            return Ok(());
+        };
+        let Some(file) = self.files.get_mut(&number) else { return Ok(()) };
+        if failing.spares_new_files && file.is_open {
+            return Ok(());
+        }
+        if failing.kind != SyncFailure::Evicted {
+            file.fail_writeback(length, failing);
+        }
+        Err(ErrorKind::StorageFull.into())
+    }
+
     fn file(&mut self, number: u64) -> &mut File {
         self.files.get_mut(&number).expect("the journal names a file that it has")
     }
@@ -169,13 +271,44 @@ impl journal::Disk for Disk {
         Ok(Listing { numbers, highest, is_behind: self.is_behind, promise: self.promise[0].clone() })
     }
 
+    fn sync_file(&mut self, number: u64) -> io::Result<()> {
+        if self.has_fixed_owner {
+            return Err(ErrorKind::PermissionDenied.into());
+        }
+        let length = self.file(number).bytes.len();
+        let has_unreported_error = std::mem::take(&mut self.file(number).has_unreported_error);
+        self.write_back(number, length)?;
+        if has_unreported_error {
+            return Err(ErrorKind::StorageFull.into());
+        }
+        self.file(number).synced = Some(length);
+        Ok(())
+    }
+
+    fn drop_cache(&mut self, number: u64) -> io::Result<()> {
+        self.file(number).drop_cache();
+        Ok(())
+    }
+
     fn open(&mut self, number: u64) -> io::Result<Box<dyn Read>> {
         if self.has_fixed_owner {
             return Err(ErrorKind::PermissionDenied.into());
         }
-        let file = self.file(number);
-        file.synced = Some(file.bytes.len());
-        Ok(Box::new(Cursor::new(file.bytes.clone())))
+        let file = self.files.get_mut(&number).expect("the journal names a file that it has");
+        let bytes = Cursor::new(file.bytes.clone());
+        let source: Box<dyn Read> = match file.unreadable_from {
+            Some(offset) if file.failed.is_empty() => Box::new(bytes.take(offset as u64).chain(BadSector)),
+            _ => Box::new(bytes),
+        };
+        if let Some(failing) = &mut self.failing_syncs
+            && self.now < failing.until
+            && failing.kind == SyncFailure::Evicted
+            && !file.is_open
+        {
+            file.fail_writeback(file.bytes.len(), failing);
+            file.drop_cache();
+        }
+        Ok(source)
     }
 
     fn create(&mut self, number: u64) -> io::Result<()> {
@@ -213,6 +346,10 @@ impl journal::Disk for Disk {
         let (_, sizes) = self.sync.take_if(|(at, _)| waits || self.now >= self.stalled_until.max(*at))?;
         if self.now < self.stalled_until {
             return Some(Err(ErrorKind::TimedOut.into()));
+        }
+        let results: Vec<_> = sizes.iter().map(|(number, bytes)| self.write_back(*number, *bytes)).collect();
+        if let Some(error) = results.into_iter().find_map(Result::err) {
+            return Some(Err(error));
         }
         self.syncs += 1;
         if self.ignores_syncs {

@@ -70,6 +70,7 @@ impl JournalHost {
     fn works(&self, now: Instant) -> bool {
         let disk = &self.disk;
         let fails_until = disk.full.unwrap_or_default().1.max(disk.stalled_until).max(self.hangs_until);
+        let fails_until = disk.failing_syncs.as_ref().map_or(fails_until, |failing| fails_until.max(failing.until));
         fails_until <= now && !disk.is_read_only && disk.sync_takes.max(disk.last_sync_takes) < Duration::from_secs(1)
     }
 

@@ -22,6 +22,7 @@
 //! | `disk`, `journals` | a disk that loses what wasn't synced; each slot's journal |
 //! | `disk_ledger`, `disk_checks` | which copies are on disks, by the synced bytes, and whether they get there in time |
 //! | `journal_checks`, `power_cuts` | checks of a founding from journals; [`PowerCuts`]: all nodes die at any instant |
+//! | `failed_syncs` | [`FailedSyncs`]: syncs fail, and the nodes start without a reboot before the power fails |
 //! | `majorities` | [`Majorities`]: a majority with journals goes on while the other nodes are absent |
 //! | `recovery_checks`, `overlaps` | the promise of journals, write by write; [`Overlaps`]: independent faults during slow fills |
 //! | `recover` | what a majority with journals must serve, and an operator that runs `jumpgate recover` for the rest |
@@ -54,6 +55,7 @@ mod disk;
 mod disk_checks;
 mod disk_ledger;
 mod evictions;
+mod failed_syncs;
 mod faults;
 mod firewall;
 mod forced;
@@ -92,6 +94,7 @@ mod world;
 
 pub use bit_rot::Corruption;
 pub use clients::Clients;
+pub use failed_syncs::FailedSyncs;
 pub use firewall::{Chain, FirewallRule, Passage, Plane, PortMatch};
 pub use forced::Forced;
 pub use layouts::Layouts;

@@ -1,12 +1,16 @@
 //! Journals: power cuts at any instant, and the rules that keep their losses small.
 
-use jumpgate_sim::{Majorities, Outcome, Overlaps, PowerCuts, Scenario};
+use jumpgate_sim::{FailedSyncs, Majorities, Outcome, Overlaps, PowerCuts, Scenario};
 use jumpgate_types::base::rule::Rule;
 
 use crate::killing_seeds::killing_seed;
 
 fn cut_power(seed: u64) -> Outcome {
     PowerCuts::of(3 + seed as usize % 3).run(seed)
+}
+
+fn fail_syncs(seed: u64) -> Outcome {
+    FailedSyncs::of(3 + seed as usize % 3).run(seed)
 }
 
 /// Every operation and every fault of the main scenario, with journals that are checked whenever a node dies.
@@ -22,7 +26,7 @@ fn count(outcomes: &[Outcome], what: &str) -> u64 {
 
 #[test]
 fn one_seed_of_each_scenario_with_journals_goes_well() {
-    for outcome in [cut_power(0), Majorities::of(3).run(0), Overlaps::of(3).run(0), write_journals(0)] {
+    for outcome in [cut_power(0), fail_syncs(0), Majorities::of(3).run(0), Overlaps::of(3).run(0), write_journals(0)] {
         assert_eq!(outcome.complaints, [""; 0]);
     }
 }
@@ -81,6 +85,32 @@ fn the_rules_that_every_cut_needs_are_noticed_when_broken() {
     let rare = [Rule::UnrecordedRunsCount, Rule::EarlierLossesCount, Rule::LoadedCopiesAreContinued];
     for rule in Rule::OF_JOURNALS.into_iter().filter(|rule| !rare.contains(rule)) {
         killing_seed(rule, 150, |seed| !cut_power(seed).complaints.is_empty());
+    }
+}
+
+#[test]
+#[ignore = "takes long: run with --include-ignored"]
+fn failed_syncs_cost_nothing_that_was_synced() {
+    let outcomes: Vec<Outcome> = (0..30).map(fail_syncs).collect();
+    for (outcome, seed) in outcomes.iter().zip(0..) {
+        assert_eq!(outcome.complaints, [""; 0], "seed {seed}");
+    }
+    for what in [
+        "failed pages are zeros",
+        "failed pages are unreadable",
+        "failed pages stay dirty",
+        "failed pages are evicted",
+        "synced write read from the disks",
+    ] {
+        assert!(count(&outcomes, what) > 0, "no seed has had this: {what}");
+    }
+}
+
+#[test]
+fn the_rules_for_failed_syncs_are_noticed_when_broken() {
+    for rule in Rule::OF_FAILED_SYNCS {
+        let seed = killing_seed(rule, 150, |seed| !fail_syncs(seed).complaints.is_empty());
+        assert_eq!(fail_syncs(seed).complaints, [""; 0], "{rule:?}, seed {seed}");
     }
 }
 
