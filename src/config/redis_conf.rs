@@ -33,11 +33,11 @@ const IGNORED: &str = "acl-pubsub-default acllog-max-len active- activedefrag ac
     maxmemory-samples min-replicas-max-lag min-slaves-max-lag no-appendfsync-on-rewrite notify-keyspace-events oom-score-adj oom-score-adj-values \
     prefetch-batch-max-size primaryauth primaryuser proc-title-template propagation-error-behavior proto-max-bulk-len rdb- rdbchecksum \
     rdbcompression repl- replica- sanitize-dump-payload server-cpulist server_cpulist set- shutdown- slave- slowlog- socket-mark-id \
-    stop-writes-on-bgsave-error stream- syslog- tcp- timeout tls- tracking-table-max-keys zset- \
+    stream- syslog- tcp- timeout tls- tracking-table-max-keys zset- \
     gopher-enabled import-mode key-load-delay mptcp rdma- slot-migration- unixsocketgroup use-exit-on-panic vset- watchdog-period";
 
-/// The settings with an effect that may lose their value like the ignored ones. Release 0.5.0 has ignored them.
-const DISPENSABLE: [&str; 4] = ["daemonize", "logfile", "pidfile", "supervised"];
+/// The settings with an effect that may lose their value like the ignored ones. Earlier releases have ignored them.
+const DISPENSABLE: [&str; 5] = ["daemonize", "logfile", "pidfile", "stop-writes-on-bgsave-error", "supervised"];
 
 /// The settings that take a list of words. All others take one, but for `user` and `rename-command`.
 const LISTS: &str = "bind client-output-buffer-limit latency-tracking-info-percentiles oom-score-adj-values rdma-bind save \
@@ -86,6 +86,8 @@ pub struct RedisConf {
     pub never_saves: bool,
     /// Whether `appendfsync` is `always`.
     pub(crate) is_fsync_always: bool,
+    /// Whether `stop-writes-on-bgsave-error` is `no`.
+    pub(crate) ignores_failed_saves: bool,
     /// `maxmemory`; 0 for no limit.
     pub memory_bytes: u64,
     /// `maxmemory-policy`: whether it evicts keys without an expiry, too. `None` for `noeviction`.
@@ -313,6 +315,7 @@ impl RedisConf {
             "appenddirname" => self.aof_folder_name = filled()?,
             "appendfilename" => self.aof_name = filled()?,
             "appendonly" => self.is_append_only = is_yes()?,
+            "stop-writes-on-bgsave-error" => self.ignores_failed_saves = !is_yes()?,
             "appendfsync" => {
                 self.is_fsync_always = choice(&["always", "everysec", "no"], "write always, everysec or no")? == 0
             }

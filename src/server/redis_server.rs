@@ -31,7 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jumpgate_commands::renames::Renames;
-use jumpgate_gateway::{GatewayOptions, ProcessOptions};
+use jumpgate_gateway::{GatewayOptions, ProcessOptions, RedisProcess as _};
 use jumpgate_tools::note;
 use jumpgate_types::base::Slot;
 use tokio::signal::unix::SignalKind;
@@ -217,6 +217,7 @@ impl RedisServer {
         let exporter = Exporter::for_saves(config, server, gateway, &self.folder.path);
         let points = self.conf.save_points.clone().unwrap_or_default();
         let saves = Arc::new(Saves::new(Arc::clone(&self.folder), exporter, Arc::clone(&server.engine), points));
+        saves.set_stops_for_saves(!self.conf.ignores_failed_saves);
         let mut process = ProcessOptions::default();
         process.exporter = Some(Exporter::new(config, server, gateway, Some(&self.folder.path)));
         process.redis_server = Some(Arc::<Saves>::clone(&saves));

@@ -2,6 +2,7 @@
  * Only files whose paths contain "/data/" are affected.
  *
  *   full            creating and writing files fails with ENOSPC, as on a full XFS
+ *   held            a write doesn't return, so the node can't notice yet that the disk is full
  *   forbidden       creating files fails with EACCES, even for root
  *   share           new files get mode 666
  *   no-folder-sync  syncing a folder fails with EINVAL
@@ -56,7 +57,12 @@ int open64(const char *path, int flags, ...) {
 
 ssize_t write(int fd, const void *bytes, size_t count) {
     if (has("throttled") && is_data(fd)) usleep(count);
-    return has("full") && is_data(fd) ? fail(ENOSPC) : syscall(SYS_write, fd, bytes, count);
+    int is_full = has("full");
+    while (has("held") && is_data(fd)) {
+        usleep(10000);
+        is_full = has("full");
+    }
+    return is_full && is_data(fd) ? fail(ENOSPC) : syscall(SYS_write, fd, bytes, count);
 }
 
 static int play_sync(int fd, long call) {

@@ -3,10 +3,13 @@
 use std::fs;
 use std::process::Command;
 
-use jumpgate::config::Config;
-use jumpgate_testing::processes::{Cluster, Contents, Scratch, Start, add_redis_standalone, contents, until};
+use jumpgate::config::{Address, Config};
+use jumpgate_testing::processes::{
+    Cluster, Contents, PortBlock, Process, Scratch, Start, add_redis_standalone, contents, program, until,
+};
 
 use super::journal::{ask, command, start};
+use super::pauses::Lines;
 
 /// Nodes with journals, and the switches of the faults that they all have.
 pub(super) struct Disks {
@@ -55,6 +58,29 @@ impl Disks {
         (if is_on { fs::write(switch, "") } else { fs::remove_file(switch) }).expect("the folder is there");
     }
 
+    /// Fills the disk, and lets clients `write` before the node has noticed that.
+    fn fill_unnoticed(&self, write: impl FnOnce()) {
+        self.set("held", true);
+        self.set("full", true);
+        write();
+        self.set("held", false);
+    }
+
+    /// A `redis-server` with these `options` that is ready, and a client of it.
+    fn redis_server(&self, ports: &PortBlock, options: &[&str]) -> (Process, impl FnMut(&str) -> String + use<>) {
+        let (folder, port) = (self.scratch.file("data"), ports.first() + 1);
+        fs::create_dir(&folder).expect("a folder");
+        let mut command = program(&["redis-server", "--port", &port.to_string()]);
+        command.args(options).current_dir(folder).envs(self.environment());
+        let server = Process::start(command, &self.scratch, "server");
+        until("it has loaded", || server.output().contains("Ready to accept").then_some(()));
+        let mut client = Lines::connect(port);
+        (server, move |command: &str| {
+            client.send(&format!("{command}\r\n"));
+            client.line_with("")
+        })
+    }
+
     fn restart(&mut self) {
         self.cluster.kill(&[0]);
         start(&mut self.cluster, &[0]);
@@ -100,8 +126,7 @@ fn a_folder_that_can_t_be_synced_has_a_journal() {
 #[test]
 fn after_a_disk_that_took_not_even_an_empty_file_the_start_waits() {
     let mut disks = Disks::single(None, |_| {});
-    disks.set("full", true);
-    assert_eq!(ask(&disks.cluster, &["FLUSHDB"]), ["OK"]);
+    disks.fill_unnoticed(|| assert_eq!(ask(&disks.cluster, &["FLUSHDB"]), ["OK"]));
     disks.until_status("falls behind");
     disks.cluster.kill(&[0]);
     disks.set("full", false);
@@ -113,13 +138,119 @@ fn after_a_disk_that_took_not_even_an_empty_file_the_start_waits() {
 }
 
 #[test]
+fn a_journal_that_is_torn_inside_repeated_numbers_near_its_size_is_not_damaged() {
+    let mut disks = Disks::single(None, |_| {});
+    let file = disks.scratch.file("data/n1/n1.journal.1");
+    let start = fs::metadata(&file).expect("it is there").len() + 100_000;
+    // Each run of a number begins one byte later than the last, so one of them has its number at the offset that it names.
+    let numbers = (0..8).map(|nth| start + nth * 16_000);
+    let runs = numbers.clone().map(|number| [number.to_le_bytes().repeat(2000), vec![0]].concat());
+    let value: Vec<u8> = std::iter::repeat_n(0, 90_000).chain(runs.flatten()).chain([0; 10_000]).collect();
+    disks.cluster.put(0, "numbers", &value);
+    assert_eq!(ask(&disks.cluster, &["WAITAOF 1 0 0"]), ["[:1, :0]"]);
+    disks.cluster.kill(&[0]);
+    let bytes = fs::read(&file).expect("it is there");
+    let looks_like_header = |number: &u64| bytes[*number as usize..].starts_with(&number.to_le_bytes().repeat(2));
+    let at = numbers.into_iter().find(looks_like_header).expect("one run is aligned");
+    fs::write(&file, &bytes[..at as usize + 1000]).expect("it can be written");
+    disks.cluster.spawn(0);
+    let said =
+        until("it has read its journal", || Some(disks.cluster.process(0).log()).filter(|log| log.contains("is read")));
+    assert!(said.contains("its end is torn"), "{said}");
+    disks.cluster.wait_until_whole();
+    assert_eq!(ask(&disks.cluster, &["GET k"]), ["\"v\""]);
+}
+
+const MISCONF: &str = "MISCONF Errors writing to the AOF file: ";
+
+#[test]
+fn a_lone_node_with_a_full_disk_takes_no_write_at_any_port_until_it_has_room() {
+    let mut ftp_port = 0;
+    let disks = Disks::single(None, |config| {
+        ftp_port = config.nodes[0].gateway.port + 11;
+        if cfg!(feature = "ftp") {
+            config.gateway.ftp = Some(Address { host: "127.0.0.1".to_owned(), port: ftp_port });
+        }
+    });
+    let cluster = &disks.cluster;
+    let status_of =
+        |request: &str, body: &str| cluster.http(0).ask(request, body.as_bytes()).expect("it answers").status;
+    let mut queued = Lines::connect(cluster.redis_standalone_port(0));
+    queued.send("MULTI\r\nSET k queued\r\n");
+    queued.line_with("QUEUED");
+    disks.set("full", true);
+    disks.until_status("falls behind");
+
+    let script = "EVAL return(redis.call(ARGV[1],KEYS[1])) 1 k";
+    let writes = ["SET k new", "DEL k", "FLUSHALL", "BLPOP jobs 0", "FUNCTION FLUSH", "PING", &format!("{script} del")];
+    for (reply, write) in ask(cluster, &writes).iter().zip(writes) {
+        assert!(reply.starts_with(&format!("!{MISCONF}")) && reply.contains("No space left"), "{write}: {reply}");
+    }
+    queued.send("EXEC\r\n");
+    let reply = queued.line_with("");
+    assert!(reply.starts_with("-EXECABORT ") && reply.contains(MISCONF), "{reply}");
+    assert_eq!(ask(cluster, &["GET k", &format!("{script} get"), "PUBLISH news 1"]), ["\"v\"", "\"v\"", ":0"]);
+    for request in ["PUT /v1/db/0/kv/k", "DELETE /v1/db/0/kv/k", "PUT /v1/kv/main", "PUT /v1/files/file"] {
+        assert_eq!(status_of(&format!("{request}?timeout=1s"), ""), 503, "{request}");
+    }
+    assert_eq!(status_of("GET /v1/db/0/kv/k", ""), 200);
+    if cfg!(feature = "ftp") {
+        let mut ftp = Lines::connect(ftp_port);
+        ftp.send("USER any\r\nPASS any\r\nMKD folder\r\n");
+        ftp.line_with("230 ");
+        let reply = ftp.line_with(" ");
+        assert!(reply.starts_with("450 ") && reply.contains("disk"), "{reply}");
+    }
+
+    disks.set("full", false);
+    until("it takes writes again", || (ask(cluster, &["SET other 1"]) == ["OK"]).then_some(()));
+    assert_eq!(ask(cluster, &["GET k"]), ["\"v\""]);
+    assert_eq!(status_of("PUT /v1/kv/main", "1"), 201);
+}
+
+#[test]
+fn with_appendonly_a_full_disk_stops_writes_whatever_the_setting_for_saves_says() {
+    let (disks, ports) = (Disks::prepare(1, |_| {}), PortBlock::claim());
+    let (_server, mut ask) =
+        disks.redis_server(&ports, &["--appendonly", "yes", "--stop-writes-on-bgsave-error", "no"]);
+    assert_eq!(ask("SET a 1"), "+OK");
+    disks.set("full", true);
+    until("writes stop", || ask("SET a 2").starts_with(&format!("-{MISCONF}")).then_some(()));
+    assert_eq!([ask("CONFIG SET appendonly no"), ask("SET a 3")], ["+OK"; 2]);
+}
+
+#[test]
+fn with_only_saves_a_full_disk_stops_writes_unless_a_setting_says_otherwise() {
+    const REFUSAL: &str = "-MISCONF Redis is configured to save RDB snapshots";
+    let (disks, ports) = (Disks::prepare(1, |_| {}), PortBlock::claim());
+    let (_server, mut ask) = disks.redis_server(&ports, &[]);
+    disks.set("full", true);
+    until("writes stop", || ask("SET a 1").starts_with(REFUSAL).then_some(()));
+    assert_eq!([ask("CONFIG SET stop-writes-on-bgsave-error no"), ask("SET a 2")], ["+OK"; 2]);
+    assert_eq!(ask("CONFIG SET stop-writes-on-bgsave-error yes"), "+OK");
+    assert!(ask("SET a 3").starts_with(REFUSAL));
+    assert_eq!([ask("CONFIG SET save \"\""), ask("SET a 4")], ["+OK"; 2]);
+}
+
+#[test]
+fn without_a_journal_a_failed_save_stops_writes_until_one_succeeds() {
+    let (disks, ports) = (Disks::prepare(1, |_| {}), PortBlock::claim());
+    let (_server, mut ask) = disks.redis_server(&ports, &["--save", ""]);
+    disks.set("full", true);
+    assert_eq!([ask("CONFIG SET save \"3600 1\""), ask("SET a 1")], ["+OK"; 2]);
+    assert!(ask("SAVE").starts_with("-ERR "));
+    assert!(ask("SET a 2").starts_with("-MISCONF "));
+    disks.set("full", false);
+    assert_eq!([ask("SAVE"), ask("SET a 3")], ["+OK"; 2]);
+}
+
+#[test]
 #[ignore = "takes long: run with --include-ignored"]
 fn a_planned_stop_waits_for_room_or_for_a_second_signal() {
     for makes_room in [true, false] {
         let mut disks = Disks::single(None, |_| {});
-        disks.set("full", true);
         let stored = contents("late/", 100);
-        disks.cluster.put_all(&[0], &stored);
+        disks.fill_unnoticed(|| disks.cluster.put_all(&[0], &stored));
         disks.cluster.process(0).signal("TERM");
         until("it says why it stays", || disks.cluster.process(0).log().contains("doesn't end yet").then_some(()));
         if makes_room {

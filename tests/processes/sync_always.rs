@@ -209,10 +209,10 @@ fn with_a_full_disk_a_blocking_pop_does_not_say_that_its_list_is_empty() {
     assert_eq!(ask(&disks.cluster, &["RPUSH jobs a"]), [":1"]);
     disks.set("full", true);
     disks.until_status("falls behind");
-    until("writes are refused", || ask(&disks.cluster, &["SET a 1"])[0].starts_with("!UNAVAILABLE ").then_some(()));
+    until("writes are refused", || ask(&disks.cluster, &["SET a 1"])[0].starts_with("!MISCONF ").then_some(()));
     let pops: [&[&str]; 2] = [&["BLPOP jobs 0.1"], &["BLMOVE jobs taken LEFT LEFT 0.1"]];
     for reply in last_replies(&disks.cluster, &pops) {
-        assert!(reply.starts_with("!UNAVAILABLE ") && reply.contains("disk"), "{reply}");
+        assert!(reply.starts_with("!MISCONF "), "{reply}");
     }
     assert_eq!(ask(&disks.cluster, &["LLEN jobs"]), [":1"]);
 }

@@ -74,7 +74,7 @@ pub fn needs_sync(operation: &Operation, spaces: SyncedSpaces) -> bool {
         return false;
     }
     match operation {
-        Operation::Run(_, run) => run.steps.iter().any(may_change_keys),
+        Operation::Run(_, run) => run.steps.iter().flat_map(Step::calls).any(may_change_keys),
         _ => true,
     }
 }
@@ -91,7 +91,9 @@ pub fn wait_of(operation: &Operation, answer: &Result<Response, Error>) -> SyncW
             let mut answered = run.steps.iter().zip(answer.replies.iter());
             if answered.clone().next().is_some_and(|(step, reply)| has_found_nothing(step, reply)) {
                 SyncWait::None
-            } else if has_changes && answered.any(|(step, reply)| has_data(reply) && may_change_keys(step)) {
+            } else if has_changes
+                && answered.any(|(step, reply)| has_data(reply) && step.calls().iter().any(may_change_keys))
+            {
                 SyncWait::WithData
             } else {
                 SyncWait::Ordinary
@@ -102,13 +104,10 @@ pub fn wait_of(operation: &Operation, answer: &Result<Response, Error>) -> SyncW
 }
 
 /// `PUBLISH` travels as a write, but stores nothing. The steps that settle popped jobs have no command and no client.
-fn may_change_keys(step: &Step) -> bool {
+pub(crate) fn may_change_keys(call: &Call) -> bool {
     // The gateway's internal commands may have no row.
-    let writes = |call: &Call| {
-        let spec = call.words.iter().next().and_then(table::find);
-        spec.is_none_or(|spec| spec.has(CommandFlags::WRITE))
-    };
-    step.calls().iter().any(writes)
+    let spec = call.words.iter().next().and_then(table::find);
+    spec.is_none_or(|spec| spec.has(CommandFlags::WRITE))
 }
 
 /// Whether `step` is a try of a blocking command that goes on waiting, so that its client hears nothing.

@@ -9,6 +9,7 @@
 //! | [`retry`] | which errors are transient; whether and when a failed write outside of a lane is sent again |
 //! | [`blocking`] | the requests for a command that waits, and for confirming the job that it has popped |
 //! | [`durable`] | which answers wait for disks under `sync = "always"` |
+//! | [`write_stop`] | when a lone node refuses writes, because its disk has failed |
 //! | [`uploads`] | the idempotency key of an upload's last part |
 //! | [`journal_sync`] | the request to have writes on disks, and its outcome |
 //! | [`follower`] | the batches by which `jumpgate import` applies the commands of a Redis |
@@ -20,3 +21,4 @@ pub mod journal_sync;
 pub mod lane;
 pub mod retry;
 pub mod uploads;
+pub mod write_stop;

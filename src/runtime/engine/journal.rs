@@ -8,6 +8,7 @@ use std::time::Duration;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use jumpgate_core::journal::{Briefing, Copies, DiskReport, Shards};
 use jumpgate_core::node::ControlCore;
+use jumpgate_gateway::service::{Persistence, WriteStop};
 use jumpgate_types::api::JournalStatus;
 use jumpgate_types::base::{ClusterId, Instant, PartitionId, Seq, ShardId};
 
@@ -21,6 +22,7 @@ pub(crate) struct JournalLink {
     pub(crate) report: ArcSwap<DiskReport>,
     pub(crate) alarm: Arc<JournalAlarm>,
     pub(crate) wants_rewrite: AtomicBool,
+    pub(crate) write_gate: WriteGate,
     status: ArcSwap<(Instant, JournalStatus)>,
     has_passed_disk_wait: AtomicBool,
 }
@@ -28,6 +30,47 @@ pub(crate) struct JournalLink {
 impl JournalLink {
     pub(super) fn ask_for_rewrite(&self) {
         self.wants_rewrite.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Has what [`Persistence::write_stop`] decides by, so that a write needs no lock while the disk works.
+#[derive(Debug)]
+pub(crate) struct WriteGate {
+    is_closed: AtomicBool,
+    /// The settings, and the journal's disk error.
+    inputs: Mutex<(Persistence, Option<String>)>,
+}
+
+impl Default for WriteGate {
+    fn default() -> Self {
+        Self { is_closed: AtomicBool::new(false), inputs: Mutex::new((Persistence::JOURNAL, None)) }
+    }
+}
+
+impl WriteGate {
+    pub(crate) fn set_persistence(&self, persistence: Persistence) {
+        self.change(|(known, _)| *known = persistence);
+    }
+
+    pub(crate) fn set_disk_error(&self, error: Option<String>) {
+        self.change(|(_, known)| *known = error);
+    }
+
+    /// Why a lone node would take no writes.
+    #[inline]
+    pub(super) fn stop(&self) -> Option<WriteStop> {
+        if self.is_closed.load(Ordering::Relaxed) { self.change(|_| {}) } else { None }
+    }
+
+    /// Returns the decision after the change.
+    #[cold]
+    fn change(&self, change: impl FnOnce(&mut (Persistence, Option<String>))) -> Option<WriteStop> {
+        let mut inputs = self.inputs.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut inputs);
+        let (persistence, disk_error) = &*inputs;
+        let stop = persistence.write_stop(disk_error.as_deref());
+        self.is_closed.store(stop.is_some(), Ordering::Relaxed);
+        stop
     }
 }
 

@@ -9,7 +9,7 @@ use jumpgate_commands::strings::StringSink;
 use jumpgate_core::node::{Destination, Load, Path, ShardCore};
 use jumpgate_gateway::service::{
     Answer, Answerer, BoxFuture, Core, DatabaseNodes, Deliveries, Faults, FeedSubscription, Health, Leadership,
-    NodeAnswers, Place, SyncObstacle, SyncOutcome, SyncRequest, Usage, stopped,
+    NodeAnswers, Place, SyncObstacle, SyncOutcome, SyncRequest, Usage, WriteStop, stopped,
 };
 use jumpgate_types::api::{
     AdminAction, AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Database, Error, FeedCursor,
@@ -168,6 +168,12 @@ impl Core for Engine {
 
     fn sync_obstacle(&self, partition: PartitionId) -> Option<SyncObstacle> {
         self.sync_waits.obstacle(partition)
+    }
+
+    #[inline]
+    fn write_stop(&self) -> Option<WriteStop> {
+        let stop = self.journal.write_gate.stop()?;
+        if self.view.load().roster.slots.len() == 1 { Some(stop) } else { None }
     }
 
     fn rewrite_journal(&self) -> bool {
@@ -405,12 +411,21 @@ impl Core for Engine {
 
 impl Engine {
     #[inline]
-    fn submit_by(&self, path: Path, request: Request) -> Answer {
+    fn submit_by(&self, path: Path, mut request: Request) -> Answer {
+        if let Some(stop) = self.write_stop()
+            && let Some(place) = request.operation.key().and_then(|key| self.place(key))
+            && let Err(refusal) = stop.admit(place.partition, &mut request.operation)
+        {
+            return Answer::Now(Err(refusal));
+        }
         self.with_shard_for_client(self.shard_of(&request), |state, now| state.submit_one(now, path, request))
     }
 
     /// Submits requests, and locks each shard once.
     fn submit_all(&self, path: Path, requests: Vec<Request>) -> Vec<Answer> {
+        if self.write_stop().is_some() {
+            return requests.into_iter().map(|request| self.submit_by(path, request)).collect();
+        }
         if self.shards.len() == 1 {
             return self.submit_to(ShardId(0), path, requests);
         }

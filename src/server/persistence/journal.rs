@@ -9,7 +9,7 @@ use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use indicatif::HumanBytes;
-use jumpgate_core::journal::{self, Files, Journal, JournalOptions, Loaded, Survivor};
+use jumpgate_core::journal::{self, Files, Flaw, Journal, JournalOptions, Loaded, Survivor};
 use jumpgate_core::keep::{KeptError, Storage};
 use jumpgate_gateway::service::Core as _;
 use jumpgate_types::base::Slot;
@@ -142,6 +142,8 @@ impl Journaler {
             let path = if number == 0 { self.paths.folder.clone() } else { self.paths.file(number) };
             if flaw.hides_data() {
                 error!("[cluster] journal: {} is read only as far as it is sound: {flaw}", path.display());
+            } else if let Flaw::Unsynced(_) = flaw {
+                warn!("[cluster] journal: {} may not be on the disk as it was read: {flaw}", path.display());
             } else {
                 warn!("[cluster] journal: {} is read as far as it was written: {flaw}", path.display());
             }
@@ -222,6 +224,9 @@ fn drive(mut journal: Journal, mut disk: JournalFolder, mut engine: &Engine, sho
         let known = link.report.load_full();
         if *known != *journal.report() {
             link.report.store(Arc::new(journal.report().clone()));
+            if known.disk_error != journal.report().disk_error {
+                link.write_gate.set_disk_error(journal.report().disk_error.clone());
+            }
             if briefing.has_waiters && known.on_disk != journal.report().on_disk {
                 engine.handle_checkpoint();
             }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use jumpgate_commands::connection::Shutdown;
-use jumpgate_gateway::service::{BoxFuture, Core as _, SyncOutcome, SyncRequest, SyncScope};
+use jumpgate_gateway::service::{BoxFuture, Core as _, Persistence, SyncOutcome, SyncRequest, SyncScope};
 use jumpgate_gateway::{RdbExporter as _, RdbPiece, RedisProcess, SaveStatus};
 use jumpgate_types::redis::SaveTimes;
 use tokio::runtime::Handle;
@@ -70,6 +70,8 @@ struct State {
     begun_at: Instant,
     waiting: Vec<Cause>,
     points: SavePoints,
+    /// `stop-writes-on-bgsave-error`
+    stops_for_saves: bool,
     saved_at: Instant,
     /// [`Engine::changes`] when the last save began, or the load ended.
     saved_changes: u64,
@@ -84,6 +86,8 @@ impl Saves {
         engine: Arc<Engine>,
         points: SavePoints,
     ) -> Self {
+        // A load from a file has to get in even if the disk is full. It ends only when the journal has its keys.
+        engine.journal_link().write_gate.set_persistence(Persistence::NONE);
         let mut status = SaveStatus::default();
         status.saved_at_s = unix_seconds();
         Self {
@@ -97,6 +101,7 @@ impl Saves {
                 begun_at: Instant::now(),
                 waiting: Vec::new(),
                 points,
+                stops_for_saves: true,
                 saved_at: Instant::now(),
                 saved_changes: 0,
                 is_behind: false,
@@ -119,6 +124,20 @@ impl Saves {
         state.saved_changes = self.engine.changes();
         state.is_behind = is_of_journal;
         self.loading.cancel();
+        drop(state);
+        self.update_write_gate();
+    }
+
+    /// Tells the node what decides whether it takes writes.
+    fn update_write_gate(&self) {
+        let state = self.state();
+        if self.loading.is_cancelled() {
+            self.engine.journal_link().write_gate.set_persistence(Persistence {
+                is_append_only: self.folder.is_append_only(),
+                stops_for_saves: state.stops_for_saves && !state.points.is_empty(),
+                lacks_save: state.status.has_failed && self.folder.journal.is_none(),
+            });
+        }
     }
 
     /// Lets the folder note each file that a job brings while the server runs.
@@ -211,6 +230,7 @@ impl Saves {
             let written = self.write(cause, &self.running).await;
             let written = written.map_err(|error| format!("{} is not saved: {error}", self.folder.rdb.path.display()));
             self.state().on_ended(written.is_ok());
+            self.update_write_gate();
             if let Err(why) = &written
                 && !self.running.is_cancelled()
             {
@@ -337,8 +357,10 @@ impl RedisProcess for Saves {
     }
 
     fn settings(&self) -> Vec<(&'static str, String)> {
+        let state = self.state();
         vec![
-            ("save", self.state().points.to_string()),
+            ("save", state.points.to_string()),
+            ("stop-writes-on-bgsave-error", if state.stops_for_saves { "yes" } else { "no" }.to_owned()),
             ("dir", self.folder.path.display().to_string()),
             ("dbfilename", self.folder.rdb.name()),
             ("appenddirname", self.folder.aof.name()),
@@ -360,13 +382,20 @@ impl RedisProcess for Saves {
             let folder = Arc::clone(&self.folder);
             let set = spawn_blocking(move || folder.set_append_only(is_append_only)).await;
             set.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string())?;
+            self.update_write_gate();
             self.rewrite_in_background();
             Ok(())
         })
     }
 
+    fn set_stops_for_saves(&self, stops: bool) {
+        self.state().stops_for_saves = stops;
+        self.update_write_gate();
+    }
+
     fn set_save_points(&self, text: &str) -> Result<(), String> {
         self.state().points = SavePoints::parse(text)?;
+        self.update_write_gate();
         Ok(())
     }
 }

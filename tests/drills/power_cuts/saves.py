@@ -48,7 +48,7 @@ def a_save_counts_although_the_journal_has_failed(folder: Folder) -> None:
         "LD_PRELOAD": f"{build_library(folder.links)} {faults}",
         "FAULTS": str(folder.links),
     }
-    server = folder.start("--dir", files.folder, **variables)
+    server = folder.start("--dir", files.folder, "--stop-writes-on-bgsave-error", "no", **variables)
     client = folder.connect()
     client.pipeline([["INCR", "n"], ["WAITAOF", 1, 0, 0]])
     (folder.links / "full").touch()

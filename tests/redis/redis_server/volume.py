@@ -224,7 +224,7 @@ def a_signal_waits_for_room_if_the_journal_lacks_writes(folder: Folder) -> None:
         # On new disks the server has no old files to delete.
         if not mount(folder, journal, 64 * MIB) or not mount(folder, folder.data, 64 * MIB):
             return
-        server = folder.start(JUMPGATE_CLUSTER_JOURNAL=str(journal))
+        server = folder.start("--stop-writes-on-bgsave-error", "no", JUMPGATE_CLUSTER_JOURNAL=str(journal))
         fillers = [fill(disk) for disk in disks]
         store(folder, code, ["SET", "long", os.urandom(MIB)])
         server.terminate()
@@ -236,6 +236,74 @@ def a_signal_waits_for_room_if_the_journal_lacks_writes(folder: Folder) -> None:
         server = folder.start(JUMPGATE_CLUSTER_JOURNAL=str(journal))
         expect(folder.cli("get", "a"), (0, str(code)))
         folder.stop(server)
+
+
+def writes_stop_on_a_full_volume_as_in_redis(folder: Folder) -> None:
+    if not mount(folder, folder.data, 64 * MIB):
+        return
+    script = ["EVAL", "return redis.call(ARGV[1], KEYS[1])", 1, "a"]
+    commands = [["SET", "a", 2], ["GET", "a"], ["PING"], ["PUBLISH", "news", 1], [*script, "get"], [*script, "del"]]
+    commands += [["SCRIPT", "LOAD", "return 1"], ["MULTI"], ["DEL", "a"], ["EXEC"], ["MULTI"], ["GET", "a"], ["EXEC"]]
+    answers = []
+    for real in (True, False):
+        server = folder.start(*APPEND_ONLY, "--stop-writes-on-bgsave-error", "no", real=real)
+        client = folder.connect()
+        store(folder, 1)
+        filler = fill(folder.data)
+        until("the refusal", lambda client=client: client.ask("SET", "long", os.urandom(10_000)).error)
+        replies = [client.ask(*command) for command in commands]
+        answers.append([reply.error.split(":")[0] if reply.error else reply for reply in replies])
+        filler.unlink()
+        until("the next write", lambda client=client: not client.ask("SET", "a", 3).error)
+        kill(server)
+        subprocess.run(["find", folder.data, "-mindepth", "1", "-delete"], check=True)
+    for command, real, ours in zip(commands, *answers, strict=True):
+        check(f"the reply to {command}", ours, real)
+
+
+def mount_thin(folder: Folder) -> pathlib.Path | None:
+    """Puts `folder.data` on an ext4 that is larger than its pool, and returns the pool. If that is full, syncs fail."""
+    pool = folder.links / "pool"
+    pool.mkdir()
+    if not mount(folder, pool, 64 * MIB):
+        return None
+    # The first 16 MiB have the file system's own records, which must not fail.
+    script = """truncate --size 200M "$0" &&
+        mkfs.ext4 -q -b 4096 -J size=4 -E lazy_itable_init=0,lazy_journal_init=0 "$0" &&
+        fallocate --length 16M "$0" && mount -o loop "$0" "$1"
+    """
+    if subprocess.run(["sh", "-c", script, pool / "image", folder.data], check=False).returncode:
+        print("left out: this machine can't mount an ext4 in a file")
+        return None
+    folder.stack.callback(subprocess.run, ["umount", "--lazy", folder.data], check=True)
+    return pool
+
+
+def a_failed_sync_costs_nothing_that_was_synced(folder: Folder) -> None:
+    pool = mount_thin(folder)
+    if not pool:
+        return
+    # `single` goes straight to its journal. `redis-server` first compares that with its saves, which empties the cache.
+    http_port = str(int(folder.port) + 1)
+    single = (folder.program, "single", "--redis-port", folder.port, "--http-port", http_port)
+    server = folder.spawn(*single, JUMPGATE_CLUSTER_JOURNAL="journal")
+    until("the start", lambda: folder.cli("set", "first", "1") == (0, "OK"))
+    client = folder.connect()
+    keys = [f"synced/{nth}" for nth in range(1000)]
+    client.pipeline([*(["SET", key, 1] for key in keys), ["WAITAOF", 1, 0, 0]])
+    filler = fill(pool)
+    # The checkpoints of an idle server still find room, so it is the long value whose sync fails.
+    os.truncate(filler, filler.stat().st_size - MIB // 4)
+    expect(client.ask("SET", "long", os.urandom(4 * MIB)).value, b"OK")
+    until("the failed sync", lambda: b"aof_last_write_status:err" in client.ask("INFO").value)
+    kill(server)
+    filler.unlink()
+    folder.spawn(*single, JUMPGATE_CLUSTER_JOURNAL="journal")
+    until("the advice", lambda: "jumpgate recover" in folder.said())
+    recover = [folder.program, "recover", "--yes", "--url", f"http://127.0.0.1:{http_port}"]
+    subprocess.run(recover, check=True, stdout=subprocess.DEVNULL, timeout=PATIENCE)
+    until("the database", lambda: not folder.cli("dbsize")[1].startswith(("LOADING", "UNAVAILABLE")))
+    expect(folder.cli("exists", *keys), (0, "1000"))
 
 
 def export(folder: Folder, file: pathlib.Path) -> None:
@@ -460,6 +528,8 @@ if __name__ == "__main__":
         a_cache_with_another_file_does_not_take_the_journal_for_good,
         without_persistence_a_full_volume_serves_what_its_journal_had,
         a_signal_waits_for_room_if_the_journal_lacks_writes,
+        writes_stop_on_a_full_volume_as_in_redis,
+        a_failed_sync_costs_nothing_that_was_synced,
         a_job_may_refresh_the_dump_but_a_backup_that_is_put_back_is_noticed,
         an_export_that_is_put_back_is_refused_or_kept,
         a_job_may_rename_its_export_after_a_restart,

@@ -45,8 +45,8 @@ impl JournalEvent {
     pub fn describe(&self) -> String {
         match self {
             Self::Trouble(why) => format!(
-                "this node's journal falls behind: {why}. Only clients that wait for disks are held up, but the death \
-                 of all nodes would lose what no other journal has"
+                "this node's journal falls behind: {why}. The death of all nodes would lose what no other journal has. \
+                 Clients that wait for disks are held up, and a lone node may refuse writes"
             ),
             Self::CaughtUp => "this node's journal has caught up".to_owned(),
             Self::Restored { complete_until_ms: Some(unix_ms), age } => format!(

@@ -25,6 +25,7 @@ use jumpgate_commands::strings::StringSink;
 pub use jumpgate_requests::blocking::Faults;
 pub use jumpgate_requests::journal_sync::{SyncObstacle, SyncOutcome, SyncRequest, SyncScope};
 pub use jumpgate_requests::lane::Place;
+pub use jumpgate_requests::write_stop::{Persistence, WriteStop};
 use jumpgate_types::api::{
     AdminReport, AdminRequest, CensusScope, ClusterCensus, ClusterStatus, Database, Error, FeedCursor, FeedPart,
     HashSlotMap, JournalStatus, KeptStatus, Key, LastCopies, LayoutStatus, Location, NodeAnswer, NodeQuestion,
@@ -140,6 +141,11 @@ pub trait Core: Send + Sync + 'static {
     /// Why a write to `partition` couldn't be confirmed now, as far as this node knows. Cheap.
     fn sync_obstacle(&self, _partition: PartitionId) -> Option<SyncObstacle> {
         Some(SyncObstacle::NoJournal)
+    }
+
+    /// Why this node refuses all writes, if it does. Cheap.
+    fn write_stop(&self) -> Option<WriteStop> {
+        None
     }
 
     /// Lets this node's journal write all its copies anew. Returns false if it has none.

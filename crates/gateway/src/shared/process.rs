@@ -109,6 +109,9 @@ pub trait RedisProcess: Send + Sync {
     /// `CONFIG SET appendonly`
     fn set_append_only(self: Arc<Self>, is_append_only: bool) -> BoxFuture<'static, Result<(), String>>;
 
+    /// `CONFIG SET stop-writes-on-bgsave-error`
+    fn set_stops_for_saves(&self, stops: bool);
+
     /// `CONFIG SET save`
     ///
     /// # Errors

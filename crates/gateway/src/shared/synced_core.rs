@@ -32,7 +32,7 @@ use super::submit::{Arrival, GRACE, millis, no_quorum, wait_longer};
 use crate::pool::Charge;
 use crate::service::{
     Answer, Answerer, BoxFuture, Completion, Core, DatabaseNodes, Deliveries, Faults, FeedSubscription, Health,
-    Leadership, NodeAnswers, Place, SyncObstacle, SyncOutcome, SyncRequest, SyncScope, Usage,
+    Leadership, NodeAnswers, Place, SyncObstacle, SyncOutcome, SyncRequest, SyncScope, Usage, WriteStop,
 };
 
 /// How often a write that is past its deadline looks whether its sync can still end.
@@ -414,6 +414,10 @@ impl Core for SyncedCore {
 
     fn sync_obstacle(&self, partition: PartitionId) -> Option<SyncObstacle> {
         self.inner.sync_obstacle(partition)
+    }
+
+    fn write_stop(&self) -> Option<WriteStop> {
+        self.inner.write_stop()
     }
 
     fn rewrite_journal(&self) -> bool {

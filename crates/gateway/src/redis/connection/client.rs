@@ -179,6 +179,7 @@ impl Client {
         let listed = Arc::new(Listed::new(executor.client, peer, local, waker));
         let session = Session::new(
             Arc::clone(&options.guard),
+            Arc::clone(&shared.core),
             listed,
             (port, role),
             COMMAND_BYTES_MAX,

@@ -32,6 +32,7 @@ use crate::redis::execution::{REDIS_VERSION, disabled, not_in_transaction};
 use crate::redis::inspection::{Activity, Description, Listed};
 use crate::redis::pubsub::names_key_events;
 use crate::redis::{self, Port};
+use crate::service::{Core, WriteStop};
 use crate::{Guard, LiveSettings, Refused};
 
 /// The longest client name, in bytes.
@@ -40,6 +41,7 @@ const NAME_BYTES_MAX: usize = 256;
 /// The state of a client.
 pub(super) struct Session {
     guard: Arc<Guard>,
+    core: Arc<dyn Core>,
     /// The client's entry in the node's list of clients, which also has the client's names.
     pub(super) listed: Arc<Listed>,
     /// The name of the client's last command.
@@ -90,6 +92,8 @@ struct MultiState {
     bytes: usize,
     /// Whether a command was refused.
     is_broken: bool,
+    /// Why `EXEC` itself was refused.
+    stop: Option<Box<WriteStop>>,
     /// Whether the transaction has a `SELECT 0`.
     selects: bool,
 }
@@ -118,6 +122,7 @@ impl Admission {
 impl Session {
     pub(super) fn new(
         guard: Arc<Guard>,
+        core: Arc<dyn Core>,
         listed: Arc<Listed>,
         (port, role): (Port, redis::Role),
         multi_bytes_max: usize,
@@ -128,6 +133,7 @@ impl Session {
         *listed.description() = Description { grant: grant.clone(), ..Description::default() };
         Self {
             guard,
+            core,
             listed,
             last_command: "NULL",
             port,
@@ -248,7 +254,8 @@ impl Session {
     fn check(&mut self, spec: &Spec, command: &Command) -> Result<(), Failure> {
         self.authorize(command)?;
         self.check_database(spec)?;
-        self.check_role(command)
+        self.check_role(command)?;
+        self.check_disk(command)
     }
 
     #[cold]
@@ -271,7 +278,18 @@ impl Session {
         match command {
             Command::Session(Multi) => refusal("MULTI calls can not be nested"),
             Command::Session(Watch(_)) => refusal("WATCH inside MULTI is not allowed"),
-            Command::Session(Exec | Discard | Quit | Reset) => Admission::Execute(spec, command),
+            Command::Session(Exec) => {
+                // The disk may have failed since the commands were queued.
+                if let Some(stop) = self.core.write_stop()
+                    && let Some(transaction) = &mut self.multi
+                    && transaction.commands.iter().any(surely_writes)
+                {
+                    transaction.is_broken = true;
+                    transaction.stop = Some(Box::new(stop));
+                }
+                Admission::Execute(spec, command)
+            }
+            Command::Session(Discard | Quit | Reset) => Admission::Execute(spec, command),
             _ => {
                 let parts = if matches!(&command, Command::Data(it) if it.keys.len() == 1) { 1 } else { words };
                 match self.queue(spec, command, length) {
@@ -357,11 +375,28 @@ impl Session {
         if self.role == redis::Role::Replica && writes() { Err(read_only()) } else { Ok(()) }
     }
 
-    /// The `READONLY` error that replaces `failure` at the replica port. A primary doesn't know the client's port, only that the
-    /// client may not write.
-    pub(super) fn as_read_only(&self, failure: &Failure) -> Option<Failure> {
-        let is_replica = self.role == redis::Role::Replica;
-        (is_replica && ReplyCause::of(failure) == Some(ReplyCause::NeedsWriteRole)).then(read_only)
+    /// Refuses writes while the disk of a lone node has failed. Redis also refuses `PING` then, so that monitors notice.
+    fn check_disk(&self, command: &Command) -> Result<(), Failure> {
+        if (surely_writes(command) || matches!(command, Command::Local(LocalCommand::Ping(_))))
+            && let Some(stop) = self.core.write_stop()
+        {
+            return Err(stop.failure());
+        }
+        Ok(())
+    }
+
+    /// The error that replaces `failure` at the replica port, or while the disk has failed. A primary knows of neither,
+    /// only that a script may not write.
+    pub(super) fn explain_denied_write(&self, failure: &Failure) -> Option<Failure> {
+        if ReplyCause::of(failure) != Some(ReplyCause::NeedsWriteRole) {
+            None
+        } else if self.role == redis::Role::Replica {
+            Some(read_only())
+        } else if self.access().may_write {
+            self.core.write_stop().map(|stop| stop.failure())
+        } else {
+            None
+        }
     }
 
     /// Checks that the client's token is still valid and allows the command.
@@ -454,6 +489,7 @@ impl Session {
             SessionCommand::Reset => {
                 *self = Self::new(
                     Arc::clone(&self.guard),
+                    Arc::clone(&self.core),
                     Arc::clone(&self.listed),
                     (self.port, self.role),
                     self.multi_bytes_max,
@@ -512,7 +548,11 @@ impl Session {
         let transaction = self.multi.take().ok_or_else(|| Failure::generic("EXEC without MULTI"))?;
         if transaction.is_broken {
             self.watched.clear();
-            return Err(Failure::new(ErrorCode::ExecAbort, "Transaction discarded because of previous errors."));
+            let detail = match transaction.stop {
+                Some(stop) => format!("Transaction discarded because of: {}", stop.failure()),
+                None => "Transaction discarded because of previous errors.".to_owned(),
+            };
+            return Err(Failure::new(ErrorCode::ExecAbort, detail));
         }
         Ok((transaction.specs, transaction.commands))
     }
@@ -630,6 +670,18 @@ fn goes_with(command: &DataCommand, watched: &[Watch], has_hash_slots: bool) -> 
         return Err(Failure::new(ErrorCode::CrossSlot, "after WATCH, a transaction can't have commands on all keys"));
     }
     check_slots(has_hash_slots, command.keys.iter().chain([&watched.key]))
+}
+
+/// Whether Redis counts `command` as a write to its files before it runs. Scripts and messages are none.
+#[inline]
+fn surely_writes(command: &Command) -> bool {
+    match command {
+        Command::Data(command) => !command.is_read() && !command.is_script() && !command.spec.publishes(),
+        Command::Local(LocalCommand::Function(args)) => args.first().is_some_and(|subcommand| {
+            [&b"load"[..], b"delete", b"flush", b"restore"].iter().any(|name| subcommand.eq_ignore_ascii_case(name))
+        }),
+        _ => false,
+    }
 }
 
 /// Whether `command` is `SCRIPT FLUSH`.

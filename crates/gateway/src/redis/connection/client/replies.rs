@@ -95,8 +95,8 @@ impl Client {
 
     pub(super) fn write_item(&mut self, reply: &Reply) {
         if let Reply::Error(failure) = reply {
-            if let Some(read_only) = self.session.as_read_only(failure) {
-                return self.write_item(&read_only.into());
+            if let Some(refusal) = self.session.explain_denied_write(failure) {
+                return self.write_item(&refusal.into());
             }
             self.shared.options.traffic.redis.on_error(failure);
             self.executor.note_error(failure.code);
