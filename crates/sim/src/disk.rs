@@ -221,6 +221,12 @@ impl Disk {
         Self { files, promise: [promise.clone(), promise.clone(), Vec::new()], ..Self::default() }
     }
 
+    /// All that was written, as if no sync had failed.
+    pub(super) fn written_part(&self) -> Self {
+        let written = |file: &File| File { bytes: file.bytes.clone(), is_aside: file.is_aside, ..File::default() };
+        Self { files: self.files.iter().map(|(number, file)| (*number, written(file))).collect(), ..Self::default() }
+    }
+
     /// Changes one byte of the largest file.
     pub(super) fn damage(&mut self, rng: &mut Rng) {
         let largest = self.files.values_mut().filter(|file| !file.is_aside).max_by_key(|file| file.bytes.len());

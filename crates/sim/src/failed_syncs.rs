@@ -1,14 +1,15 @@
 //! A cluster with journals whose syncs fail, as on a thin volume without room. Its nodes are killed, and start without a
 //! reboot, so the cache still has what the disks lack. The power fails soon after that start.
 //!
-//! The checks are those of `power_cuts`: all that was synced is there, and the cluster serves or says what it waits for.
-//! In half of the seeds each write waits for the disks, and `synced_writers` looks for it in the synced bytes.
+//! Each start must load all that was synced, and count no more as being on its disk than a power cut would leave. The
+//! checks of `power_cuts` apply too. In half of the seeds each write waits for the disks, under those of `synced_writers`.
 
 use std::time::Duration;
 
-use jumpgate_types::base::{Instant, Rng, Slot};
+use jumpgate_core::journal::{Files, Holdings, LoadedCopy};
+use jumpgate_types::base::{Instant, PartitionId, Rng, Slot};
 
-use super::disk::{FailingSyncs, SyncFailure};
+use super::disk::{Disk, FailingSyncs, SyncFailure};
 use super::power_cuts::{Operator, PowerCuts};
 use super::scenario::{Outcome, outcome_of};
 use super::world::{World, WorldOptions};
@@ -56,6 +57,47 @@ impl FailedSyncs {
             0
         })
     }
+}
+
+impl World {
+    /// The synced copies that the next start of `slot` must load. `None` if no sync of its disk has ever failed.
+    pub(super) fn copies_owed_by(&self, slot: Slot) -> Option<Vec<(PartitionId, LoadedCopy)>> {
+        let disk = &self.nodes[slot.index()].journal.disk;
+        disk.failing_syncs.as_ref()?;
+        let synced = self.holdings_of(disk.synced_part());
+        // The part that wasn't synced may say that a partition has moved away.
+        let written = self.holdings_of(disk.written_part());
+        let partitions = (0..self.options.partitions).map(PartitionId);
+        let held = partitions.filter(|partition| copy_in(written.as_ref(), *partition).is_some());
+        Some(held.filter_map(|partition| Some((partition, copy_in(synced.as_ref(), partition)?))).collect())
+    }
+
+    /// Checks the `files` that the process of `slot` has just loaded.
+    pub(super) fn check_start(&mut self, slot: Slot, owed: &[(PartitionId, LoadedCopy)], files: &Files) {
+        self.count("start checked against the disk");
+        let loaded = files.report.holdings.as_ref();
+        for (partition, synced) in owed {
+            if copy_in(loaded, *partition).is_none_or(|copy| copy.cluster == synced.cluster && copy.last < synced.last)
+            {
+                return self.complain(format!("journal: {slot} hasn't loaded all that it had synced of {partition}"));
+            }
+        }
+        let left = self.holdings_of(self.nodes[slot.index()].journal.disk.synced_part());
+        for partition in files.journaled.iter() {
+            let both = copy_in(left.as_ref(), partition).zip(copy_in(loaded, partition));
+            if both.is_none_or(|(left, loaded)| left.cluster != loaded.cluster || left.last < loaded.last) {
+                return self.complain(format!("journal: {slot} builds on more of {partition} than its disk has"));
+            }
+        }
+    }
+
+    fn holdings_of(&self, disk: Disk) -> Option<Holdings> {
+        self.read_disk(disk)?.holdings
+    }
+}
+
+fn copy_in(holdings: Option<&Holdings>, partition: PartitionId) -> Option<LoadedCopy> {
+    *holdings?.copies.get(partition.index())?
 }
 
 impl Operator<'_> {

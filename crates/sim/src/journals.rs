@@ -110,6 +110,7 @@ impl World {
 
     /// Gives the process of `slot` what its kept file and its journal hold, and begins its next journal.
     pub(super) fn load_with_journal(&mut self, slot: Slot) {
+        let owed = self.copies_owed_by(slot);
         let (unix_ms, process) = (self.time_of_day_ms(slot), &mut self.nodes[slot.index()]);
         let now = process.clock.show(self.now);
         let Some(node) = &mut process.node else { return };
@@ -147,6 +148,7 @@ impl World {
         {
             self.histories.disks.note_survivor(offered);
         }
+        let checked = owed.map(|owed| (owed, loaded.files.clone()));
         node.handle_files(now, loaded.files);
         (host.journal, host.due_at) = (Some(loaded.journal), None);
         if host.has_trouble() {
@@ -155,6 +157,9 @@ impl World {
         self.note(|| format!("{slot} loads its journal: {found}"));
         if is_damaged && !self.histories.has_damaged_files {
             self.complain(format!("journal: {slot} finds its files damaged, but they were left alone: {found}"));
+        }
+        if let Some((owed, files)) = checked {
+            self.check_start(slot, &owed, &files);
         }
         self.wake_journal(slot, self.now);
     }
@@ -269,8 +274,12 @@ impl World {
 
     /// What the disk of `slot` has for certain; `None` while no node runs.
     pub(super) fn read_synced(&self, slot: Slot) -> Option<Synced> {
+        self.read_disk(self.nodes[slot.index()].journal.disk.synced_part())
+    }
+
+    /// What a start would load from `disk`; `None` while no node runs.
+    pub(super) fn read_disk(&self, mut disk: Disk) -> Option<Synced> {
         let options = options_of(self.node(*self.running().first()?)?, Instant::ZERO);
-        let mut disk = self.nodes[slot.index()].journal.disk.synced_part();
         let mut copies = Copies::default();
         let loaded = journal::load(&mut copies, &mut disk, options, Instant::ZERO, self.unix_ms());
         let is_damaged = loaded.flaws.iter().any(|(_, flaw)| flaw.hides_data());

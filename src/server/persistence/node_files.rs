@@ -344,7 +344,11 @@ impl NodeFiles {
         fs::rename(with_suffix(location, &from.suffix()), with_suffix(location, &to.suffix()))?;
         // The rename must survive a power cut, but the caller can't wait for the disk.
         let folder = folder_of(location).to_owned();
-        std::thread::spawn(move || private_files::sync_folder(&folder));
+        std::thread::spawn(move || {
+            if let Err(error) = private_files::sync_folder(&folder) {
+                error!("{} can't be synced, so a power cut may undo a rename there: {error}", folder.display());
+            }
+        });
         Ok(())
     }
 

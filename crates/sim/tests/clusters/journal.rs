@@ -100,6 +100,7 @@ fn failed_syncs_cost_nothing_that_was_synced() {
         "failed pages are unreadable",
         "failed pages stay dirty",
         "failed pages are evicted",
+        "start checked against the disk",
         "synced write read from the disks",
     ] {
         assert!(count(&outcomes, what) > 0, "no seed has had this: {what}");

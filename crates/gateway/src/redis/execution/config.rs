@@ -1,6 +1,7 @@
 //! `CONFIG`: the node's settings under Redis' names. `CONFIG SET` changes `maxmemory` and `maxmemory-policy` on all
 //! nodes. It changes `notify-keyspace-events` and those of `SLOWLOG`, with `[redis] one_server` on all nodes, too. It also
-//! changes `save`, `appendonly` and `appendfsync` of `redis-server`. For every other setting it names the step that works.
+//! changes `save`, `appendonly`, `appendfsync` and `stop-writes-on-bgsave-error` of `redis-server`.
+//! For every other setting it names the step that works.
 
 use std::collections::HashSet;
 use std::mem::discriminant;
@@ -35,6 +36,7 @@ const NAME_CHARACTERS_MAX: usize = 64;
 /// The setting of keyspace notifications.
 const EVENTS: &str = "notify-keyspace-events";
 
+const STOPS_FOR_SAVES: &str = "stop-writes-on-bgsave-error";
 const MEMORY: &str = "maxmemory";
 const POLICY: &str = "maxmemory-policy";
 
@@ -172,6 +174,7 @@ async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<R
     let mut save_points = None;
     let mut append_only = None;
     let mut fsync_always = None;
+    let mut stops_for_saves = None;
     let may_persist = shared.process.redis_server.is_some() && is_admin(executor);
     // With `sync = "always"`, writes wait whatever `appendfsync` says.
     let may_change_fsync =
@@ -191,6 +194,11 @@ async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<R
             && ["yes", "no"].iter().any(|word| pair[1].eq_ignore_ascii_case(word))
         {
             append_only = Some(pair[1].eq_ignore_ascii_case("yes"));
+        } else if may_persist
+            && pair[0].eq_ignore_ascii_case(STOPS_FOR_SAVES)
+            && ["yes", "no"].iter().any(|word| pair[1].eq_ignore_ascii_case(word))
+        {
+            stops_for_saves = Some(pair[1].eq_ignore_ascii_case("yes"));
         } else if may_persist
             && may_change_fsync
             && pair[0].eq_ignore_ascii_case("appendfsync")
@@ -219,6 +227,9 @@ async fn set(shared: &Shared, executor: &Executor, pairs: &[String]) -> Result<R
     }
     if let Some(server) = &shared.process.redis_server {
         set_persistence(server, save_points, append_only).await?;
+        if let Some(stops) = stops_for_saves {
+            server.set_stops_for_saves(stops);
+        }
     }
     if let Some((setting, is_always)) = shared.process.is_fsync_always.as_ref().zip(fsync_always) {
         setting.store(is_always, Ordering::Relaxed);
@@ -436,12 +447,11 @@ fn settings(shared: &Shared, executor: &Executor) -> Vec<Setting> {
         ),
         text(EVENTS, &executor.hub().flags(), None),
         bytes("proto-max-bulk-len", shared.string_bytes_max() as u64, "[limits] value"),
-        text("stop-writes-on-bgsave-error", &"no", None),
         text("timeout", &0, None),
     ];
     match &shared.process.redis_server {
         Some(server) => settings.extend(server.settings().iter().map(|(name, value)| text(name, value, None))),
-        None => settings.push(text("save", &"", None)),
+        None => settings.extend([text("save", &"", None), text(STOPS_FOR_SAVES, &"no", None)]),
     }
     settings.extend(FIXED.map(|(name, value)| text(name, &value, None)));
     let script_ms = options.script_time.as_millis();
