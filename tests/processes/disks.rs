@@ -196,6 +196,7 @@ fn a_lone_node_with_a_full_disk_takes_no_write_at_any_port_until_it_has_room() {
     assert_eq!(status_of("GET /v1/db/0/kv/k", ""), 200);
     if cfg!(feature = "ftp") {
         let mut ftp = Lines::connect(ftp_port);
+        ftp.line_with("220 ");
         ftp.send("USER any\r\nPASS any\r\nMKD folder\r\n");
         ftp.line_with("230 ");
         let reply = ftp.line_with(" ");
