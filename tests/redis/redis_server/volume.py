@@ -248,7 +248,7 @@ def writes_stop_on_a_full_volume_as_in_redis(folder: Folder) -> None:
     for real in (True, False):
         server = folder.start(*APPEND_ONLY, "--stop-writes-on-bgsave-error", "no", real=real)
         client = folder.connect()
-        store(folder, 1)
+        expect(client.ask("SET", "a", 1).value, b"OK")
         filler = fill(folder.data)
         until("the refusal", lambda client=client: client.ask("SET", "long", os.urandom(10_000)).error)
         replies = [client.ask(*command) for command in commands]
