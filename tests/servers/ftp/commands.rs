@@ -267,12 +267,13 @@ fn an_upload_of_a_client_that_dies_changes_nothing() {
 fn an_upload_whose_session_ends_just_after_its_data_changes_nothing() {
     let cluster = Cluster::start(1, |_| {});
     let mut other = cluster.ftp(0);
-    let old_files = ["replaced", "appended", "resumed", "kept alive"];
+    let old_files = ["replaced", "appended", "resumed", "kept alive", "interrupted"];
     for name in old_files {
         assert_eq!(other.give(&format!("STOR {name}"), b"whole"), 226);
     }
     let (mut sessions, mut connections) = (Vec::new(), Vec::new());
-    for command in ["STOR replaced", "APPE appended", "STOR resumed", "STOR kept alive", "STOR new"] {
+    for command in ["STOR replaced", "APPE appended", "STOR resumed", "STOR kept alive", "STOR new", "STOR interrupted"]
+    {
         let mut ftp = cluster.ftp(0);
         let mut data = ftp.passive();
         if command == "STOR resumed" {
@@ -290,11 +291,13 @@ fn an_upload_whose_session_ends_just_after_its_data_changes_nothing() {
     std::thread::sleep(Duration::from_secs(5));
     drop(connections);
     std::thread::sleep(Duration::from_millis(30));
-    for ftp in &sessions {
+    let (interrupted, killed) = sessions.split_last_mut().expect("there are sessions");
+    interrupted.send(b"QUIT\r\n");
+    for ftp in killed {
         ftp.control.get_ref().shutdown(Shutdown::Write).expect("it is open");
     }
     let codes: Vec<u16> = sessions.iter_mut().map(|ftp| ftp.reply().expect("a reply").0).collect();
-    assert_eq!(codes, [426; 5]);
+    assert_eq!(codes, [426; 6]);
     for name in old_files {
         assert_eq!(other.take(&format!("RETR {name}")), (226, b"whole".to_vec()), "{name}");
     }

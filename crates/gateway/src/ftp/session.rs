@@ -701,8 +701,9 @@ impl Session {
             Ok(())
         };
         let done = self.run_transfer(received).await?;
-        // A transfer doesn't read on to the connection's end if too many commands wait.
-        if self.has_client_closed() && !self.has_quit() {
+        // A transfer doesn't read on to the connection's end if too many commands wait. An interrupted client, such as
+        // Python's, closes the data connection and says QUIT.
+        if self.has_client_closed() || self.has_quit() {
             return Err(Reply::new(426, "the session has ended with the data, so that may be only a part"));
         }
         self.grant()?;
@@ -718,7 +719,7 @@ impl Session {
         ready.is_some_and(|ready| ready.map_or(true, Ready::is_read_closed))
     }
 
-    /// Whether the last command during a transfer was QUIT. The client then waits only for the end of the transfer.
+    /// Whether the last command during a transfer was QUIT.
     fn has_quit(&self) -> bool {
         self.state.waiting.back().is_some_and(|last| parse(last).is_ok_and(|(verb, _)| verb == "QUIT"))
     }
@@ -760,6 +761,7 @@ impl Session {
                         return Err(Reply::new(426, "the transfer was aborted"));
                     }
                     Ok(line) => self.state.waiting.push_back(line),
+                    // After QUIT the client waits only for the end of the transfer.
                     Err(_) if self.has_quit() => {
                         return transfer.await.map(|()| Reply::new(226, "Done"));
                     }
