@@ -48,8 +48,15 @@ struct Line {
 
 #[derive(Encode, Decode)]
 enum LineContents {
-    String(Vec<u8>, Option<ContentType>),
-    Members { kind: CollectionKind, offset: u64, more: bool, members: Vec<Member>, deadlines: Vec<Option<u64>> },
+    /// Its value comes beside the line.
+    String(Option<ContentType>),
+    Members {
+        kind: CollectionKind,
+        offset: u64,
+        more: bool,
+        members: Vec<Member>,
+        deadlines: Vec<Option<u64>>,
+    },
 }
 
 impl Source {
@@ -92,15 +99,15 @@ impl Exporter {
         let mut sorted = self.sort(export, spool).await?;
         self.show_progress();
         let mut next = sorted.next_record().map_err(unreadable)?;
-        while let Some((key, line)) = next.take_if(|(key, _)| key.is_text()) {
-            self.write_sorted(key, line)?;
+        while let Some((key, line, value)) = next.take_if(|(key, ..)| key.is_text()) {
+            self.write_sorted(key, line, value)?;
             next = sorted.next_record().map_err(unreadable)?;
         }
         if self.follows_files {
             self.write_listing(Scope::Text, RESERVED).await?;
         }
-        while let Some((key, line)) = next {
-            self.write_sorted(key, line)?;
+        while let Some((key, line, value)) = next {
+            self.write_sorted(key, line, value)?;
             next = sorted.next_record().map_err(unreadable)?;
         }
         Ok(())
@@ -121,9 +128,14 @@ impl Exporter {
         sorter.finish().map_err(cannot)
     }
 
-    fn write_sorted(&mut self, key: Key, Line { contents, ttl_ms, read_at_ms }: Line) -> Result<(), Failure> {
+    fn write_sorted(
+        &mut self,
+        key: Key,
+        Line { contents, ttl_ms, read_at_ms }: Line,
+        value: Vec<u8>,
+    ) -> Result<(), Failure> {
         match contents {
-            LineContents::String(value, content_type) => {
+            LineContents::String(content_type) => {
                 let (scope, value_bytes, value) = (Scope::of(&key), value.len() as u64, Some(Blob::from(value)));
                 let item =
                     Item { key, version: Version::ZERO, value_bytes, content_type, expires_in_ms: ttl_ms, value };
@@ -150,17 +162,17 @@ impl Exporter {
 /// Adds the lines of a key to `sorter`, or a message about it to `lost`.
 fn add(sorter: &mut Sorter<Line>, entry: Entry, lost: &mut Vec<String>) -> io::Result<()> {
     let Entry { key, contents, ttl_ms, read_at_ms } = entry;
-    let mut add_line = |contents| sorter.add(&key, &Line { contents, ttl_ms, read_at_ms });
+    let mut add_line = |contents, value: &[u8]| sorter.add(&key, &Line { contents, ttl_ms, read_at_ms }, value);
     match contents {
         _ if ttl_ms == Some(0) => {}
-        Contents::String(value, content_type) => add_line(LineContents::String(value.to_vec(), content_type))?,
-        Contents::LongString(long) => add_line(LineContents::String(long.part(0..long.len()), None))?,
+        Contents::String(value, content_type) => add_line(LineContents::String(content_type), &value)?,
+        Contents::LongString(long) => add_line(LineContents::String(None), &long.part(0..long.len()))?,
         Contents::Collection(collection) => {
             let (kind, mut left, mut offset) = (collection.kind(), collection.members().peekable(), 0);
             while left.peek().is_some() {
                 let members = take_page(&mut left, PAGE_MEMBERS as usize);
                 let (count, deadlines) = (members.len() as u64, collection.deadlines_of(&members));
-                add_line(LineContents::Members { kind, offset, more: left.peek().is_some(), members, deadlines })?;
+                add_line(LineContents::Members { kind, offset, more: left.peek().is_some(), members, deadlines }, &[])?;
                 offset += count;
             }
         }

@@ -6,14 +6,14 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, BufWriter, Read};
+use std::io::{self, BufRead as _, BufReader, BufWriter, Read, Write as _};
 use std::marker::PhantomData;
 use std::os::unix::fs::FileExt as _;
 use std::rc::Rc;
 
-use bincode::config::standard;
 use bincode::{Decode, Encode};
 use jumpgate_types::api::Key;
+use jumpgate_types::codec;
 
 /// The buffers of all runs together, unless that leaves less than [`BUFFER_BYTES_MIN`] for each.
 const BUFFERS_BYTES: usize = 4 << 20;
@@ -57,14 +57,16 @@ impl<T: Encode + Decode<()>> Sorter<T> {
         self.bytes
     }
 
-    pub(super) fn add(&mut self, key: &Key, record: &T) -> io::Result<()> {
+    /// The `string` of a record stands beside it, because it may be longer than the codec allows.
+    pub(super) fn add(&mut self, key: &Key, record: &T, string: &[u8]) -> io::Result<()> {
         if self.last.replace(key.clone()).is_none_or(|last| last > *key) {
             self.starts.push(self.bytes);
         }
-        match bincode::encode_into_std_write((key, record), &mut self.file, standard()) {
-            Ok(bytes) => self.bytes += bytes as u64,
-            Err(bincode::error::EncodeError::Io { inner, .. }) => return Err(inner),
-            Err(error) => return Err(io::Error::other(error)),
+        for block in [&encode(key)?[..], &encode(record)?, string] {
+            let length = u32::try_from(block.len()).map_err(io::Error::other)?.to_le_bytes();
+            self.file.write_all(&length)?;
+            self.file.write_all(block)?;
+            self.bytes += (length.len() + block.len()) as u64;
         }
         Ok(())
     }
@@ -83,11 +85,12 @@ impl<T: Encode + Decode<()>> Sorter<T> {
 }
 
 impl<T: Decode<()>> Sorted<T> {
-    pub(super) fn next_record(&mut self) -> io::Result<Option<(Key, T)>> {
+    pub(super) fn next_record(&mut self) -> io::Result<Option<(Key, T, Vec<u8>)>> {
         let Some(Reverse((key, index))) = self.next_keys.pop() else { return Ok(None) };
         let record = decode(&mut self.runs[index])?;
+        let string = read_block(&mut self.runs[index])?;
         self.read_key(index)?;
-        Ok(Some((key, record)))
+        Ok(Some((key, record, string)))
     }
 
     fn read_key(&mut self, index: usize) -> io::Result<()> {
@@ -108,6 +111,20 @@ impl Read for Run {
     }
 }
 
+fn encode(value: &impl Encode) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    codec::encode_into(value, &mut bytes).map_err(io::Error::other)?;
+    Ok(bytes)
+}
+
 fn decode<T: Decode<()>>(run: &mut BufReader<Run>) -> io::Result<T> {
-    bincode::decode_from_std_read(run, standard()).map_err(io::Error::other)
+    codec::decode(&read_block(run)?).map_err(io::Error::other)
+}
+
+fn read_block(run: &mut BufReader<Run>) -> io::Result<Vec<u8>> {
+    let mut length = [0; 4];
+    run.read_exact(&mut length)?;
+    let mut block = vec![0; u32::from_le_bytes(length) as usize];
+    run.read_exact(&mut block)?;
+    Ok(block)
 }
