@@ -190,12 +190,16 @@ impl Succession {
         has_waited: bool,
     ) -> bool {
         let (Some(member), Some(own)) = (facts.member(), self.side_claim(facts)) else { return true };
-        if member.raft.leader().is_some() {
+        let has_leader = member.raft.leader().is_some();
+        if !is_enforced(Rule::LedMembersKeepTheirGeneration) {
+            return has_leader || is_called || has_waited;
+        }
+        if has_leader {
             // A process that was paused still names its old leader. Only a lease shows that the majority lives.
-            if facts.now < member.lease_until && is_enforced(Rule::RefusedGenerationsStayRefused) {
+            if forbids(Rule::RefusedGenerationsStayRefused, facts.now < member.lease_until) {
                 self.refused.insert(generation);
             }
-            return !is_enforced(Rule::LedMembersKeepTheirGeneration);
+            return false;
         }
         if is_called {
             generation.number() > own.generation.number() && !self.refused.contains(&generation)

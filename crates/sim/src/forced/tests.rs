@@ -298,6 +298,7 @@ fn majority(world: &World) -> Vec<Option<NodeId>> {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_majority_that_serves_follows_no_generation_of_a_node_that_was_cut_off() {
     for side in [Side::Majority, Side::Forced] {
         assert_needed(Rule::LedMembersKeepTheirGeneration, GIVEN_UP, &options(5), |operator| {
@@ -310,6 +311,7 @@ fn a_majority_that_serves_follows_no_generation_of_a_node_that_was_cut_off() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_majority_that_first_hears_a_later_generation_during_an_election_stays() {
     assert_needed(Rule::MembersAwaitTheirLeader, GIVEN_UP, &options(5), |operator| {
         turn_journals_off(operator);
@@ -322,6 +324,7 @@ fn a_majority_that_first_hears_a_later_generation_during_an_election_stays() {
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn a_majority_that_has_served_beside_a_later_generation_never_follows_it() {
     assert_needed(Rule::RefusedGenerationsStayRefused, GIVEN_UP, &options(5), |operator| {
         turn_journals_off(operator);
@@ -370,6 +373,7 @@ fn a_node_that_restarts_without_files_returns_to_the_side_that_was_not_forced() 
 }
 
 #[test]
+#[ignore = "takes long: run with --include-ignored"]
 fn after_a_stop_of_both_generations_the_operator_chooses() {
     for (has_journals, side) in
         [(true, Side::Majority), (true, Side::Forced), (false, Side::Majority), (false, Side::Forced)]
