@@ -844,18 +844,20 @@ mod tests {
         }
     }
 
-    /// Starts all nodes after `story`, which has a forced recovery. The files of the last three are a majority, so the operator
-    /// chooses. Then they must set their journals aside.
+    /// Starts all nodes after [`force_recovery`]. The files of the last three are a majority, so the operator has to choose.
+    fn start_all_and_keep_the_survivors(operator: &mut Operator<'_>) {
+        operator.start_all();
+        let has_rivals = |world: &World| world.full_status(Slot(0)).is_some_and(|answer| !answer.rivals.is_empty());
+        assert!(operator.work_until(ANSWERS_WITHIN, has_rivals));
+        let leader = operator.world.leader().expect("the founders have elected one");
+        operator.world.admin(leader, AdminAction::InitForce { without: ["n3", "n4", "n5"].map(str::to_owned).into() });
+    }
+
+    /// Starts all nodes after `story`, which has a forced recovery. The last three must set their journals aside.
     fn assert_set_aside_at_the_next_founding(survivors_too: bool, story: impl Fn(&mut Operator<'_>)) {
         let complaints = tell(5, 0, |operator| {
             story(operator);
-            operator.start_all();
-            let has_rivals = |world: &World| world.full_status(Slot(0)).is_some_and(|answer| !answer.rivals.is_empty());
-            assert!(operator.work_until(ANSWERS_WITHIN, has_rivals));
-            let leader = operator.world.leader().expect("the founders have elected one");
-            operator
-                .world
-                .admin(leader, AdminAction::InitForce { without: ["n3", "n4", "n5"].map(str::to_owned).into() });
+            start_all_and_keep_the_survivors(operator);
             assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
             let has_set_aside: Vec<_> = operator.world.nodes.iter().map(|it| it.journal.disk.set_aside > 0).collect();
             assert_eq!(has_set_aside, [survivors_too, survivors_too, true, true, true]);
@@ -978,7 +980,7 @@ mod tests {
             }
             force_recovery(operator);
             operator.kill_all();
-            operator.start_all();
+            start_all_and_keep_the_survivors(operator);
             assert!(operator.work_until(ANSWERS_WITHIN, is_on_all_disks));
             assert!(ended.iter().all(|slot| operator.world.nodes[slot.index()].host.files().next().is_some()));
         });
