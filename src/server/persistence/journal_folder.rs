@@ -24,7 +24,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{self, JoinHandle};
 
 use jumpgate_core::journal::{DefragmentingPass, Disk, Listing};
-use rustix::fs::{Advice, fadvise};
+use rustix::fs::{Advice, OFlags, fadvise, fcntl_getfl, fcntl_setfl, fstatvfs};
 use tracing::warn;
 
 use super::private_files;
@@ -284,9 +284,29 @@ fn drop_page_cache(file: &File, bytes: u64) {
 /// A file that is read once, and then leaves the page cache.
 struct ReadOnce(File);
 
+impl ReadOnce {
+    /// Reads up to the end of the file system's block, past the page cache.
+    fn read_directly(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let block_bytes = fstatvfs(&self.0)?.f_frsize.next_power_of_two() as usize;
+        let at = self.0.stream_position()?;
+        let skipped = at % block_bytes as u64;
+        let mut room = vec![0; 2 * block_bytes];
+        let aligned = room.as_ptr().align_offset(block_bytes);
+        let block = &mut room[aligned..aligned + block_bytes];
+        let flags = fcntl_getfl(&self.0)?;
+        fcntl_setfl(&self.0, flags | OFlags::DIRECT)?;
+        let read = self.0.read_at(block, at - skipped);
+        fcntl_setfl(&self.0, flags)?;
+        let count = block.get(skipped as usize..read?).unwrap_or_default().read(buffer)?;
+        self.0.seek_relative(count as i64)?;
+        Ok(count)
+    }
+}
+
 impl Read for ReadOnce {
+    /// The cache fails a whole page if one of its blocks can't be read. The blocks before that one may have synced writes.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.read(buffer)
+        self.0.read(buffer).or_else(|error| self.read_directly(buffer).map_err(|_| error))
     }
 }
 

@@ -261,7 +261,7 @@ def writes_stop_on_a_full_volume_as_in_redis(folder: Folder) -> None:
         check(f"the reply to {command}", ours, real)
 
 
-def mount_thin(folder: Folder) -> pathlib.Path | None:
+def mount_thin(folder: Folder, block_bytes: int) -> pathlib.Path | None:
     """Puts `folder.data` on an ext4 that is larger than its pool, and returns the pool. If that is full, syncs fail."""
     pool = folder.links / "pool"
     pool.mkdir()
@@ -269,18 +269,18 @@ def mount_thin(folder: Folder) -> pathlib.Path | None:
         return None
     # The first 16 MiB have the file system's own records, which must not fail.
     script = """truncate --size 200M "$0" &&
-        mkfs.ext4 -q -b 4096 -J size=4 -E lazy_itable_init=0,lazy_journal_init=0 "$0" &&
+        mkfs.ext4 -q -b "$2" -J size=4 -E lazy_itable_init=0,lazy_journal_init=0 "$0" &&
         fallocate --length 16M "$0" && mount -o loop "$0" "$1"
     """
-    if subprocess.run(["sh", "-c", script, pool / "image", folder.data], check=False).returncode:
+    if subprocess.run(["sh", "-c", script, pool / "image", folder.data, str(block_bytes)], check=False).returncode:
         print("left out: this machine can't mount an ext4 in a file")
         return None
     folder.stack.callback(subprocess.run, ["umount", "--lazy", folder.data], check=True)
     return pool
 
 
-def a_failed_sync_costs_nothing_that_was_synced(folder: Folder) -> None:
-    pool = mount_thin(folder)
+def a_failed_sync_costs_nothing_that_was_synced(folder: Folder, block_bytes: int = 4096) -> None:
+    pool = mount_thin(folder, block_bytes)
     if not pool:
         return
     # `single` goes straight to its journal. `redis-server` first compares that with its saves, which empties the cache.
@@ -304,6 +304,10 @@ def a_failed_sync_costs_nothing_that_was_synced(folder: Folder) -> None:
     subprocess.run(recover, check=True, stdout=subprocess.DEVNULL, timeout=PATIENCE)
     until("the database", lambda: not folder.cli("dbsize")[1].startswith(("LOADING", "UNAVAILABLE")))
     expect(folder.cli("exists", *keys), (0, "1000"))
+
+
+def a_block_that_failed_costs_no_synced_block_of_its_page(folder: Folder) -> None:
+    a_failed_sync_costs_nothing_that_was_synced(folder, 1024)
 
 
 def export(folder: Folder, file: pathlib.Path) -> None:
@@ -530,6 +534,7 @@ if __name__ == "__main__":
         a_signal_waits_for_room_if_the_journal_lacks_writes,
         writes_stop_on_a_full_volume_as_in_redis,
         a_failed_sync_costs_nothing_that_was_synced,
+        a_block_that_failed_costs_no_synced_block_of_its_page,
         a_job_may_refresh_the_dump_but_a_backup_that_is_put_back_is_noticed,
         an_export_that_is_put_back_is_refused_or_kept,
         a_job_may_rename_its_export_after_a_restart,
