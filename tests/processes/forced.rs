@@ -217,18 +217,27 @@ fn without_journals_the_operator_is_warned_while_both_clusters_run() {
 
 #[test]
 #[ignore = "takes long: run with --include-ignored"]
-fn keep_runs_no_plan_that_chooses_among_kept_files_by_itself() {
+fn after_a_stop_of_two_clusters_with_shutdown_snapshots_the_operator_chooses() {
     let mut stage = Stage::set(false);
     let ids = stage.force();
     stage.expect_both_named(&ids);
     stage.stop_and_start();
-    until("the founding waits", || stage.run(0, &["status"]).1.contains("another run").then_some(()));
-    let (code, said) = stage.run(0, &["recover", "--keep", "n1", "--yes"]);
-    assert!(code == Some(1) && said.contains("init --force --without"), "{said}");
-    let (code, said) = stage.run(0, &["init", "--force", "--without", "n3", "--yes"]);
+    until("both are named", || ALL.iter().all(|node| stage.answer(*node)["rivals"].is_array()).then_some(()));
+    let (code, said) = stage.run(0, &["recover", "--yes"]);
+    assert!(code == Some(2) && said.contains("n3 has its files") && said.contains("--keep"), "{said}");
+    let (code, said) = stage.run(2, &["recover", "--keep", "n1", "--yes"]);
     assert_eq!(code, Some(0), "{said}");
     stage.cluster.wait_until_whole();
     stage.cluster.expect(&ALL, &stage.stored);
+}
+
+#[test]
+#[ignore = "takes long: run with --include-ignored"]
+fn keep_forces_no_cluster_where_there_is_no_second_one() {
+    let stage = Stage::set(false);
+    let (code, said) = stage.run(2, &["recover", "--keep", "n3", "--yes"]);
+    assert!(code == Some(1) && said.contains("--keep can't be obeyed"), "{said}");
+    assert_eq!(stage.cluster.status(2).cluster_id, "");
 }
 
 #[test]

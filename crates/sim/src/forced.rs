@@ -142,7 +142,7 @@ impl<'a, 'w> Fork<'a, 'w> {
         if self.operator.rng.below(2) == 0 {
             self.expect_both_named();
         }
-        for _ in 0..if has_journals || keeps_running { self.operator.rng.below(4) } else { 0 } {
+        for _ in 0..self.operator.rng.below(4) {
             self.harm();
         }
         self.expect_both_named();

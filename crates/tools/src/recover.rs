@@ -55,7 +55,7 @@ impl Recover {
         loop {
             let is_done = matches!(outcome, Some(Ok(())));
             let (action, url) = match self.await_step().await? {
-                // Kept files name no rivals, and the plan may well set those of the named node aside.
+                // The plan may well set the files of the named node aside.
                 Step::Do(..) if self.keep.is_some() && !has_chosen => {
                     let why = "nothing was done: the nodes name no second cluster, so --keep can't be obeyed. See the plan \
                                with `jumpgate recover --dry-run`. If it would set the wrong files aside, name the nodes \

@@ -75,7 +75,7 @@ pub(super) async fn show_clusters(target: &Target, login: &Login, answer: &FullS
         let holding = async |name: &String| match keys_of(target, login, &answer.status, name).await {
             None => format!("{name} doesn't answer"),
             // Copies that wait for a cluster aren't counted.
-            Some(0) if !rival.has_leader => format!("{name} has its journal"),
+            Some(0) if !rival.has_leader => format!("{name} has its files"),
             Some(keys) => format!("{name} holds {keys} keys"),
         };
         let holdings = join_all(rival.nodes.iter().map(holding)).await;

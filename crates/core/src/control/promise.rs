@@ -53,7 +53,12 @@ impl Promise {
     /// Whether `run` came after `earlier`. Across a forced leap that is unknown: the nodes that were left out may have
     /// run for longer.
     pub(crate) fn is_later_run(run: u64, earlier: u64) -> bool {
-        (1..Self::FORCED_LEAP / 2).contains(&run.saturating_sub(earlier))
+        run > earlier && !Self::has_leapt(run, earlier)
+    }
+
+    /// Whether a forced leap has put `run` ahead of `other`.
+    pub(crate) const fn has_leapt(run: u64, other: u64) -> bool {
+        run.saturating_sub(other) >= Self::FORCED_LEAP / 2
     }
 
     /// The number of the run after `run`.

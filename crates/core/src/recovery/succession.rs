@@ -2,7 +2,7 @@
 //!
 //! An operator may force a cluster, or a generation, although the nodes that were left out still run theirs. So a process with
 //! a journal gives up its data only for a [successor](Pedigree::is_successor_of). Any other cluster is a *rival*. Generations of
-//! one cluster, and shutdown snapshots, are compared by their [`Sides`].
+//! one cluster, and shutdown snapshots, are compared by their [`SideClaims`].
 //!
 //! | the process | and a rival |
 //! |---|---|
@@ -22,7 +22,7 @@ use jumpgate_types::base::{ClusterId, Feature, Generation, Instant, NodeId, Slot
 
 use super::action::{Action, Event};
 use super::facts::Facts;
-use super::founding::{Announcement, Claim, Pedigree, SideClaim, Sides};
+use super::founding::{Announcement, Claim, Pedigree, SideClaim, SideClaims};
 use crate::control::{Force, Promise};
 
 /// A process counts for so long after it was last heard. Members of different clusters call each other every second.
@@ -298,9 +298,9 @@ impl Succession {
     }
 
     /// The side of this process, and those of the strangers.
-    fn sides(&self, facts: &Facts<'_>) -> Sides {
+    fn sides(&self, facts: &Facts<'_>) -> SideClaims {
         let others = self.recent(facts).filter_map(|stranger| Some((stranger.node.slot, stranger.side_claim(facts)?)));
-        Sides(others.chain(self.side_claim(facts).map(|own| (facts.me().slot, own))).collect())
+        SideClaims(others.chain(self.side_claim(facts).map(|own| (facts.me().slot, own))).collect())
     }
 
     fn guarded_data(&self, facts: &Facts<'_>) -> Option<Pedigree> {
@@ -473,10 +473,7 @@ impl Side {
         if cluster == other_cluster {
             return generation != other_generation && generation.number() >= other_generation.number();
         } else if self.force == other.force {
-            return self
-                .run
-                .zip(other.run)
-                .is_some_and(|(run, theirs)| run.saturating_sub(theirs) >= Promise::FORCED_LEAP / 2);
+            return self.run.zip(other.run).is_some_and(|(run, theirs)| Promise::has_leapt(run, theirs));
         }
         self.force.is_some_and(|force| other.force.is_none_or(|theirs| theirs.earlier != Some(force.leader)))
     }

@@ -33,6 +33,23 @@ impl Fork<'_, '_> {
         self.keep(Side::Majority);
         self.expect_only(Side::Majority);
     }
+
+    /// Lets n4 and n5 start again as a cluster of their own. Then n1 to n3 restart, and n1 is asked to join it.
+    fn remove_the_majority_and_restart_all(&mut self) {
+        let leader =
+            |world: &World| world.node(Slot(3)).and_then(|node| node.view().leader).expect("a node leads").slot;
+        for name in ["n1", "n2", "n3"] {
+            self.request(leader(self.operator.world), AdminAction::RemoveNode { node: name.to_owned() });
+        }
+        self.watch(SYNCED_WITHIN);
+        self.restart(self.forced);
+        self.watch(SERVES_WITHIN);
+        let leader = leader(self.operator.world);
+        self.heal();
+        self.restart(set(&[0, 1, 2]));
+        self.operator.world.admin(leader, AdminAction::AddNode { node: "n1".to_owned() });
+        self.expect_both_named();
+    }
 }
 
 #[test]
@@ -56,18 +73,15 @@ fn a_forced_cluster_that_has_started_again_by_itself_is_still_forced() {
         let mut fork = Fork::new(operator, set(&[3, 4]));
         fork.cut_off(true);
         fork.force();
-        for name in ["n1", "n2", "n3"] {
-            let leader = fork.operator.world.node(Slot(3)).and_then(|node| node.view().leader).expect("a node leads");
-            fork.request(leader.slot, AdminAction::RemoveNode { node: name.to_owned() });
-        }
-        fork.watch(SYNCED_WITHIN);
-        fork.restart(fork.forced);
-        fork.watch(SERVES_WITHIN);
-        let leader = fork.operator.world.node(Slot(3)).and_then(|node| node.view().leader).expect("a node leads");
-        fork.heal();
-        fork.restart(set(&[0, 1, 2]));
-        fork.operator.world.admin(leader.slot, AdminAction::AddNode { node: "n1".to_owned() });
-        fork.expect_both_named();
+        fork.remove_the_majority_and_restart_all();
+    });
+}
+
+#[test]
+fn survivors_that_have_removed_the_majority_and_started_again_are_still_forced() {
+    let options = WorldOptions { restarts_need_all: true, ..options(5) };
+    assert_needed(Rule::RecoveriesBecomeForces, GIVEN_UP, &options, |operator| {
+        recover_behind_a_cut(operator, &[3, 4]).remove_the_majority_and_restart_all();
     });
 }
 
@@ -430,6 +444,19 @@ fn nodes_with_shutdown_snapshots_do_not_join_a_cluster_that_a_minority_was_force
         fork.stop_and_start(set(&[0, 1]));
         fork.choose(Side::Majority);
     });
+}
+
+#[test]
+fn after_a_stop_of_two_clusters_with_shutdown_snapshots_the_operator_chooses() {
+    for side in [Side::Majority, Side::Forced] {
+        assert_needed(Rule::CompleteSnapshotsAreRivals, "doesn't name both", &options(3), |operator| {
+            turn_journals_off(operator);
+            let mut fork = fork(operator, false);
+            fork.heal();
+            fork.stop_and_start(set(&[0, 1, 2]));
+            fork.choose(side);
+        });
+    }
 }
 
 #[test]

@@ -560,6 +560,8 @@ rules! {
     ForcesNeedMajority,
     /// After a restart, a forced cluster passes for one that was never forced.
     FoundingsHandOnTheForce,
+    /// Survivors that have removed the other nodes and restarted pass for the successor of those.
+    RecoveriesBecomeForces,
     /// A cluster that was forced below level 7, or recovered without a majority, passes for one that was never forced.
     LeapsShowUnrecordedForces,
     /// Nodes found their cluster again while a forced one serves.
@@ -584,6 +586,8 @@ rules! {
     ForcedSidesAdmitNoEmptyNode,
     /// When all nodes restart, the files of a later generation win against those of a majority, and nobody is asked.
     FirstLeadersCompareGenerations,
+    /// When all nodes restart, clocks choose between the shutdown snapshots of two clusters that are both complete.
+    CompleteSnapshotsAreRivals,
     /// Files that an operator has chosen against stay in use, or are deleted.
     GivenUpFilesAreSetAside,
     /// Restarted nodes found a cluster while a survivor still reads its journal, and the survivor's newest writes are lost.

@@ -13,11 +13,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jumpgate_types::base::rule::{Rule, forbids, is_enforced, requires};
-use jumpgate_types::base::{Feature, Instant, Level, LogIndex, NodeId, Options, Slot, SlotSet};
+use jumpgate_types::base::{Feature, Generation, Instant, Level, LogIndex, NodeId, Options, Slot, SlotSet};
 
 use super::event::KeptEvent;
 use super::pedigree::Pedigree;
-use super::sides::{SideClaim, Sides};
+use super::sides::{SideClaim, SideClaims};
 use super::standing::{Promises, Standing};
 use crate::control::{Command, Electorate, Force, Origin, Promise, Recovery, Restoration, Settings};
 use crate::journal::JournalReport;
@@ -239,6 +239,12 @@ impl FirstLeader {
         let last = self.pedigrees(founders).into_values().filter(is_chosen).find_map(|pedigree| pedigree.force);
         let (slots, _) = slots_and_settings(choice.map_or(SlotSet::EMPTY, |choice| choice.outside), options);
         let present = founders.slots_where(|_| true);
+        // The new cluster forgets its generation. The nodes that a recovery has left out may still run, also if they were removed.
+        let is_recovered = self.side_claims(founders, SlotSet::EMPTY).0.values().any(|claim| {
+            choice.is_some_and(|choice| choice.cluster == claim.cluster) && claim.generation != Generation::ZERO
+        });
+        let slots =
+            if forbids(Rule::RecoveriesBecomeForces, is_recovered) { SlotSet::first(options.slots) } else { slots };
         // A promise proves that the absent nodes run no cluster, unless it is being withdrawn, as after a force.
         if founders.electorate.to.is_empty() && !slots.is_subset(present) {
             Some(Force { leader: options.me, founders: present, earlier: last.map(|force| force.leader) })
@@ -271,14 +277,14 @@ impl FirstLeader {
         all.values().filter(is_last).map(rivals_of).min_by_key(|rivals| rivals.len()).unwrap_or_default()
     }
 
-    /// Like [`Self::rivals`], for the generations of one cluster.
-    fn rival_generations(&self, founders: &Founders, given_up: SlotSet) -> SlotSet {
+    /// The side of each founder with files, except for those of `given_up`.
+    fn side_claims(&self, founders: &Founders, given_up: SlotSet) -> SideClaims {
         let claim = |report: &FounderReport| {
             let holdings = report.journal.as_ref().and_then(|journal| journal.holdings.as_ref());
             Some((report.from.slot, SideClaim::of_files(&report.kept, holdings)?))
         };
         let reports = self.reports_of(founders).filter(|report| !given_up.contains(report.from.slot));
-        Sides(reports.filter_map(claim).collect()).fewest_rivals()
+        SideClaims(reports.filter_map(claim).collect())
     }
 
     /// The step that has to come before the founding command, if the founders hold promises.
@@ -347,7 +353,7 @@ impl FirstLeader {
         let mut rivals =
             if is_enforced(Rule::FirstLeadersCompareForces) { self.rivals(founders, given_up) } else { SlotSet::EMPTY };
         if is_enforced(Rule::FirstLeadersCompareGenerations) {
-            rivals = rivals.union(self.rival_generations(founders, given_up.union(rivals)));
+            rivals = rivals.union(self.side_claims(founders, given_up.union(rivals)).fewest_rivals());
         }
         let mut outcome = copies::choose(&kept.collect(), &journals.collect(), &witnesses, given_up.union(rivals))?;
         if !rivals.is_empty() {

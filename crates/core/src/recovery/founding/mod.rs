@@ -57,6 +57,6 @@ pub(super) use links::Links;
 pub(crate) use operator::{KnownFiles, found_without, plan_loss};
 pub use pedigree::{Claim, Pedigree};
 pub use sides::SideClaim;
-pub(super) use sides::Sides;
+pub(super) use sides::SideClaims;
 pub use standing::{Activity, Standing};
 pub(crate) use standing::{Promises, Standings};

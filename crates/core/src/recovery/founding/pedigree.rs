@@ -102,7 +102,7 @@ impl Pedigree {
     /// Whether the run number of one cluster has leapt, and the other doesn't know. A recovery without a majority leaps, and
     /// records no force.
     fn has_leap_to(&self, other: &Self) -> bool {
-        self.run.abs_diff(other.run) >= Promise::FORCED_LEAP / 2
+        Promise::has_leapt(self.run, other.run) || Promise::has_leapt(other.run, self.run)
     }
 
     /// Whether a force or a recovery lies between the two clusters, and neither has taken the place of the other.

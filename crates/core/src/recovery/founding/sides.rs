@@ -74,13 +74,16 @@ impl SideClaim {
 
 /// The claims of all processes that are heard.
 #[derive(Debug, Default)]
-pub(crate) struct Sides(pub(crate) BTreeMap<Slot, SideClaim>);
+pub(crate) struct SideClaims(pub(crate) BTreeMap<Slot, SideClaim>);
 
-impl Sides {
+impl SideClaims {
     /// Whether only an operator may choose between the sides of these two claims.
     pub(crate) fn are_rivals(&self, one: &SideClaim, other: &SideClaim) -> bool {
         if one.cluster != other.cluster {
-            return self.is_left_out_of(one, other) || self.is_left_out_of(other, one);
+            let is_complete = |claim: &SideClaim| claim.is_snapshot && self.has_majority(claim);
+            return self.is_left_out_of(one, other)
+                || self.is_left_out_of(other, one)
+                || forbids(Rule::CompleteSnapshotsAreRivals, is_complete(one) && is_complete(other));
         }
         let (earlier, later) = if one.generation < other.generation { (one, other) } else { (other, one) };
         let steps = later.generation.number() - earlier.generation.number();
@@ -99,8 +102,7 @@ impl Sides {
         }
         // While the later side serves, the lost nodes may return to it: the operator has given up what only they had.
         // Otherwise their files are as complete as any.
-        let present = self.slots_of(earlier).intersection(earlier.voters);
-        2 * present.len() > earlier.voters.len() && !self.of(later).any(SideClaim::has_leader)
+        self.has_majority(earlier) && !self.of(later).any(SideClaim::has_leader)
     }
 
     /// The fewest processes whose data must be left out, so that no rivals remain.
@@ -125,8 +127,11 @@ impl Sides {
         self.0.values().filter(|other| other.side() == claim.side()).chain([claim])
     }
 
-    fn slots_of(&self, claim: &SideClaim) -> SlotSet {
-        self.0.iter().filter(|(_, other)| other.side() == claim.side()).map(|(slot, _)| *slot).collect()
+    /// Whether most voters of the side of `claim` have its data.
+    fn has_majority(&self, claim: &SideClaim) -> bool {
+        let present =
+            self.0.iter().filter(|(slot, other)| other.side() == claim.side() && claim.voters.contains(**slot));
+        2 * present.count() > claim.voters.len()
     }
 }
 
@@ -156,6 +161,8 @@ mod tests {
         let lossless = |survivors| SideClaim { is_lossless: true, ..files(survivors) };
         let snapshot = SideClaim { is_snapshot: true, ..files(&[]) };
         let other_cluster = SideClaim { cluster: ClusterId(2), ..files(&[]) };
+        let forced_snapshot =
+            |voter| SideClaim { is_snapshot: true, voters: SlotSet::EMPTY.with(Slot(voter)), ..other_cluster.clone() };
         let cases = [
             ("one generation", vec![running(files(&[]), 2), files(&[])], false),
             ("the earlier one has a leader", vec![running(files(&[]), 2), running(files(&[2]), 1)], true),
@@ -174,11 +181,17 @@ mod tests {
                 vec![snapshot.clone(), running(other_cluster.clone(), 2)],
                 false,
             ),
+            (
+                "two clusters have most of their snapshots",
+                vec![snapshot.clone(), snapshot.clone(), forced_snapshot(2)],
+                true,
+            ),
+            ("only one has most of its snapshots", vec![snapshot.clone(), forced_snapshot(1)], false),
             ("few voters of a snapshot run a cluster", vec![snapshot, running(other_cluster.clone(), 1)], true),
             ("a journal has its pedigree", vec![files(&[]), running(other_cluster, 1)], false),
         ];
         for (name, claims, are_rivals) in cases {
-            let sides = Sides((0..).map(Slot).zip(claims.clone()).collect());
+            let sides = SideClaims((0..).map(Slot).zip(claims.clone()).collect());
             let (first, last) = (&claims[0], &claims[claims.len() - 1]);
             assert_eq!([sides.are_rivals(first, last), sides.are_rivals(last, first)], [are_rivals; 2], "{name}");
         }
