@@ -29,7 +29,7 @@ mod replay;
 
 use bincode::{Decode, Encode};
 pub use entries::{Contents, Entries, Entry};
-pub use jumpgate_collections::{Collection, LongString};
+pub use jumpgate_collections::{Collection, Head, LongString};
 use jumpgate_types::api::Key;
 use jumpgate_types::base::{Blob, ClusterId, Epoch, NodeId, Seq, limits};
 use jumpgate_types::codec;
@@ -86,6 +86,20 @@ pub enum Progress {
     OtherPrimary,
     /// The primary no longer has the effects after the cursor.
     Overrun,
+}
+
+/// A message of an *excerpt*: a snapshot from which a gateway has removed the keys that its client may not read. It has no cursors
+/// and no digest, because those tell of all keys.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum Excerpt {
+    /// The first message: the cluster, and the number of its partitions.
+    Of(ClusterId, u16),
+    /// The next part.
+    Part(Part),
+    /// All parts have come.
+    Whole,
+    /// The reader has to begin again, for this reason.
+    BrokenOff(String),
 }
 
 /// A part of a snapshot.
@@ -177,8 +191,8 @@ impl<'a> Record<'a> {
         write_bytes(key.as_bytes(), out);
     }
 
-    /// Takes the first of `rest`: its key, and the record unless it is a delete.
-    fn take(rest: &mut &'a [u8]) -> Option<(&'a [u8], Option<Self>)> {
+    /// Takes the first of `rest`: its key, and the record unless it is a delete. `None` if it is malformed.
+    pub fn take(rest: &mut &'a [u8]) -> Option<(&'a [u8], Option<Self>)> {
         let (flags, key) = (*rest.split_off_first()?, take_bytes(rest)?);
         if flags & !(HAS_CONTENT_TYPE | EXPIRES) != 0 {
             return (flags == IS_DELETE).then_some((key, None));

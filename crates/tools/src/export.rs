@@ -67,8 +67,9 @@ Each database is in it at one moment, as in `jumpgate backup`, and so is each pa
 copy of the keys beside --output, or in TMPDIR. If an uploaded file changes meanwhile, its name may be printed, and the exit code is 1
 then. An export with a prefix has no contents of files.
 
-With a token that reaches only some keys, name those with --db or --prefix. They are read one after the other, as they are without a quorum.
-If a collection changes meanwhile, a member that has moved may be missing, so the exit code is 1.
+With a token that reaches only some keys, name those with --db or --prefix.
+
+Without a quorum the keys are read one after the other. The export says so, and the exit code is 1.
 
 If the export is less than half the size of the file that --output replaces, that file is kept beside it as FILE.old-TIME. No
 export replaces or deletes such a file.
@@ -208,9 +209,9 @@ impl Export {
             Source::Snapshots(spool) => exporter.write_snapshots(&self, spool).await?,
             Source::Listings(reason) => {
                 exporter.write_listings(&self).await?;
-                exporter
-                    .bar
-                    .suspend(|| note(&one_line(&format!("{reason}, so the keys were read one after the other"))));
+                exporter.bar.suspend(|| {
+                    note(&one_line(&format!("{reason}, so the keys were read one after the other, not at one moment")))
+                });
             }
         }
         if has_all_keys && exporter.rdb.is_none() {

@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jumpgate::config::Replicas;
+use jumpgate_gateway::access::{self, Role};
 use jumpgate_testing::resp::Resp;
 use jumpgate_testing::scratch::Scratch;
 use jumpgate_types::base::Level;
@@ -57,8 +60,8 @@ fn lists_with_job(export: &str) -> BTreeSet<String> {
 
 const MOVING_JOBS: usize = 2500;
 
-/// Fills two lists at `port`. Returns the URL of a proxy that moves a job from the later list to the earlier one before each request.
-fn moving_jobs(cluster: &Cluster, port: usize, token: Option<&str>) -> String {
+/// A connection to `port`, which sends a command and waits for its reply. That must be no error and no list.
+fn connect(cluster: &Cluster, port: usize, token: Option<&str>) -> impl FnMut(&str) + Send + use<> {
     let mut redis = BufReader::new(TcpStream::connect(("127.0.0.1", cluster.redis_ports[port])).expect("it listens"));
     let mut ask = move |command: &str| {
         redis.get_mut().write_all(format!("{command}\r\n").as_bytes()).expect("it is open");
@@ -72,6 +75,12 @@ fn moving_jobs(cluster: &Cluster, port: usize, token: Option<&str>) -> String {
     if let Some(token) = token {
         ask(&format!("AUTH {token}"));
     }
+    ask
+}
+
+/// Fills two lists at `port`. Returns the URL of a proxy that moves a job from the later list to the earlier one before each request.
+fn moving_jobs(cluster: &Cluster, port: usize, token: Option<&str>) -> String {
+    let mut ask = connect(cluster, port, token);
     let jobs: Vec<String> = (0..MOVING_JOBS).map(|job| format!("job-{job}-")).collect();
     ask(&format!("RPUSH q{{1}}a {}", jobs[..200].join(" ")));
     ask(&format!("RPUSH q{{1}}z {}", jobs[200..].join(" ")));
@@ -91,27 +100,136 @@ fn a_job_that_moves_during_an_export_is_in_it_once() {
         let url = moving_jobs(&cluster, port, None);
         for options in [&["--text"][..], &["--text", "--prefix", "q"], &["--format", "redis"]] {
             let (code, export) = run_at(&url, &[&["export"], options].concat());
-            let jobs: Vec<&str> = export.split("job-").skip(1).filter_map(|rest| rest.split('-').next()).collect();
-            let different = BTreeSet::from_iter(&jobs).len();
-            assert_eq!((code, jobs.len(), different), (0, MOVING_JOBS, MOVING_JOBS), "{port} {options:?}");
+            assert_eq!((code, count_jobs(&export)), (0, (MOVING_JOBS, MOVING_JOBS)), "{port} {options:?}");
         }
     }
 }
 
+/// A cluster, and its tokens: one for all keys, and two that read only the prefix `q` and only database 0.
+fn with_limited_tokens(scratch: &Scratch) -> (Cluster, [String; 3]) {
+    let tokens = [1, 2, 3].map(|byte| access::token_of([byte; 32]));
+    let line = |nth: usize, role, prefixes: &[String]| {
+        access::line(&format!("t{nth}"), role, prefixes, &tokens[nth]).expect("it can be written")
+    };
+    let for_database = access::line_for_databases(&line(2, Role::Read, &[]), &[0]).expect("there is such a database");
+    let lines = [line(0, Role::Admin, &[]), line(1, Role::Read, &["q".to_owned()]), for_database];
+    std::fs::write(scratch.file("tokens"), lines.join("\n")).expect("a file");
+    (Cluster::start(|config| config.security.tokens_file = Some(scratch.file("tokens"))), tokens)
+}
+
+/// The number of times that `export` has a job of [`moving_jobs`], and the number of different ones.
+fn count_jobs(export: &str) -> (usize, usize) {
+    let jobs: Vec<&str> = export.split("job-").skip(1).filter_map(|rest| rest.split('-').next()).collect();
+    (jobs.len(), BTreeSet::from_iter(&jobs).len())
+}
+
 #[test]
-fn a_token_with_a_prefix_exports_its_keys_and_fails_if_a_job_may_be_missing() {
+fn a_limited_token_exports_one_moment_of_its_keys() {
     let scratch = Scratch::new();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_jumpgate"));
-    command.args(["token", "--file", &scratch.file_name("tokens"), "--name", "q", "--role", "write", "--prefix", "q"]);
-    let token = String::from_utf8(command.output().expect("the program runs").stdout).expect("text");
-    let cluster = Cluster::start(|config| config.security.tokens_file = Some(scratch.file("tokens")));
-    let url = moving_jobs(&cluster, DATABASE, Some(token.trim()));
-    for format in ["json", "redis", "rdb"] {
-        let export = ["export", "--prefix", "q", "--format", format, "--token", token.trim()];
-        let (code, said) = run_at(&url, &export);
-        assert!(code == 1 && said.contains("collections in database 0 have changed"), "{format}: {code}");
-        let (code, said) = run_at(&cluster.url(), &export);
-        assert!(code == 0 && said.contains("exported 2 keys"), "{format}: {code}");
+    let (cluster, [admin, for_prefix, for_database]) = with_limited_tokens(&scratch);
+    let url = moving_jobs(&cluster, DATABASE, Some(&admin));
+    let mut ask = connect(&cluster, DATABASE, Some(&admin));
+    // These lie between the keys that change, and fill many parts.
+    (0..300).for_each(|nth| ask(&format!("SET q{{1}}m{nth} {}", "x".repeat(10_000))));
+    (0..300).for_each(|nth| ask(&format!("RPUSH q{{1}}n{} {}", nth % 3, "x".repeat(10_000))));
+    ask("SET q{1}b renamed");
+    let is_over = AtomicBool::new(false);
+    let exports = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_over.load(Ordering::Relaxed) {
+                for (from, to) in [("b", "y"), ("y", "b")] {
+                    ask(&format!("RENAME q{{1}}{from} q{{1}}{to}"));
+                    ask("LMOVE q{1}z q{1}a RIGHT LEFT");
+                    ask("LMOVE q{1}a q{1}z RIGHT LEFT");
+                }
+            }
+        });
+        let choices = [["--prefix", "q", "--token", &for_prefix], ["--db", "0", "--token", &for_database]];
+        let formats = [&["--text"][..], &["--format", "redis"], &["--format", "rdb"]];
+        let options =
+            choices.iter().flat_map(|choice| formats.map(|format| [&["export"], &choice[..], format].concat()));
+        let exports = Vec::from_iter(options.map(|options| (options.join(" "), run_at(&url, &options))));
+        is_over.store(true, Ordering::Relaxed);
+        exports
+    });
+    for (options, (code, export)) in exports {
+        let found = (code, count_jobs(&export), export.matches("renamed").count());
+        assert_eq!(found, (0, (MOVING_JOBS, MOVING_JOBS), 1), "{options}");
+        assert!(export.contains("exported 306 keys") && !export.contains("one after the other"), "{options}");
+    }
+}
+
+#[test]
+fn a_limited_token_is_sent_nothing_of_other_keys() {
+    let scratch = Scratch::new();
+    let (cluster, [admin, for_prefix, for_database]) = with_limited_tokens(&scratch);
+    let sent = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&sent);
+    let url = proxy(cluster.ports[0].gateway, move |bytes| {
+        seen.lock().expect("no panic").extend_from_slice(bytes);
+        true
+    });
+    let fill = |port, database, name: &str, word: &str| {
+        let mut ask = connect(&cluster, port, Some(&admin));
+        ask(&format!("SELECT {database}"));
+        // Parts end at these, so a cursor would name them.
+        (0..100).for_each(|nth| ask(&format!("SET {name}{{1}}{nth} {word}{}", "x".repeat(10_000))));
+        ask(&format!("RPUSH {name}-list{}", format!(" {word}").repeat(2000)));
+        ask(&format!("SETRANGE {name}-long 2000000 {word}"));
+    };
+    let check = |options: &[&str], keys: usize, hidden: &[&str]| {
+        let (code, export) = run_at(&url, &[&["export", "--text"], options].concat());
+        assert!(code == 0 && export.contains(&format!("exported {keys} keys")), "{options:?}: {code}");
+        assert!(!export.contains("one after the other"), "{options:?}");
+        let sent = String::from_utf8_lossy(&std::mem::take(&mut *sent.lock().expect("no panic"))).into_owned();
+        assert!(sent.contains("public") && !hidden.iter().any(|word| sent.contains(word)), "{options:?}");
+    };
+    for (port, database) in [(MAIN, 0), (DATABASE, 0), (DATABASE, 1)] {
+        let is_first = (port, database) == (DATABASE, 0);
+        fill(port, database, "q", if is_first { "public" } else { "elsewhere" });
+        fill(port, database, "secret", if is_first { "secret" } else { "elsewhere-secret" });
+    }
+    check(&["--prefix", "q", "--token", &for_prefix], 306, &["secret"]);
+    check(&["--prefix", "q", "--db", "0", "--token", &for_prefix], 102, &["secret", "elsewhere"]);
+    check(&["--db", "0", "--token", &for_database], 204, &["elsewhere"]);
+
+    for (token, route, form) in [
+        (&for_prefix, "excerpt", "partition=0"),
+        (&for_prefix, "excerpt", "partition=0&db=0&prefix=s"),
+        (&for_database, "excerpt", "partition=0&prefix=q"),
+        (&for_database, "excerpt", "partition=0&db=1"),
+        (&for_prefix, "part", "partition=0"),
+        (&for_database, "part", "partition=0"),
+        (&for_prefix, "done", "age_ms=0&keys=0&bytes=0"),
+        (&for_database, "done", "age_ms=0&keys=0&bytes=0"),
+    ] {
+        let head = format!("POST /v1/backup/{route}\r\nAuthorization: Bearer {token}");
+        assert_eq!(cluster.ask(0, &head, form.as_bytes()).status, 403, "{route} {form}");
+    }
+    for token in [&for_prefix, &for_database] {
+        assert_ne!(run_at(&url, &["backup", &scratch.file_name("backups"), "--token", token]).0, 0);
+        assert_ne!(run_at(&url, &["export", "--token", token]).0, 0);
+    }
+}
+
+#[test]
+fn through_an_older_gateway_a_limited_token_reads_key_by_key_and_says_so() {
+    let scratch = Scratch::new();
+    let (cluster, [admin, token, _]) = with_limited_tokens(&scratch);
+    let moving = moving_jobs(&cluster, DATABASE, Some(&admin));
+    for (url, code, words) in [(cluster.url(), 0, "exported 2 keys"), (moving, 1, "in database 0 have changed")] {
+        let port = url.rsplit(':').next().and_then(|port| port.parse().ok()).expect("it ends with a port");
+        let older = proxy(port, |bytes| {
+            let route = b"POST /v1/backup/excerpt";
+            if bytes.starts_with(route) {
+                bytes[route.len() - 1] = b'-';
+            }
+            true
+        });
+        for format in ["json", "redis", "rdb"] {
+            let (found, said) = run_at(&older, &["export", "--prefix", "q", "--format", format, "--token", &token]);
+            assert!(found == code && said.contains(words) && said.contains("not at one moment"), "{format}: {found}");
+        }
     }
 }
 

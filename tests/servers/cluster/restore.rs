@@ -27,8 +27,8 @@ fn small(when_full: WhenFull) -> impl Fn(&mut Config) {
     }
 }
 
-/// The URL of a proxy for the gateway at `port`. `passes` sees what is sent either way, and breaks the connection instead by `false`.
-pub(super) fn proxy(port: u16, passes: impl FnMut(&[u8]) -> bool + Send + 'static) -> String {
+/// The URL of a proxy for the gateway at `port`. `passes` may change what is sent either way, and breaks the connection instead by `false`.
+pub(super) fn proxy(port: u16, passes: impl FnMut(&mut [u8]) -> bool + Send + 'static) -> String {
     let (listener, passes) = (TcpListener::bind("127.0.0.1:0").expect("a free port"), Arc::new(Mutex::new(passes)));
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     std::thread::spawn(move || {
@@ -40,7 +40,7 @@ pub(super) fn proxy(port: u16, passes: impl FnMut(&[u8]) -> bool + Send + 'stati
                 to.set_nodelay(true).expect("it is TCP");
                 std::thread::spawn(move || {
                     while let Ok(bytes @ 1..) = from.read(&mut buffer)
-                        && passes.lock().expect("no panic")(&buffer[..bytes])
+                        && passes.lock().expect("no panic")(&mut buffer[..bytes])
                         && to.write_all(&buffer[..bytes]).is_ok()
                     {}
                     [from, to].iter().for_each(|socket| _ = socket.shutdown(Shutdown::Both));

@@ -40,6 +40,9 @@ const PROBLEM_NOT_FOUND: &str = "urn:jumpgate:problem:not-found";
 /// its answer has to travel.
 const MARGIN_MIN: Duration = Duration::from_millis(50);
 
+/// The route whose answer has no bound, and so is read as it comes.
+pub(super) const EXCERPT: &str = "/v1/backup/excerpt";
+
 /// Whether a call may be repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Safety {
@@ -109,6 +112,8 @@ pub(super) struct Reply {
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
+    /// In place of `body`, that of an [`EXCERPT`].
+    pub(super) stream: Option<Incoming>,
     /// The URI that answered, after redirects.
     pub(super) uri: Uri,
     /// An earlier attempt may have happened.
@@ -288,14 +293,22 @@ async fn receive(call: &Call, uri: Uri, response: Response<Incoming>, complete_a
     let started = Instant::now();
     let pause_max = complete_at.saturating_duration_since(started) / 2;
     let (head, body) = response.into_parts();
+    let reply = |body, stream, uri| Reply {
+        status: head.status,
+        headers: head.headers,
+        body,
+        stream,
+        uri,
+        follows_unknown: false,
+    };
+    if call.target == EXCERPT && head.status == StatusCode::OK {
+        return Ok(reply(Bytes::new(), Some(body), uri));
+    }
     let (mut body, mut parts) = (Limited::new(body, BODY_BYTES_MAX), BytesMut::new());
     loop {
         match timeout_at(complete_at.min(Instant::now() + pause_max), body.frame()).await {
             Ok(Some(Ok(frame))) => parts.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),
-            Ok(None) => {
-                let (status, headers, body) = (head.status, head.headers, parts.freeze());
-                return Ok(Reply { status, headers, body, uri, follows_unknown: false });
-            }
+            Ok(None) => return Ok(reply(parts.freeze(), None, uri)),
             Ok(Some(Err(error))) => return Err(call.unanswered(root_of(&uri), root_cause(error.as_ref()))),
             Err(_) => {
                 let reason = format!("its answer wasn't complete after {:.1} s", started.elapsed().as_secs_f64());

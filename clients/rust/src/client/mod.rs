@@ -83,6 +83,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use address::{GatewayUrl, encode_query, key_path};
+#[doc(hidden)]
+pub use backup::ExcerptMessages;
 pub use batch::BatchOptions;
 use bytes::Bytes;
 pub use certificate::{BadCertificate, ClientCertificate};

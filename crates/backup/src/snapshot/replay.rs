@@ -127,6 +127,14 @@ impl Replay<'_> {
         if self.digest == digest { Ok(()) } else { Err(Damaged("its records don't add up to the partition's digest")) }
     }
 
+    /// Passes on the last records of an [excerpt](super::Excerpt).
+    ///
+    /// # Errors
+    /// If `visit` fails.
+    pub fn finish_excerpt(mut self, visit: Visit<'_>) -> Result<(), Damaged> {
+        self.pass_changes(None, visit).map(drop)
+    }
+
     /// Passes on the changed records up to the key `through`. Returns whether that one has changed.
     fn pass_changes(&mut self, through: Option<&[u8]>, visit: Visit<'_>) -> Result<bool, Damaged> {
         let mut last = None;

@@ -44,6 +44,8 @@ const TRANSACTION: &str = "/redis/multi-exec";
 pub(crate) const FUNCTIONS: &str = "/functions";
 /// A part of a partition's snapshot. This route exists only directly below `/v1`.
 pub(crate) const BACKUP_PART: &str = "/backup/part";
+/// Some keys of a partition's snapshot. This route exists only directly below `/v1`.
+pub(crate) const BACKUP_EXCERPT: &str = "/backup/excerpt";
 /// Records that a backup is complete. This route exists only directly below `/v1`.
 pub(crate) const BACKUP_DONE: &str = "/backup/done";
 
@@ -67,7 +69,7 @@ pub(crate) fn is_posted_listing(path: &str) -> bool {
         Some(
             (Scope::Binary | Scope::Database(_), LIST)
                 | (_, MEMBERS | SEARCH | USAGE | READ_STRING)
-                | (Scope::Text, BACKUP_PART | BACKUP_DONE)
+                | (Scope::Text, BACKUP_PART | BACKUP_EXCERPT | BACKUP_DONE)
         )
     )
 }

@@ -150,6 +150,10 @@ impl Problem {
         Self::new(StatusCode::FORBIDDEN, "forbidden", "Forbidden", denied.to_string().into(), Extra::Nothing)
     }
 
+    pub(crate) fn detail(&self) -> &str {
+        &self.detail
+    }
+
     /// The key doesn't exist.
     pub(crate) const fn no_such_key() -> Self {
         let detail = Cow::Borrowed("there is no such key");

@@ -30,8 +30,8 @@ use super::handlers::{
 };
 use super::headers::{SYNC, finalize};
 use super::paths::{
-    BACKUP_DONE, BACKUP_PART, BATCH, BUSIEST, EVENTS, FEED, FOLLOW, FUNCTIONS, HELD, LIST, MEMBERS, MERGE, READ_STRING,
-    RESTORE, RESTORE_STRING, SEARCH, STRING_PARTS, USAGE, form_of_commands,
+    BACKUP_DONE, BACKUP_EXCERPT, BACKUP_PART, BATCH, BUSIEST, EVENTS, FEED, FOLLOW, FUNCTIONS, HELD, LIST, MEMBERS,
+    MERGE, READ_STRING, RESTORE, RESTORE_STRING, SEARCH, STRING_PARTS, USAGE, form_of_commands,
 };
 use super::problem::Problem;
 use super::request::body::Body;
@@ -154,7 +154,7 @@ where
                 strings::restore(shared, call, body).await
             }
         }
-        _ if is_text && matches!(route, BACKUP_PART | BACKUP_DONE) => {
+        _ if is_text && matches!(route, BACKUP_PART | BACKUP_EXCERPT | BACKUP_DONE) => {
             require_feature(shared, Feature::Backups)?;
             backup::handle(shared, call, body, route).await
         }

@@ -5,9 +5,11 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use bincode::Decode;
 use indicatif::{BinaryBytes, ProgressBar, ProgressStyle};
-use jumpgate_backup::snapshot::{self, Answer, Cursor, PART_BYTES, Progress};
+use jumpgate_backup::snapshot::{self, Answer, Cursor, Excerpt, PART_BYTES, Progress};
 use jumpgate_client::client::Client;
+use jumpgate_types::api::Database;
 use jumpgate_types::base::ClusterId;
 use jumpgate_types::codec;
 
@@ -94,7 +96,38 @@ impl<'a> Fetcher<'a> {
                 }
             };
         }
-        Err(Failure::Failed(format!("partition {partition} was begun {ATTEMPTS_MAX} times. The last time, {why}")))
+        Err(given_up(partition, why))
+    }
+
+    /// Adds an excerpt of `partition` to `file`: the keys with `prefix` in `database`, or in all key spaces.
+    pub(crate) async fn fetch_excerpt(
+        &mut self,
+        partition: u16,
+        database: Option<Database>,
+        prefix: &[u8],
+        file: &mut BackupFile<&File>,
+    ) -> Result<SnapshotOffset, Failure> {
+        let (snapshot, mut why) = (file.next_snapshot(), String::new());
+        for attempt in 0..ATTEMPTS_MAX {
+            if attempt > 0 {
+                file.discard(snapshot);
+                tokio::time::sleep(PAUSE).await;
+            }
+            let mut messages = self.client.backup_excerpt(partition, database, prefix).await?;
+            why = loop {
+                let Some(bytes) = messages.next().await else { break "the gateway's answer broke off".to_owned() };
+                self.show(partition, bytes.len());
+                match self.decode(&bytes)? {
+                    Excerpt::Of(cluster, partitions) => self.note_cluster(cluster, partitions)?,
+                    Excerpt::Part(part) => file.add_part(part, unix_ms()).map_err(|error| self.cannot_write(&error))?,
+                    Excerpt::Whole => {
+                        return file.end_excerpt().map(|()| snapshot).map_err(|error| self.cannot_write(&error));
+                    }
+                    Excerpt::BrokenOff(why) => break why,
+                }
+            };
+        }
+        Err(given_up(partition, &why))
     }
 
     async fn ask(&mut self, partition: u16, cursor: Option<&Cursor>) -> Result<Progress, Failure> {
@@ -102,18 +135,31 @@ impl<'a> Fetcher<'a> {
             Err(error) if is_unknown_scope(&error) => return Err(needs_upgrade()),
             answer => answer?,
         };
-        let unexpected =
-            |error| Failure::Failed(format!("{} has sent no part of a backup: {error}", self.client.last_url()));
-        let Answer { cluster, partitions, progress } = codec::decode(&bytes).map_err(unexpected)?;
+        let Answer { cluster, partitions, progress } = self.decode(&bytes)?;
+        self.note_cluster(cluster, partitions)?;
+        self.show(partition, bytes.len());
+        Ok(progress)
+    }
+
+    fn decode<T: Decode<()>>(&self, bytes: &[u8]) -> Result<T, Failure> {
+        codec::decode(bytes).map_err(|error| {
+            Failure::Failed(format!("{} has sent no part of a backup: {error}", self.client.last_url()))
+        })
+    }
+
+    fn note_cluster(&mut self, cluster: ClusterId, partitions: u16) -> Result<(), Failure> {
         if *self.cluster.get_or_insert((cluster, partitions)) != (cluster, partitions) {
             let text = "another cluster answers than at first: all nodes were restarted, or --url names two clusters";
             return Err(Failure::Failed(text.to_owned()));
         }
-        self.bytes += bytes.len() as u64;
         self.bar.set_length(partitions.into());
+        Ok(())
+    }
+
+    fn show(&mut self, partition: u16, more_bytes: usize) {
+        self.bytes += more_bytes as u64;
         self.bar.set_position(partition.into());
         self.bar.set_message(BinaryBytes(self.bytes).to_string());
-        Ok(progress)
     }
 
     fn cannot_write(&self, error: &io::Error) -> Failure {
@@ -130,6 +176,10 @@ impl Drop for Fetcher<'_> {
 /// The failure to read a file that was just written.
 pub(crate) fn unreadable(folder: &Path, flaw: &Flaw) -> Failure {
     Failure::Failed(format!("what was written to {} doesn't read back: {flaw}", folder.display()))
+}
+
+fn given_up(partition: u16, why: &str) -> Failure {
+    Failure::Failed(format!("partition {partition} was begun {ATTEMPTS_MAX} times. The last time, {why}"))
 }
 
 fn needs_upgrade() -> Failure {

@@ -36,6 +36,8 @@ enum Block {
     Whole(u16, Digest),
     /// The number of keys, and their size.
     End([u8; 8], [u8; 8]),
+    /// An [excerpt](snapshot::Excerpt) is complete. Only a spool has this; in a backup it counts as damage.
+    WholeExcerpt,
 }
 
 /// The first block: which cluster the backup is of, and when it began.
@@ -115,6 +117,10 @@ impl<F: Read + Write + Seek> BackupFile<F> {
 
     pub(crate) fn end_snapshot(&mut self, partition: u16, digest: Digest) -> io::Result<()> {
         self.write(&Block::Whole(partition, digest))
+    }
+
+    pub(crate) fn end_excerpt(&mut self) -> io::Result<()> {
+        self.write(&Block::WholeExcerpt)
     }
 
     /// Ends the backup. The caller cuts the file to its [size](Self::bytes).
@@ -217,19 +223,23 @@ impl<F: Read + Seek> BackupFile<F> {
         visit: &mut dyn FnMut(Record<'_>, u64) -> Result<(), Damaged>,
     ) -> Result<(), Flaw> {
         let mut replay = changes.replay();
-        let digest = self.parts(snapshot, &mut |part, unix_ms| replay.add(part, unix_ms, visit))?;
-        replay.finish(digest, visit).map_err(Flaw::Wrong)
+        match self.parts(snapshot, &mut |part, unix_ms| replay.add(part, unix_ms, visit))? {
+            Some(digest) => replay.finish(digest, visit).map_err(Flaw::Wrong),
+            None => replay.finish_excerpt(visit).map_err(Flaw::Wrong),
+        }
     }
 
+    /// Passes on the parts of a snapshot, and returns its digest. An excerpt has none.
     fn parts(
         &mut self,
         SnapshotOffset(mut at): SnapshotOffset,
         take: &mut dyn FnMut(&Part, u64) -> Result<(), Damaged>,
-    ) -> Result<Digest, Flaw> {
+    ) -> Result<Option<Digest>, Flaw> {
         loop {
             match self.read(&mut at)? {
                 Block::Part(part, unix_ms) => take(&part, unix_ms).map_err(Flaw::Wrong)?,
-                Block::Whole(_, digest) => return Ok(digest),
+                Block::Whole(_, digest) => return Ok(Some(digest)),
+                Block::WholeExcerpt => return Ok(None),
                 _ => return Err(Flaw::Damaged(at)),
             }
         }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use jumpgate_backup::snapshot::Entry;
 use jumpgate_client::client::Client;
-use jumpgate_types::api::follow::mark_key;
+use jumpgate_types::api::follow::MARK;
 use jumpgate_types::api::{Key, KeySpace};
 
 use super::fetch::{Fetcher, unreadable};
@@ -23,12 +23,19 @@ use crate::sink::cannot_write;
 pub(crate) struct Spool {
     file: File,
     folder: PathBuf,
+    /// Whether it reads excerpts, because the token may not read whole snapshots.
+    reads_excerpts: bool,
 }
 
 impl Spool {
     pub(crate) fn new(folder: PathBuf) -> Result<Self, Failure> {
         let file = unnamed_file(&folder).map_err(|error| cannot_write(&folder, &error))?;
-        Ok(Self { file, folder })
+        Ok(Self { file, folder, reads_excerpts: false })
+    }
+
+    /// This spool for a token that reaches only some keys. It reads one database, or all key spaces.
+    pub(crate) fn for_limited_token(self) -> Self {
+        Self { reads_excerpts: true, ..self }
     }
 
     pub(crate) fn folder(&self) -> &Path {
@@ -49,19 +56,28 @@ impl Spool {
         let is_wanted = |key: &Key| selection.has(key) && spaces.contains(&key.space());
         // The main key space is in all partitions, and only the first answer tells their number.
         let has_main = spaces.contains(&KeySpace::Main);
+        let only_database = spaces.first().and_then(|space| space.database());
         let mut left = BTreeSet::new();
         if has_main {
             left.insert(0);
         } else {
-            for database in spaces.iter().filter_map(|space| space.database()) {
-                left.insert(client.locate(&mark_key(database)).await?.partition);
+            // Any name will do, if the token reaches it.
+            let name = if self.reads_excerpts && !prefix.is_empty() { prefix } else { MARK.as_bytes() };
+            for space in spaces {
+                let key = Key::in_space(*space, name).map_err(|error| Failure::Usage(error.to_string()))?;
+                left.insert(client.locate(&key).await?.partition);
             }
         }
         let mut fetcher = Fetcher::new(client, &self.folder);
         while let Some(partition) = left.pop_first() {
-            let whole = fetcher
-                .fetch(partition, &mut file, |file, snapshot| file.records(snapshot, &mut |_| {}).map(|()| snapshot));
-            if let Some(snapshot) = whole.await? {
+            let fetched = if self.reads_excerpts {
+                Some(fetcher.fetch_excerpt(partition, only_database, prefix, &mut file).await?)
+            } else {
+                let check =
+                    |file: &mut BackupFile<&File>, snapshot| file.records(snapshot, &mut |_| {}).map(|()| snapshot);
+                fetcher.fetch(partition, &mut file, check).await?
+            };
+            if let Some(snapshot) = fetched {
                 let mut taken = Ok(());
                 let read = file.entries(snapshot, &is_wanted, &mut |entry| {
                     if taken.is_ok() {

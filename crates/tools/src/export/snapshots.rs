@@ -11,7 +11,7 @@ use std::io;
 
 use bincode::{Decode, Encode};
 use jumpgate_backup::snapshot::{Contents, Entry};
-use jumpgate_client::client::Client;
+use jumpgate_client::client::{Client, ClientError};
 use jumpgate_types::api::json::Listed;
 use jumpgate_types::api::members::{Member, take_page};
 use jumpgate_types::api::{CollectionKind, ContentType, Item, Key, RESERVED, Scope};
@@ -60,7 +60,7 @@ enum LineContents {
 }
 
 impl Source {
-    /// Snapshots, unless the token, the cluster or this machine rules them out.
+    /// Snapshots, unless the cluster or this machine rules them out.
     pub(super) async fn choose(export: &Export, client: &Client, sink: &Sink) -> Result<Self, Failure> {
         const TOO_OLD: &str = "the cluster is below level 4";
         let listings = |reason: &str| Ok(Self::Listings(reason.to_owned()));
@@ -72,12 +72,10 @@ impl Source {
             Err(error) if is_unknown_scope(&error) => return listings(TOO_OLD),
             limits => limits?,
         };
-        // A snapshot has all keys of its partition.
-        if limits.databases.is_some() || !limits.prefixes().is_empty() {
-            return listings("this token reaches only some keys");
-        }
+        let (is_limited, prefix) =
+            (limits.databases.is_some() || !limits.prefixes().is_empty(), export.prefix.as_bytes());
         // Unlike the status, a listing waits for the end of an election.
-        let mut pages = client.pages_in(export.db.map_or(Scope::Text, Scope::Database), b"", 1, false);
+        let mut pages = client.pages_in(export.db.map_or(Scope::Text, Scope::Database), prefix, 1, false);
         pages.next_keyed().await?;
         if pages.is_degraded() {
             return listings("the cluster has no quorum");
@@ -85,7 +83,15 @@ impl Source {
         if !Level(client.status().await?.level).has(Feature::Backups) {
             return listings(TOO_OLD);
         }
+        // The listing has shown that the token may read these keys, so a refusal means that the gateway lacks the route.
+        if is_limited
+            && let Err(ClientError::Refused { problem, .. }) = client.backup_excerpt(0, export.db, prefix).await
+            && matches!(problem.status, 403 | 404)
+        {
+            return listings("this token reaches only some keys, and the gateway is older than release 0.8.0");
+        }
         match Spool::new(folder.clone()) {
+            Ok(spool) if is_limited => Ok(Self::Snapshots(spool.for_limited_token())),
             Ok(spool) => Ok(Self::Snapshots(spool)),
             Err(_) => listings(&format!("TMPDIR, which is {}, takes no file", folder.display())),
         }

@@ -3,6 +3,16 @@
 //!
 //! Both routes take a form, and need a token that may read all keys. So the machine that takes backups needs no token
 //! that can write.
+//!
+//! `/v1/backup/excerpt` is for the exports of tokens that reach only some keys.
+//!
+//! | file | job |
+//! |---|---|
+//! | `excerpt` | reads a whole snapshot for a client, and streams it |
+//! | `filter` | removes the other keys from its parts |
+
+mod excerpt;
+mod filter;
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -12,6 +22,7 @@ use bytes::Buf;
 use futures_util::Stream;
 use jumpgate_backup::snapshot::{self, Cursor, PART_BYTES};
 use jumpgate_types::api::{self, Error, LastBackup, Operation};
+use jumpgate_types::base::Blob;
 use jumpgate_types::codec;
 use jumpgate_types::redis::Attempt;
 use tokio::time::Instant;
@@ -23,15 +34,16 @@ use super::list::read_form;
 use crate::access::Role;
 use crate::http::answers::value::unexpected;
 use crate::http::answers::{HandlerResult, ONLY_POST, compress, other_method};
-use crate::http::paths::BACKUP_DONE;
+use crate::http::paths::{BACKUP_DONE, BACKUP_EXCERPT};
 use crate::http::problem::Problem;
 use crate::http::request::body::Body;
 use crate::http::request::call::Call;
 use crate::http::request::target::Query;
+use crate::pool::Charge;
 use crate::shared::Shared;
 use crate::shared::clock::millis_now;
 
-pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>, route: &str) -> HandlerResult
+pub(crate) async fn handle<S, B>(shared: &Arc<Shared>, call: &Call, body: &mut Body<S>, route: &str) -> HandlerResult
 where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
@@ -40,6 +52,10 @@ where
         return answer;
     }
     refuse_forms_of_pages(call)?;
+    if route == BACKUP_EXCERPT {
+        let (form, _charge) = read_form(shared, call, body, &["partition", "db", "prefix"]).await?;
+        return excerpt::handle(shared, call, &form).await;
+    }
     call.may_below(shared, Role::Read, b"")?;
     let timeout = call.timeout(&shared.options)?;
     call.redirect(shared)?;
@@ -52,30 +68,31 @@ where
     }
     let (form, _charge) = read_form(shared, call, body, &["partition", "cursor"]).await?;
     let cursor = Query(&form).cursor(|bytes| codec::decode(&bytes).ok())?;
-    part(shared, call, number(&form, "partition")?, cursor, timeout).await
+    let (answer, charge) = read_part(shared, number(&form, "partition")?, cursor.as_ref(), timeout).await?;
+    call.confirm(shared)?;
+    Ok(compress::page("application/octet-stream", answer.0, charge))
 }
 
-async fn part(
+/// The encoded answer of the primary of `partition`, and its memory.
+async fn read_part(
     shared: &Shared,
-    call: &Call,
     partition: u16,
-    cursor: Option<Cursor>,
+    cursor: Option<&Cursor>,
     timeout: Duration,
-) -> HandlerResult {
+) -> Result<(Blob, Charge), Problem> {
     let begun = Instant::now();
     let route = shared.route_to(partition).await?;
     let route = route.ok_or_else(|| Problem::bad_request(format!("the cluster has no partition {partition}")))?;
     let mut charge = shared.pages.reserve_bytes(2 * PART_BYTES, true, timeout).await?;
     let timeout = timeout.saturating_sub(begun.elapsed()).max(Duration::from_millis(1));
-    let run = Arc::new(snapshot::run(route, cursor.as_ref()));
+    let run = Arc::new(snapshot::run(route, cursor));
     let response = shared.submit(Operation::Run(Attempt::Read, run), timeout).await?;
-    call.confirm(shared)?;
     let api::Response::Run(replies) = &response else { return Err(unexpected(&response)) };
     let no_primary =
         || Error::NoQuorum("a backup needs one; `jumpgate export` saves what the survivors have".to_owned());
     let answer = snapshot::answer_in(replies).ok_or_else(no_primary)?;
     charge.resize(answer.len()).map_err(Error::from)?;
-    Ok(compress::page("application/octet-stream", answer.0.clone(), charge))
+    Ok((answer.clone(), charge))
 }
 
 fn number<T: FromStr>(form: &str, name: &str) -> Result<T, Problem> {

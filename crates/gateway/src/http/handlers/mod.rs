@@ -14,7 +14,7 @@
 //! | `/v1/held` | `held` |
 //! | `/v1/db/{n}/follow` | `follow` |
 //! | `/v1/functions` | `functions` |
-//! | `/v1/backup/part`, `/v1/backup/done` | `backup` |
+//! | `/v1/backup/…` | `backup` |
 //! | `/v1/batch` | `batch` |
 //! | `/v1/redis`, `/v1/redis/pipeline`, `/v1/redis/multi-exec` | `redis_commands` |
 //! | `/v1/files/{path}` | `files` |
