@@ -136,7 +136,8 @@ file is named by its folder, such as appendonlydir, or by a name that ends with 
 
 --follow makes the import a replica of a running Redis, so the writers go on during the copy. When it says that it has caught up,
 stop the writers, press Ctrl-C, and start them at the new address. Until then the databases are read-only here. They must be
-empty at first, and a token needs the role admin. If the import is killed, the same command goes on where it was.
+empty at first, and a token needs the role admin. If the import is killed, the same command goes on where it was. With --follow or
+an append-only file, --replace overwrites only libraries of functions.
 
 Examples:
   jumpgate import store-20261229T020000Z.backup --dry-run     when it was taken, and what it has
@@ -209,7 +210,7 @@ pub struct Import {
     #[arg(long, requires = "file", conflicts_with_all = follow::CONFLICTS)]
     follow: bool,
     /// Make the databases writable that a killed --follow has left; they keep their keys
-    #[arg(long, conflicts_with_all = follow::CONFLICTS, conflicts_with_all = ["file", "from_db", "follow", "verify"])]
+    #[arg(long, conflicts_with_all = follow::CONFLICTS, conflicts_with_all = ["file", "from_db", "follow", "verify", "replace"])]
     unfollow: bool,
     /// Store nothing; compare the source with the cluster, and name the keys that differ
     #[arg(long, conflicts_with_all = ["follow", "create", "replace", "merge", "dry_run", "relative_ttl", "prefix"])]

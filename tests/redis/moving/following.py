@@ -154,6 +154,34 @@ def what_cannot_be_followed_is_named(stage: Stage) -> None:
     follow(stage, stage.redis("--rename-command", "PSYNC", "").url).ends(1, "without --follow")
 
 
+def only_the_libraries_that_it_has_stored_are_replaced(stage: Stage) -> None:
+    server = stage.redis(*AT_ONCE)
+    if server.version < (7, 0):
+        return
+
+    def load(client: Any, name: str, result: int) -> None:
+        code = f"#!lua name={name}\nredis.register_function('{name}', function() return {result} end)"
+        expect(client.ask("FUNCTION", "LOAD", "REPLACE", code).value, name.encode())
+
+    for name in ("early", "late"):
+        load(stage.databases, name, 1)
+    for name in ("early", "own"):
+        load(server.client, name, 2)
+    follower = follow(stage, server.url)
+    follower.until_it_says("caught up")
+    for name in ("late", "own"):
+        load(server.client, name, 3)
+    follower.process.send_signal(signal.SIGINT)
+    follower.until_it_says("start the writers at the new address")
+    expect([stage.databases.ask("FCALL", name, 0).value for name in ("early", "late", "own")], [b"1", b"1", b"3"])
+    follower.ends(1, "2 libraries are left out")
+    follower = follow(stage, server.url, "--replace")
+    follower.until_it_says("caught up")
+    follower.cut_over()
+    expect([stage.databases.ask("FCALL", name, 0).value for name in ("early", "late")], [b"2", b"3"])
+    stage.databases.ask("FUNCTION", "FLUSH")
+
+
 def a_source_that_has_lost_its_keys_takes_none_with_it(stage: Stage) -> None:
     server = stage.redis(*AT_ONCE)
     server.client.ask("MSET", *range(200))
@@ -295,6 +323,7 @@ def main(program: str, server_program: str | None = None) -> None:
             all_types_arrive_as_commands,
             each_command_counts_once_whatever_breaks,
             what_cannot_be_followed_is_named,
+            only_the_libraries_that_it_has_stored_are_replaced,
             a_source_that_has_lost_its_keys_takes_none_with_it,
             a_restarted_source_is_followed_only_with_the_same_data,
             each_wait_of_the_source_is_answered,

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use jumpgate_rdb::FileWriter;
 use jumpgate_testing::resp::Resp;
 use jumpgate_testing::scratch::Scratch;
 use jumpgate_types::base::Level;
@@ -174,8 +175,69 @@ fn tables_and_rdb_files_replace_nothing_either() {
             assert_eq!((found, &*cluster.redis(DATABASE, "GET s")), (code, value), "{text}");
         }
     }
-    for other in ["--create", "--merge", "--follow", "--verify"] {
+    for other in ["--create", "--merge", "--unfollow", "--verify"] {
         assert_eq!(cluster.import(&["--replace", other], "").0, 2, "{other}");
+    }
+}
+
+fn library(name: &str, result: u8) -> String {
+    format!("#!lua name={name}\nredis.register_function('{name}', function() return {result} end)")
+}
+
+/// Imports an append-only file with a snapshot of these libraries, and these commands.
+fn replay(cluster: &Cluster, options: &[&str], libraries: &[String], commands: &[&[&str]]) -> (i32, String) {
+    let mut file = Vec::new();
+    let mut snapshot = FileWriter::begin(0, &mut file);
+    libraries.iter().for_each(|code| snapshot.add_library(code.as_bytes(), &mut file));
+    snapshot.end(&mut file);
+    for words in commands {
+        file.extend(format!("*{}\r\n", words.len()).bytes());
+        words.iter().for_each(|word| file.extend(format!("${}\r\n{word}\r\n", word.len()).bytes()));
+    }
+    cluster.import(&[&["--append-only"], options].concat(), file)
+}
+
+#[test]
+fn an_append_only_file_replaces_only_the_libraries_that_it_has_stored() {
+    let cluster = Cluster::new();
+    let results = || ["early", "late", "same", "own"].map(|name| cluster.redis(DATABASE, &format!("FCALL {name} 0")));
+    for name in ["early", "late", "same"] {
+        assert_eq!(cluster.ask(0, "POST /v1/functions", library(name, 1).as_bytes()).status, 204);
+    }
+    let in_snapshot = [library("early", 2), library("same", 1), library("own", 2)];
+    let (late, own) = (library("late", 2), library("own", 3));
+    let commands =
+        [&["FUNCTION", "LOAD", "REPLACE", &late][..], &["FUNCTION", "LOAD", "REPLACE", &own], &["SET", "k", "v"]];
+    let (code, text) = replay(&cluster, &[], &in_snapshot, &commands);
+    assert!(
+        code == 1 && text.contains("2 libraries are left out") && text.contains(": early, late;"),
+        "{code}, {text}"
+    );
+    assert_eq!(results(), [":1", ":1", ":1", ":3"]);
+    assert_eq!(cluster.redis(DATABASE, "DEL k"), ":1");
+    let (code, text) = replay(&cluster, &["--replace"], &in_snapshot, &commands);
+    assert_eq!((code, results()), (0, [":2", ":2", ":1", ":3"].map(str::to_owned)), "{text}");
+    // The cluster has the last version of each by now.
+    cluster.redis(DATABASE, "DEL k");
+    assert_eq!(replay(&cluster, &[], &in_snapshot, &commands).0, 0);
+}
+
+#[test]
+fn an_append_only_file_deletes_nothing_that_the_cluster_had() {
+    let cluster = Cluster::new();
+    assert_eq!(cluster.ask(0, "POST /v1/functions", library("ours", 1).as_bytes()).status, 204);
+    PORTS.iter().for_each(|port| drop(cluster.redis(*port, "SET k v")));
+    for (commands, expected) in [
+        (&[&["SELECT", "1"][..], &["SET", "a", "b"], &["FLUSHALL"]][..], 0),
+        (&[&["FLUSHDB"]], 1),
+        (&[&["DEL", "k"], &["FLUSHALL"]], 1),
+        (&[&["FUNCTION", "FLUSH"]], 1),
+        (&[&["FUNCTION", "DELETE", "ours"]], 1),
+    ] {
+        let (code, text) = replay(&cluster, &[], &[], commands);
+        assert_eq!(code, expected, "{commands:?}: {text}");
+        assert_eq!(PORTS.map(|port| cluster.redis(port, "EXISTS k")), [":1", ":1"], "{commands:?}");
+        assert_eq!(cluster.redis(DATABASE, "FCALL ours 0"), ":1", "{commands:?}");
     }
 }
 

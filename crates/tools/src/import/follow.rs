@@ -10,6 +10,7 @@
 //! | file | job |
 //! |---|---|
 //! | `databases` | sends the batches, loads the snapshot, and ends the following |
+//! | `libraries` | which libraries of functions may be replaced |
 //! | `short_strings` | turns the snapshot's short strings into commands |
 //! | `replica` | the course of `--follow`, from the first connection to Ctrl-C |
 //! | `link` | the connection to the source, with `PSYNC` |
@@ -18,6 +19,7 @@
 
 mod append_only;
 mod databases;
+mod libraries;
 mod link;
 mod replica;
 mod short_strings;
@@ -37,8 +39,8 @@ use super::redis_server::{Server, is_url};
 use crate::{Failure, MergeUpload};
 
 /// The options that don't go with `--follow`.
-pub(super) const CONFLICTS: [&str; 8] =
-    ["create", "replace", "merge", "dry_run", "relative_ttl", "prefix", "continue_on_error", "main"];
+pub(super) const CONFLICTS: [&str; 7] =
+    ["create", "merge", "dry_run", "relative_ttl", "prefix", "continue_on_error", "main"];
 
 /// Follows the Redis that `import` names, or replays its append-only file.
 pub(super) async fn run(import: &Import, client: Client, merge_upload: MergeUpload) -> Result<(), Failure> {
@@ -50,19 +52,10 @@ pub(super) async fn run(import: &Import, client: Client, merge_upload: MergeUplo
         }
         (false, _) => None,
     };
-    let Import { create, replace, merge, dry_run, relative_ttl, continue_on_error, main, verify, .. } = *import;
-    if create
-        || replace
-        || merge
-        || dry_run
-        || relative_ttl
-        || continue_on_error
-        || main
-        || verify
-        || import.prefix.is_some()
-    {
+    let Import { create, merge, dry_run, relative_ttl, continue_on_error, main, verify, .. } = *import;
+    if create || merge || dry_run || relative_ttl || continue_on_error || main || verify || import.prefix.is_some() {
         return Err(Failure::Usage(
-            "an append-only file takes only the options --from-db, --db and --concurrency".to_owned(),
+            "an append-only file takes only the options --from-db, --db, --replace and --concurrency".to_owned(),
         ));
     }
     let only = chosen(import.from_db.or(server.as_ref().and_then(|server| server.db)), import.db)?;
@@ -73,6 +66,8 @@ pub(super) async fn run(import: &Import, client: Client, merge_upload: MergeUplo
     let choice = Choice { from: only.map(|(from, _)| from), into, revives_fields: true, is_standalone: true };
     let follower = Follower::new(name.clone(), rand::random(), only);
     let mut databases = Databases::new(name, client, follower, choice, (import.concurrency, merge_upload));
+    // A node that loads its own files has no other data.
+    databases.libraries.replaces_all = import.replace || import.standalone;
     match server {
         Some(server) => replica::follow(server, databases).await,
         None => {

@@ -40,6 +40,8 @@ pub(super) struct Snapshot {
     file: File,
     /// The number of keys in each database.
     pub(super) counts: BTreeMap<u64, u64>,
+    /// The code of its libraries of functions.
+    pub(super) libraries: Vec<Vec<u8>>,
     pub(super) summary: Summary,
     /// The snapshot's length. Commands may follow it.
     pub(super) bytes: u64,
@@ -51,9 +53,13 @@ impl Snapshot {
         let (cannot, mut counts) = (|error| format!("it cannot be read: {error}"), BTreeMap::new());
         file.rewind().map_err(cannot)?;
         let mut source = BufReader::with_capacity(READ_AHEAD_BYTES, &file);
-        let summary = read_start(&mut source, &mut |found| count(&mut counts, &found))?;
+        let mut libraries = Vec::new();
+        let summary = read_start(&mut source, &mut |found| match found {
+            Found::Library(code) => libraries.push(code),
+            found => count(&mut counts, &found),
+        })?;
         let bytes = source.stream_position().map_err(cannot)?;
-        Ok(Self { file, counts, summary, bytes })
+        Ok(Self { file, counts, libraries, summary, bytes })
     }
 
     /// Reads its keys. `sort` passes on what it finds, unless it stores that in another way.
@@ -66,7 +72,12 @@ impl Snapshot {
         let mut keys = RedisKeys::begin(outlet, &self.counts, false, choice)?;
         (&self.file).rewind().map_err(|error| Failure::Failed(format!("it cannot be read: {error}")))?;
         let mut source = BufReader::with_capacity(READ_AHEAD_BYTES, &self.file);
-        read_start(&mut source, &mut |found| sort(found, &mut keys)).map(drop).map_err(Failure::Failed)
+        let mut take = |found| {
+            if !matches!(found, Found::Library(_)) {
+                sort(found, &mut keys);
+            }
+        };
+        read_start(&mut source, &mut take).map(drop).map_err(Failure::Failed)
     }
 }
 

@@ -15,7 +15,6 @@ use tokio::task::spawn_blocking;
 use super::databases::{Databases, Stop};
 use crate::Failure;
 use crate::import::rdb::Snapshot;
-use crate::output::Output;
 
 const PIECE_BYTES: u64 = 1 << 20;
 
@@ -76,9 +75,7 @@ pub(super) async fn replay(path: &Path, has_commands: bool, mut databases: Datab
         Stop::Refused(why) => databases.failure(why),
         Stop::Rewound => databases.failure("the cluster has lost its last writes; import it again"),
     })?;
-    let mut output = Output::new();
-    output.line(format!("imported {keys} keys in {:.2?}", started.elapsed()))?;
-    output.flush()
+    databases.finish(format!("imported {keys} keys in {:.2?}", started.elapsed()))
 }
 
 async fn replay_parts(path: &Path, has_commands: bool, databases: &mut Databases) -> Result<(), Stop> {

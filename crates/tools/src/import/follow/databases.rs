@@ -11,6 +11,7 @@ use indicatif::ProgressBar;
 use jumpgate_client::client::{Client, ClientError};
 use jumpgate_commands::args::Args;
 use jumpgate_commands::follow::{Batch, NOT_APPLIED};
+use jumpgate_commands::functions::Library;
 use jumpgate_commands::renames::{Renames, Resolved};
 use jumpgate_rdb::commands::{CommandReader, describe};
 use jumpgate_requests::follower::{Aside, Follower, can_split};
@@ -19,6 +20,7 @@ use jumpgate_types::api::{Database, KeySpace};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::libraries::{Action, Libraries};
 use super::short_strings::{Group, ShortStrings};
 use crate::clock::unix_ms;
 use crate::failure::{explain, is_unknown_scope};
@@ -67,6 +69,7 @@ pub(super) struct Databases {
     pub(super) is_asked: bool,
     /// The names that the source's commands have.
     pub(super) renames: Renames,
+    pub(super) libraries: Libraries,
     choice: Choice,
     importing: (u16, MergeUpload),
     marks_due_at: Instant,
@@ -92,6 +95,7 @@ impl Databases {
             clock_ahead_ms: Cell::new(0),
             is_asked: false,
             renames: Renames::default(),
+            libraries: Libraries::default(),
             choice,
             importing,
             marks_due_at,
@@ -155,6 +159,9 @@ impl Databases {
         self.follower.begin_at(None, 0, 0);
         self.send_to_all(Follower::empty).await?;
         self.claim(new).await?;
+        for code in &snapshot.libraries {
+            self.store_library(code.clone().into()).await?;
+        }
         let (choice, (concurrency, merge_upload)) = (self.choice, self.importing);
         let (sender, groups) = mpsc::channel(1);
         let mut chunks = Outlet::spawn(move |mut outlet| {
@@ -265,11 +272,44 @@ impl Databases {
         Ok(())
     }
 
-    async fn store_library(&self, code: Bytes) -> Result<(), Stop> {
-        match self.repeating(true, || self.client.store_library(code.clone(), true)).await {
-            Ok(_) => Ok(()),
-            Err(error) => Err(Stop::Refused(format!("FUNCTION LOAD can't be applied: {}", explain(&error)))),
+    async fn store_library(&mut self, code: Bytes) -> Result<(), Stop> {
+        let name = Library::name_in(&code)
+            .map_err(|failure| Stop::Refused(format!("a library can't be stored: {}", failure.detail)))?;
+        let refused = |error| Stop::Refused(format!("the library {name} can't be stored: {}", explain(&error)));
+        // If a create finds the name taken after all, the library is judged again.
+        loop {
+            let all = self.repeating(true, || self.client.libraries()).await.map_err(refused)?;
+            let present = all.iter().find(|(other, _)| *other == name).map(|(_, code)| code);
+            let replaces = match self.libraries.decide(&name, &code, present) {
+                Action::Create => false,
+                Action::Replace => true,
+                Action::Nothing => return Ok(()),
+                Action::LeaveOut => {
+                    self.tell(&format!("the library {name} is left out: the cluster has one of that name"));
+                    return Ok(());
+                }
+            };
+            if self.repeating(true, || self.client.store_library(code.clone(), replaces)).await.map_err(refused)? {
+                self.tell(&format!("the library {name} is stored"));
+                return Ok(());
+            }
         }
+    }
+
+    /// Prints the `result` of an import whose databases are complete. Fails if a library was left out.
+    pub(super) fn finish(&self, result: String) -> Result<(), Failure> {
+        let mut output = Output::new();
+        let told = output.line(result).and_then(|()| output.flush());
+        let names: Vec<&str> = self.libraries.left_out.iter().map(String::as_str).collect();
+        if names.is_empty() {
+            return told;
+        }
+        Err(self.failure(format!(
+            "{} libraries are left out, because the cluster has other code under their names: {}; the rest is stored. \
+             FUNCTION LOAD REPLACE overwrites a library, and so does an import with --replace",
+            names.len(),
+            names.join(", ")
+        )))
     }
 
     async fn claim(&mut self, databases: Vec<Database>) -> Result<(), Stop> {

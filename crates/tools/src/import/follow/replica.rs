@@ -27,7 +27,6 @@ use crate::atomic_file::unnamed_file;
 use crate::clock::unix_ms;
 use crate::import::rdb::Snapshot;
 use crate::import::redis_server::{Server, databases_in};
-use crate::output::Output;
 
 /// How often the source is asked for its offset.
 const ASK_EVERY: Duration = Duration::from_millis(100);
@@ -109,9 +108,8 @@ pub(super) async fn follow(server: Server, mut databases: Databases) -> Result<(
     databases.is_patient = false;
     let failure = match result {
         Some(Ok(keys)) => {
-            let mut output = Output::new();
-            output.line(format!("moved {keys} keys with all changes; start the writers at the new address"))?;
-            return output.flush();
+            return databases
+                .finish(format!("moved {keys} keys with all changes; start the writers at the new address"));
         }
         Some(Err(Stop::Refused(why))) => {
             // If this fails, the next process stops at the same command, and tries again.
