@@ -180,6 +180,49 @@ fn tables_and_rdb_files_replace_nothing_either() {
     }
 }
 
+#[test]
+fn hashes_are_equal_only_if_their_expiring_fields_are() {
+    let cluster = Cluster::new();
+    let redis = |commands: &[&str]| commands.iter().for_each(|command| drop(cluster.redis(DATABASE, command)));
+    // The larger hash needs several lines.
+    for lasting in [1, 1500] {
+        let fields: String = (0..lasting).map(|nth| format!(" f{nth} v")).collect();
+        let fill = format!("HSET h code old{fields}");
+        let reset = || redis(&["DEL h", &fill, "HEXPIRE h 300 FIELDS 1 code"]);
+        reset();
+        let export = cluster.succeed(&["export"], "");
+        let codes = || [&[][..], &["--verify"]].map(|options| cluster.import(options, &export).0);
+        assert_eq!(codes(), [0, 0]);
+        redis(&["HEXPIRE h 5000 FIELDS 1 code"]);
+        assert_eq!(codes(), [0, 1], "only --verify compares the times");
+        for change in [
+            &["HSET h code new", "HEXPIRE h 300 FIELDS 1 code"][..],
+            &["HDEL h code"],
+            &["HSET h more new", "HEXPIRE h 300 FIELDS 1 more"],
+            &["HPERSIST h FIELDS 1 code"],
+        ] {
+            reset();
+            redis(change);
+            assert_eq!(codes(), [1, 1], "{change:?}");
+        }
+    }
+}
+
+#[test]
+fn a_repeated_import_finds_its_hash_although_the_deadlines_of_fields_have_moved_or_passed() {
+    let cluster = Cluster::new();
+    let hash = |key: &str, deadline_ms: u64| {
+        let members = ["a", "b"].map(|field| json!({"field": field, "text": "v"}));
+        let deadlines = json!([null, deadline_ms]);
+        json!({"key": key, "db": 0, "type": "hash", "members": members, "fields_expire_at_ms": deadlines, "read_at_ms": 1})
+            .to_string()
+    };
+    for (options, line) in [(&["--relative-ttl"][..], hash("moved", 3_600_000)), (&[], hash("passed", 2))] {
+        cluster.imports(options, &line, &["imported 1 keys"]);
+        cluster.imports(options, &line, &["1 were there already"]);
+    }
+}
+
 fn library(name: &str, result: u8) -> String {
     format!("#!lua name={name}\nredis.register_function('{name}', function() return {result} end)")
 }

@@ -66,7 +66,6 @@ pub(super) struct Upload {
     is_skipped: bool,
     /// Its members so far, if the import compares.
     summary: Summary,
-    began_at_ms: u64,
     /// Its result, if its key has a value that is compared with it after its last line.
     left_out: Option<Stored>,
 }
@@ -154,7 +153,7 @@ impl Importer {
         };
         let more = chunk.more;
         if self.compares {
-            upload.summary.add_members(chunk.kind, &chunk.members, &chunk.deadlines, upload.began_at_ms);
+            upload.summary.add_members(chunk.kind, &chunk.members, &chunk.deadlines);
         }
         if upload.is_skipped || self.stopped {
             self.discard(&mut upload).await;
@@ -171,9 +170,9 @@ impl Importer {
         if more {
             self.upload = Some(upload);
         } else if let Some(stored) = upload.left_out {
-            let Upload { key, summary, began_at_ms, .. } = upload;
+            let Upload { key, summary, .. } = upload;
             let expires = record.options.ttl.is_some() || record.expires_at_ms.is_some();
-            let taken = Taken { key, summary, expires, bytes: 0, began_at_ms };
+            let taken = Taken { key, summary, expires, bytes: 0 };
             let stored = if taken.is_same(&self.client).await { stored.as_same() } else { stored };
             self.note_stored(upload.line, &taken.key, &stored);
         }
@@ -204,7 +203,6 @@ impl Importer {
             id: None,
             is_skipped: false,
             summary: Summary::default(),
-            began_at_ms: unix_ms(),
             left_out: None,
         }
     }

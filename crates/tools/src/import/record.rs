@@ -33,7 +33,6 @@ use super::strings;
 use super::summary::{Summary, Taken};
 use crate::MergeUpload;
 use crate::backup::survey::may_be_manifest;
-use crate::clock::unix_ms;
 use crate::failure::is_unknown_scope;
 use crate::output::{note, one_line};
 
@@ -275,16 +274,16 @@ impl Record {
 
     /// What is compared with the cluster if the key of a string or of a whole collection has a value.
     pub(super) fn to_taken(&self) -> Taken {
-        let (mut summary, began_at_ms) = (Summary::default(), unix_ms());
+        let mut summary = Summary::default();
         match &self.chunk {
-            Some(chunk) => summary.add_members(chunk.kind, &chunk.members, &chunk.deadlines, began_at_ms),
+            Some(chunk) => summary.add_members(chunk.kind, &chunk.members, &chunk.deadlines),
             None if self.pieces.is_empty() => {
                 summary = Summary::of_typed(&self.value, self.options.content_type.as_ref())
             }
             None => summary = Summary::of_typed(&strings::joined(&self.pieces), None),
         }
         let bytes = self.value.len() + strings::length(&self.pieces);
-        Taken { key: self.key.clone(), summary, expires: self.options.ttl.is_some(), bytes, began_at_ms }
+        Taken { key: self.key.clone(), summary, expires: self.options.ttl.is_some(), bytes }
     }
 
     pub(super) fn may_be_manifest(&self) -> bool {

@@ -1,5 +1,6 @@
 //! Checksums of values, by which an import tells whether the cluster has what its source has.
 
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use futures_util::{StreamExt as _, stream};
@@ -17,16 +18,17 @@ use crate::members::PAGE_MEMBERS;
 const READS_AT_ONCE: usize = 16;
 /// Expiry times may differ by this much: a time to live is sent as a duration, and a failover delays it.
 const EXPIRY_SLACK_MS: u64 = 5000;
-/// Fields that expire this soon after the start aren't compared. They may be gone before the second side is read.
-const FIELD_SLACK_MS: u64 = 600_000;
 
 /// What is compared of a key.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 pub(super) struct Summary {
     kind: Option<CollectionKind>,
     /// The sum of the checksums of the members, so that their order doesn't matter; and the number of those.
     sum: u64,
     count: u64,
+    /// The deadlines of the fields that expire, by their checksums. They aren't in `sum`, because each may be gone before the
+    /// second side is read.
+    expiring: BTreeMap<u64, u64>,
     pub(super) expires_at_ms: Option<u64>,
 }
 
@@ -52,27 +54,21 @@ impl Summary {
     }
 
     fn add(&mut self, part: impl Hash) {
-        let mut hasher = DefaultHasher::new();
-        part.hash(&mut hasher);
-        (self.sum, self.count) = (self.sum.wrapping_add(hasher.finish()), self.count + 1);
+        (self.sum, self.count) = (self.sum.wrapping_add(checksum(part)), self.count + 1);
     }
 
     /// Adds the next members. `deadlines` is empty if none expires.
-    pub(super) fn add_members(
-        &mut self,
-        kind: CollectionKind,
-        members: &[Member],
-        deadlines: &[Option<u64>],
-        began_at_ms: u64,
-    ) {
+    pub(super) fn add_members(&mut self, kind: CollectionKind, members: &[Member], deadlines: &[Option<u64>]) {
         self.kind = Some(kind);
         for (nth, member) in members.iter().enumerate() {
             let (strings, deadline) =
                 (member.strings().map(|it| &it[..]).collect::<Vec<_>>(), deadlines.get(nth).copied().flatten());
             match member {
-                _ if deadline.is_some_and(|at_ms| at_ms < began_at_ms + FIELD_SLACK_MS) => {}
                 Member::Plain(_) => self.add((strings, (kind == CollectionKind::List).then_some(self.count))),
-                Member::Field(..) => self.add((strings, deadline)),
+                Member::Field(..) => match deadline {
+                    Some(at_ms) => _ = self.expiring.insert(checksum(strings), at_ms),
+                    None => self.add(strings),
+                },
                 // Adding 0 makes -0 the same as 0.
                 Member::Scored(_, score) => self.add((strings, (score + 0.0).to_bits())),
                 // Redis doesn't replicate the times of consumers, and its releases count entries differently.
@@ -89,24 +85,45 @@ impl Summary {
 
     /// Whether the key may be missing on the other side, because it has expired or is about to.
     pub(super) fn may_be_gone(&self) -> bool {
-        self.count == 0 || self.expires_at_ms.is_some_and(|at_ms| at_ms <= unix_ms() + EXPIRY_SLACK_MS)
+        let soon_ms = unix_ms() + EXPIRY_SLACK_MS;
+        self.count == 0 && self.expiring.values().all(|at_ms| *at_ms <= soon_ms)
+            || self.expires_at_ms.is_some_and(|at_ms| at_ms <= soon_ms)
+    }
+
+    /// Whether both have the same type and value, apart from the fields that have expired at `now_ms`.
+    fn has_value_of(&self, other: &Self, now_ms: u64) -> bool {
+        let covers = |one: &Self, other: &Self| {
+            other.expiring.iter().all(|(field, at_ms)| *at_ms <= now_ms || one.expiring.contains_key(field))
+        };
+        (self.kind, self.sum, self.count) == (other.kind, other.sum, other.count)
+            && covers(self, other)
+            && covers(other, self)
     }
 
     pub(super) fn difference(&self, other: &Self) -> Option<&'static str> {
+        let soon_ms = unix_ms() + EXPIRY_SLACK_MS;
+        let are_close = |one: u64, other: u64| one.abs_diff(other) <= EXPIRY_SLACK_MS || one.max(other) <= soon_ms;
         let has_same_expiry = match (self.expires_at_ms, other.expires_at_ms) {
-            (Some(one), Some(other)) => {
-                one.abs_diff(other) <= EXPIRY_SLACK_MS || one.max(other) <= unix_ms() + EXPIRY_SLACK_MS
-            }
+            (Some(one), Some(other)) => are_close(one, other),
             (one, other) => one == other,
         };
+        let is_close_there =
+            |(field, at_ms): (&u64, &u64)| other.expiring.get(field).is_none_or(|it| are_close(*at_ms, *it));
         if self.kind != other.kind {
             Some("has another type in the cluster")
-        } else if (self.sum, self.count) != (other.sum, other.count) {
+        } else if !self.has_value_of(other, soon_ms) {
             Some("has another value in the cluster")
         } else {
-            (!has_same_expiry).then_some("has another expiry in the cluster")
+            (!has_same_expiry || !self.expiring.iter().all(is_close_there))
+                .then_some("has another expiry in the cluster")
         }
     }
+}
+
+fn checksum(part: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    part.hash(&mut hasher);
+    hasher.finish()
 }
 
 /// A key of the source that has a value in the cluster.
@@ -117,8 +134,6 @@ pub(super) struct Taken {
     pub(super) expires: bool,
     /// The length of a string.
     pub(super) bytes: usize,
-    /// The time with which the members were added to `summary`.
-    pub(super) began_at_ms: u64,
 }
 
 /// Whether the cluster has the source's value for each of these keys of one scope. A key that can't be read counts as different.
@@ -166,7 +181,7 @@ impl Taken {
         while found.count <= self.summary.count
             && let Some(page) = pages.next().await?
         {
-            found.add_members(page.kind, &page.members, pages.fields_expire_at_ms(), self.began_at_ms);
+            found.add_members(page.kind, &page.members, pages.fields_expire_at_ms());
             expires_in_ms = page.expires_in_ms;
         }
         Ok(self.equals(&found, expires_in_ms))
@@ -179,8 +194,8 @@ impl Taken {
         self.equals(&Summary::of_typed(&value, content_type.as_ref()), result.expires_in_ms)
     }
 
-    /// The times to live aren't compared: an earlier import may have counted them from its own start.
+    /// The times to live of keys and fields aren't compared: an earlier import may have counted them from its own start.
     fn equals(&self, found: &Summary, expires_in_ms: Option<u64>) -> bool {
-        self.summary.difference(found).is_none() && self.expires == expires_in_ms.is_some()
+        self.summary.has_value_of(found, unix_ms()) && self.expires == expires_in_ms.is_some()
     }
 }

@@ -24,7 +24,6 @@ use crate::members::PAGE_MEMBERS;
 use crate::output::{Output, one_line};
 
 struct Comparison {
-    began_at_ms: u64,
     /// The keys of the source that the cluster hasn't shown yet.
     expected: HashMap<Key, Summary>,
     equal: u64,
@@ -41,8 +40,8 @@ pub(super) async fn run(
     mut chunks: mpsc::Receiver<Vec<Line>>,
     chosen: &[KeySpace],
 ) -> Result<(), Failure> {
-    let (began_at_ms, expected, output) = (unix_ms(), HashMap::new(), Output::new());
-    let mut comparison = Comparison { began_at_ms, expected, equal: 0, different: 0, output, printed: Ok(()) };
+    let (expected, output) = (HashMap::new(), Output::new());
+    let mut comparison = Comparison { expected, equal: 0, different: 0, output, printed: Ok(()) };
     while let Some(chunk) = chunks.recv().await {
         for line in chunk {
             let number = line.number;
@@ -93,7 +92,7 @@ impl Comparison {
                 if chunk.offset == 0 {
                     *summary = Summary::default();
                 }
-                summary.add_members(chunk.kind, &chunk.members, &chunk.deadlines, self.began_at_ms);
+                summary.add_members(chunk.kind, &chunk.members, &chunk.deadlines);
             }
         }
         summary.expires_at_ms = expires_at_ms;
@@ -108,12 +107,7 @@ impl Comparison {
                 let (mut summary, mut left) = (Summary::default(), collection.members().peekable());
                 while left.peek().is_some() {
                     let members = take_page(&mut left, PAGE_MEMBERS as usize);
-                    summary.add_members(
-                        collection.kind(),
-                        &members,
-                        &collection.deadlines_of(&members),
-                        self.began_at_ms,
-                    );
+                    summary.add_members(collection.kind(), &members, &collection.deadlines_of(&members));
                 }
                 summary
             }
