@@ -105,7 +105,8 @@ const CLOCK_SLACK_MS: u64 = 60_000;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 A key that has a value keeps it. If the source has another value for it, the key is named, all others are stored, and the exit code
-is 1. --merge, --replace and --create say what to do with such keys instead. If an import stops, you can run it again.
+is 1. --merge, --replace and --create say what to do with such keys instead. If an import stops, you can run it again. But each
+run stores all keys that are missing, also the jobs that workers have finished since the last one.
 
 A file of `jumpgate backup` is checked before anything is stored. --db N restores only that database, --main only the main key space, and
 --prefix only such keys. --from-db N with --db M restores one database into another. Keys that the backup lacks stay as they are.
@@ -823,12 +824,11 @@ impl Importer {
                 "it was merged before, perhaps by an attempt whose answer was lost; if the key was deleted since, --create brings it back",
             ),
             Stored::Perhaps => (&mut self.kept, "the key has a value, perhaps from an attempt whose answer was lost"),
-            Stored::Before(None) => (&mut self.kept, "the key has a value"),
             Stored::Before(Some(CollectionKind::Stream)) => {
                 (&mut self.kept, "the key has a value, and streams aren't merged")
             }
             Stored::Before(Some(_)) if self.merge.is_some() => (&mut self.kept, "the key has a value of another type"),
-            Stored::Before(Some(_)) => (&mut self.kept, "the key has a value; --merge adds the members that it lacks"),
+            Stored::Before(_) => (&mut self.kept, "the key has a value"),
         };
         *count += 1;
         // The chunks of files mean nothing to users.
@@ -922,6 +922,17 @@ impl Importer {
         }
     }
 
+    /// The failure of an import that has left keys out. No option limits a second import to those, so the advice must.
+    fn left_out_failure(&self) -> Failure {
+        let how = if self.report.backup_bytes.is_some() { "with --prefix" } else { "from a source that has no others" };
+        Failure::Failed(format!(
+            "{} keys of {} are left out, because they have other values; the rest is stored. Importing all of it again would bring \
+             back what clients have removed since, such as finished jobs. If clients are running, import only the keys that are named \
+             above, {how}: --merge adds the members that collections lack, and --replace overwrites the values",
+            self.kept, self.report.name
+        ))
+    }
+
     fn finish(self, evicted: u64) -> Result<(), Failure> {
         self.report.bar.finish_and_clear();
         if let Some((number, warning)) = self.doubts.warning() {
@@ -970,11 +981,7 @@ impl Importer {
                 "{evicted} keys were evicted to make room, so keys of {} or others are missing; raise [limits] memory, and import it again",
                 self.report.name
             ))),
-            (0, _) if self.compares && self.kept > 0 => Err(Failure::Failed(format!(
-                "{} keys of {} are left out, because they have other values; the rest is stored. --merge adds the members that \
-                 collections lack, and --replace overwrites those values",
-                self.kept, self.report.name
-            ))),
+            (0, _) if self.compares && self.kept > 0 => Err(self.left_out_failure()),
             // If stdout is closed, the exit code still tells the result.
             (0, _) => told,
             (_, false) => Err(Failure::Failed(format!("{lines} of {} failed", self.report.name))),

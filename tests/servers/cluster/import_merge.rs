@@ -181,6 +181,25 @@ fn tables_and_rdb_files_replace_nothing_either() {
 }
 
 #[test]
+fn the_advice_after_keys_were_left_out_brings_no_finished_job_back() {
+    let (cluster, scratch) = (Cluster::new(), Scratch::new());
+    let redis = |commands: &[&str]| commands.iter().for_each(|command| drop(cluster.redis(DATABASE, command)));
+    redis(&["RPUSH mail old", "RPUSH video old", "SET job:1 old"]);
+    let backup = std::fs::read(cluster.back_up(scratch.folder(), &[])).expect("it is there");
+    let export = cluster.succeed(&["export"], "").into_bytes();
+    for (source, how) in [(&export, "from a source that has no others"), (&backup, "with --prefix")] {
+        redis(&["FLUSHDB", "RPUSH mail new"]);
+        let (code, text) = cluster.import(&[], source);
+        let told = ["such as finished jobs", "import only the keys that are named above", how];
+        assert!(code == 1 && told.iter().all(|words| text.contains(words)), "{code}, {text}");
+        assert_eq!(text.matches("--merge").count(), 1, "{text}");
+    }
+    redis(&["LPOP video", "DEL job:1"]);
+    assert_eq!(cluster.import(&["--merge", "--prefix", "mail"], &backup).0, 0);
+    assert_eq!(["LLEN mail", "EXISTS video job:1"].map(|it| cluster.redis(DATABASE, it)), [":2", ":0"]);
+}
+
+#[test]
 fn hashes_are_equal_only_if_their_expiring_fields_are() {
     let cluster = Cluster::new();
     let redis = |commands: &[&str]| commands.iter().for_each(|command| drop(cluster.redis(DATABASE, command)));
@@ -292,8 +311,8 @@ fn create_names_the_keys_that_it_leaves_out() {
     }
     let strings = ["a", "b"].map(|key| json!({"key": key, "db": 0, "text": "old"}).to_string() + "\n").concat();
     let told = [
-        ":1: short in database 0 is left out: the key has a value; --merge adds",
-        ":2: long in database 0 is left out: the key has a value; --merge adds",
+        ":1: short in database 0 is left out: the key has a value\n",
+        ":2: long in database 0 is left out: the key has a value\n",
         ":3: a in database 0 is left out",
         ":4: b in database 0 is left out",
     ];
