@@ -12,6 +12,7 @@ use jumpgate_types::base::{
     ClusterId, Incarnation, Instant, LogIndex, NodeId, PartitionId, ShardId, Slot, Term, limits,
 };
 use jumpgate_types::codec::NameHash;
+use jumpgate_types::codec::datagram::Datagram;
 use jumpgate_types::codec::fragments;
 use jumpgate_types::codec::frame::{self, FrameDecoder};
 
@@ -99,6 +100,12 @@ impl World {
         };
         // First do what is due, so that it doesn't look like an effect of the message.
         node.handle_timeout(local);
+        // Some checks have no timer, and run at any input. Without secrets, a datagram that says nothing is such an input.
+        if let Ok(Datagram { envelope, sequence, .. }) = decoded
+            && process.keyring.is_empty()
+        {
+            node.handle_decoded(local, Ok(Datagram { envelope, sequence, payload: Vec::new() }));
+        }
         self.settle(slot);
         let Some(node) = &mut self.nodes[slot.index()].node else { return };
         let before = Fingerprint::of(node);
