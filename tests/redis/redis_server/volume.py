@@ -11,7 +11,7 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from tests.harness.checks import check, expect
 from tests.harness.cluster import free_port
@@ -269,7 +269,7 @@ def mount_thin(folder: Folder, block_bytes: int) -> pathlib.Path | None:
         return None
     # The first 16 MiB have the file system's own records, which must not fail.
     script = """truncate --size 200M "$0" &&
-        mkfs.ext4 -q -b "$2" -J size=4 -E lazy_itable_init=0,lazy_journal_init=0 "$0" &&
+        mkfs.ext4 -q -b "$2" -J size=4,location=4M -E lazy_itable_init=0,lazy_journal_init=0 "$0" &&
         fallocate --length 16M "$0" && mount -o loop "$0" "$1"
     """
     if subprocess.run(["sh", "-c", script, pool / "image", folder.data, str(block_bytes)], check=False).returncode:
@@ -279,7 +279,8 @@ def mount_thin(folder: Folder, block_bytes: int) -> pathlib.Path | None:
     return pool
 
 
-def a_failed_sync_costs_nothing_that_was_synced(folder: Folder, block_bytes: int = 4096) -> None:
+def expect_synced_keys(folder: Folder, block_bytes: int, fail_a_sync: Callable[[Connection], list[str]]) -> None:
+    """Restarts a node on a thin volume after `fail_a_sync`, which returns the keys that it has synced."""
     pool = mount_thin(folder, block_bytes)
     if not pool:
         return
@@ -292,9 +293,9 @@ def a_failed_sync_costs_nothing_that_was_synced(folder: Folder, block_bytes: int
     keys = [f"synced/{nth}" for nth in range(1000)]
     client.pipeline([*(["SET", key, 1] for key in keys), ["WAITAOF", 1, 0, 0]])
     filler = fill(pool)
-    # The checkpoints of an idle server still find room, so it is the long value whose sync fails.
+    # The checkpoints of an idle server still find room.
     os.truncate(filler, filler.stat().st_size - MIB // 4)
-    expect(client.ask("SET", "long", os.urandom(4 * MIB)).value, b"OK")
+    keys += fail_a_sync(client)
     until("the failed sync", lambda: b"aof_last_write_status:err" in client.ask("INFO").value)
     kill(server)
     filler.unlink()
@@ -303,11 +304,26 @@ def a_failed_sync_costs_nothing_that_was_synced(folder: Folder, block_bytes: int
     recover = [folder.program, "recover", "--yes", "--url", f"http://127.0.0.1:{http_port}"]
     subprocess.run(recover, check=True, stdout=subprocess.DEVNULL, timeout=PATIENCE)
     until("the database", lambda: not folder.cli("dbsize")[1].startswith(("LOADING", "UNAVAILABLE")))
-    expect(folder.cli("exists", *keys), (0, "1000"))
+    expect(folder.cli("exists", *keys), (0, str(len(keys))))
+
+
+def a_failed_sync_costs_nothing_that_was_synced(folder: Folder) -> None:
+    def write_long_value(client: Connection) -> list[str]:
+        expect(client.ask("SET", "long", os.urandom(4 * MIB)).value, b"OK")
+        return []
+
+    expect_synced_keys(folder, 4096, write_long_value)
 
 
 def a_block_that_failed_costs_no_synced_block_of_its_page(folder: Folder) -> None:
-    a_failed_sync_costs_nothing_that_was_synced(folder, 1024)
+    def write_until_one_fails(client: Connection) -> list[str]:
+        def is_synced(key: str) -> bool:
+            _, synced = client.pipeline([["SET", key, 1], ["WAITAOF", 1, 0, 5000]])
+            return not synced.error and int(synced.value[0].value) == 1
+
+        return list(itertools.takewhile(is_synced, (f"last/{nth}" for nth in itertools.count())))
+
+    expect_synced_keys(folder, 1024, write_until_one_fails)
 
 
 def export(folder: Folder, file: pathlib.Path) -> None:
