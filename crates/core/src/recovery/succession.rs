@@ -221,7 +221,7 @@ impl Succession {
             return false;
         }
         match sides.0.get(&node.slot).filter(|other| other.cluster == cluster) {
-            Some(other) => !other.has_leader() || sides.are_rivals(&own, other),
+            Some(other) => !other.has_leader || sides.are_rivals(&own, other),
             // Its claim will come, unless it is a founding that is under way. That looks at this process's snapshot, too.
             None => self.claim_of(node, cluster).is_none_or(|claim| claim.founded().is_some()),
         }
@@ -238,7 +238,7 @@ impl Succession {
     pub(super) fn hears_running_rival(&self, facts: &Facts<'_>) -> bool {
         let sides = self.sides(facts);
         let is_running_rival =
-            |own: &SideClaim| sides.0.values().any(|other| other.has_leader() && sides.are_rivals(own, other));
+            |own: &SideClaim| sides.0.values().any(|other| other.has_leader && sides.are_rivals(own, other));
         if sides.0.get(&facts.me().slot).is_some_and(is_running_rival) {
             return true;
         }
@@ -364,7 +364,7 @@ impl Succession {
                     sides.push(side);
                 }
                 sides[nth].has_leader |= claim.as_ref().is_some_and(|claim| claim.running().is_some())
-                    || side_claim.is_some_and(SideClaim::has_leader);
+                    || side_claim.is_some_and(|claim| claim.has_leader);
                 taken.insert(stranger.node.slot);
             }
             sides[nth].slots.insert(stranger.node.slot);

@@ -460,6 +460,45 @@ fn after_a_stop_of_two_clusters_with_shutdown_snapshots_the_operator_chooses() {
 }
 
 #[test]
+fn a_side_that_loses_its_leader_on_the_way_is_still_given_up_for_a_snapshot() {
+    assert_needed(Rule::RivalsOutlastTheLeader, "doesn't make", &options(3), |operator| {
+        turn_journals_off(operator);
+        let mut fork = fork(operator, false);
+        fork.heal();
+        fork.stop_and_start(set(&[2]));
+        fork.expect_both_named();
+        fork.request(Slot(0), AdminAction::InitForce { without: vec!["n1".to_owned(), "n2".to_owned()] });
+        fork.operator.work(3);
+        fork.keep(Side::Forced);
+        fork.expect_only(Side::Forced);
+    });
+}
+
+#[test]
+fn a_side_that_is_being_given_up_does_not_take_its_nodes_back() {
+    assert_needed(Rule::RivalsRuleOutGenerations, "has returned", &options(5), |operator| {
+        turn_journals_off(operator);
+        let mut fork = fork(operator, false);
+        // n4 and n5 lose their votes, and only n4 gets its own back. So n1 and n2 are half of the voters.
+        fork.operator.world.suspend(Slot(3), 4 * SECOND);
+        fork.watch(SERVES_WITHIN);
+        fork.heal();
+        fork.expect_both_named();
+        for slot in [0, 1] {
+            let without = ["n1", "n2", "n3", "n4"].map(str::to_owned).to_vec();
+            fork.request(Slot(slot), AdminAction::InitForce { without });
+        }
+        fork.operator.work(3);
+        let cluster_of = |slot| fork.operator.world.node(Slot(slot)).map(|node| node.view().cluster);
+        if cluster_of(0) == cluster_of(2) {
+            fork.complain("n1 has returned");
+        }
+        fork.keep(Side::Forced);
+        fork.expect_only(Side::Forced);
+    });
+}
+
+#[test]
 fn the_scenario_passes_some_seeds() {
     for seed in 0..6 {
         assert_eq!(Forced::of(3 + seed as usize % 3).run(seed).complaints, [""; 0], "seed {seed}");

@@ -588,6 +588,10 @@ rules! {
     FirstLeadersCompareGenerations,
     /// When all nodes restart, clocks choose between the shutdown snapshots of two clusters that are both complete.
     CompleteSnapshotsAreRivals,
+    /// A side that loses its leader as its nodes give way no longer names its rival, so the rest of it can't give way.
+    RivalsOutlastTheLeader,
+    /// The rest of a side that is being given up begins a generation, and takes the nodes back that have given way.
+    RivalsRuleOutGenerations,
     /// Files that an operator has chosen against stay in use, or are deleted.
     GivenUpFilesAreSetAside,
     /// Restarted nodes found a cluster while a survivor still reads its journal, and the survivor's newest writes are lost.

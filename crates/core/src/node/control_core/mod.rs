@@ -655,6 +655,7 @@ impl ControlCore {
         self.outputs.extend(self.founding.expire(now));
         if let Phase::Member(member) = &mut self.phase {
             let mut out = Vec::new();
+            member.set_has_rival(!self.recovery.rivals().is_empty());
             let peers = (&self.releases, self.recovery.standings(), &self.layouts.reports);
             let starts_anew = member.advance(now, &self.options, peers, &self.load, &mut self.pulses, &mut out);
             if self.recovery.has_joined_rival(&self.facts(now)) {

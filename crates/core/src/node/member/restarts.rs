@@ -9,6 +9,7 @@
 //! | a new process runs in the slot of every voter that isn't a survivor | that voter may be cut off, and go on with others |
 //! | the restarted voters were no majority | they may have declared the survivors down, and acknowledged writes without them |
 //! | a survivor is in sync for every partition | an operator decides about the loss |
+//! | the survivors hear no rival | the new processes may have given way to it, and would be taken back |
 //!
 //! With a [promise](crate::control::Promise) in force they never do: the restarted nodes and another survivor could be a
 //! majority, and found a cluster meanwhile. All of them found one together instead.
@@ -41,6 +42,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 pub(super) struct Restarts {
     newcomers: BTreeMap<Slot, Newcomer>,
     check_at: Instant,
+    has_rival: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +72,10 @@ impl Member {
         Some(self.restarts.newcomer(now, slot)?.heard_at)
     }
 
+    pub(in crate::node) const fn set_has_rival(&mut self, has_rival: bool) {
+        self.restarts.has_rival = has_rival;
+    }
+
     /// Begins a new generation without the voters that have restarted, if all conditions hold and this node's log is the
     /// longest.
     pub(super) fn maybe_go_on_without_restarted(
@@ -88,6 +94,7 @@ impl Member {
         lost.retain(|voter| !alive.contains(voter));
         let is_safe = !self.measurements.has_just_woken(now)
             && !forbids(Rule::PromisesRuleOutGenerations, self.may_have_promised())
+            && !forbids(Rule::RivalsRuleOutGenerations, self.restarts.has_rival)
             && self.check_recoverable(&alive).is_ok()
             && requires(Rule::LostVotersHaveEnded, lost.iter().all(|voter| self.has_ended(now, *voter)))
             && self.have_every_entry(&alive)

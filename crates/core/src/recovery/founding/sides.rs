@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bincode::{Decode, Encode};
-use jumpgate_types::base::rule::{Rule, forbids};
+use jumpgate_types::base::rule::{Rule, forbids, is_enforced};
 use jumpgate_types::base::{ClusterId, Generation, NodeId, Slot, SlotSet};
 
 use crate::journal::Holdings;
@@ -22,8 +22,10 @@ pub struct SideClaim {
     pub generation: Generation,
     /// The slots of its voters.
     pub voters: SlotSet,
-    /// The nodes that are up, if the process is a member and knows a leader. Otherwise it is empty.
+    /// The nodes that are up by the state of the process; empty unless it is a member.
     pub running: SlotSet,
+    /// Whether it is a member that knows a leader.
+    pub has_leader: bool,
     /// Whether the generation has every write of the one before, which can't have served beside it.
     pub is_lossless: bool,
     /// Whether the data is a shutdown snapshot, without a journal.
@@ -51,6 +53,7 @@ impl SideClaim {
             generation: offer.generation,
             voters: offer.members.voters.iter().map(|voter| voter.slot).collect(),
             running: SlotSet::EMPTY,
+            has_leader: false,
             is_lossless,
             is_snapshot: journal.is_none(),
             dropped: dropped.map(|node| offer.generation.after_loss(*node)).collect(),
@@ -59,16 +62,12 @@ impl SideClaim {
 
     /// What is certain about a side of which `node` is a member, before its claim arrives.
     pub(crate) fn assumed(node: NodeId, cluster: ClusterId, generation: Generation) -> Self {
-        Self { cluster, generation, running: SlotSet::EMPTY.with(node.slot), ..Self::default() }
+        Self { cluster, generation, running: SlotSet::EMPTY.with(node.slot), has_leader: true, ..Self::default() }
     }
 
     /// The side that this claim is about.
     pub(crate) const fn side(&self) -> (ClusterId, Generation) {
         (self.cluster, self.generation)
-    }
-
-    pub(crate) const fn has_leader(&self) -> bool {
-        !self.running.is_empty()
     }
 }
 
@@ -90,7 +89,7 @@ impl SideClaims {
         if steps == 0 {
             // Two survivors that didn't hear each other were both told to go on.
             return earlier.generation != later.generation;
-        } else if self.of(earlier).any(SideClaim::has_leader) {
+        } else if self.has_leader(earlier) {
             return true;
         } else if steps == 1 && self.of(later).any(|claim| claim.is_lossless) {
             return false;
@@ -102,7 +101,7 @@ impl SideClaims {
         }
         // While the later side serves, the lost nodes may return to it: the operator has given up what only they had.
         // Otherwise their files are as complete as any.
-        self.has_majority(earlier) && !self.of(later).any(SideClaim::has_leader)
+        self.has_majority(earlier) && !self.has_leader(later)
     }
 
     /// The fewest processes whose data must be left out, so that no rivals remain.
@@ -119,12 +118,17 @@ impl SideClaims {
         let running = self.of(other).fold(SlotSet::EMPTY, |all, claim| all.union(claim.running));
         snapshot.is_snapshot
             && !running.is_empty()
+            && (self.has_leader(other) || is_enforced(Rule::RivalsOutlastTheLeader))
             && 2 * running.intersection(snapshot.voters).len() < snapshot.voters.len()
     }
 
     /// `claim`, and all others about its side.
     fn of<'a>(&'a self, claim: &'a SideClaim) -> impl Iterator<Item = &'a SideClaim> {
         self.0.values().filter(|other| other.side() == claim.side()).chain([claim])
+    }
+
+    fn has_leader(&self, claim: &SideClaim) -> bool {
+        self.of(claim).any(|claim| claim.has_leader)
     }
 
     /// Whether most voters of the side of `claim` have its data.
@@ -152,7 +156,7 @@ mod tests {
     }
 
     fn running(claim: SideClaim, nodes: usize) -> SideClaim {
-        SideClaim { running: SlotSet::first(nodes), ..claim }
+        SideClaim { running: SlotSet::first(nodes), has_leader: true, ..claim }
     }
 
     #[test]
@@ -187,7 +191,12 @@ mod tests {
                 true,
             ),
             ("only one has most of its snapshots", vec![snapshot.clone(), forced_snapshot(1)], false),
-            ("few voters of a snapshot run a cluster", vec![snapshot, running(other_cluster.clone(), 1)], true),
+            ("few voters of a snapshot run a cluster", vec![snapshot.clone(), running(other_cluster.clone(), 1)], true),
+            (
+                "those have lost their leader",
+                vec![snapshot, SideClaim { has_leader: false, ..running(other_cluster.clone(), 1) }],
+                true,
+            ),
             ("a journal has its pedigree", vec![files(&[]), running(other_cluster, 1)], false),
         ];
         for (name, claims, are_rivals) in cases {
