@@ -318,7 +318,7 @@ def a_failed_sync_costs_nothing_that_was_synced(folder: Folder) -> None:
 def a_block_that_failed_costs_no_synced_block_of_its_page(folder: Folder) -> None:
     def write_until_one_fails(client: Connection) -> list[str]:
         def is_synced(key: str) -> bool:
-            _, synced = client.pipeline([["SET", key, 1], ["WAITAOF", 1, 0, 5000]])
+            _, synced = client.pipeline([["SET", key, "x" * 400], ["WAITAOF", 1, 0, 5000]])
             return not synced.error and int(synced.value[0].value) == 1
 
         return list(itertools.takewhile(is_synced, (f"last/{nth}" for nth in itertools.count())))
