@@ -924,7 +924,11 @@ impl Importer {
 
     /// The failure of an import that has left keys out. No option limits a second import to those, so the advice must.
     fn left_out_failure(&self) -> Failure {
-        let how = if self.report.backup_bytes.is_some() { "with --prefix" } else { "from a source that has no others" };
+        let how = if self.report.backup_bytes.is_some() {
+            "with --prefix and --db (a prefix also takes every longer name)"
+        } else {
+            "from a source that has no others"
+        };
         Failure::Failed(format!(
             "{} keys of {} are left out, because they have other values; the rest is stored. Importing all of it again would bring \
              back what clients have removed since, such as finished jobs. If clients are running, import only the keys that are named \

@@ -165,16 +165,15 @@ def only_the_libraries_that_it_has_stored_are_replaced(stage: Stage) -> None:
 
     for name in ("early", "late"):
         load(stage.databases, name, 1)
-    for name in ("early", "own"):
-        load(server.client, name, 2)
+    load(server.client, "own", 2)
     follower = follow(stage, server.url)
     follower.until_it_says("caught up")
-    for name in ("late", "own"):
+    for name in ("own", "late"):
         load(server.client, name, 3)
-    follower.process.send_signal(signal.SIGINT)
-    follower.until_it_says("start the writers at the new address")
+    follower.ends(1, "the name of the library late")
+    load(server.client, "early", 2)
+    follow(stage, server.url).ends(1, "add --replace")
     expect([stage.databases.ask("FCALL", name, 0).value for name in ("early", "late", "own")], [b"1", b"1", b"3"])
-    follower.ends(1, "2 libraries are left out")
     follower = follow(stage, server.url, "--replace")
     follower.until_it_says("caught up")
     follower.cut_over()

@@ -187,7 +187,10 @@ fn the_advice_after_keys_were_left_out_brings_no_finished_job_back() {
     redis(&["RPUSH mail old", "RPUSH video old", "SET job:1 old"]);
     let backup = std::fs::read(cluster.back_up(scratch.folder(), &[])).expect("it is there");
     let export = cluster.succeed(&["export"], "").into_bytes();
-    for (source, how) in [(&export, "from a source that has no others"), (&backup, "with --prefix")] {
+    for (source, how) in [
+        (&export, "from a source that has no others"),
+        (&backup, "with --prefix and --db (a prefix also takes every longer name)"),
+    ] {
         redis(&["FLUSHDB", "RPUSH mail new"]);
         let (code, text) = cluster.import(&[], source);
         let told = ["such as finished jobs", "import only the keys that are named above", how];

@@ -68,6 +68,7 @@ pub(super) async fn run(import: &Import, client: Client, merge_upload: MergeUplo
     let mut databases = Databases::new(name, client, follower, choice, (import.concurrency, merge_upload));
     // A node that loads its own files has no other data.
     databases.libraries.replaces_all = import.replace || import.standalone;
+    databases.libraries.stops_at_conflict = import.follow;
     match server {
         Some(server) => replica::follow(server, databases).await,
         None => {

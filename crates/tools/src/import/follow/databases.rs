@@ -284,6 +284,12 @@ impl Databases {
                 Action::Create => false,
                 Action::Replace => true,
                 Action::Nothing => return Ok(()),
+                Action::LeaveOut if self.libraries.stops_at_conflict => {
+                    return Err(Stop::Refused(format!(
+                        "the cluster has other code under the name of the library {name}. Delete that library, or add --replace to \
+                         overwrite it"
+                    )));
+                }
                 Action::LeaveOut => {
                     self.tell(&format!("the library {name} is left out: the cluster has one of that name"));
                     return Ok(());
@@ -306,7 +312,7 @@ impl Databases {
         }
         Err(self.failure(format!(
             "{} libraries are left out, because the cluster has other code under their names: {}; the rest is stored. \
-             FUNCTION LOAD REPLACE overwrites a library, and so does an import with --replace",
+             FUNCTION LOAD REPLACE overwrites a library",
             names.len(),
             names.join(", ")
         )))

@@ -10,6 +10,8 @@ use bytes::Bytes;
 pub(super) struct Libraries {
     /// Whether it may replace those that it hasn't stored.
     pub(super) replaces_all: bool,
+    /// Whether it ends at the first one that it may not replace. A process that resumes wouldn't know of that one.
+    pub(super) stops_at_conflict: bool,
     /// The code that it has stored last under each name, or has tried to.
     stored: BTreeMap<String, Bytes>,
     /// The names under which the cluster has other code than the source.
