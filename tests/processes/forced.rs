@@ -109,12 +109,16 @@ impl Stage {
         }
     }
 
-    /// Stops all nodes by a signal, and starts them again.
-    fn stop_and_start(&mut self) {
+    /// Stops all nodes by a signal.
+    fn stop(&mut self) {
         ALL.into_iter().for_each(|node| self.cluster.process(node).signal("TERM"));
         for node in ALL {
             self.cluster.wait(node);
         }
+    }
+
+    fn stop_and_start(&mut self) {
+        self.stop();
         ALL.into_iter().for_each(|node| self.cluster.spawn(node));
     }
 
@@ -267,4 +271,18 @@ fn after_a_mistaken_recovery_and_a_stop_of_all_nodes_the_operator_chooses() {
         stage.cluster.expect(&ALL, &stage.stored);
         until("the files of n3 are set aside", || stage.has_set_aside("n3").then_some(()));
     }
+}
+
+#[test]
+#[ignore = "takes long: run with --include-ignored"]
+fn a_node_without_data_leaves_the_choice_between_two_sides_to_the_operator() {
+    let mut stage = Stage::with_running_node(false);
+    stage.recover_by_mistake();
+    stage.stop();
+    fs::remove_dir_all(stage.journals.file("n1")).expect("n1 had a snapshot");
+    ALL.into_iter().for_each(|node| stage.cluster.spawn(node));
+    until("both are named", || [1, 2].iter().all(|node| stage.answer(*node)["rivals"].is_array()).then_some(()));
+    let (code, said) = stage.run(0, &["recover", "--yes"]);
+    assert!(code == Some(1) && said.contains("To choose which stays"), "{said}");
+    assert!(!stage.has_set_aside("n2") && !stage.has_set_aside("n3"));
 }

@@ -89,6 +89,10 @@ impl Recover {
                     continue;
                 }
                 refusal?;
+                // A founding that waits proposes to leave one side out. That choice is the operator's.
+                if !has_chosen && before.status.partitions.total == 0 {
+                    rivals::refuse_if_others_name_rivals(target, &target.credentials()?, &before.status).await?;
+                }
             }
             let result = self.operating.carry_out(action, is_for_one_node).await.map(|_| ());
             let result = if is_done { result.map_err(after_first_step) } else { result };

@@ -32,7 +32,7 @@ pub(super) async fn refuse_if_others_serve(
     let others: Vec<&NodeStatus> = status.nodes.iter().filter(|node| node.name != status.node).collect();
     let answers = join_all(others.iter().map(|node| status_at(target, login, &node.url))).await;
     let serves = |other: &ClusterStatus| other.name == status.name && works(other);
-    let Some(nth) = answers.iter().position(|answer| answer.as_ref().is_some_and(serves)) else {
+    let Some(nth) = answers.iter().position(|answer| answer.as_ref().is_some_and(|other| serves(&other.status))) else {
         let silent = others.iter().zip(&answers).filter(|(_, answer)| answer.is_none());
         let names: Vec<&str> = silent.map(|(node, _)| node.name.as_str()).collect();
         if !names.is_empty() {
@@ -45,6 +45,28 @@ pub(super) async fn refuse_if_others_serve(
         "nothing was done: the cluster works at {}, and {} is only cut off from it. Check the network and the \
          firewalls between the nodes",
         others[nth].url, status.node
+    );
+    Err(Failure::Failed(printable(&why).to_string()))
+}
+
+/// Fails if another node names several clusters. The node with this `status` may have no data, and then names none.
+pub(super) async fn refuse_if_others_name_rivals(
+    target: &Target,
+    login: &Login,
+    status: &ClusterStatus,
+) -> Result<(), Failure> {
+    let others = status.nodes.iter().filter(|node| node.name != status.node);
+    let answers = join_all(others.map(|node| status_at(target, login, &node.url))).await;
+    let is_of_this_cluster = |answer: &FullStatus| answer.status.name == status.name;
+    let Some(answer) = answers.iter().flatten().find(|answer| is_of_this_cluster(answer) && !answer.rivals.is_empty())
+    else {
+        return Ok(());
+    };
+    let why = format!(
+        "nothing was done: {} says that {}, with --url {}",
+        answer.status.node,
+        RivalCluster::describe_all(&answer.rivals),
+        url_of(status, &answer.status.node)?
     );
     Err(Failure::Failed(printable(&why).to_string()))
 }
@@ -85,15 +107,15 @@ pub(super) async fn show_clusters(target: &Target, login: &Login, answer: &FullS
 
 /// The number of keys in all copies of the node `name`, as it says itself.
 async fn keys_of(target: &Target, login: &Login, status: &ClusterStatus, name: &str) -> Option<u64> {
-    let own = status_at(target, login, &url_of(status, name).ok()?).await?;
+    let own = status_at(target, login, &url_of(status, name).ok()?).await?.status;
     own.nodes.iter().find(|node| node.name == name)?.keys
 }
 
 /// The status at the gateway of a node that may be gone.
-async fn status_at(target: &Target, login: &Login, url: &str) -> Option<ClusterStatus> {
+async fn status_at(target: &Target, login: &Login, url: &str) -> Option<FullStatus> {
     let client = target.client_of(vec![url.to_owned()], login).ok()?;
     let answer = tokio::time::timeout(MISSING_ANSWER_WITHIN, client.full_status()).await;
-    Some(answer.ok()?.ok()?.status)
+    answer.ok()?.ok()
 }
 
 /// Asks the operator for a node of the cluster that stays.
