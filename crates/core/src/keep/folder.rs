@@ -135,10 +135,17 @@ impl Folder {
         let is_used = |file: &&FileName| matches!(file, FileName::Used | FileName::Aside { was_used: true, .. });
         // `Used` comes first, then the others from the latest on.
         names.sort_by_key(|file| (file.is_aside(), std::cmp::Reverse(*file)));
-        for file in names.iter().filter(is_used).take(SUPERSEDED_MAX).filter(|_| is_enforced(Rule::KeptDataCountsOnce))
-        {
-            let reader = storage.open(*file).and_then(|source| Reader::begin(source, name));
-            folder.report.superseded.extend(reader.map(|reader| reader.offer().cluster));
+        let origin_of = |file: FileName| {
+            let reader = storage.open(file).and_then(|source| Reader::begin(source, name)).ok()?;
+            Some((reader.offer().cluster, reader.offer().age()))
+        };
+        let used = names.iter().filter(is_used).take(SUPERSEDED_MAX).filter(|_| is_enforced(Rule::KeptDataCountsOnce));
+        for (cluster, age) in used.copied().filter_map(origin_of) {
+            // An operator has forced a cluster from that file, and has then chosen the earlier one after all.
+            let has_returned = origin_of(FileName::Kept).is_some_and(|kept| kept.0 == cluster && kept.1 > age);
+            if !has_returned {
+                folder.report.superseded.push(cluster);
+            }
         }
         folder
     }

@@ -64,6 +64,7 @@ struct Stranger {
     claim: Option<Claim>,
     claimed_at: Instant,
     side: Option<(SideClaim, Instant)>,
+    first_heard_at: Instant,
     heard_at: Instant,
 }
 
@@ -95,6 +96,7 @@ impl Succession {
             claim: None,
             claimed_at: now,
             side: None,
+            first_heard_at: now,
             heard_at: now,
         };
         let stranger = self.strangers.entry(node.slot).or_insert_with(new);
@@ -217,7 +219,12 @@ impl Succession {
             return generation < own.generation
                 || sides.are_rivals(&own, &SideClaim::assumed(node, cluster, generation));
         }
-        if !own.is_snapshot || !facts.releases.of(node).newest.has(Feature::SideClaims) {
+        if !own.is_snapshot {
+            return false;
+        } else if facts.releases.said_by(node).is_none() {
+            // A leader may let this process in before it has named its release. Only release 0.1.0 never names it.
+            return self.stranger(node).is_none_or(|stranger| facts.now.since(stranger.first_heard_at) < HEARD_FOR);
+        } else if !facts.releases.of(node).newest.has(Feature::SideClaims) {
             return false;
         }
         match sides.0.get(&node.slot).filter(|other| other.cluster == cluster) {

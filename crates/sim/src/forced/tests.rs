@@ -499,6 +499,29 @@ fn a_side_that_is_being_given_up_does_not_take_its_nodes_back() {
 }
 
 #[test]
+fn a_node_with_a_snapshot_joins_no_rival_that_has_not_named_its_release_yet() {
+    assert_eq!(Forced::of(3).run(1110).complaints, [""; 0]);
+}
+
+#[test]
+fn a_node_that_was_forced_from_its_snapshot_and_has_returned_holds_up_no_later_start() {
+    let complaints = tell(&options(3), 0, &|operator| {
+        turn_journals_off(operator);
+        let mut fork = Fork::new(operator, set(&[2]));
+        fork.divide();
+        fork.stop_and_start(set(&[2]));
+        fork.force();
+        fork.write(Some(Side::Majority));
+        fork.heal();
+        fork.choose(Side::Majority);
+        fork.operator.world.stop_all(Duration::ZERO);
+        fork.operator.start(&[0, 1, 2]);
+        fork.expect_only_keys_of(Side::Majority);
+    });
+    assert_eq!(complaints, "");
+}
+
+#[test]
 fn the_scenario_passes_some_seeds() {
     for seed in 0..6 {
         assert_eq!(Forced::of(3 + seed as usize % 3).run(seed).complaints, [""; 0], "seed {seed}");
