@@ -216,7 +216,8 @@ impl Storage for KeptFolder {
     fn rename_unfinished(&mut self, _: FileName) {}
 
     fn open(&self, name: FileName) -> Result<Box<dyn Read>, KeptError> {
-        Ok(Box::new(Cursor::new(self.files[&name].clone())))
+        let bytes = self.files.get(&name).ok_or_else(|| io::Error::from(ErrorKind::NotFound))?;
+        Ok(Box::new(Cursor::new(bytes.clone())))
     }
 
     fn give(&mut self, partition: PartitionId, copy: KeptCopy) {
