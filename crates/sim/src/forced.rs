@@ -221,14 +221,15 @@ impl<'a, 'w> Fork<'a, 'w> {
         self.complain(&format!("`recover` doesn't make {slot} serve"));
     }
 
-    /// Sends an operator's request to the gateway of `slot`, which may pass it on to its leader.
-    fn request(&mut self, slot: Slot, action: AdminAction) {
+    /// Sends an operator's request to the gateway of `slot`, which may pass it on to its leader. Returns whether it has worked.
+    fn request(&mut self, slot: Slot, action: AdminAction) -> bool {
         let world = &mut *self.operator.world;
-        let Some(view) = world.node(slot).map(|node| node.view()) else { return };
+        let Some(view) = world.node(slot).map(|node| node.view()) else { return false };
         let is_passed_on = action == AdminAction::AcceptLoss || view.settings.is_none();
         let asked = if is_passed_on { view.leader.map_or(slot, |leader| leader.slot) } else { slot };
         let answer = world.request(asked, &AdminRequest { action, dry_run: false }, ANSWERS_WITHIN);
         world.note(|| format!("the operator is told by {asked}: {answer:?}"));
+        matches!(answer, Some(Ok(_)))
     }
 
     /// Stores keys at one side, or before the cut, and waits until they are on the disks.
@@ -315,11 +316,23 @@ impl<'a, 'w> Fork<'a, 'w> {
         self.watch(time);
     }
 
-    /// Runs `jumpgate recover --keep` with a node of `side`.
+    /// Runs `jumpgate recover --keep` with a node of `side`. If that fails at a node, it says to run it again.
     fn keep(&mut self, side: Side) {
         let kept = self.first(side);
-        let Some(answer) = self.operator.world.full_status(kept) else { return };
+        let has_choice =
+            |world: &World| world.full_status(kept).is_some_and(|answer| step_for(&answer) == Step::Choose);
+        if !self.tell_losers(kept) && has_choice(self.operator.world) {
+            self.operator.world.count("choice repeated");
+            self.tell_losers(kept);
+        }
+        self.follow_advice(kept);
+    }
+
+    /// Tells the rivals of the node `kept` to give way. Returns false if one has refused, as it does while it reads its files.
+    fn tell_losers(&mut self, kept: Slot) -> bool {
+        let Some(answer) = self.operator.world.full_status(kept) else { return true };
         let losers = losing_nodes(&answer);
+        let mut have_all_agreed = true;
         for name in &losers {
             let Some(slot) = self.operator.world.slot_of(name) else { continue };
             // A loser may be reading its files again, because another one has left.
@@ -327,12 +340,12 @@ impl<'a, 'w> Fork<'a, 'w> {
                 world.full_status(slot).is_some_and(|answer| losing_nodes(&answer).contains(&node_name(kept)))
             };
             if self.operator.work_until(STEADY_AFTER, is_rival) {
-                self.request(slot, AdminAction::InitForce { without: losers.clone() });
+                have_all_agreed &= self.request(slot, AdminAction::InitForce { without: losers.clone() });
             }
             self.operator.work_for(1500);
         }
         self.operator.work_until(ANSWERS_WITHIN, serves);
-        self.follow_advice(kept);
+        have_all_agreed
     }
 
     // ---- checks ------------------------------------------------------------------------------------------------

@@ -192,8 +192,8 @@ pub(super) async fn keep_cluster_of(
             }
         };
         if let Err(Failure::Failed(why)) = result {
-            let how = "If it runs an earlier release, or can't be reached: stop it, move the files out of its \
-                       folders, and start it again";
+            let how = "Run this command again. If that node runs an earlier release, or can't be reached: stop it, move the \
+                       files out of its folders, and start it again";
             return Err(Failure::Failed(format!("{} has not given up its cluster: {why}. {how}", printable(name))));
         }
         result?;
