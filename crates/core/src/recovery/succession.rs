@@ -222,7 +222,7 @@ impl Succession {
         if !own.is_snapshot {
             return false;
         } else if facts.releases.said_by(node).is_none() {
-            // A leader may let this process in before it has named its release. Only release 0.1.0 never names it.
+            // `node` may let this process in before it announces its own release. Only a node of 0.1.0 never announces one.
             return self.stranger(node).is_none_or(|stranger| facts.now.since(stranger.first_heard_at) < HEARD_FOR);
         } else if !facts.releases.of(node).newest.has(Feature::SideClaims) {
             return false;

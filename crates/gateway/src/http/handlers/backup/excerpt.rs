@@ -1,8 +1,9 @@
 //! `/v1/backup/excerpt`: the keys with one prefix in a partition's snapshot, as one stream of [`Excerpt`] messages. Each follows its
 //! length, which has 4 bytes, the lowest first.
 //!
-//! The gateway reads the parts itself. A client can't be given the cursor, which names the last key of the scan, whoever owns that.
-//! And the [`Filter`] has to remember the earlier parts.
+//! The gateway asks the partition's primary for each part, and keeps the cursor between two parts. It must not send the cursor to the
+//! client: the cursor names the last key that the primary has scanned, and the client's token may not reach that key. The gateway's
+//! [`Filter`] also has to remember the earlier parts.
 
 use std::convert::Infallible;
 use std::sync::Arc;
