@@ -54,12 +54,17 @@ class Certificates:
         for name in ("good", "foreign"):
             line = must(PROGRAM, "cert", "--out", work / name, "--client", "app")
             expect(line, f'tls_client_authority = "{work / name}/authority.pem"\n')
-        (work / "expired").mkdir()
-        certificate, key = self.files("expired")
-        (work / "uses").write_text("extendedKeyUsage=clientAuth\n")
-        must("openssl", "req", *NEW_KEY, "-subj", "/CN=old", "-keyout", key, "-out", work / "request")
-        signer = ["-CA", self.of_clients, "-CAkey", work / "good/authority.key", "-extfile", work / "uses"]
-        must("openssl", "x509", "-req", "-in", work / "request", *signer, "-days", "-1", "-out", certificate)
+        self.sign("expired", self.of_clients, work / "good/authority.key", days=-1)
+
+    def sign(self, client: str, issuer: pathlib.Path, issuer_key: pathlib.Path, days: int) -> None:
+        """Makes the files of a new client."""
+        (self.work / client).mkdir()
+        certificate, key = self.files(client)
+        request, uses = self.work / "request", self.work / "uses"
+        uses.write_text("extendedKeyUsage=clientAuth\n")
+        must("openssl", "req", *NEW_KEY, "-subj", f"/CN={client}", "-keyout", key, "-out", request)
+        signer = ["-CA", issuer, "-CAkey", issuer_key, "-extfile", uses]
+        must("openssl", "x509", "-req", "-in", request, *signer, "-days", days, "-out", certificate)
 
     def files(self, client: str) -> tuple[pathlib.Path, pathlib.Path]:
         return self.work / client / "client-app.pem", self.work / client / "client-app.key"
@@ -232,6 +237,31 @@ def settings_that_would_keep_no_client_out_are_named() -> None:
             check(done.stderr, (done.returncode, words in done.stderr), (code, True))
 
 
+def an_authority_that_would_admit_nobody_is_refused() -> None:
+    with tempfile.TemporaryDirectory() as folder:
+        made = Certificates(pathlib.Path(folder).resolve())
+        authority, curve = made.work / "other.pem", ["-newkey", "ec", "-pkeyopt"]
+        tls = f'tls_cert = "{made.gateway}"\ntls_key = "{made.gateway_key}"\ntls_client_authority = "{authority}"\n'
+        nodes = "[[node]]" + (made.work / "any.toml").read_text().split("[[node]]", 1)[1]
+        (made.work / "cluster.toml").write_text(f'[cluster]\nkeep = "off"\n[security]\n{tls}{nodes}')
+        for options, words in (
+            ([*curve, "ec_paramgen_curve:P-521"], "key of another type"),
+            (["-newkey", "rsa-pss"], "key of another type"),
+            (["-newkey", "rsa:1024"], "key of another type"),
+            ([*NEW_KEY, "-sha512"], "SHA-512"),
+            ([*NEW_KEY, "-addext", "nameConstraints=permitted;URI:.example.org"], "URIs"),
+            ([*NEW_KEY, "-addext", "nameConstraints=permitted;DNS:example.org"], None),
+            ([*curve, "ec_paramgen_curve:P-384", "-sha384"], None),
+            (["-newkey", "rsa:2048", "-sha512"], None),
+            (["-newkey", "ed25519"], None),
+        ):
+            files = ["-nodes", "-keyout", made.work / "other.key", "-out", authority]
+            must("openssl", "req", "-x509", *options, "-subj", "/CN=other", *files)
+            done = run(PROGRAM, "check", "--config", made.work / "cluster.toml")
+            is_named = not words or (words in done.stderr and "CN=other" in done.stderr)
+            check(f"{options}: {done.stderr}", (done.returncode, is_named), (2 if words else 0, True))
+
+
 def redis_settings_let_in_the_clients_that_redis_does(folder: Folder) -> None:
     made = Certificates(folder.links.resolve())
     usual = (
@@ -244,13 +274,18 @@ def redis_settings_let_in_the_clients_that_redis_does(folder: Folder) -> None:
         "--tls-key-file",
         made.gateway_key,
     )
-    # A self-signed certificate is its own authority.
-    (made.work / "self-signed").mkdir()
-    own, key = made.files("self-signed")
-    must("openssl", "req", "-x509", *NEW_KEY, "-subj", "/CN=own", "-keyout", key, "-out", own)
+    # A self-signed certificate admits itself. If it is no authority, it admits none that it signs.
     both = made.work / "both.pem"
-    both.write_text(made.of_clients.read_text() + own.read_text())
-    clients = ("good", "self-signed", *STRANGERS)
+    both.write_text(made.of_clients.read_text())
+    for name, is_authority in (("self-signed", "TRUE"), ("no-authority", "FALSE")):
+        (made.work / name).mkdir()
+        own, key = made.files(name)
+        files = ["-addext", f"basicConstraints=critical,CA:{is_authority}", "-keyout", key, "-out", own]
+        must("openssl", "req", "-x509", *NEW_KEY, "-subj", f"/CN={name}", *files)
+        both.write_text(both.read_text() + own.read_text())
+    made.sign("forged", *made.files("no-authority"), days=3650)
+    welcome = ("good", "self-signed", "no-authority")
+    clients = (*welcome, "forged", *STRANGERS)
     for real in (True, False):
         server = folder.start(*usual, "--tls-ca-cert-file", both, real=real)
         for client in clients:
@@ -261,7 +296,7 @@ def redis_settings_let_in_the_clients_that_redis_does(folder: Folder) -> None:
             check(
                 f"who gets in with {client}",
                 [*answers, made.redis_py(client, int(folder.port))],
-                [client not in STRANGERS] * 3,
+                [client in welcome] * 3,
             )
         if not real:
             # The node's own HTTP port is no way around it.
@@ -295,7 +330,11 @@ if __name__ == "__main__":
         ):
             test(three)
             print(f"ok: {test.__name__}", flush=True)
-    for test in (an_optional_certificate_may_be_missing_but_not_bad, settings_that_would_keep_no_client_out_are_named):
+    for test in (
+        an_optional_certificate_may_be_missing_but_not_bad,
+        settings_that_would_keep_no_client_out_are_named,
+        an_authority_that_would_admit_nobody_is_refused,
+    ):
         test()
         print(f"ok: {test.__name__}", flush=True)
     run_all(redis_settings_let_in_the_clients_that_redis_does)

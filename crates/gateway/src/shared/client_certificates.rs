@@ -2,7 +2,7 @@
 //!
 //! A certificate only opens the connection. Tokens give the rights. Three kinds are accepted:
 //! - one that an authority for clients has signed;
-//! - one of those authorities itself, so that a self-signed certificate works as it does with OpenSSL;
+//! - an entry of the authorities' file itself, such as a self-signed certificate. If it is no authority, it admits nobody else;
 //! - that of another gateway, which relays a request. It is verified as this node verifies that gateway before it sends
 //!   a token there, so nodes need no further certificate.
 
@@ -20,6 +20,8 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
 use tokio::time::Instant;
+
+use super::authority_entries::{KEY_TYPES, is_authority};
 
 /// How often each kind of refusal is logged. Any client that reaches the port can cause one.
 const LOGGED_EVERY: Duration = Duration::from_secs(60);
@@ -39,8 +41,11 @@ pub struct ClientAuthority {
 /// Decides about a client's certificate during the handshake.
 #[derive(Clone, Debug)]
 pub(super) struct Verifier {
-    of_clients: Arc<dyn ClientCertVerifier>,
-    authorities: Vec<CertificateDer<'static>>,
+    /// Trusts every entry of the file, so it may judge only those entries.
+    of_entries: Arc<dyn ClientCertVerifier>,
+    entries: Vec<CertificateDer<'static>>,
+    /// Trusts the entries that may sign; `None` if there is none.
+    of_authorities: Option<Arc<dyn ClientCertVerifier>>,
     gateway_roots: Arc<RootCertStore>,
     gateway_names: Vec<ServerName<'static>>,
     provider: Arc<CryptoProvider>,
@@ -54,18 +59,17 @@ impl Verifier {
         gateway_roots: Arc<RootCertStore>,
         provider: Arc<CryptoProvider>,
     ) -> Result<Self, String> {
-        let authorities = pem::certificates(&authority.pem)?;
-        let mut roots = RootCertStore::empty();
-        for certificate in &authorities {
-            roots.add(certificate.clone()).map_err(|error| error.to_string())?;
+        let (entries, mut authorities) = (pem::certificates(&authority.pem)?, Vec::new());
+        for entry in &entries {
+            if is_authority(entry)? {
+                authorities.push(entry.clone());
+            }
         }
-        let of_clients = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
-            .build()
-            .map_err(|error| error.to_string())?;
         let gateway_names = authority.gateway_names.iter().filter_map(|name| name.clone().try_into().ok()).collect();
         Ok(Self {
-            of_clients,
-            authorities,
+            of_entries: verifier_of(&entries, &provider)?,
+            entries,
+            of_authorities: (!authorities.is_empty()).then(|| verifier_of(&authorities, &provider)).transpose()?,
             gateway_roots,
             gateway_names,
             provider,
@@ -86,13 +90,26 @@ impl Verifier {
     }
 }
 
+fn verifier_of(
+    trusted: &[CertificateDer<'static>],
+    provider: &Arc<CryptoProvider>,
+) -> Result<Arc<dyn ClientCertVerifier>, String> {
+    let mut roots = RootCertStore::empty();
+    for certificate in trusted {
+        roots.add(certificate.clone()).map_err(|error| error.to_string())?;
+    }
+    WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(provider))
+        .build()
+        .map_err(|error| error.to_string())
+}
+
 impl ClientCertVerifier for Verifier {
     fn client_auth_mandatory(&self) -> bool {
         self.is_mandatory
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.of_clients.root_hint_subjects()
+        self.of_entries.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -101,9 +118,15 @@ impl ClientCertVerifier for Verifier {
         between: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        match self.of_clients.verify_client_cert(leaf, between, now) {
-            // An authority in the place of a leaf is `Other`. The period of validity is checked before that.
-            Err(rustls::Error::InvalidCertificate(CertificateError::Other(_))) if self.authorities.contains(leaf) => {
+        let is_entry = self.entries.contains(leaf);
+        let verifier = if is_entry { Some(&self.of_entries) } else { self.of_authorities.as_ref() };
+        let foreign = || Err(CertificateError::UnknownIssuer.into());
+        match verifier.map_or_else(foreign, |verifier| verifier.verify_client_cert(leaf, between, now)) {
+            // An entry needs no issuer, and an authority in the place of a leaf is `Other`. The period of validity is checked
+            // before both.
+            Err(rustls::Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::UnknownIssuer))
+                if is_entry =>
+            {
                 Ok(ClientCertVerified::assertion())
             }
             Err(_) if self.is_of_a_gateway(leaf, between, now) => Ok(ClientCertVerified::assertion()),
@@ -117,7 +140,7 @@ impl ClientCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.of_clients.verify_tls12_signature(message, leaf, signature)
+        self.of_entries.verify_tls12_signature(message, leaf, signature)
     }
 
     fn verify_tls13_signature(
@@ -126,11 +149,11 @@ impl ClientCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.of_clients.verify_tls13_signature(message, leaf, signature)
+        self.of_entries.verify_tls13_signature(message, leaf, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.of_clients.supported_verify_schemes()
+        self.of_entries.supported_verify_schemes()
     }
 }
 
@@ -142,12 +165,13 @@ pub(crate) enum Refusal {
     NotYetValid,
     Foreign,
     NotForClients,
+    UnknownSignature,
     /// With the library's reason.
     Unusable(String),
 }
 
 impl Refusal {
-    const KINDS: usize = 6;
+    const KINDS: usize = 7;
 
     /// The refusal that has ended a handshake; `None` if it has failed for another reason.
     pub(crate) fn of(error: &io::Error) -> Option<Self> {
@@ -160,6 +184,8 @@ impl Refusal {
                 CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
                     Self::NotForClients
                 }
+                CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+                | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => Self::UnknownSignature,
                 other => Self::Unusable(other.to_string()),
             }),
             _ => None,
@@ -173,7 +199,8 @@ impl Refusal {
             Self::NotYetValid => 2,
             Self::Foreign => 3,
             Self::NotForClients => 4,
-            Self::Unusable(_) => 5,
+            Self::UnknownSignature => 5,
+            Self::Unusable(_) => 6,
         }
     }
 }
@@ -181,13 +208,21 @@ impl Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Missing => f.write_str("it has shown no certificate"),
+            Self::Missing => write!(f, "it has shown no certificate, or none with a key of {KEY_TYPES}"),
             Self::Expired => f.write_str("its certificate has expired"),
             Self::NotYetValid => f.write_str("its certificate is not valid yet; check the clocks"),
             Self::Foreign => f.write_str("its certificate is from another authority than tls_client_authority"),
             Self::NotForClients => f.write_str("its certificate's extended key usage lacks clientAuth"),
+            Self::UnknownSignature => write!(
+                f,
+                "its chain has a signature that can't be checked here. That needs a key of {KEY_TYPES}, and SHA-256 or SHA-384; \
+                 RSA may also have SHA-512"
+            ),
             Self::Unusable(why) => {
-                write!(f, "its certificate can't be used ({why}); it has to be of X.509 version 3, and no authority")
+                write!(
+                    f,
+                    "its certificate can't be used ({why}); it has to be of X.509 version 3, no authority, and within its chain's constraints"
+                )
             }
         }
     }

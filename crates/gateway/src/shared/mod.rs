@@ -28,6 +28,7 @@
 //! | `clock` | the gateway's clocks |
 
 pub(crate) mod alarm;
+mod authority_entries;
 pub(crate) mod client_certificates;
 pub(crate) mod client_report;
 pub(crate) mod clock;

@@ -27,6 +27,7 @@ use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 
 use super::Shared;
+use super::authority_entries::KEY_TYPES;
 use super::client_certificates::{ClientAuthority, Refusal, RefusalLog, Verifier};
 use super::connection::refuse;
 use super::tls_handshake::handshake;
@@ -363,6 +364,12 @@ fn find_fault(
         Err(rustls::Error::InvalidCertificate(
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
         )) => Some(CertificateFault::NotYetValid),
+        Err(rustls::Error::InvalidCertificate(
+            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        )) => Some(CertificateFault::Other(format!(
+            "its signature can't be checked. That needs a key of {KEY_TYPES}, and for ECDSA, SHA-256 or SHA-384"
+        ))),
         Err(error) => Some(CertificateFault::Other(error.to_string())),
     }
 }
