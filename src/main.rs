@@ -15,7 +15,12 @@ fn main() -> ExitCode {
     unsafe {
         jumpgate::allocator::delay_purges();
     }
-    match CommandLine::of_process().run() {
+    let command_line = CommandLine::of_process();
+    #[allow(unsafe_code, reason = "no other thread runs yet")]
+    unsafe {
+        jumpgate_tools::hide_secret_arguments();
+    }
+    match command_line.run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
     }

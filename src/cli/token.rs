@@ -2,14 +2,12 @@
 
 use std::borrow::Cow;
 use std::fs::OpenOptions;
-#[cfg(unix)]
-use std::fs::{File, Metadata, Permissions};
 use std::io::{self, IsTerminal as _, Read, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use jumpgate_gateway::access::{self, Access, Role};
-use jumpgate_tools::{Output, note};
+use jumpgate_tools::{Output, keep_stdout_private, note};
 use jumpgate_types::base::text;
 
 use super::Failure;
@@ -21,7 +19,7 @@ const PASSWORD_BYTES_MIN: usize = 12;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The token goes to stdout and nowhere else. The tokens file only holds its hash. If stdout is a file, only its owner may read
-an admin's token afterwards. With --file the token's line is added to that file, which is made with mode 600 if necessary.
+it afterwards. With --file the token's line is added to that file, which is made with mode 600 if necessary.
 Nodes that use it as [security] tokens_file accept the token within a second. Without --file the line goes to stderr. To
 revoke a token, remove its line on every node.
 
@@ -70,8 +68,7 @@ impl Token {
         let token = access::token_of(rand::random());
         let line = access::line(&self.name, self.role, &self.prefixes, &token).map_err(Failure::Usage)?;
         self.store(&line, None)?;
-        #[cfg(unix)]
-        keep_private(self.role);
+        keep_stdout_private();
         let mut output = Output::new();
         output.line(&token)?;
         output.flush()
@@ -120,27 +117,6 @@ fn read_password(input: impl Read) -> Result<Vec<u8>, Failure> {
         return Err(Failure::Usage("a password is one line without control characters".into()));
     }
     Ok(line.to_vec())
-}
-
-/// Protects a token that is written to a file: a shell makes the file of `> FILE` readable by all users. For an admin's
-/// token this changes the mode. Other tokens may be for programs of other users, so they only get a warning.
-#[cfg(unix)]
-fn keep_private(role: Role) {
-    use std::os::fd::AsFd as _;
-    use std::os::unix::fs::PermissionsExt as _;
-    let Ok(file) = io::stdout().as_fd().try_clone_to_owned().map(File::from) else { return };
-    let Some(mode) = file.metadata().ok().filter(Metadata::is_file).map(|metadata| metadata.permissions().mode())
-    else {
-        return;
-    };
-    if mode & 0o077 == 0 {
-        return;
-    }
-    if role == Role::Admin && file.set_permissions(Permissions::from_mode(mode & 0o700)).is_ok() {
-        note("only the owner of the token's file can read it");
-    } else if mode & 0o004 != 0 {
-        note("all users of this machine can read the token's file; `chmod 600` changes that");
-    }
 }
 
 /// Adds a line to a tokens file. The file must be valid before and after, and must not have the line's `password` yet.

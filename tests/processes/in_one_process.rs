@@ -1,7 +1,7 @@
-//! `jumpgate single`, the variables of `jumpgate dev`, and `--url local`.
+//! `jumpgate single`, the variables of `jumpgate dev`, `--url local`, and what `ps` shows.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 
 use jumpgate_testing::http::Http;
@@ -101,5 +101,26 @@ fn the_local_node_is_found_at_its_own_address() {
         health.env("JUMPGATE_URL", "local").env("JUMPGATE_NODE", node);
         health.env("JUMPGATE_CONFIG", cluster.scratch().file("cluster.toml"));
         until("it is ready", || health.output().expect("it starts").status.success().then_some(()));
+    }
+}
+
+#[test]
+fn the_list_of_processes_shows_no_password() {
+    let (ports, scratch) = (PortBlock::claim(), Scratch::new());
+    let (port, folder) = (ports.first() + 1, scratch.folder().to_str().expect("a path of text"));
+    let server = program(&["redis-server", "--requirepass", "hunter2", "--port", &port.to_string(), "--dir", folder]);
+    let server = Process::start(server, &scratch, "server");
+    until("it takes its password", || redis("127.0.0.1", port, "AUTH hunter2").filter(|reply| reply == "+OK"));
+
+    // This Redis never answers, so the import waits.
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = silent.local_addr().expect("it is bound");
+    let (source, url) = (format!("redis://:hunter2@{address}"), format!("http://{address}"));
+    let import = Process::start(program(&["import", &source, "--url", &url, "--token", "hunter2"]), &scratch, "import");
+    let _connection = silent.accept().expect("it connects");
+
+    for (process, plain) in [(server, "--port"), (import, "--url")] {
+        let shown = std::fs::read_to_string(format!("/proc/{}/cmdline", process.id())).expect("it runs");
+        assert!(shown.contains(plain) && !shown.contains("hunter2"), "{shown:?}");
     }
 }

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use jumpgate_client::client::ClientError;
 
 use super::output::{note, one_line};
+use super::secret_arguments::without_passwords;
 
 /// Why a command failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,24 +62,6 @@ impl Failure {
             _ => Self::Failed(format!("cannot write to stdout: {error}")),
         }
     }
-}
-
-/// `message` without the passwords of Redis addresses among the program's arguments. An address in the wrong place is repeated as
-/// an unexpected argument, or as the name of a file.
-pub fn without_passwords(message: &str) -> String {
-    let mut message = message.to_owned();
-    for argument in std::env::args_os() {
-        let argument = argument.to_string_lossy();
-        let url = ["redis://", "rediss://"].into_iter().find_map(|scheme| argument.split_once(scheme));
-        if let Some((user, _)) = url.and_then(|(_, rest)| rest.rsplit_once('@')) {
-            message = message.replace(&format!("://{user}@"), "://…@");
-        }
-        // The form of StackExchange.Redis.
-        if let Some((_, rest)) = argument.split_once(",password=") {
-            message = message.replace(&format!(",password={rest}"), ",password=…");
-        }
-    }
-    message
 }
 
 impl From<ClientError> for Failure {

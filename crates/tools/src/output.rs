@@ -1,13 +1,26 @@
 //! Writes to stdout and stderr.
 
 use std::borrow::Cow;
+use std::fs::{File, Metadata, Permissions};
 use std::io::{self, BufWriter, Stdout, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
 use super::Failure;
 
 /// The warning for listings that were read without a quorum.
 pub(super) const SURVIVORS: &str =
     "there is no quorum: this is what the surviving copies have, and newer values may be missing";
+
+/// Makes stdout private to its owner if it is a file, because it is about to get a secret or data. A shell makes the file of
+/// `> FILE` readable by all users.
+pub fn keep_stdout_private() {
+    let Ok(file) = io::stdout().as_fd().try_clone_to_owned().map(File::from) else { return };
+    let Some(mode) = file.metadata().ok().filter(Metadata::is_file).map(|metadata| metadata.mode()) else { return };
+    if mode & 0o077 != 0 && file.set_permissions(Permissions::from_mode(mode & 0o700)).is_err() && mode & 0o004 != 0 {
+        note("all users of this machine can read the file of stdout; `chmod 600` changes that");
+    }
+}
 
 /// Buffered stdout. If it is closed, the command ends quietly.
 pub struct Output {

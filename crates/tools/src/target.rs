@@ -46,7 +46,7 @@ pub struct Target {
     /// The key of that certificate, unless it is in the same file
     #[arg(long, value_name = "FILE", env = "JUMPGATE_CLIENT_KEY", value_parser = path_or_none(), help_heading = "Cluster")]
     pub client_key: Option<PathBuf>,
-    /// The token. Other users of this machine can see it in the list of processes, so prefer --token-file [env:
+    /// The token. The shell's history keeps it, so prefer --token-file [env:
     /// JUMPGATE_TOKEN]
     #[arg(long, value_name = "TOKEN", conflicts_with = "token_file", help_heading = "Cluster")]
     pub token: Option<Secret>,

@@ -201,7 +201,7 @@ pub(super) fn delete_unfinished(path: &Path) {
 
 /// A temporary file for `path`, with the owner and the mode of the present one.
 pub(super) fn begin_file(path: &Path) -> io::Result<AtomicFile> {
-    let file = AtomicFile::beside(path, 0o666)?;
+    let file = AtomicFile::beside(path, 0o600)?;
     path.metadata().iter().try_for_each(|replaced| file.take_after(replaced))?;
     Ok(file)
 }

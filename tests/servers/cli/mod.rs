@@ -484,7 +484,7 @@ fn a_taken_lock_is_told_from_a_cluster_that_is_gone() {
 fn an_admins_token_in_a_file_is_for_its_owner_only() {
     use std::os::unix::fs::PermissionsExt as _;
     let scratch = Scratch::new();
-    for (role, expected) in [("admin", 0o600), ("read", 0o644)] {
+    for (role, expected) in [("admin", 0o600), ("read", 0o600)] {
         let path = scratch.file_name(role);
         let file = std::fs::File::create(&path).expect("a file");
         file.set_permissions(std::fs::Permissions::from_mode(0o644)).expect("it is ours");
