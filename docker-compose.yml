@@ -52,9 +52,9 @@ x-kept: &kept
   # Empty is off. Releases before 0.4.0 only warn of this variable.
   JUMPGATE_CLUSTER_JOURNAL: ${JUMPGATE_CLUSTER_JOURNAL:-}
 
-# The ports for Redis clients. They aren't in cluster.toml, because releases before 0.3.0 would refuse that file; of these
+# Settings for clients. They aren't in cluster.toml, because earlier releases would refuse that file; of these
 # variables they only warn. Clients on this machine are given the published ports, and other containers the nodes' names.
-x-redis: &redis
+x-clients: &clients
   JUMPGATE_REDIS_STANDALONE: "6380"
   JUMPGATE_REDIS_SENTINEL: "26379"
   JUMPGATE_REDIS_CLUSTER: "6379"
@@ -63,6 +63,10 @@ x-redis: &redis
   JUMPGATE_REDIS_ADVERTISE_CLUSTER: "7441"
   JUMPGATE_REDIS_DIRECT_NEIGHBOURS: "on"
   JUMPGATE_REDIS_SENTINEL_NAMES: ${JUMPGATE_REDIS_SENTINEL_NAMES:-} # mymaster by default
+  JUMPGATE_REDIS_OWN_SLOTS_ONLY: ${JUMPGATE_REDIS_OWN_SLOTS_ONLY:-} # "off" serves plain clients at the cluster port
+  # Clients need no token, because the ports are published only on the host's loopback. Set [security] tokens_file before
+  # you publish them further.
+  JUMPGATE_SECURITY_OPEN: "on"
 
 x-node: &node
   <<: *image
@@ -103,27 +107,27 @@ services:
 
   n1:
     <<: *node
-    environment: {<<: [*kept, *redis], JUMPGATE_NODE: n1}
+    environment: {<<: [*kept, *clients], JUMPGATE_NODE: n1}
     ports: ["127.0.0.1:7401:7501", "127.0.0.1:7441:6379", "127.0.0.1:7461:6380", "127.0.0.1:7481:26379"]
 
   n2:
     <<: *node
-    environment: {<<: [*kept, *redis], JUMPGATE_NODE: n2}
+    environment: {<<: [*kept, *clients], JUMPGATE_NODE: n2}
     ports: ["127.0.0.1:7402:7501", "127.0.0.1:7442:6379", "127.0.0.1:7462:6380", "127.0.0.1:7482:26379"]
 
   n3:
     <<: *node
-    environment: {<<: [*kept, *redis], JUMPGATE_NODE: n3}
+    environment: {<<: [*kept, *clients], JUMPGATE_NODE: n3}
     ports: ["127.0.0.1:7403:7501", "127.0.0.1:7443:6379", "127.0.0.1:7463:6380", "127.0.0.1:7483:26379"]
 
   n4:
     <<: *node
-    environment: {<<: [*kept, *redis], JUMPGATE_NODE: n4}
+    environment: {<<: [*kept, *clients], JUMPGATE_NODE: n4}
     ports: ["127.0.0.1:7404:7501", "127.0.0.1:7444:6379", "127.0.0.1:7464:6380", "127.0.0.1:7484:26379"]
 
   n5:
     <<: *node
-    environment: {<<: [*kept, *redis], JUMPGATE_NODE: n5}
+    environment: {<<: [*kept, *clients], JUMPGATE_NODE: n5}
     ports: ["127.0.0.1:7405:7501", "127.0.0.1:7445:6379", "127.0.0.1:7465:6380", "127.0.0.1:7485:26379"]
 
   # For a sixth node, copy n5 here and in cluster.toml, with n6 for n5, and the ports 7406, 7446, 7466 and 7486. Then:

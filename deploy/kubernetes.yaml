@@ -1,8 +1,13 @@
 # Five nodes on Kubernetes: `kubectl apply -f deploy/kubernetes.yaml`. deploy/manifest.sh generates this file from the Helm
-# chart, which also scales by itself (docs/operating/kubernetes.md). Two things have to exist first:
+# chart, which also scales by itself (docs/operating/kubernetes.md). Three things have to exist first:
 #
 #   the image     push it to your registry and write its name below
 #   the secret    jumpgate secret secret && kubectl create secret generic jumpgate-secret --from-file=secret
+#   the tokens    jumpgate token --name operator --role admin --file tokens > admin-token
+#                 jumpgate token --name app --role write --file tokens > password
+#                 kubectl create secret generic jumpgate-auth --from-file=tokens --from-file=admin-token --from-file=password
+#
+# Clients need a token, such as the one in `password`. If yours run without, give it to them before you apply this file.
 #
 # In another namespace than `default`, replace that name in `hosts`. Each pod needs its own machine. With fewer than
 # five machines some pods stay pending, and the cluster is never founded. Each pod gets a volume of the default StorageClass.
@@ -219,6 +224,8 @@ spec:
             - {name: JUMPGATE_REDIS_CLUSTER, value: "6379"}
             - {name: JUMPGATE_REDIS_SENTINEL, value: "26379"}
             - {name: JUMPGATE_REDIS_STANDALONE, value: "6380"}
+            - {name: JUMPGATE_SECURITY_TOKENS_FILE, value: "/run/auth/tokens"}
+            - {name: JUMPGATE_TOKEN_FILE, value: "/run/auth/admin-token"}
             - {name: JUMPGATE_URL, value: "http://127.0.0.1:7501"}
           ports:
             - {name: gateway, containerPort: 7501, protocol: TCP}
@@ -256,6 +263,7 @@ spec:
           volumeMounts:
             - {name: config, mountPath: /etc/jumpgate, readOnly: true}
             - {name: secret, mountPath: /run/jumpgate, readOnly: true}
+            - {name: auth, mountPath: /run/auth, readOnly: true}
             - {name: journal, mountPath: /var/lib/jumpgate}
       volumes:
         - name: config
@@ -264,6 +272,8 @@ spec:
           secret:
             secretName: jumpgate-secret
             defaultMode: 0440 # with fsGroup: readable only by the program's group
+        - name: auth
+          secret: {secretName: jumpgate-auth, defaultMode: 0440}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim

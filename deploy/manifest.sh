@@ -8,16 +8,21 @@ if [ "${1:-}" = --help ]; then
 fi
 
 # Running clusters have these values, and applying the file must not change them.
-values=nodes=5,memory=5200Mi,cpu=1,spread.machines=required,existingSecret=jumpgate-secret,auth.enabled=false,imagePullPolicy=
+values=nodes=5,memory=5200Mi,cpu=1,spread.machines=required,existingSecret=jumpgate-secret,auth.existingSecret=jumpgate-auth,imagePullPolicy=
 manifest=$(helm template jumpgate "$(dirname "${BASH_SOURCE[0]}")/helm" --namespace default --kube-version 1.34.0 \
     --set "plainManifest=true,$values" "$@")
 
 cat <<'END'
 # Five nodes on Kubernetes: `kubectl apply -f deploy/kubernetes.yaml`. deploy/manifest.sh generates this file from the Helm
-# chart, which also scales by itself (docs/operating/kubernetes.md). Two things have to exist first:
+# chart, which also scales by itself (docs/operating/kubernetes.md). Three things have to exist first:
 #
 #   the image     push it to your registry and write its name below
 #   the secret    jumpgate secret secret && kubectl create secret generic jumpgate-secret --from-file=secret
+#   the tokens    jumpgate token --name operator --role admin --file tokens > admin-token
+#                 jumpgate token --name app --role write --file tokens > password
+#                 kubectl create secret generic jumpgate-auth --from-file=tokens --from-file=admin-token --from-file=password
+#
+# Clients need a token, such as the one in `password`. If yours run without, give it to them before you apply this file.
 #
 # In another namespace than `default`, replace that name in `hosts`. Each pod needs its own machine. With fewer than
 # five machines some pods stay pending, and the cluster is never founded. Each pod gets a volume of the default StorageClass.

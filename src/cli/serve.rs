@@ -22,6 +22,8 @@ It starts only if one of these lines under [cluster] says where the data goes wh
   keep = \"/var/lib/jumpgate\"        the data stays if they are stopped
   keep = \"off\"                      the data is gone
 
+Beyond loopback, clients must need a token or a certificate, unless [security] has open = \"on\".
+
 Examples:
   jumpgate serve --config cluster.toml --node n1
   JUMPGATE_NODE=n1 jumpgate serve

@@ -78,30 +78,11 @@ impl fmt::Display for Warning {
 
 /// The known word that `word` is probably a typo of.
 pub(super) fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
-    let (distance, nearest) = known.iter().map(|name| (edit_distance(word, name), *name)).min()?;
+    // A word of quite another length isn't compared, so that a hostile file costs nothing.
+    let alike = known.iter().filter(|name| name.len().abs_diff(word.len()) <= 2);
+    let (distance, nearest) = alike.map(|name| (strsim::osa_distance(word, name), *name)).min()?;
     // Two typos are allowed, but no more than half of the word.
     (distance <= 2 && distance * 2 <= nearest.len()).then_some(nearest)
-}
-
-/// The number of letters to insert, delete or replace to turn one word into the other (Levenshtein, 1966). Words longer
-/// than any setting's name count as completely different, so that a hostile file costs nothing.
-fn edit_distance(left: &str, right: &str) -> usize {
-    const LONGEST: usize = 64;
-    if left.len() > LONGEST || right.len() > LONGEST {
-        return usize::MAX / 2;
-    }
-    let right: Vec<char> = right.chars().collect();
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-    for (nth, letter) in left.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = nth + 1;
-        for (column, other) in right.iter().enumerate() {
-            let replaced = diagonal + usize::from(letter != *other);
-            diagonal = row[column + 1];
-            row[column + 1] = replaced.min(row[column] + 1).min(diagonal + 1);
-        }
-    }
-    row[right.len()]
 }
 
 #[cfg(test)]
@@ -123,6 +104,5 @@ mod tests {
             assert_eq!(nearest(word, &known), expected, "{word}");
         }
         assert_eq!(nearest(&"x".repeat(1000), &known), None);
-        assert_eq!(edit_distance("kitten", "sitting"), 3);
     }
 }

@@ -33,6 +33,9 @@ const OTHER_VARIABLES: [&str; 10] = [
     "JUMPGATE_PROTECTED_MODE",
 ];
 
+/// The settings outside of `[security]` without which data is lost.
+const PROTECTING_KEYS: [&str; 4] = ["journal", "keep", "keep_on_disk", "sync"];
+
 /// The prefix of the program's variables.
 const PREFIX: &str = "JUMPGATE_";
 
@@ -166,8 +169,8 @@ pub(super) struct Settings<'a> {
 }
 
 impl<'a> Settings<'a> {
-    /// The settings of a parsed file and of the environment. An unknown variable is only a warning, because it may be
-    /// for another release.
+    /// The settings of a parsed file and of the environment. An unknown variable is only a warning, because Kubernetes
+    /// adds some, and it may be for another release. But it is refused if it looks like a setting that protects data.
     pub(super) fn read(
         known: &[Keys],
         file_name: &'a str,
@@ -213,8 +216,10 @@ impl<'a> Settings<'a> {
                 _ => return Err(source.error(at, format!("[{name}]"), "has to be a table")),
             }
         }
-        let warnings =
-            environment.iter().filter_map(|(name, value)| settings.override_with(known, name, value)).collect();
+        let mut warnings = Vec::new();
+        for (name, value) in environment {
+            warnings.extend(settings.override_with(known, name, value)?);
+        }
         Ok((settings, warnings))
     }
 
@@ -257,19 +262,28 @@ impl<'a> Settings<'a> {
 
     /// Overrides a setting with a variable. An empty variable counts as not set, because Compose files pass on
     /// variables like that.
-    fn override_with(&mut self, known: &[Keys], variable: &'a str, value: &'a str) -> Option<Warning> {
+    fn override_with(
+        &mut self,
+        known: &[Keys],
+        variable: &'a str,
+        value: &'a str,
+    ) -> Result<Option<Warning>, ConfigError> {
         if OTHER_VARIABLES.contains(&variable) {
-            return None;
+            return Ok(None);
         }
         let Some((_, table, key)) = variables(known).find(|(name, ..)| name == variable) else {
-            return Some(unknown_variable(known, variable));
+            if let Some(meant) = misspelled_protection(known, variable).filter(|_| !value.is_empty()) {
+                let problem = format!("is not known, and would protect nothing; write {meant}, or remove it");
+                return Err(ConfigError::new(Place::Variable { name: variable.to_owned() }, None, problem));
+            }
+            return Ok(Some(unknown_variable(known, variable)));
         };
         if !value.is_empty() {
             let place = Place::Variable { name: variable.to_owned() };
             let table = self.tables.get_mut(table).expect("every known table was put in");
             table.settings.insert(key, Entry { raw: Raw::Text(value), place });
         }
-        None
+        Ok(None)
     }
 }
 
@@ -283,6 +297,30 @@ fn variables(known: &[Keys]) -> impl Iterator<Item = (String, &'static str, &'st
     known.iter().filter(|(table, _)| *table != NODE).flat_map(|(table, keys)| {
         keys.iter().map(move |key| (format!("{PREFIX}{table}_{key}").replace('.', "_").to_uppercase(), *table, *key))
     })
+}
+
+/// The variable of a setting that keeps data safe or clients out, if the unknown `variable` resembles it: with a typo, with another
+/// table or none, or with another word for its path.
+fn misspelled_protection(known: &[Keys], variable: &str) -> Option<String> {
+    let without_path = |key: &str| {
+        let stem = ["_FILE", "_DIR", "_FOLDER", "_PATH"].into_iter().find_map(|ending| key.strip_suffix(ending));
+        stem.unwrap_or(key).to_owned()
+    };
+    let upper = variable.to_uppercase();
+    let names: Vec<String> =
+        variables(known).map(|(name, ..)| name).chain(OTHER_VARIABLES.map(str::to_owned)).collect();
+    let typo_of = nearest(&upper, &names.iter().map(String::as_str).collect::<Vec<_>>());
+    let written = upper.strip_prefix(PREFIX)?;
+    let tables: Vec<&str> = known.iter().map(|(table, _)| *table).collect();
+    let in_table = written.split_once('_').filter(|(table, _)| nearest(&table.to_lowercase(), &tables).is_some());
+    let written = without_path(in_table.map_or(written, |(_, key)| key));
+    let mut protections =
+        variables(known).filter(|(_, table, key)| *table == "security" || PROTECTING_KEYS.contains(key));
+    let meant = protections.find(|(name, _, key)| match typo_of {
+        Some(typo_of) => typo_of == name,
+        None => strsim::osa_distance(&written, &without_path(&key.to_uppercase())) <= 1,
+    });
+    meant.map(|(name, ..)| name)
 }
 
 fn unknown_variable(known: &[Keys], variable: &str) -> Warning {

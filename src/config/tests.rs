@@ -622,6 +622,33 @@ fn a_bad_variable_is_named_and_an_unknown_one_only_warns() {
 }
 
 #[test]
+fn a_misspelled_variable_that_would_protect_data_is_refused_with_its_spelling() {
+    for (written, meant) in [
+        ("SECURITY_TOKEN_FILE", "SECURITY_TOKENS_FILE"),
+        ("TOKENS_FILE", "SECURITY_TOKENS_FILE"),
+        ("SECURITY_TOKENS", "SECURITY_TOKENS_FILE"),
+        ("GATEWAY_TLS_CERT_FILE", "SECURITY_TLS_CERT"),
+        ("security_secret_file", "SECURITY_SECRET_FILE"),
+        ("JOURNAL", "CLUSTER_JOURNAL"),
+        ("CLUSTER_JOURNAL_DIR", "CLUSTER_JOURNAL"),
+        ("CLUSTER_JORUNAL", "CLUSTER_JOURNAL"),
+        ("KEEP", "CLUSTER_KEEP"),
+        ("FSYNC", "CLUSTER_SYNC"),
+        ("DATABASE_2_SNYC", "DATABASE_2_SYNC"),
+    ] {
+        let variable = format!("JUMPGATE_{written}");
+        let error = parse_with(NODES, &[(&variable, "hunter2")]).expect_err(written).to_string();
+        assert!(error.contains(&variable) && error.contains(&format!("write JUMPGATE_{meant},")), "{error}");
+        assert!(!error.contains("hunter2") && parse_with(NODES, &[(&variable, "")]).is_ok(), "{error}");
+    }
+    // Those of Kubernetes, of applications, and of later releases.
+    for other in ["PORT", "SERVICE_HOST", "NODES_PORT_7501_TCP", "BACKUP_TOKEN", "API_SECRET", "SECURITY_AUDIT", "HELP"]
+    {
+        assert!(parse_with(NODES, &[(&format!("JUMPGATE_{other}"), "1")]).is_ok(), "{other}");
+    }
+}
+
+#[test]
 fn a_node_is_found_by_its_name() {
     let (config, _) = parse(NODES).expect("three nodes");
     assert_eq!(config.node("n3"), Ok(Slot(2)));

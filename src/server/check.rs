@@ -6,7 +6,7 @@ use jumpgate_types::base::Slot;
 use super::memory_plan::MemoryPlan;
 use super::persistence::NodeFiles;
 use super::{
-    ServerError, access_notice, certificates, ftp, gateway_tls, refuse_open_network, secrets, tokens, zone_file,
+    ServerError, certificates, client_access, ftp, gateway_tls, refuse_open_network, secrets, tokens, zone_file,
 };
 use crate::config::{Address, Config, Transport};
 
@@ -15,6 +15,7 @@ pub(crate) fn obstacles(config: &Config, slot: Slot, insecure: bool) -> Vec<Serv
     let results = [
         config.require_keep_choice().map_err(|error| ServerError::Refused(error.to_string())),
         refuse_open_network(config, slot, insecure),
+        client_access::refuse_open_ports(config, slot),
         secrets::load(config.security.secret_file.as_deref()).map(drop),
         tokens::load_at_start(config).map(drop),
         gateway_tls::check(config, slot),
@@ -24,7 +25,7 @@ pub(crate) fn obstacles(config: &Config, slot: Slot, insecure: bool) -> Vec<Serv
         zone_file::layout(config, slot).map(drop).map_err(ServerError::Refused),
         refuse_shared_ports(config, slot),
     ];
-    access_notice::log_access(config, slot);
+    client_access::log_access(config, slot);
     MemoryPlan::find(config, 1).warn_of_misfit();
     results.into_iter().filter_map(Result::err).collect()
 }

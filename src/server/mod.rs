@@ -29,14 +29,14 @@
 //! | `override_exchange` | asks the other nodes for the values of `CONFIG SET` |
 //! | `metrics` | `/metrics` |
 //! | `zone_file` | the file with the node's own zone |
-//! | `stdout`, `access_notice`, `startup_warnings` | what a starting node prints and logs |
+//! | `stdout`, `client_access`, `startup_warnings` | what a starting node prints and logs |
 //! | `dev`, `check` | `jumpgate dev` and `single`; `jumpgate check` |
 //! | `redis_server` | the program under the name `redis-server` |
 //! | `subcommand`, `rdb_export` | the node's own imports and exports, each in a process of its own |
 
-mod access_notice;
 mod certificates;
 mod check;
+mod client_access;
 mod config_file;
 mod credential_files;
 mod dev;
@@ -423,6 +423,7 @@ pub(crate) fn serve_with_file(
     format: LogFormat,
 ) -> Result<(), ServerError> {
     refuse_open_network(&config, slot, insecure)?;
+    client_access::refuse_open_ports(&config, slot)?;
     let _log = logging::start_logging(format, Level::INFO);
     logging::set_level(config.cluster.log_level);
     let reloads = match file {
@@ -444,7 +445,7 @@ pub(crate) fn serve_with_file(
         }
         let node = &config.nodes[slot.index()];
         info!("{} answers at {}; {}", node.id, node.advertise, guarantee(&config));
-        access_notice::log_access(&config, slot);
+        client_access::log_access(&config, slot);
         let looks_around = async {
             startup_warnings::warn_until_ready(&server, node).await;
             startup_warnings::warn_of_ignored_settings(&server, &config).await;

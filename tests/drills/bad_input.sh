@@ -32,7 +32,7 @@ trap remove_containers EXIT
 
 # Three nodes. Clients use only n1's port.
 configuration() {
-    printf '[cluster]\nname = "bad-input"\npartitions = 64\nkeep = "off"\n[security]\nsecret_file = "/run/jumpgate/secret"\n'
+    printf '[cluster]\nname = "bad-input"\npartitions = 64\nkeep = "off"\n[security]\nsecret_file = "/run/jumpgate/secret"\nopen = "on"\n'
     for node in n1 n2 n3; do
         printf '[[node]]\nid = "%s"\npulse = "%s:8501"\nstream = "%s:9501"\ngateway = "%s:7501"\n' $node $node $node $node
         printf 'bind_pulse = "0.0.0.0:8501"\nbind_stream = "0.0.0.0:9501"\nbind_gateway = "0.0.0.0:7501"\n'

@@ -72,7 +72,7 @@ one_node() {
     mkdir "$folder"
     printf '[[node]]\nid = "n1"\npulse = "127.0.0.1:8501"\nstream = "127.0.0.1:9501"\ngateway = "own:7600"\n' >"$folder/cluster.toml"
     chmod -R a+rX "$folder"
-    docker run -d --name "$name" --hostname own -e JUMPGATE_NODE=n1 -e JUMPGATE_CLUSTER_KEEP=off \
+    docker run -d --name "$name" --hostname own -e JUMPGATE_NODE=n1 -e JUMPGATE_CLUSTER_KEEP=off -e JUMPGATE_SECURITY_OPEN=on \
         -v "$folder:/etc/jumpgate:ro" "$JUMPGATE_IMAGE" >/dev/null
     wait_for_line '^healthy$' docker inspect "$name" --format '{{.State.Health.Status}}'
     docker rm -f "$name" >/dev/null

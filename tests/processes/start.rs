@@ -179,6 +179,24 @@ fn a_configuration_that_makes_no_sense_is_refused_by_file_line_and_field() {
 }
 
 #[test]
+fn off_loopback_clients_need_tokens_unless_the_ports_are_meant_to_be_open() {
+    let cluster = Cluster::prepare(1, |config| config.nodes[0].bind_gateway.host = "0.0.0.0".to_owned());
+    let mut others = cluster.command(0);
+    others.arg("--insecure").env("JUMPGATE_PROTECTED_MODE", "no");
+    for command in [cluster.command(0), others] {
+        let (code, said) = run(command);
+        assert_eq!(code, Some(2), "{said}");
+        for word in ["n1", "0.0.0.0", "tokens_file", "JUMPGATE_SECURITY_OPEN=on"] {
+            assert!(said.contains(word), "{word} is not in {said}");
+        }
+    }
+    let mut open = cluster.command(0);
+    open.env("JUMPGATE_SECURITY_OPEN", "on");
+    let _open = Process::start(open, cluster.scratch(), "open");
+    until("it serves", || cluster.http(0).ask("PUT /v1/kv/a", b"1").ok().filter(|answer| answer.status < 300));
+}
+
+#[test]
 fn off_loopback_a_node_needs_a_secret_or_the_word_that_it_needs_none() {
     let mut cluster = Cluster::prepare(1, |config| config.nodes[0].bind_pulse.host = "0.0.0.0".to_owned());
     let (code, said) = run(cluster.command(0));

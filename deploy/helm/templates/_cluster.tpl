@@ -90,6 +90,8 @@ bind_gateway = "[::]:7501"
 {{- if .Values.auth.enabled }}
 {{- $_ := set $all "JUMPGATE_SECURITY_TOKENS_FILE" "/run/auth/tokens" }}
 {{- $_ := set $all "JUMPGATE_TOKEN_FILE" "/run/auth/admin-token" }}
+{{- else }}
+{{- $_ := set $all "JUMPGATE_SECURITY_OPEN" "on" }}
 {{- end }}
 {{- if .Values.tls.enabled }}
 {{- $_ := set $all "JUMPGATE_SECURITY_TLS_CERT" "/run/tls/tls.crt" }}

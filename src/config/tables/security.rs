@@ -1,7 +1,8 @@
-//! The table `[security]`: the files with secrets, certificates and tokens.
+//! The table `[security]`: the files with secrets, certificates and tokens, and who gets in without them.
 
 use std::path::PathBuf;
 
+use super::gateway::SWITCH;
 use crate::config::read::Table;
 use crate::config::setting::{DefaultSection, Section, Setting, set};
 use crate::config::{Config, ConfigError, show, values};
@@ -23,6 +24,8 @@ pub struct SecurityConfig {
     pub client_certificate_is_optional: bool,
     /// Clients' tokens and their roles.
     pub tokens_file: Option<PathBuf>,
+    /// `open`: whether a node may serve other machines without tokens or client certificates.
+    pub is_open: bool,
 }
 
 impl SecurityConfig {
@@ -86,6 +89,12 @@ const SETTINGS: &[Setting] = &[
         "clients' tokens and roles",
         |config, raw| set(&mut config.security.tokens_file, values::path(raw)),
         |config| show::path(config.security.tokens_file.as_ref()?),
+    ),
+    Setting::new(
+        "open",
+        "on | off: without tokens, every client of the network has full access",
+        |config, raw| set(&mut config.security.is_open, values::choice(raw, &SWITCH)),
+        |config| show::choice(config.security.is_open, &SWITCH),
     ),
 ];
 

@@ -21,6 +21,7 @@ primary    new connections through the primary's service, while the primary is c
 
 import base64
 import contextlib
+import hashlib
 import json
 import os
 import re
@@ -504,7 +505,11 @@ def manifest() -> None:
     run(f"kubectl create secret generic jumpgate-secret --from-literal secret={os.urandom(16).hex()}")
     apply(run(f"git -C {ROOT} show {RELEASED_COMMIT}:deploy/kubernetes.yaml"), RELEASED)
     run(f"kubectl rollout status statefulset jumpgate --timeout {PATIENCE_S}s")
-    queue = Queue("jumpgate.manifest")
+    # Nodes without tokens accept any password, so the clients get theirs first.
+    password = os.urandom(16).hex()
+    tokens = f"--from-literal 'tokens=operator admin sha256:{hashlib.sha256(password.encode()).hexdigest()}'"
+    run(f"kubectl create secret generic jumpgate-auth {tokens} --from-literal admin-token={password}")
+    queue = Queue("jumpgate.manifest", password)
     with step("the released manifest", queue):
         pass
     todays = (ROOT / "deploy/kubernetes.yaml").read_text()

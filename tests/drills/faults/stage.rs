@@ -151,7 +151,7 @@ impl Stage {
         let made = program(&["secret", secret.to_str().ok_or("a path that is no text")?]).status();
         made.ok().filter(std::process::ExitStatus::success).ok_or("no secret could be made")?;
         cluster.set_views(|_, config| {
-            config.security.secret_file = Some(secret.clone());
+            (config.security.secret_file, config.security.is_open) = (Some(secret.clone()), true);
             for (node, named) in config.nodes.iter_mut().enumerate() {
                 let at = |address: &mut Address| address.host = hosts.host(node).to_string();
                 [&mut named.pulse, &mut named.stream, &mut named.gateway].into_iter().for_each(at);

@@ -78,7 +78,8 @@ class HostedCluster(Cluster):
     def settings(self, *options: str) -> str:
         keep = self.work / "kept" if self.keeps else "off"
         lines = ["[cluster]", 'name = "jobs"', f'keep = "{keep}"']
-        lines += ["[security]", f'secret_file = "{self.work}/secret"', "[redis]", 'patience = "30s"']
+        lines += ["[security]", f'secret_file = "{self.work}/secret"', 'open = "on"']
+        lines += ["[redis]", 'patience = "30s"']
         ports = {
             "pulse": 8401,
             "stream": 9401,

@@ -77,7 +77,7 @@ fn a_sound_configuration_passes_beside_its_node_and_nothing_is_left_behind() {
 fn a_port_that_a_node_would_take_twice_is_named() {
     let scratch = Scratch::new();
     fs::write(scratch.file("cluster.toml"), nodes(7000) + "bind_gateway = \"0.0.0.0:23\"\n").expect("it is written");
-    let run = run_in(&scratch, &["check", "--insecure"], &[KEEP_OFF]);
+    let run = run_in(&scratch, &["check", "--insecure"], &[KEEP_OFF, ("JUMPGATE_SECURITY_OPEN", "on")]);
     assert_problems(&run, &["n3 would listen at port 23 for both stream and gateway"]);
 }
 

@@ -15,7 +15,7 @@ use crate::output::note;
 const N6: &str = "
   n6:
     <<: *node
-    environment: {<<: [*kept, *redis], JUMPGATE_NODE: n6}
+    environment: {<<: [*kept, *clients], JUMPGATE_NODE: n6}
     ports: [\"127.0.0.1:7406:7501\", \"127.0.0.1:7446:6379\", \"127.0.0.1:7466:6380\", \"127.0.0.1:7486:26379\"]
   n5:
 ";
