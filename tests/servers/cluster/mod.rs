@@ -14,6 +14,7 @@ mod long_strings;
 mod origins;
 mod restore;
 mod search;
+mod write_parameters;
 
 use std::ops::Deref;
 use std::sync::Arc;

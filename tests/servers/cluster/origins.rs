@@ -42,6 +42,20 @@ fn a_named_page_reads_and_writes_but_does_not_operate_the_cluster() {
 }
 
 #[test]
+fn a_page_at_another_port_of_the_nodes_host_neither_writes_nor_watches() {
+    let cluster = start(FollowerMode::Relay);
+    for request in ["POST /v1/kv/a", "GET /v1/feed/sse", "GET /v1/feed\r\nUpgrade: websocket"] {
+        for origin in ["http://localhost:3000", "http://127.0.0.1:3000"] {
+            assert_eq!(
+                cluster.ask(0, &format!("{request}\r\nOrigin: {origin}"), b"").status,
+                403,
+                "{request} {origin}"
+            );
+        }
+    }
+}
+
+#[test]
 fn the_answers_to_other_pages_name_the_setting() {
     let cluster = start(FollowerMode::Relay);
     for origin in ["http://app.example.org", "https://app.example.org:8443", "https://app.example.org.test", "null"] {

@@ -69,6 +69,11 @@ impl Origins {
         self.named.iter().any(|named| named == origin) && !is_below("/v1/admin", path)
     }
 
+    /// Whether `origin` is one that a node advertises.
+    pub(crate) fn is_of_node(&self, origin: &HeaderValue) -> bool {
+        self.of_nodes.contains(origin)
+    }
+
     /// What the page that has sent `request` may do with the answer.
     pub(crate) fn permission<B>(&self, request: &Request<B>) -> Permission {
         let without_page = if self.named.is_empty() { Permission::Needless } else { Permission::WithoutPage };
@@ -76,7 +81,7 @@ impl Origins {
         let path = request.uri().path();
         if self.admits(origin, path) {
             Permission::Named(origin.clone())
-        } else if self.of_nodes.contains(origin) && READABLE.contains(&path) {
+        } else if self.is_of_node(origin) && READABLE.contains(&path) {
             Permission::OfNode(origin.clone())
         } else if request.method().is_safe() {
             Permission::Refused
@@ -136,7 +141,7 @@ impl Permission {
 }
 
 /// `scheme://host[:port]` as browsers write it: in lower case, without the default port.
-fn origin_of(url: &str) -> Option<String> {
+pub(super) fn origin_of(url: &str) -> Option<String> {
     let uri: Uri = url.parse().ok()?;
     let (scheme, host) = (uri.scheme_str()?.to_ascii_lowercase(), uri.host()?.to_ascii_lowercase());
     let port = match (scheme.as_str(), uri.port_u16()) {

@@ -36,8 +36,6 @@ pub(crate) struct Problem {
     detail: Cow<'static, str>,
     outcome: Outcome,
     extra: Extra,
-    /// Whether the detail is repeated as `error`, which is all that Upstash's libraries read.
-    has_error_member: bool,
 }
 
 #[derive(Serialize)]
@@ -95,7 +93,7 @@ impl Problem {
         detail: Cow<'static, str>,
         extra: Extra,
     ) -> Self {
-        Self { status, name, title, detail, outcome: Outcome::Definite, extra, has_error_member: false }
+        Self { status, name, title, detail, outcome: Outcome::Definite, extra }
     }
 
     /// The request is malformed. `detail` says where and what would be right.
@@ -115,7 +113,7 @@ impl Problem {
 
     /// The page that sends the request has another origin.
     pub(crate) fn foreign_origin() -> Self {
-        let detail = "a page of another host may write or watch only if [gateway] origins names it, \
+        let detail = "a page of another origin, also at another port, may write or watch only if [gateway] origins names it, \
                       and never below /v1/admin";
         Self::new(StatusCode::FORBIDDEN, "foreign-origin", "Foreign origin", detail.into(), Extra::Nothing)
     }
@@ -373,7 +371,8 @@ impl Problem {
                 detail: self.detail.into_owned(),
                 outcome,
             };
-            let error = self.has_error_member.then_some(&*problem.detail);
+            // Upstash's libraries read only this member. They post, and with a wrong URL to any path.
+            let error = (method == Method::POST).then_some(&*problem.detail);
             let body = serde_json::to_vec(&ProblemBody { problem: &problem, error });
             body.expect("a problem of strings and numbers is always JSON").into()
         };

@@ -6,7 +6,9 @@
 //!
 //! Health checks and metrics answer under any name, because monitoring uses addresses, container names, or no name.
 //!
-//! A proxy may replace `Host`, and then no page's `Origin` matches the host. For an `https` origin the browser itself
+//! An origin includes its port: another port of the same host is another program's page.
+//!
+//! A proxy may replace `Host`, and then no page's `Origin` matches it. For an `https` origin the browser itself
 //! says whether the page has the same origin, in `Sec-Fetch-Site`, which pages can't set. A rebound domain has no
 //! certificate, so it can't use this path.
 
@@ -15,7 +17,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use warp::http::header::{HOST, HeaderName, HeaderValue, ORIGIN, UPGRADE};
 use warp::http::{Request, Version};
 
-use crate::http::cors::{Origins, preflight_method};
+use crate::http::cors::{Origins, origin_of, preflight_method};
 use crate::http::paths::{EVENTS, is_monitoring, route_of};
 use crate::http::problem::Problem;
 
@@ -37,15 +39,11 @@ impl Hosts {
         Self(entries.iter().filter_map(name).collect())
     }
 
-    fn is_named(&self, host: &str) -> bool {
-        self.0.iter().any(|name| name.eq_ignore_ascii_case(host))
-    }
-
     fn is_ours(&self, host: &str) -> bool {
         host.parse::<Ipv4Addr>().is_ok()
             || host.strip_prefix('[').is_some_and(|rest| rest.ends_with(']'))
             || host.eq_ignore_ascii_case("localhost")
-            || self.is_named(host)
+            || self.0.iter().any(|name| name.eq_ignore_ascii_case(host))
     }
 
     /// Checks target, `Host` and `Origin`.
@@ -62,14 +60,14 @@ impl Hosts {
         let is_monitoring = is_monitoring(request.uri().path());
         // HTTP/2 and the absolute form of HTTP/1.1 name the host in the target. If both are present, both must be
         // accepted.
-        let mut host = None;
+        let mut asked = None;
         if let Some(authority) = request.uri().authority() {
-            host = Some(self.check_authority(authority.as_str(), is_monitoring)?);
+            asked = Some(self.check_authority(authority.as_str(), is_monitoring)?);
         }
         if let Some(line) = line {
             let authority = line.to_str().map_err(|_| Problem::bad_request("the Host header is not text"))?;
-            host = Some(self.check_authority(authority, is_monitoring)?);
-        } else if request.version() == Version::HTTP_11 || (host.is_none() && request.version() > Version::HTTP_11) {
+            asked = Some(self.check_authority(authority, is_monitoring)?);
+        } else if request.version() == Version::HTTP_11 || (asked.is_none() && request.version() > Version::HTTP_11) {
             return Err(Problem::bad_request("the request has no Host header"));
         }
         let Some(origin) = request.headers().get(ORIGIN) else {
@@ -85,22 +83,20 @@ impl Hosts {
         if !may_change && !watches {
             return Ok(());
         }
-        let is_secure = origin.as_bytes().starts_with(b"https://");
-        if is_secure && request.headers().get(FETCH_SITE).is_some_and(|site| site == "same-origin") {
-            return Ok(());
-        }
-        let origin =
-            origin.to_str().ok().and_then(|origin| origin.split_once("://")).and_then(|(_, rest)| host_of(rest));
-        let is_same =
-            |origin: &str| host.is_some_and(|host| origin.eq_ignore_ascii_case(host)) || self.is_named(origin);
-        if origin.is_some_and(is_same) { Ok(()) } else { Err(Problem::foreign_origin()) }
+        let scheme = if origin.as_bytes().starts_with(b"https://") { "https" } else { "http" };
+        let site = request.headers().get(FETCH_SITE);
+        // Only the browser knows the scheme that it has used, because a proxy may end TLS.
+        let is_asked = site.is_none_or(|site| site == "same-origin")
+            && asked.and_then(|asked| origin_of(&format!("{scheme}://{asked}"))).is_some_and(|asked| asked == *origin);
+        let is_declared = scheme == "https" && site.is_some_and(|site| site == "same-origin");
+        if is_asked || is_declared || origins.is_of_node(origin) { Ok(()) } else { Err(Problem::foreign_origin()) }
     }
 
-    /// The host in `authority`. Refuses an unknown name unless `is_monitoring`.
+    /// Returns `authority`, but refuses an unknown name unless `is_monitoring`.
     fn check_authority<'a>(&self, authority: &'a str, is_monitoring: bool) -> Result<&'a str, Problem> {
         match host_of(authority) {
             None => Err(Problem::bad_request("the Host header is not a host with an optional port")),
-            Some(host) if is_monitoring || self.is_ours(host) => Ok(host),
+            Some(host) if is_monitoring || self.is_ours(host) => Ok(authority),
             Some(host) => Err(Problem::foreign_host(host)),
         }
     }
@@ -135,7 +131,8 @@ mod tests {
         for (name, value) in headers {
             request = request.header(name, *value);
         }
-        match hosts.check(&request.body(()).expect("a request"), &Origins::new(std::iter::empty())) {
+        match hosts.check(&request.body(()).expect("a request"), &Origins::new(["http://n2.example:7402"].into_iter()))
+        {
             Ok(()) => 200,
             Err(problem) => problem.into_response(method).status().as_u16(),
         }
@@ -209,8 +206,12 @@ mod tests {
         };
         for (origin, expected) in [
             ("http://127.0.0.1:7401", 200),
-            ("https://127.0.0.1", 200),
-            ("http://store.example", 200),
+            ("https://127.0.0.1:7401", 200),
+            ("http://n2.example:7402", 200),
+            ("http://127.0.0.1:3000", 403),
+            ("https://127.0.0.1", 403),
+            ("http://localhost:7401", 403),
+            ("http://store.example", 403),
             ("http://127.0.0.2", 403),
             ("http://evil.example", 403),
             ("null", 403),
@@ -218,6 +219,10 @@ mod tests {
             assert_eq!(check(&Method::POST, "127.0.0.1:7401", origin, false), expected, "POST from {origin}");
             assert_eq!(check(&Method::GET, "127.0.0.1:7401", origin, true), expected, "watched from {origin}");
             assert_eq!(check(&Method::GET, "127.0.0.1:7401", origin, false), 200, "read from {origin}");
+        }
+        for host in ["store.example", "Store.example:443"] {
+            assert_eq!(check(&Method::POST, host, "https://store.example", false), 200, "{host}");
+            assert_eq!(check(&Method::POST, host, "https://store.example:3000", false), 403, "{host}");
         }
     }
 }

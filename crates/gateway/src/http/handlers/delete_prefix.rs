@@ -19,7 +19,7 @@ use crate::http::problem::Problem;
 use crate::http::request::call::Call;
 use crate::shared::{Arrival, GRACE, Shared, no_quorum, wait};
 
-/// The allowed parameters. Ignoring a misspelled one could delete more than was meant.
+/// The allowed parameters. Ignoring another, even one that begins with `_`, could delete more than was meant.
 const PARAMETERS: [&str; 5] = ["prefix", "limit", "cursor", "timeout", "sync"];
 /// Deletes under way at once.
 const DELETES_AT_ONCE: usize = 250;
@@ -29,12 +29,14 @@ const CURSOR_BYTES_MAX: usize = 4 * limits::KEY_BYTES_MAX;
 pub(crate) async fn handle(shared: &Shared, call: &Call) -> HandlerResult {
     let query = call.query();
     query.only(&PARAMETERS)?;
+    call.refuse_unknown_parameters(&PARAMETERS)?;
     let scope = call.scope();
     let prefix = prefix_of(scope, query)?;
     if prefix.is_empty() {
         return Err(Problem::bad_request("a DELETE without a key needs a prefix: ?prefix=sessions/"));
     }
     call.refuse_conditions("If-Match and If-None-Match are for a single key, not for a prefix")?;
+    call.refuse_idempotency_key("Idempotency-Key is for a single key or a batch, not for a prefix")?;
     call.may_below(shared, Role::Write, &prefix)?;
     let limit = query.limit()?;
     let after = cursor_of(scope, query)?;

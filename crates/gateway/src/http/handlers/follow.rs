@@ -33,6 +33,7 @@ where
         return answer;
     }
     refuse_forms_of_pages(call)?;
+    call.refuse_all_but_parameters(&[])?;
     let database = call.scope().space().database().ok_or_else(Problem::no_such_path)?;
     // A batch may have `FLUSHDB`, which needs this role.
     call.may_below(shared, Role::Admin, b"")?;

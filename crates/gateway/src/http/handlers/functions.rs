@@ -39,6 +39,7 @@ where
         return list(shared, call).await;
     }
     refuse_forms_of_pages(call)?;
+    call.refuse_all_but_parameters(&["create"])?;
     call.may_below(shared, Role::Write, b"")?;
     let creates = match call.query().text("create")?.as_deref() {
         None | Some("false") => false,

@@ -86,6 +86,7 @@ where
 {
     let key = key_of(call.path(), shared.options.key_bytes_max)?;
     call.may_key(shared, Role::Write, key.name())?;
+    call.refuse_unknown_parameters(&["ttl"])?;
     refuse_content_range(call.unusual_headers())?;
     let ttl_ms = match call.query().duration("ttl")? {
         None => None,
@@ -127,6 +128,7 @@ where
 async fn delete(shared: &Shared, call: &Call) -> HandlerResult {
     let key = key_of(call.path(), shared.options.key_bytes_max)?;
     call.may_key(shared, Role::Write, key.name())?;
+    call.refuse_unknown_parameters(&[])?;
     let timeout = call.timeout(&shared.options)?;
     let precondition = preconditions(call.unusual_headers())?;
     call.redirect(shared)?;

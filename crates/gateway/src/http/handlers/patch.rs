@@ -37,6 +37,7 @@ where
     if call.query().bytes("ttl")?.is_some() {
         return Err(Problem::bad_request(r#"a PATCH has its ttl in the body: {"ttl":"30m"}"#));
     }
+    call.refuse_unknown_parameters(&[])?;
     let timeout = call.timeout(&shared.options)?;
     let precondition = preconditions(&call.headers)?;
     call.redirect(shared)?;

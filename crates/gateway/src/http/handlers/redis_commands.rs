@@ -7,17 +7,16 @@ use std::sync::Arc;
 use bytes::Buf;
 use futures_util::Stream;
 use warp::http::Method;
-use warp::http::header::{CONTENT_TYPE, HeaderName, HeaderValue, ORIGIN};
+use warp::http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use warp::reply::Response;
 
-use super::admin::refuse_forms;
 use super::batch::body_bytes_max;
 use crate::http::answers::{HandlerResult, ONLY_POST, other_method};
 use crate::http::connection::HttpConnection;
 use crate::http::paths::form_of_commands;
 use crate::http::problem::Problem;
 use crate::http::request::body::{Body, BodyLimit};
-use crate::http::request::call::{Call, IDEMPOTENCY_KEY};
+use crate::http::request::call::Call;
 use crate::shared::Shared;
 use crate::shared::json_commands::CommandRequest;
 use crate::telemetry::traffic::next_request_id;
@@ -47,7 +46,7 @@ where
     {
         return answer;
     }
-    refuse_unnamed_pages(connection, call)?;
+    call.refuse_unknown_parameters(&[])?;
     refuse_guarantees(call)?;
     let wants_base64 = wants_base64(call)?;
     let patience = shared.settings.patience_of(Some(call.grant())).unwrap_or_default();
@@ -79,22 +78,11 @@ where
     Ok(response)
 }
 
-/// A page that `[gateway] origins` doesn't name must declare its body as JSON. Browsers let only the gateway's own pages do
-/// that. A page at another port of the gateway's host passes the check of `Origin`, and can send a form or a body without
-/// a type.
-fn refuse_unnamed_pages(connection: &HttpConnection, call: &Call) -> Result<(), Problem> {
-    let Some(origin) = call.unusual_headers().get(ORIGIN) else { return Ok(()) };
-    let is_json = call.headers.contains_key(CONTENT_TYPE) && refuse_forms(call).is_ok();
-    if is_json || connection.origins.admits(origin, call.path()) { Ok(()) } else { Err(Problem::commands_of_page()) }
-}
-
 /// Refuses the headers that make other writes conditional. Ignoring one would break its promise.
 fn refuse_guarantees(call: &Call) -> Result<(), Problem> {
-    if call.headers.contains_key(IDEMPOTENCY_KEY) {
-        return Err(Problem::bad_request(
-            "Redis commands take no Idempotency-Key; to execute one only once, guard it in a script by SET with NX",
-        ));
-    }
+    call.refuse_idempotency_key(
+        "Redis commands take no Idempotency-Key; to execute one only once, guard it in a script by SET with NX",
+    )?;
     if call.unusual_headers().is_empty() {
         return Ok(());
     }

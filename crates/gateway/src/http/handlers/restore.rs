@@ -96,6 +96,11 @@ where
         return answer;
     }
     refuse_forms_of_pages(call)?;
+    call.refuse_all_but_parameters(if route == Route::Merge {
+        &["overdraft", "end", "remember"]
+    } else {
+        &["overdraft"]
+    })?;
     call.redirect(shared)?;
     let merge = (route == Route::Merge).then(|| Merge::of(call)).transpose()?;
     let overdraws = call.query().switch("overdraft")?;
@@ -189,7 +194,7 @@ async fn restore(
         return Err(Problem::batch_too_large(format!("a part has at most {} members", limits::PAGE_ITEMS_MAX)));
     }
     if ttl_ms.is_some_and(|ttl_ms| !(1..=limits::TTL_MS_MAX).contains(&ttl_ms)) {
-        return Err(Problem::bad_request("ttl_ms is from 1 to 100 years; leave it out to keep a collection for ever"));
+        return Err(Problem::bad_request("ttl_ms is from 1 to 2^63 - 1; leave it out to keep a collection for ever"));
     }
     if create && merge.is_some() {
         return Err(Problem::bad_request("create is for /restore; a merge keeps what is present anyway"));

@@ -59,6 +59,7 @@ where
         return answer;
     }
     refuse_forms_of_pages(call)?;
+    call.refuse_all_but_parameters(&["key_bytes", "ttl", "create"])?;
     let query = call.query();
     let key_bytes = query.text("key_bytes")?.and_then(|text| text.parse::<usize>().ok());
     let key_bytes = key_bytes.filter(|bytes| *bytes <= limits::DATABASE_KEY_BYTES_MAX);

@@ -16,23 +16,13 @@ impl Problem {
         Self::new(StatusCode::FORBIDDEN, "redis-http-off", "Redis commands are off", detail.into(), Extra::Nothing)
     }
 
-    /// A page that may be of another origin has sent commands.
-    pub(crate) fn commands_of_page() -> Self {
-        let detail = "a page may send Redis commands if [gateway] origins names it; \
-                      a page of this node's own origin sends them with Content-Type: application/json";
-        Self { detail: detail.into(), ..Self::foreign_origin() }
-    }
-
     /// The same problem, as the route at `path` words it.
     pub(crate) fn at(self, method: &Method, path: &str) -> Self {
-        if method != Method::POST {
-            self
-        } else if form_of_commands(path).is_some() {
-            Self { has_error_member: true, ..self }
-        } else if matches!(self.name, "no-such-path" | "method-not-allowed") && is_meant_for_commands(path) {
+        let is_lost = matches!(self.name, "no-such-path" | "method-not-allowed") && method == Method::POST;
+        if is_lost && form_of_commands(path).is_none() && is_meant_for_commands(path) {
             let detail = "post a Redis command as JSON to /v1/db/{n}/redis, where n is 0 to 15, \
                           and several to /v1/db/{n}/redis/pipeline or /v1/db/{n}/redis/multi-exec";
-            Self { detail: detail.into(), has_error_member: true, ..self }
+            Self { detail: detail.into(), ..self }
         } else {
             self
         }

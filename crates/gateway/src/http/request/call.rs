@@ -85,7 +85,7 @@ impl Call {
         Query(self.uri.query().unwrap_or_default())
     }
 
-    /// Whether the request may write, and has `?sync=always`. Other values are ignored, as by the releases up to 0.6.0.
+    /// Whether the request may write, and has `?sync=always`. The handlers of writes refuse other values.
     #[inline]
     pub(crate) fn asks_for_sync(&self) -> bool {
         self.uri.query().is_some_and(|query| !self.method.is_safe() && Query(query).has("sync", "always"))
@@ -120,6 +120,24 @@ impl Call {
     pub(crate) fn refuse_conditions(&self, why: &'static str) -> Result<(), Problem> {
         let has_condition = [IF_MATCH, IF_NONE_MATCH].iter().any(|name| self.headers.contains_key(name));
         if has_condition { Err(Problem::bad_request(why)) } else { Ok(()) }
+    }
+
+    /// Refuses `Idempotency-Key` on a write that isn't remembered, with the reason `why`.
+    pub(crate) fn refuse_idempotency_key(&self, why: &'static str) -> Result<(), Problem> {
+        if self.headers.contains_key(IDEMPOTENCY_KEY) { Err(Problem::bad_request(why)) } else { Ok(()) }
+    }
+
+    /// Refuses a write with parameters that it wouldn't obey. See [`Query::only_of_write`].
+    #[inline]
+    pub(crate) fn refuse_unknown_parameters(&self, own: &[&str]) -> Result<(), Problem> {
+        self.uri.query().map_or(Ok(()), |query| Query(query).only_of_write(own))
+    }
+
+    /// The same for a write that has neither conditions nor an idempotency key.
+    pub(crate) fn refuse_all_but_parameters(&self, own: &[&str]) -> Result<(), Problem> {
+        self.refuse_unknown_parameters(own)?;
+        self.refuse_conditions("this request takes no If-Match or If-None-Match")?;
+        self.refuse_idempotency_key("this request takes no Idempotency-Key")
     }
 
     pub(crate) const fn grant(&self) -> &Grant {
@@ -231,14 +249,19 @@ pub(crate) fn key_named(scope: Scope, name: &[u8], key_bytes_max: usize) -> Resu
 }
 
 pub(crate) fn ttl_too_long() -> Problem {
-    Problem::bad_request("ttl is longer than 100 years; leave it out to keep a value for ever")
+    Problem::bad_request("ttl is longer than 292 million years; leave it out to keep a value for ever")
 }
 
 /// The idempotency key of a request.
-pub(crate) fn idempotency_of(headers: &HeaderMap, operation: &Operation) -> Result<Option<Idempotency>, Problem> {
+pub(crate) fn idempotency_key_of(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
     let mut lines = headers.get_all(IDEMPOTENCY_KEY).iter();
     let Some(line) = lines.next() else { return Ok(None) };
-    let idempotency =
-        line.to_str().ok().filter(|_| lines.next().is_none()).and_then(|text| Idempotency::new(text, operation));
-    idempotency.map(Some).ok_or_else(|| Problem::bad_idempotency_key("Idempotency-Key"))
+    let key = line.to_str().ok().filter(|key| !key.is_empty() && lines.next().is_none());
+    key.map(Some).ok_or_else(|| Problem::bad_idempotency_key("Idempotency-Key"))
+}
+
+/// That key, bound to the request's `operation`.
+pub(crate) fn idempotency_of(headers: &HeaderMap, operation: &Operation) -> Result<Option<Idempotency>, Problem> {
+    let Some(key) = idempotency_key_of(headers)? else { return Ok(None) };
+    Idempotency::new(key, operation).map(Some).ok_or_else(|| Problem::bad_idempotency_key("Idempotency-Key"))
 }

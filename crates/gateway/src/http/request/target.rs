@@ -13,6 +13,7 @@ use crate::http::problem::Problem;
 
 /// The default size of a page.
 const LIMIT_DEFAULT: u32 = 1000;
+const OF_EVERY_WRITE: [&str; 2] = ["timeout", "sync"];
 
 /// Whether a `+` is itself (in a path) or a space (in a query, as in HTML forms).
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -72,7 +73,7 @@ fn hexadecimal(digit: &u8) -> Option<u8> {
     char::from(*digit).to_digit(16).map(|value| value as u8)
 }
 
-/// The parameters of a query. Unknown ones are ignored. A repeated one is an error, because it is ambiguous.
+/// The parameters of a query. Reads ignore unknown ones. A repeated one is an error, because it is ambiguous.
 #[derive(Clone, Copy)]
 pub(crate) struct Query<'a>(pub(crate) &'a str);
 
@@ -102,6 +103,26 @@ impl<'a> Query<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Refuses the parameters that a write wouldn't obey. It has its `own`, and those of every write. Names that begin with `_`
+    /// pass, because libraries add them to defeat caches.
+    pub(crate) fn only_of_write(self, own: &[&str]) -> Result<(), Problem> {
+        let allowed = || own.iter().chain(&OF_EVERY_WRITE).copied();
+        for (raw, _) in self.pairs() {
+            let name = decode(raw, raw)?;
+            if !name.starts_with(b"_") && !allowed().any(|allowed| *allowed.as_bytes() == *name) {
+                let name = String::from_utf8_lossy(&name);
+                let advice = advice_for(&name.to_lowercase(), &allowed().collect::<Vec<_>>());
+                return Err(Problem::bad_request(format!(
+                    "unknown parameter {name:?}, so nothing was written; {advice}"
+                )));
+            }
+        }
+        match self.text("sync")?.as_deref() {
+            None | Some("always") => Ok(()),
+            Some(other) => Err(Problem::bad_request(format!("sync={other} is unknown; did you mean sync=always?"))),
+        }
     }
 
     /// Whether the parameter `name` has this `value`, whatever is wrong with the rest of the query.
@@ -182,6 +203,20 @@ impl<'a> Query<'a> {
                 "{name}={text} is not a duration ({error}); write it like 250ms, 30s or 2h"
             ))),
         }
+    }
+}
+
+/// What a write's sender has probably meant by the unknown parameter `name`.
+fn advice_for(name: &str, allowed: &[&str]) -> String {
+    let means_expiry = matches!(name, "ex" | "px" | "exat" | "pxat") || name.contains("expir") || name.contains("ttl");
+    let similar = allowed.iter().find(|allowed| strsim::damerau_levenshtein(name, allowed) <= allowed.len() / 3);
+    match (name, similar) {
+        _ if means_expiry && allowed.contains(&"ttl") => "did you mean ttl, as in ttl=30s?".to_owned(),
+        ("db" | "database", _) => "the path names the database, as in /v1/db/1/kv/KEY".to_owned(),
+        ("dry_run" | "dry-run" | "dryrun", _) => "only the operations below /v1/admin have a dry_run".to_owned(),
+        ("nx" | "xx" | "cas", _) => "conditions are the headers If-None-Match and If-Match".to_owned(),
+        (_, Some(similar)) => format!("did you mean {similar}?"),
+        (_, None) => format!("this request takes {}", allowed.join(", ")),
     }
 }
 

@@ -44,16 +44,16 @@ const SPARE_FOR: Duration = Duration::from_secs(2);
 
 /// The answer to a connection beyond the limit.
 pub(crate) const REFUSAL: &[u8] =
-    b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/problem+json\r\nretry-after: 1\r\n\
-    connection: close\r\ncontent-length: 133\r\n\r\n{\"type\":\"urn:jumpgate:problem:busy\",\"title\":\"Busy\",\
-    \"status\":503,\"detail\":\"this node is at its connection limit\",\"outcome\":\"definite\"}";
+    b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/problem+json\r\nretry-after: 1\r\nconnection: close\r\n\
+    content-length: 180\r\n\r\n{\"type\":\"urn:jumpgate:problem:busy\",\"title\":\"Busy\",\"status\":503,\
+    \"detail\":\"this node is at its connection limit\",\"outcome\":\"definite\",\"error\":\"this node is at its connection limit\"}";
 
 /// The answer to plain HTTP if only HTTPS is allowed. It is no redirect: a client that sends a token unencrypted should
 /// fail, not repeat it with every request.
 const PLAIN_REFUSAL: &[u8] =
-    b"HTTP/1.1 400 Bad Request\r\ncontent-type: application/problem+json\r\nconnection: close\r\ncontent-length: 158\r\n\r\n\
-    {\"type\":\"urn:jumpgate:problem:https-required\",\"title\":\"HTTPS required\",\"status\":400,\"detail\":\"this port speaks \
-    HTTPS only: use https://\",\"outcome\":\"definite\"}";
+    b"HTTP/1.1 400 Bad Request\r\ncontent-type: application/problem+json\r\nconnection: close\r\n\
+    content-length: 210\r\n\r\n{\"type\":\"urn:jumpgate:problem:https-required\",\"title\":\"HTTPS required\",\"status\":400,\
+    \"detail\":\"this port speaks HTTPS only: use https://\",\"outcome\":\"definite\",\"error\":\"this port speaks HTTPS only: use https://\"}";
 
 /// How a connection has to end.
 enum Shutdown {
@@ -200,6 +200,10 @@ mod tests {
             assert!(head.contains(&format!("content-length: {}", body.len())), "the body has {} bytes", body.len());
             let problem: ProblemJson = serde_json::from_str(body).expect("it is a problem");
             assert_eq!(problem.status, status);
+            assert!(
+                body.ends_with(&format!(r#","error":"{}"}}"#, problem.detail)),
+                "Upstash's libraries show only that"
+            );
         }
     }
 }

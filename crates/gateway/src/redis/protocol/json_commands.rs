@@ -25,10 +25,12 @@ pub(crate) struct JsonCommands<'a> {
     words: SmallVec<[Cow<'a, str>; 6]>,
     /// Where the words of each command end.
     ends: SmallVec<[usize; 2]>,
+    /// The numbers of the commands that have a `null`, in rising order.
+    with_null: Vec<usize>,
 }
 
 impl<'a> JsonCommands<'a> {
-    /// Reads the body of a request. Each command has at least its name.
+    /// Reads the body of a request. Each command has at least its name, or [a `null`](Self::has_null).
     pub(crate) fn read(json: &'a [u8], form: Form) -> Result<Self, CommandError> {
         let text = std::str::from_utf8(json).map_err(|error| malformed(error.valid_up_to(), "JSON must be UTF-8"))?;
         // Editors on Windows begin their files with a byte order mark.
@@ -62,7 +64,11 @@ impl<'a> JsonCommands<'a> {
             _ => {}
         }
         loop {
-            self.words.push(reader.word()?);
+            if !reader.take_null() {
+                self.words.push(reader.word()?);
+            } else if self.with_null.last() != Some(&self.ends.len()) {
+                self.with_null.push(self.ends.len());
+            }
             if !reader.has_next_element()? {
                 self.ends.push(self.words.len());
                 return Ok(());
@@ -72,6 +78,12 @@ impl<'a> JsonCommands<'a> {
 
     pub(crate) fn len(&self) -> usize {
         self.ends.len()
+    }
+
+    /// Whether the `nth` command has a `null`, so that it can't be executed. JavaScript writes that for `undefined`, and
+    /// Upstash's library joins unrelated calls in one pipeline. So the other commands must not fail with it.
+    pub(crate) fn has_null(&self, nth: usize) -> bool {
+        self.with_null.binary_search(&nth).is_ok()
     }
 
     /// The words of the `nth` command.
@@ -125,6 +137,13 @@ impl<'a> Reader<'a> {
     fn take(&mut self, byte: u8) -> bool {
         let is_next = self.peek() == Some(byte);
         self.at += usize::from(is_next);
+        is_next
+    }
+
+    /// Takes `null` if it comes next.
+    fn take_null(&mut self) -> bool {
+        let is_next = self.peek() == Some(b'n') && self.rest().starts_with(b"null");
+        self.at += if is_next { "null".len() } else { 0 };
         is_next
     }
 
@@ -269,7 +288,7 @@ mod tests {
             ("{}", 0),
             ("[]", 1),
             ("[[[[", 1),
-            (r#"["a",null]"#, 5),
+            (r#"["a",nul]"#, 5),
             (r#"["a",{}]"#, 5),
             (r#"["a",]"#, 5),
             (r#"["a""#, 4),

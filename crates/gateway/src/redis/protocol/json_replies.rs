@@ -20,6 +20,7 @@ const SHORT_ENTRY_BYTES: usize = 256;
 /// Enough for a number, or for the punctuation around a string.
 const SLACK_BYTES: usize = 32;
 const NO_MEMORY: &str = "this node has too little memory for it; ask for less at once";
+const NOT_TEXT: &str = "it has bytes that aren't UTF-8; the header `Upstash-Encoding: base64` asks for them in base64";
 const IN_USE: &str = "the memory for long answers is in use";
 
 /// The answer to a request.
@@ -35,7 +36,7 @@ pub(crate) struct JsonReplies {
     entry_start: usize,
     /// For each open array of that entry, the number of its missing items.
     open: SmallVec<[usize; 4]>,
-    /// The error that takes the place of that entry, because it has no room.
+    /// The error that takes the place of that entry, because it has no room or is no text.
     dropped: Option<Failure>,
     /// The error of the whole request.
     failure: Option<Failure>,
@@ -94,7 +95,7 @@ impl JsonReplies {
         self.failure.is_some()
     }
 
-    /// Whether a command was executed whose reply had no room.
+    /// Whether a command was executed whose reply is left out.
     pub(crate) const fn has_dropped(&self) -> bool {
         self.has_dropped
     }
@@ -194,7 +195,11 @@ impl JsonReplies {
     }
 
     fn write_string(&mut self, text: &[u8]) {
-        let length = if self.is_base64 { text.len().div_ceil(3) * 4 } else { escaped_length_max(text) };
+        let length = if self.is_base64 { Some(text.len().div_ceil(3) * 4) } else { escaped_length_max(text) };
+        if length.is_none() {
+            self.dropped.get_or_insert_with(|| reply_left_out(NOT_TEXT));
+        }
+        let length = length.unwrap_or(0);
         if self.begin_value(length) {
             self.json.push(b'"');
             if self.is_base64 {
@@ -267,14 +272,14 @@ impl JsonReplies {
         }
         if wanted > self.bytes_max {
             let why = format!("an answer has at most {} bytes; ask for less at once", self.bytes_max);
-            self.dropped = Some(no_room_for_reply(&why));
+            self.dropped = Some(reply_left_out(&why));
         } else if wanted > self.json.capacity() {
             let spare_max = self.bytes_max.min(self.charge.pool().charge_bytes_max(Purpose::Unread));
             let capacity = (2 * self.json.capacity()).min(spare_max).max(wanted);
             match self.charge.resize(capacity.saturating_sub(UNCOUNTED_BYTES_MAX)) {
                 Ok(()) => self.json.reserve_exact(capacity - self.json.len()),
-                Err(Refusal::TooLarge { .. }) => self.dropped = Some(no_room_for_reply(NO_MEMORY)),
-                Err(Refusal::InUse { .. }) if self.may_write => self.dropped = Some(no_room_for_reply(IN_USE)),
+                Err(Refusal::TooLarge { .. }) => self.dropped = Some(reply_left_out(NO_MEMORY)),
+                Err(Refusal::InUse { .. }) if self.may_write => self.dropped = Some(reply_left_out(IN_USE)),
                 Err(Refusal::InUse { .. }) => self.dropped = Some(Failure::new(ErrorCode::Unavailable, IN_USE)),
             }
         }
@@ -282,7 +287,7 @@ impl JsonReplies {
     }
 }
 
-fn no_room_for_reply(why: &str) -> Failure {
+fn reply_left_out(why: &str) -> Failure {
     Failure::new(ErrorCode::Generic, format!("the command was executed, but its reply is left out: {why}"))
 }
 
@@ -294,39 +299,34 @@ fn error_object(failure: &Failure) -> Vec<u8> {
     json
 }
 
-/// The most bytes that [`write_escaped`] writes. It is the length of `text` only if that needs no change.
-fn escaped_length_max(text: &[u8]) -> usize {
+/// The most bytes that [`write_escaped`] writes. It is the length of `text` only if that needs no change. `None` if `text`
+/// isn't UTF-8.
+fn escaped_length_max(text: &[u8]) -> Option<usize> {
     // Most texts are plain ASCII. Without an early end, many bytes are compared at once.
     let is_plain = |byte: u8| (b' '..0x80).contains(&byte) & (byte != b'"') & (byte != b'\\');
     if text.iter().fold(true, |are_plain, byte| are_plain & is_plain(*byte)) {
-        return text.len();
+        return Some(text.len());
     }
+    std::str::from_utf8(text).ok()?;
     let controls = text.iter().filter(|byte| **byte < b' ').count();
     let quotes = text.iter().filter(|byte| matches!(byte, b'"' | b'\\')).count();
-    let invalid =
-        if std::str::from_utf8(text).is_ok() { 0 } else { text.iter().filter(|byte| !byte.is_ascii()).count() };
-    text.len() + 5 * controls + quotes + 2 * invalid
+    Some(text.len() + 5 * controls + quotes)
 }
 
-/// Writes the inside of a string. Bytes that aren't UTF-8 become U+FFFD.
+/// Writes the inside of a string. `text` is UTF-8.
 fn write_escaped(text: &[u8], json: &mut Vec<u8>) {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    for chunk in text.utf8_chunks() {
-        for byte in chunk.valid().bytes() {
-            match byte {
-                b'"' | b'\\' => json.extend_from_slice(&[b'\\', byte]),
-                b'\n' => json.extend_from_slice(b"\\n"),
-                b'\r' => json.extend_from_slice(b"\\r"),
-                b'\t' => json.extend_from_slice(b"\\t"),
-                ..b' ' => {
-                    json.extend_from_slice(b"\\u00");
-                    json.extend_from_slice(&[DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]);
-                }
-                _ => json.push(byte),
+    for &byte in text {
+        match byte {
+            b'"' | b'\\' => json.extend_from_slice(&[b'\\', byte]),
+            b'\n' => json.extend_from_slice(b"\\n"),
+            b'\r' => json.extend_from_slice(b"\\r"),
+            b'\t' => json.extend_from_slice(b"\\t"),
+            ..b' ' => {
+                json.extend_from_slice(b"\\u00");
+                json.extend_from_slice(&[DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]);
             }
-        }
-        if !chunk.invalid().is_empty() {
-            json.extend_from_slice("\u{fffd}".as_bytes());
+            _ => json.push(byte),
         }
     }
 }
@@ -388,12 +388,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_become_their_text(bytes in prop::collection::vec(any::<u8>(), 0..6)) {
+        fn bytes_become_their_text_or_an_error(bytes in prop::collection::vec(any::<u8>(), 0..6)) {
+            let nested = Reply::List(vec![Reply::OK, Reply::Text(Blob::from(&bytes[..])), Reply::Null]);
+            let entries = answer(&[nested, Reply::Number(1)], false, 1 << 20, 1 << 20);
+            let expected = match std::str::from_utf8(&bytes) {
+                Ok(text) => json!({"result": ["OK", text, null]}),
+                Err(_) => json!({"error": reply_left_out(NOT_TEXT).to_string()}),
+            };
+            prop_assert_eq!(entries, json!([expected, {"result": 1}]));
             let mut escaped = Vec::new();
             write_escaped(&bytes, &mut escaped);
-            prop_assert!(escaped.len() <= escaped_length_max(&bytes));
-            let entries = answer(&[Reply::Text(Blob::from(&bytes[..]))], false, 1 << 20, 1 << 20);
-            prop_assert_eq!(entries, json!([{"result": String::from_utf8_lossy(&bytes)}]));
+            prop_assert!(escaped_length_max(&bytes).is_none_or(|length| escaped.len() <= length));
         }
     }
 }

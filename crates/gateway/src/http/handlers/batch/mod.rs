@@ -36,7 +36,7 @@ use crate::http::answers::value::unexpected;
 use crate::http::answers::{HandlerResult, ONLY_POST, compress, other_method};
 use crate::http::problem::Problem;
 use crate::http::request::body::{Body, BodyLimit};
-use crate::http::request::call::Call;
+use crate::http::request::call::{Call, idempotency_key_of};
 use crate::pool::{Charge, Purpose};
 use crate::service::Answer;
 use crate::shared::unread::UNCOUNTED_BYTES_MAX;
@@ -61,6 +61,8 @@ where
     if let Some(answer) = other_method(&call.method, ONLY_POST) {
         return answer;
     }
+    call.refuse_unknown_parameters(&[])?;
+    call.refuse_conditions("a batch has its conditions in its operations, as if_match or as the operation create")?;
     let timeout = call.timeout(&shared.options)?;
     // Forms of web pages can't send JSON. Only browsers send `Origin`.
     refuse_forms_of_pages(call)?;
@@ -75,8 +77,13 @@ where
     }
     let mut results = vec![BatchResultJson::default(); request.ops.len()];
     let mut ops = Vec::with_capacity(request.ops.len());
-    for (index, op) in request.ops.into_iter().enumerate() {
+    // Hashed, so that the keys of the operations have room for their numbers.
+    let batch_key = idempotency_key_of(&call.headers)?.map(|key| blake3::hash(key.as_bytes()));
+    for (index, mut op) in request.ops.into_iter().enumerate() {
         let is_write = op.as_ref().map_or(true, |op| op.json.op.is_write());
+        if is_write && let (Ok(op), Some(batch_key)) = (&mut op, batch_key) {
+            op.json.idempotency_key.get_or_insert_with(|| format!("{batch_key}/{index}"));
+        }
         match op.map_err(Problem::bad_request).and_then(|op| validate(shared, scope, op)) {
             Ok(op) => ops.push(Op { index, ..op }),
             Err(problem) => results[index] = problem.into_result(is_write),

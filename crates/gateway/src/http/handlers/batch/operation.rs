@@ -57,7 +57,7 @@ pub(crate) fn validate(shared: &Shared, scope: Scope, op: Keyed<BatchOpJson>) ->
             }
             if ttl_ms.is_some_and(|ttl_ms| !(1..=TTL_MS_MAX).contains(&ttl_ms)) {
                 return Err(Problem::bad_request(
-                    "ttl_ms is from 1 to 100 years; leave it out to keep a value for ever",
+                    "ttl_ms is from 1 to 2^63 - 1; leave it out to keep a value for ever",
                 ));
             }
             let content_type = headers_to_store_of_json(shared, content_type.as_deref(), &headers)?;

@@ -91,6 +91,15 @@ where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
 {
+    if !call.method.is_safe() {
+        if call.query().text("ttl")?.is_some() {
+            return Err(Problem::bad_request("files don't expire: ttl is for values, under /v1/kv/"));
+        }
+        call.refuse_unknown_parameters(&[])?;
+        call.refuse_idempotency_key(
+            "files take no Idempotency-Key; If-Match or If-None-Match keeps a retry from replacing a newer file",
+        )?;
+    }
     let store = CoreStore::new(Arc::clone(&shared.core), timeout);
     let mut store_client = store.store_client(&shared.options);
     match (path, &call.method) {

@@ -12,7 +12,6 @@ use crate::files::{FILE_BYTES_MAX, FileError, FilePath, Placement, StoreClient};
 use crate::http::answers::HandlerResult;
 use crate::http::answers::content::headers_to_store;
 use crate::http::entity_tags::file_tag;
-use crate::http::problem::Problem;
 use crate::http::request::body::{Body, Pace};
 use crate::http::request::call::Call;
 use crate::http::request::conditional::{file_conditions, refuse_content_range};
@@ -31,9 +30,6 @@ where
     S: Stream<Item = Result<B, warp::Error>> + Send + Unpin + 'static,
     B: Buf,
 {
-    if call.query().text("ttl")?.is_some() {
-        return Err(Problem::bad_request("files don't expire: ttl is for values, under /v1/kv/"));
-    }
     refuse_content_range(&call.headers)?;
     let conditions = file_conditions(&call.headers)?;
     let content_type = headers_to_store(shared, &call.headers)?;

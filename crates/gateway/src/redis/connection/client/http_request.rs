@@ -34,6 +34,7 @@ use crate::shared::json_commands::{CommandError, CommandRequest, CommandRunner, 
 
 /// Reading so many bytes of JSON counts as one part of long work.
 const JSON_BYTES_PER_PART: usize = 64;
+const NULL_ARGUMENT: &str = "an argument is null or undefined, so the command wasn't executed";
 
 type Answer = Result<Bytes, CommandError>;
 
@@ -170,6 +171,11 @@ impl Client {
     async fn run_commands(&mut self, commands: &JsonCommands<'_>) {
         let mut begun = 0;
         while begun < commands.len() && !self.session.listed.is_killed() {
+            if commands.has_null(begun) {
+                begun += 1;
+                self.fail_up_to(begun, Failure::generic(NULL_ARGUMENT));
+                continue;
+            }
             begun += self.fill_buffer(commands, begun);
             match self.take_commands().await {
                 Ok(KeepOpen::Yes) => self.executor.long_work.end(),
@@ -199,7 +205,7 @@ impl Client {
     fn fill_buffer(&mut self, commands: &JsonCommands<'_>, first: usize) -> usize {
         let mut count = 0;
         self.buffer = BytesMut::new();
-        for words in (first..commands.len()).map(|nth| commands.words(nth)) {
+        for words in (first..commands.len()).take_while(|nth| !commands.has_null(*nth)).map(|nth| commands.words(nth)) {
             let bytes = resp_bytes(words);
             if count > 0 && (bytes >= READ_BYTES || self.buffer.len() + bytes > GROUP_BYTES_MAX) {
                 break;
