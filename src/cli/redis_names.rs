@@ -157,7 +157,6 @@ fn configuration(conf: &RedisConf, folder: &Path, sockets: &RedisSockets) -> Res
     }
     config.gateway.socket = conf.socket.as_ref().map(|path| folder.join(path));
     config.gateway.socket_mode = conf.socket_mode;
-    config.gateway.server_name = "redis";
     config.gateway.keyspace_events.clone_from(&conf.keyspace_events);
     config.limits.connections = conf.connections.unwrap_or(config.limits.connections).min(1_000_000);
     if conf.memory_bytes > 0 {

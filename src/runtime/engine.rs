@@ -106,6 +106,8 @@ pub struct Engine {
     /// The end of the lease for reads, in nanoseconds of the clock.
     lease_until: AtomicU64,
     has_quorum: AtomicBool,
+    /// When a view last named another primary for some partition.
+    primaries_changed_at: AtomicU64,
     pulse_at: AtomicU64,
     /// The last check of the shards by a worker thread, in nanoseconds of the clock; 0 if there is none.
     workers_at: AtomicU64,
@@ -177,6 +179,7 @@ impl Engine {
             advertised: options.advertised.iter().map(|url| Arc::from(url.as_str())).collect(),
             view: ArcSwap::new(view),
             lease_until: AtomicU64::new(0),
+            primaries_changed_at: AtomicU64::new(0),
             has_quorum: AtomicBool::new(false),
             pulse_at: AtomicU64::new(clock.now().0),
             workers_at: AtomicU64::new(0),
@@ -315,6 +318,10 @@ impl Engine {
     /// Publishes a new view. The shards' loop applies the view, because that takes milliseconds, and the pulse
     /// thread must not wait.
     pub(super) fn handle_view(&self, view: Arc<View>) {
+        // Before the view is published, so that no client is redirected by a primary that is new.
+        if !self.view.load().primaries().eq(view.primaries()) {
+            self.primaries_changed_at.store(self.now().0, Ordering::Release);
+        }
         let before = self.view.swap(Arc::clone(&view));
         for slot in (0..self.options.slots).map(|slot| Slot(slot as u8)) {
             let is_same_sender = before.me == view.me && before.cluster == view.cluster;

@@ -20,14 +20,17 @@ from tests.harness.waiting import PATIENCE, stretched
 
 # However busy the machine is, no node is declared down.
 NO_FAILOVER = '[timing]\nheartbeat = "100ms"\nelection = "2s"\nlease = "1800ms"\ndown = "30s"\n'
+# Most tests ask any node's cluster port for any key, as plain clients do. An empty variable counts as not set.
+PROXY = {"JUMPGATE_REDIS_OWN_SLOTS_ONLY": "off"}
+REDIS_CLUSTER = dict.fromkeys(PROXY, "")
 
 
 class Cluster:
     """Nodes of one process each, numbered from 1. The constructor returns when all have their copies.
 
     The folder `work` gets the configuration and the logs. A cluster without `has_faults` has few partitions and long
-    time limits. `variables` are added to the nodes' environment. `wrapper` has the words before each node's command,
-    such as valgrind's. A `with` block stops the nodes at its end.
+    time limits. `variables` are added to the nodes' environment; with `REDIS_CLUSTER` the cluster ports are no proxies.
+    `wrapper` has the words before each node's command, such as valgrind's. A `with` block stops the nodes at its end.
 
     A subclass changes the configuration by overriding `settings`, and how a node is started by overriding `command`.
     """
@@ -46,7 +49,7 @@ class Cluster:
         self.size = size
         self.wrapper = wrapper
         self.base_port = free_port(size)
-        self.environment = {**os.environ, **(variables or {})}
+        self.environment = {**os.environ, **PROXY, **(variables or {})}
         self.nodes: dict[int, subprocess.Popen[bytes]] = {}
         settings = self.settings()
         if not has_faults:

@@ -341,6 +341,7 @@ mod api_redis {
     };
     use jumpgate::api::{Error, Key};
     use jumpgate::base::{Blob, Epoch, NodeId, Version};
+    use jumpgate_types::redis::ChannelScope;
 
     const _: Access = Access::ALL;
     const _: fn(Digest) -> [u8; 20] = |value| value;
@@ -351,21 +352,21 @@ mod api_redis {
     const _: [TopicKind; 3] = TopicKind::ALL;
 
     structs! {
-        Access { may_write: bool, may_flush: bool, prefixes: Vec<Blob> };
+        Access { may_write: bool, may_flush: bool, prefixes: Vec<Blob>, scope: ChannelScope };
         BlockedClient { call: Call, ticket: Ticket, node: NodeId };
         Call { words: Words, script: Option<Arc<Script>> };
         Failure { code: ErrorCode, detail: Cow<'static, str> };
         Hold { node: NodeId, try_number: u32, popped_at: u64, list: Key, expires_at: Option<u64>, is_left: bool,
             jobs: Vec<Blob> };
         KeyEvent { class: EventClass, name: Blob, key: Key };
-        Message { is_sharded: bool, channel: Blob, payload: Blob };
+        Message { is_sharded: bool, channel: Blob, payload: Blob, scope: ChannelScope };
         Run { key: Key, steps: Vec<Step>, access: Access, protocol: Protocol, settled: u64 };
         RunReplies { replies: Arc<Vec<Reply>>, copies: u8, hits: u32, misses: u32, degraded: bool };
         Script { digest: Digest, text: Blob };
         Settlement { hold: Key, delivered: Option<u32> };
         Ticket { since: u64, id: TicketId };
         TicketId { gateway: u64, number: u64 };
-        TopicCount { kind: TopicKind, name: Blob, subscribers: u32 };
+        TopicCount { kind: TopicKind, name: Blob, subscribers: u32, scope: ChannelScope };
         Watch { key: Key, seen: Seen };
     }
 

@@ -45,7 +45,7 @@ pub(crate) static COMMANDS: &[Spec] = &[
     row("echo", L1, 2, "loading stale fast", NO_KEYS, "fast connection", "connection", "1.0.0", "Returns its argument",
         Handler::Connection(|args| local(LocalCommand::Echo(args.value(1))))),
     row("exec", L1, 1, "noscript loading stale", NO_KEYS, "slow transaction", "transactions", "1.2.0", "Executes a transaction",
-        Handler::Connection(|_| session(SessionCommand::Exec))),
+        Handler::Connection(|_| session(SessionCommand::Exec))).flagged(CommandFlags::ENDS_TRANSACTION),
     row("hello", L1, -1, ANYTIME, NO_KEYS, "fast connection", "connection", "6.0.0", "Selects the protocol version",
         Handler::Connection(|args| session(parse_hello(args)?)))
         .flagged(CommandFlags::SENTINEL.union(CommandFlags::SECRET_OPTION)),

@@ -655,6 +655,12 @@ impl Draft<'_> {
         Ok(())
     }
 
+    /// A random place for [`Self::keys`] to begin.
+    pub(crate) fn random_start(&mut self) -> Result<Option<Key>, Failure> {
+        let query = Query::RandomStart { database: self.database()?, bits: self.random() };
+        Ok(if let Some(Found::Cursor(after)) = self.ask(query)? { after } else { None })
+    }
+
     /// Lists the next keys after `after` whose names begin with `prefix`. If there may be more, also returns the last key examined.
     pub(crate) fn keys(
         &mut self,

@@ -378,8 +378,6 @@ impl Edit {
                 let ttl = expiry.ttl(record.ttl, context);
                 let new = ttl.as_ref().map_or(Some(0), ms);
                 let old = ms(&record.ttl);
-                // A time beyond the longest is later than any that a key has.
-                let new = new.map(|ms| ms + u64::from(ms == TTL_MS_MAX));
                 if !condition.holds(old, new) {
                     return Reply::Number(0);
                 }

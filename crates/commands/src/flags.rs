@@ -75,6 +75,8 @@ impl CommandFlags {
     pub const STATS_OF_NODE: Self = Self::hidden(20);
     /// All its arguments are keys, and its reply is their strings.
     pub const RETURNS_STRINGS: Self = Self::hidden(21);
+    /// The command ends a transaction, even if it is refused.
+    pub const ENDS_TRANSACTION: Self = Self::hidden(22);
 
     /// A flag that `COMMAND INFO` doesn't show.
     const fn hidden(nth: usize) -> Self {

@@ -58,17 +58,14 @@ pub(crate) fn invalid_time(name: &str) -> Failure {
     Failure::generic(format!("invalid expire time in '{name}' command"))
 }
 
-/// `number` times `unit` milliseconds, and 0 for less. `None` if that overflows.
-///
-/// Redis also refuses a time that overflows below zero, or when it is added to the time of day. In the main key space these
-/// are accepted, as they were in release 0.2.0.
-pub(crate) fn milliseconds(args: Args<'_>, number: i64, unit: i64, expiry: fn(u64) -> Expiry) -> Option<u64> {
+/// `number` times `unit` milliseconds, and 0 for less. `None` if that overflows, also below zero or when it is added to the
+/// time of day.
+pub(crate) fn milliseconds(number: i64, unit: i64, expiry: fn(u64) -> Expiry) -> Option<u64> {
     /// Stands for the time of day, which parsing doesn't know. It is in the year 2109.
     const NOW_MS_MAX: i64 = 1 << 42;
-    if args.space != KeySpace::Main {
-        number.checked_mul(unit)?.checked_add(if expiry(0) == Expiry::For(0) { NOW_MS_MAX } else { 0 })?;
-    }
-    number.max(0).checked_mul(unit).map(i64::unsigned_abs)
+    let ms = number.checked_mul(unit)?;
+    ms.checked_add(if expiry(0) == Expiry::For(0) { NOW_MS_MAX } else { 0 })?;
+    Some(ms.max(0).unsigned_abs())
 }
 
 /// `EXPIRE` and its variants, whose number counts `unit` milliseconds.
@@ -76,7 +73,7 @@ fn parse_expire(args: Args<'_>, unit: i64, expiry: fn(u64) -> Expiry) -> Result<
     let options: Vec<&[u8]> = args.iter_from(3).collect();
     let condition = ExpireCondition::parse(&options)?;
     // A time in the past deletes the key.
-    let ms = milliseconds(args, args.integer(2)?, unit, expiry);
+    let ms = milliseconds(args.integer(2)?, unit, expiry);
     let ms = ms.ok_or_else(|| invalid_time(&args.text(0).to_ascii_lowercase()))?;
     Ok(Edit::Expire { expiry: expiry(ms), condition })
 }

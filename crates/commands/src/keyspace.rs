@@ -2,7 +2,7 @@
 //! all partitions, and the gateway lists it.
 
 use jumpgate_types::api::Key;
-use jumpgate_types::base::{Blob, limits};
+use jumpgate_types::base::{Blob, Feature, limits};
 use jumpgate_types::redis::{Failure, Reply};
 
 use crate::args::Args;
@@ -49,11 +49,14 @@ pub(crate) fn parse_cursor(text: &[u8]) -> Result<u64, Failure> {
 
 fn parse_scan(args: Args<'_>) -> Result<KeyspaceCommand, Failure> {
     let cursor = parse_cursor(args.get(1))?;
-    let (mut pattern, mut count, mut type_name) = (None, None, None);
-    for nth in (2..args.count()).step_by(2) {
-        if nth + 1 == args.count() {
-            return Err(Failure::syntax());
+    let (mut pattern, mut count, mut type_name, mut with_type) = (None, None, None, false);
+    let mut options = 2..args.count();
+    while let Some(nth) = options.next() {
+        if args.is(nth, "withtype") {
+            with_type = true;
+            continue;
         }
+        options.next().ok_or_else(Failure::syntax)?;
         match args.upper(nth).as_slice() {
             b"MATCH" => pattern = Some(args.get(nth + 1).to_vec()),
             b"COUNT" => {
@@ -64,7 +67,7 @@ fn parse_scan(args: Args<'_>) -> Result<KeyspaceCommand, Failure> {
             _ => return Err(Failure::syntax()),
         }
     }
-    Ok(KeyspaceCommand::Scan(Scan { cursor, pattern, count, type_name }))
+    Ok(KeyspaceCommand::Scan(Scan { cursor, pattern, count, type_name, with_type }))
 }
 
 /// Executes `command` in a database.
@@ -76,16 +79,24 @@ pub(crate) fn execute(command: &KeyspaceCommand, draft: &mut Draft<'_>) -> Resul
         KeyspaceCommand::FlushAll => Err(crosses_databases("FLUSHALL inside a transaction or script")),
         KeyspaceCommand::Keys(pattern) => Ok(Reply::List(list(draft, &prefix, pattern, None, Until::End)?.0)),
         KeyspaceCommand::Random => {
-            let (mut names, _) = list(draft, &prefix, b"*", None, Until::AnyKey)?;
+            let start = draft.random_start()?;
+            let (mut names, _) = list(draft, &prefix, b"*", start, Until::AnyKey(1))?;
+            if names.is_empty() {
+                (names, _) = list(draft, &prefix, b"*", None, Until::AnyKey(SCANNED))?;
+            }
             let nth = draft.random().checked_rem(names.len() as u64);
             Ok(nth.map_or(Reply::Null, |nth| names.swap_remove(nth as usize)))
         }
-        KeyspaceCommand::Scan(Scan { cursor, pattern, count, type_name }) => {
+        KeyspaceCommand::Scan(Scan { cursor, pattern, count, type_name, with_type }) => {
+            if *with_type && !draft.environment().level.has(Feature::ScanWithType) {
+                return Err(Failure::syntax());
+            }
             // If a cursor is forgotten, the listing begins again, and misses nothing.
             let after = if *cursor == 0 { None } else { draft.find_cursor(*cursor)? };
             let (pattern, count) = (pattern.as_deref().unwrap_or(b"*"), count.unwrap_or(SCANNED).min(SCANNED_MAX));
             let (names, reached) = list(draft, &prefix, pattern, after, Until::Count(count))?;
-            let names = if let Some(type_name) = type_name { of_type(draft, names, type_name)? } else { names };
+            let needs_types = *with_type || type_name.is_some();
+            let names = if needs_types { by_type(draft, names, type_name.as_deref(), *with_type)? } else { names };
             Ok(page(reached.map_or(Ok(0), |reached| draft.open_cursor(reached, *cursor))?, names))
         }
     }
@@ -97,15 +108,22 @@ pub fn page(cursor: u64, names: Vec<Reply>) -> Reply {
     Reply::List(vec![Reply::text(cursor.to_string()), Reply::List(names)])
 }
 
-/// Those of `names` whose keys have this type.
-fn of_type(draft: &mut Draft<'_>, names: Vec<Reply>, type_name: &str) -> Result<Vec<Reply>, Failure> {
+/// Those of `names` whose keys have the `wanted` type, if there is one. With `with_type` each is followed by its type.
+fn by_type(
+    draft: &mut Draft<'_>,
+    names: Vec<Reply>,
+    wanted: Option<&str>,
+    with_type: bool,
+) -> Result<Vec<Reply>, Failure> {
     let mut kept = Vec::new();
     for name in names {
         let key = if let Reply::Text(name) = &name { Key::in_space(draft.space(), name).ok() } else { None };
         if let Some(key) = key
-            && draft.read(&key)?.is_some_and(|record| record.type_name() == type_name)
+            && let Some(type_name) = draft.read(&key)?.map(|record| record.type_name())
+            && wanted.is_none_or(|wanted| wanted == type_name)
         {
             kept.push(name);
+            kept.extend(with_type.then(|| Reply::fixed(type_name)));
         }
     }
     Ok(kept)
@@ -115,8 +133,8 @@ fn of_type(draft: &mut Draft<'_>, names: Vec<Reply>, type_name: &str) -> Result<
 #[derive(Clone, Copy)]
 enum Until {
     End,
-    /// The first page that has a key.
-    AnyKey,
+    /// The first page that has a key. The first page looks at so many.
+    AnyKey(u32),
     /// This many keys, or a page that is short because its keys are long or have expired.
     Count(u32),
 }
@@ -133,8 +151,9 @@ fn list(
     let pattern = Pattern::for_keys_of(limits::DATABASE_KEY_BYTES_MAX, pattern);
     let (comparisons, mut names) = (pattern.comparisons_per_byte(), Vec::new());
     let mut left = if let Until::Count(count) = until { count } else { u32::MAX };
+    let mut page_size = if let Until::AnyKey(count) = until { count } else { SCANNED };
     loop {
-        let asked = left.min(SCANNED);
+        let asked = left.min(std::mem::replace(&mut page_size, SCANNED));
         let keys;
         (keys, after) = draft.keys(prefix, after, asked)?;
         for key in &keys {
@@ -147,7 +166,7 @@ fn list(
         left -= asked;
         let is_enough = match until {
             Until::End => false,
-            Until::AnyKey => !keys.is_empty(),
+            Until::AnyKey(_) => !keys.is_empty(),
             Until::Count(_) => left == 0 || keys.len() < asked as usize,
         };
         if after.is_none() || is_enough {

@@ -76,7 +76,8 @@ pub fn route(space: KeySpace, channel: &[u8], is_sharded: bool, level: Level) ->
 
 fn publish(args: Args<'_>, draft: &mut Draft<'_>, is_sharded: bool) -> Result<Reply, Failure> {
     check_length(TopicKind::Channel, args.get(1))?;
-    draft.publish(Message { is_sharded, channel: args.value(1), payload: args.value(2) }).map(Reply::number)
+    let scope = draft.run().access.scope;
+    draft.publish(Message { is_sharded, channel: args.value(1), payload: args.value(2), scope }).map(Reply::number)
 }
 
 /// `PUBSUB` in a script. Like `PUBLISH`, it counts the subscribers of all nodes, at either port. Names that the token doesn't
@@ -121,7 +122,7 @@ fn all_names(kind: TopicKind, draft: &mut Draft<'_>) -> Result<Vec<Blob>, Failur
     loop {
         let page = draft.topics(kind, start, PAGE_NAMES)?;
         let last = page.get(PAGE_NAMES - 1).map(|(name, _)| name.clone());
-        names.extend(page.into_iter().map(|(name, _)| name));
+        names.extend(page.into_iter().filter(|(_, subscribers)| *subscribers > 0).map(|(name, _)| name));
         let Some(last) = last else { return Ok(names) };
         start = Bound::Excluded(last);
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use jumpgate_collections::{Head, Rows};
 use jumpgate_types::api::{self, CollectionId, ContentType, Database, Key, KeySpace};
 use jumpgate_types::base::{Blob, Level};
-use jumpgate_types::redis::{Failure, Seen, TopicKind, Watch};
+use jumpgate_types::redis::{ChannelScope, Failure, Seen, TopicKind, Watch};
 
 use crate::edit::Record;
 use crate::packed::Packing;
@@ -107,6 +107,13 @@ pub enum Query {
         /// How many keys to examine.
         count: u32,
     },
+    /// The start of a random [`KeyGap`]. Answered by [`Found::Cursor`].
+    RandomStart {
+        /// The database.
+        database: Database,
+        /// Random bits, which choose the gap.
+        bits: u64,
+    },
     /// The number of keys. Answered by [`Found::Number`].
     Count(Database),
     /// The number of the partition's last committed effect. Answered by [`Found::Number`].
@@ -128,6 +135,8 @@ pub enum Query {
         channel: Blob,
         /// The pattern that an earlier answer has reached.
         after: Option<Blob>,
+        /// The publisher's scope.
+        scope: ChannelScope,
     },
     /// A page of the channels or patterns that have subscribers at any node. Answered by [`Found::Topics`].
     Topics {
@@ -137,6 +146,8 @@ pub enum Query {
         start: Bound<Blob>,
         /// The most names on the page.
         count: usize,
+        /// Only subscribers that share channels with this scope count, so a name may have none.
+        scope: ChannelScope,
     },
 }
 
@@ -178,6 +189,16 @@ impl Found {
     pub fn size_of(space: KeySpace, record: Option<(&[u8], Option<&ContentType>)>) -> Self {
         Self::Size(record.map(|(value, content_type)| value_size(space, value, content_type)))
     }
+}
+
+/// The range from one stored key to the next. The gaps of a table cover every possible key once, so a listing of a random gap
+/// can find any key. The default covers all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyGap {
+    /// The key before the gap; `None` for the first gap.
+    pub after: Option<Key>,
+    /// The last key of the gap; `None` for the last gap.
+    pub last: Option<Key>,
 }
 
 /// The size of a value with its rows, and the rows that its record names.

@@ -133,7 +133,7 @@ fn positive_expiry(
     expiry: fn(u64) -> Expiry,
     name: &str,
 ) -> Result<Expiry, Failure> {
-    let ms = milliseconds(args, args.integer(nth)?, unit, expiry).filter(|ms| *ms > 0);
+    let ms = milliseconds(args.integer(nth)?, unit, expiry).filter(|ms| *ms > 0);
     ms.map(expiry).ok_or_else(|| invalid_time(name))
 }
 

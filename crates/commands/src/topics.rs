@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, Index, IndexMut};
 
 use jumpgate_types::base::Blob;
-use jumpgate_types::redis::TopicKind;
+use jumpgate_types::redis::{ChannelScope, TopicKind};
+use smallvec::SmallVec;
 
 use crate::glob::Pattern;
 
@@ -25,6 +26,43 @@ pub struct Candidates<T> {
     pub reached: Option<Blob>,
     /// The work of finding them, in searches for a key.
     pub work: usize,
+}
+
+/// The subscribers of one channel or pattern, counted by their scopes. No count is 0.
+#[derive(Clone, Debug, Default)]
+pub struct SubscriberCounts(SmallVec<[(ChannelScope, u32); 2]>);
+
+impl SubscriberCounts {
+    /// The count of this very scope.
+    #[must_use]
+    pub fn of(&self, scope: ChannelScope) -> u32 {
+        self.iter().find(|(own, _)| *own == scope).map_or(0, |(_, count)| count)
+    }
+
+    /// Changes the count of `scope`.
+    pub fn set(&mut self, scope: ChannelScope, count: u32) {
+        self.0.retain(|(own, _)| *own != scope);
+        if count > 0 {
+            self.0.push((scope, count));
+        }
+    }
+
+    /// The number of subscribers that share channels with a client of `scope`.
+    #[must_use]
+    pub fn seen_from(&self, scope: ChannelScope) -> u32 {
+        self.iter().filter(|(own, _)| own.shares_with(scope)).map(|(_, count)| count).fold(0, u32::saturating_add)
+    }
+
+    /// Whether there is no subscriber.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// All counts.
+    pub fn iter(&self) -> impl Iterator<Item = (ChannelScope, u32)> {
+        self.0.iter().copied()
+    }
 }
 
 /// A value for each channel and pattern, indexed by their kind.

@@ -45,7 +45,7 @@ pub struct GatewayConfig {
     pub reads_without_quorum: bool,
     /// `[redis] standalone_reads_without_quorum`: the same for the standalone port, the replica port and the Unix socket.
     pub standalone_reads_without_quorum: bool,
-    /// `[redis] own_slots_only`: whether a node lists, counts and announces only the keys of its own hash slots at the cluster port.
+    /// `[redis] own_slots_only`: whether the cluster port is a node of Redis Cluster, and no proxy for all keys.
     pub own_slots_only: bool,
     /// `[redis] one_server`: whether commands about clients and settings concern all nodes at the standalone ports.
     pub one_server: bool,
@@ -81,14 +81,14 @@ impl Default for GatewayConfig {
             primary: None,
             reads_without_quorum: true,
             standalone_reads_without_quorum: false,
-            own_slots_only: false,
-            one_server: false,
+            own_slots_only: true,
+            one_server: true,
             keyspace_events: None,
             redis_over_http: false,
             socket: None,
             socket_mode: None,
             script_time: Duration::from_secs(5),
-            server_name: "jumpgate",
+            server_name: "redis",
             has_value_limit: false,
             slow_request: Duration::from_secs(1),
             idle_timeout: Duration::from_secs(75),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use jumpgate_commands::source::KeyGap;
 use jumpgate_commands::strings::StringSink;
 use jumpgate_core::node::{Destination, Load, Path, ShardCore};
 use jumpgate_gateway::service::{
@@ -17,8 +18,8 @@ use jumpgate_types::api::{
     NodeQuestion, PartitionMap, Request, RivalCluster, Unanswered, Value,
 };
 use jumpgate_types::base::Blob;
-use jumpgate_types::base::{Instant, KeyHash, Level, NodeId, PartitionId, RequestId, Seq, ShardId, Slot, SlotSet};
-use jumpgate_types::redis::{TopicCount, TopicKind};
+use jumpgate_types::base::{Instant, KeyHash, Level, NodeId, PartitionId, RequestId, Rng, Seq, ShardId, Slot, SlotSet};
+use jumpgate_types::redis::{ChannelScope, TopicCount, TopicKind};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
@@ -35,6 +36,9 @@ const CENSUS_SHARD: ShardId = ShardId(0);
 /// A census needs every shard's lock. If a shard has been stuck for this long, the census is skipped, so that a request
 /// for the status is still answered.
 const SHARDS_ALIVE_FOR: Duration = Duration::from_secs(1);
+/// How long no primary must have changed before clients are redirected. Until then the views of nodes may differ, and after a
+/// failure partitions move more than once. It is over twice the longest election, after which a node that is cut off isn't ready.
+const SETTLED_AFTER: Duration = Duration::from_secs(3);
 /// A control core that hasn't run for this long hangs.
 const PULSE_ALIVE_FOR: Duration = Duration::from_secs(2);
 
@@ -259,6 +263,35 @@ impl Core for Engine {
         self.view.load().slot_map()
     }
 
+    fn is_settled(&self) -> bool {
+        let now = self.now();
+        now.since(Instant(self.primaries_changed_at.load(Ordering::Acquire))) >= SETTLED_AFTER && self.is_ready(now)
+    }
+
+    fn primary_elsewhere(&self, key: &Key) -> Option<Slot> {
+        let view = self.view.load();
+        let primary = view.record(view.partition_of(key.as_bytes())?)?.primary?;
+        (primary != view.me.slot && view.up.contains(primary) && self.is_settled()).then_some(primary)
+    }
+
+    fn random_gap(&self, bits: u64) -> KeyGap {
+        let (mut rng, mut chosen, mut all_keys) = (Rng::new(bits), KeyGap::default(), 0);
+        for locked in &self.shards {
+            let state = locked.lock();
+            let replicas = (0..state.shard.view().table.len() as u16)
+                .filter_map(|partition| state.shard.replica(PartitionId(partition)));
+            for table in replicas.filter(|replica| replica.is_primary()).map(|replica| replica.table()) {
+                // In the end, each table is chosen in proportion to its keys.
+                let keys = table.census(KeySpace::Main).keys;
+                all_keys += keys;
+                if keys > 0 && rng.below(all_keys) < keys {
+                    chosen = table.random_gap(KeySpace::Main, rng.bits());
+                }
+            }
+        }
+        chosen
+    }
+
     fn database_nodes(&self, database: Database) -> DatabaseNodes {
         let (view, key) = (self.view.load(), Key::in_space(KeySpace::Database(database), b"").ok());
         let record = key.and_then(|key| view.record(view.partition_of(key.as_bytes())?));
@@ -393,8 +426,15 @@ impl Core for Engine {
         Some(&self.deliveries)
     }
 
-    fn topics(&self, kind: TopicKind, start: Bound<&Blob>, count: usize, is_local: bool) -> Vec<(Blob, u64)> {
-        self.with_shard(FEED_SHARD, |state, _| state.shard.topics(kind, start, count, is_local))
+    fn topics(
+        &self,
+        kind: TopicKind,
+        start: Bound<&Blob>,
+        count: usize,
+        is_local: bool,
+        scope: ChannelScope,
+    ) -> Vec<(Blob, u64)> {
+        self.with_shard(FEED_SHARD, |state, _| state.shard.topics(kind, start, count, is_local, scope))
     }
 
     fn feed_since(&self, cursor: &FeedCursor, remaining: Vec<u64>) -> BoxFuture<'_, Result<FeedPart, Error>> {

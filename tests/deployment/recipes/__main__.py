@@ -42,7 +42,6 @@ def set_up(program: str) -> None:
     settings, secrets, *_ = PRODUCTION.blocks("Set up three servers")
     settings = settings.replace("10.0.0.", "n").replace("/etc/jumpgate", os.getcwd())
     assert RECIPES.code("Client recipes").splitlines()[-1] in settings, "the pages differ in the patience"
-    assert PROXIES.blocks("Redis clients")[0].splitlines()[-1] in settings, "the pages differ in one_server"
     pathlib.Path("cluster.toml").write_text(f'{settings}\n[gateway]\nhosts = ["{PROXY}"]\n')
     script = f"""jumpgate() {{ "$0" "$@"; }}; HOME=$PWD
         {secrets}

@@ -41,6 +41,8 @@ pub(crate) fn run(old: &Path, rounds: usize, writes: u64, seed: u64) -> Row {
         config.cluster.journal = has_journals.then(|| kept.file("{node}"));
         if has_redis {
             add_redis(config);
+            // The releases before 0.5.0 refuse that setting in the file, so only `upgraded` nodes get it.
+            config.gateway.own_slots_only = true;
         }
         if has_databases {
             add_redis_standalone(config);
@@ -62,7 +64,7 @@ pub(crate) fn run(old: &Path, rounds: usize, writes: u64, seed: u64) -> Row {
             with_held_jobs(queues.as_ref(), || kill_and_start_all(drill, &clients, queues.as_ref()));
         }
     };
-    for (start, when) in [(Start::default(), "new ones start"), (as_old, "old ones start again")] {
+    for (start, when) in [(upgraded(), "new ones start"), (as_old, "old ones start again")] {
         (0..NODES).for_each(|node| drill.cluster.start_by(node, start.clone()));
         maybe_kill_all(&mut drill, when);
     }
@@ -135,7 +137,7 @@ fn replace(drill: &mut Drill, node: usize) {
     say(&format!("n{} becomes new", node + 1));
     let begun = Instant::now();
     assert!(drill.cluster.stop(node).success(), "n{} stops in order", node + 1);
-    drill.cluster.start_by(node, Start::default());
+    drill.cluster.start_by(node, upgraded());
     drill.cluster.spawn(node);
     drill.note_outage(node, begun..Instant::now());
     drill.cluster.wait_until_whole();
@@ -210,4 +212,9 @@ fn use_loaded_script(bank: &Bank, node: usize) {
     let (mut redis, transfer) = (bank.client(node), [(Method::EvalSha, Transfer { from: 0, to: 1, amount: 1 })]);
     until("a transaction is executed", || bank.audit(&mut redis, Audit::MultiWithWrite, TAGS[0]).ok());
     until("the loaded script is known", || bank.transfer(&mut redis, TAGS[0], &transfer).ok());
+}
+
+/// A node of this release, with the changelog's step for plain clients of the cluster port.
+fn upgraded() -> Start {
+    Start { environment: vec![("JUMPGATE_REDIS_OWN_SLOTS_ONLY".to_owned(), "off".to_owned())], ..Start::default() }
 }

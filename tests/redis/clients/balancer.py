@@ -66,8 +66,7 @@ async def coredis_caches_values(port: int, cluster: Cluster) -> None:
 
 
 def main() -> None:
-    variables = {"JUMPGATE_REDIS_ONE_SERVER": "on"}
-    with tempfile.TemporaryDirectory() as work, Cluster(sys.argv[1], work, False, variables) as cluster:
+    with tempfile.TemporaryDirectory() as work, Cluster(sys.argv[1], work, False) as cluster:
         port = free_port() + 1
         lines = ["listen redis", "mode tcp", "balance roundrobin", "maxconn 100", f"bind 127.0.0.1:{port}"]
         lines += [f"timeout {kind} 60s" for kind in ("connect", "client", "server")]

@@ -61,7 +61,7 @@ def keeps_no_old_value(reader_port: int, writer_port: int) -> None:
 
 
 with tempfile.TemporaryDirectory() as work, contextlib.ExitStack() as stack:
-    cluster = stack.enter_context(Cluster(sys.argv[1], work, variables={"JUMPGATE_REDIS_SERVER_NAME": "redis"}))
+    cluster = stack.enter_context(Cluster(sys.argv[1], work))
     reader = redis.Redis(port=cluster.standalone_port(1), protocol=3, cache_config=CacheConfig())
     writer = redis.Redis(port=cluster.standalone_port(2))
     writer.set("price", 1)

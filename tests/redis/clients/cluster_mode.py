@@ -1,17 +1,22 @@
-"""redis-py in cluster mode gets each key and event once, and changes libraries at all nodes.
+"""With default settings, clients in cluster mode get each key and event once, and whole transactions in a failover.
 
 python3 -m tests.redis.clients.cluster_mode JUMPGATE
 """
 
 import contextlib
+import itertools
 import sys
 import tempfile
 
 import redis
+from redis.backoff import ConstantBackoff
 from redis.cluster import RedisCluster
+from redis.retry import Retry
 
 from tests.harness.checks import check
-from tests.harness.cluster import Cluster
+from tests.harness.cluster import REDIS_CLUSTER, Cluster
+from tests.harness.processes import execute
+from tests.harness.resp import Connection
 from tests.harness.waiting import until
 
 LIBRARY = "#!lua name=greetings\nredis.register_function('hello', function() return 'hello' end)"
@@ -64,13 +69,50 @@ def changes_libraries(store: RedisCluster) -> None:
     check("a flushed script", store.script_exists(digest), [False])
 
 
+def a_plain_client_is_redirected(cluster: Cluster) -> None:
+    def cli(*words: object) -> str:
+        return execute("redis-cli", "-p", cluster.redis_port(1), *words).stdout.strip()
+
+    names = [f"plain{nth}" for nth in range(30)]
+    until("a redirection", lambda: any(cli("get", name).startswith("MOVED") for name in names))
+    check("redis-cli -c", {cli("-c", "set", name, 1) for name in names}, {"OK"})
+    check("keys of several slots", cli("mget", *names).split()[0], "CROSSSLOT")
+    execute("redis-benchmark", "-p", cluster.redis_port(1), "--cluster", "-n", 1000, "-t", "set,get,mset", "-r", 99)
+
+
+def transactions_stay_whole_in_a_failover(cluster: Cluster) -> None:
+    """A node dies and returns. After each change the client works until the nodes redirect again."""
+    store = RedisCluster(host="127.0.0.1", port=cluster.redis_port(1), retry=Retry(ConstantBackoff(0.1), 50))
+    plain, turns = Connection(cluster.redis_port(1)), itertools.count()
+
+    def work() -> bool:
+        turn = next(turns)
+        names = [f"{{{turn % 50}}}{letter}" for letter in "ab"]
+        store.pipeline(transaction=True).set(names[0], turn).set(names[1], turn).execute()
+        check("both keys", store.mget(names), [b"%d" % turn] * 2)
+        return "MOVED" in str(plain.ask("GET", names[0]))
+
+    def is_forwarded_again() -> bool:
+        return not any([work() for _ in range(50)])  # noqa: C419 - It writes every tag.
+
+    until("the first redirection", work, 0)
+    for change in (cluster.kill, cluster.start):
+        change(2)
+        until("the nodes forward", is_forwarded_again, 0)
+        until("they redirect again", work, 0)
+    check("the keys", len(list(store.scan_iter())), 100)
+
+
 with tempfile.TemporaryDirectory() as work, contextlib.ExitStack() as stack:
     cluster = stack.enter_context(
-        Cluster(sys.argv[1], work, has_faults=False, variables={"JUMPGATE_REDIS_OWN_SLOTS_ONLY": "on"})
+        Cluster(sys.argv[1], work, has_faults=False, variables=REDIS_CLUSTER)
     )
     client = RedisCluster(host="127.0.0.1", port=cluster.redis_port(1))
     check("the nodes", len(client.get_primaries()), 3)
     lists_each_key_once(client)
     hears_each_event_once(client)
     changes_libraries(client)
-print("a cluster client gets each key and event once")
+    a_plain_client_is_redirected(cluster)
+with tempfile.TemporaryDirectory() as work, Cluster(sys.argv[1], work, variables=REDIS_CLUSTER) as cluster:
+    transactions_stay_whole_in_a_failover(cluster)
+print("a cluster client gets each key and event once, and whole transactions")

@@ -1,4 +1,4 @@
-"""With `one_server`, CONFIG SET concerns all nodes and outlasts their restarts. Its events are those of a real Redis.
+"""By default, CONFIG SET concerns all nodes and outlasts their restarts. Its events are those of a real Redis.
 
     python3 -m tests.redis.operating.shared_settings JUMPGATE [RELEASED]
 
@@ -28,6 +28,7 @@ from tests.redis.operating.steered import NODES, Steered, fill, has, info, steer
 
 MIB = 1 << 20
 EVENTS = "notify-keyspace-events"
+# The default of the last release is "off".
 ONE_SERVER = {"JUMPGATE_REDIS_ONE_SERVER": "on"}
 # Longer than the time between two questions of a node for the others' overrides.
 EXCHANGE_SECONDS = 6
@@ -82,7 +83,7 @@ def events_by_flags(connect: Callable[[int], Connection]) -> list[object]:
 
 
 def events_at_all_nodes_are_those_of_redis() -> None:
-    with tempfile.TemporaryDirectory() as work, RealServer(work) as real, steered(**ONE_SERVER) as cluster:
+    with tempfile.TemporaryDirectory() as work, RealServer(work) as real, steered() as cluster:
         expected = events_by_flags(lambda _node: Connection(real.port))
         check("the flags and events", events_by_flags(lambda node: cluster.connect(node, 0)), expected)
 
@@ -99,7 +100,7 @@ def the_option_of_redis_server_selects_events() -> None:
 
 
 def without_the_setting_only_the_file_changes_the_events_of_all() -> None:
-    with steered() as cluster:
+    with steered(JUMPGATE_REDIS_ONE_SERVER="off") as cluster:
         config_set(cluster.connect(1, 0), EVENTS, "Kx", "slowlog-max-len", 5)
         check("the flags", cluster.setting(EVENTS, 0), ["xK", "AKE", "AKE"])
         check("the lengths", cluster.setting("slowlog-max-len", 0), ["5", "128", "128"])
@@ -117,7 +118,7 @@ def without_the_setting_only_the_file_changes_the_events_of_all() -> None:
 
 
 def the_cluster_port_and_weak_tokens_change_no_other_node() -> None:
-    with steered(**ONE_SERVER) as cluster:
+    with steered() as cluster:
         local = Connection(cluster.redis_port(1))
         local.ask("AUTH", cluster.tokens["admin"])
         config_set(local, EVENTS, "Kx", "slowlog-max-len", 5)
@@ -159,7 +160,7 @@ def writing(cluster: Steered, database: int) -> Iterator[tuple[list[str], list[s
 
 
 def outgrow_and_restart(database: int, *edit: str) -> None:
-    with steered(has_faults=True, **ONE_SERVER) as cluster:
+    with steered(has_faults=True) as cluster:
         if edit:
             cluster.edit(*edit)
             cluster.run("reload")
@@ -202,7 +203,7 @@ def a_restarted_node_sends_no_events_by_its_file() -> None:
         while not done.is_set():
             writer.ask("SET", "timer", 1, "EX", 100)
 
-    with steered(has_faults=True, **ONE_SERVER) as cluster, ThreadPoolExecutor() as threads:
+    with steered(has_faults=True) as cluster, ThreadPoolExecutor() as threads:
         located = json.loads(cluster.run("locate", "any", "--db", 0, "--json").stdout)
         writer = cluster.connect(int(located["primary"][1:]), 0)
         node = next(node for node in NODES if f"n{node}" not in located["owners"])
@@ -222,7 +223,7 @@ def a_restarted_node_sends_no_events_by_its_file() -> None:
 
 
 def a_node_logs_no_refusal_of_what_it_takes_from_another_node() -> None:
-    with steered(has_faults=True, **ONE_SERVER) as cluster:
+    with steered(has_faults=True) as cluster:
         cluster.edit('"100MiB"', '"150MiB"')
         restart(cluster, 1)
         config_set(cluster.connect(1, 1), "maxmemory", "300mb")
@@ -234,7 +235,7 @@ def a_node_logs_no_refusal_of_what_it_takes_from_another_node() -> None:
 
 
 def an_edit_ends_an_override_for_good() -> None:
-    with steered(has_faults=True, **ONE_SERVER) as cluster:
+    with steered(has_faults=True) as cluster:
         for database, size in ((0, "8mb"), (1, "200mb"), (2, "16mb")):
             config_set(cluster.connect(1, database), "maxmemory", size)
         # Database 0's ends everywhere.
@@ -265,17 +266,19 @@ def an_edit_ends_an_override_for_good() -> None:
 
 def a_running_node_adopts_overrides_once_it_has_the_setting() -> None:
     with steered(has_faults=True) as cluster:
+        cluster.edit("[database.0]", '[redis]\none_server = "off"\n[database.0]')
+        cluster.run("reload")
         config_set(cluster.connect(1, 0), "maxmemory", "8mb", "maxmemory-policy", "allkeys-lru")
         restart(cluster, 2)
         check("the limits without it", cluster.setting("maxmemory", 0), [str(n * MIB) for n in (8, 2, 8)])
-        cluster.edit("[database.0]", '[redis]\none_server = "on"\n[database.0]')
+        cluster.edit('one_server = "off"', "")
         cluster.run("reload")
         until("the adoption", lambda: cluster.setting("maxmemory", 0) == [str(8 * MIB)] * 3)
         check("the policies", cluster.setting("maxmemory-policy", 0), ["allkeys-lru"] * 3)
 
 
 def a_node_with_another_file_stops_no_writes() -> None:
-    with steered(has_faults=True, **ONE_SERVER) as cluster:
+    with steered(has_faults=True) as cluster:
         config_set(cluster.connect(1, 1), "maxmemory", "200mb")
         check("the refusals before", fill(cluster.connect(1, 1), range(10_000)), 0)
         cluster.edit('"100MiB"', '"4MiB"')
@@ -294,7 +297,7 @@ def a_node_with_another_file_stops_no_writes() -> None:
 
 
 def a_node_that_is_away_holds_up_no_change_and_catches_up() -> None:
-    with steered(has_faults=True, **ONE_SERVER) as cluster:
+    with steered(has_faults=True) as cluster:
         admin = cluster.connect(1, 1)
         with cluster.paused(2):
             config_set(admin, EVENTS, "Kx", "maxmemory", "1048576gb")

@@ -193,9 +193,7 @@ class Run:
 
     def is_same_time(self, name, real, ours):
         """The servers get a command at different moments: when it sets the time, and when it reads it."""
-        unit, now = TIMED[name], time.time() * 1000 if name.endswith(b"TIME") else 0
-        if real * unit > now + differences.TTL_MS_MAX:
-            return abs(ours * unit - now - differences.TTL_MS_MAX) < 3_600_000
+        unit = TIMED[name]
         return abs(real - ours) * unit <= unit + 100 + 2000 * self.slowest
 
     def compare_contents(self):

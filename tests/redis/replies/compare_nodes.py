@@ -1,4 +1,4 @@
-"""Three nodes with `one_server` reply as one real Redis does, whichever node a connection has. No fault hangs them.
+"""Three nodes reply as one real Redis does, whichever node a connection has. No fault hangs them.
 
     python3 -m tests.redis.replies.compare_nodes JUMPGATE [RELEASED]
 
@@ -19,6 +19,7 @@ from tests.harness.real_redis import RealServer
 from tests.harness.resp import Connection
 from tests.harness.waiting import until
 
+# The default of the last release is "off".
 ONE_SERVER = {"JUMPGATE_REDIS_ONE_SERVER": "on"}
 UNKNOWN_DIGEST = "0" * 40
 
@@ -322,12 +323,12 @@ def main() -> None:
     if sys.argv[2:]:
         compare_with_release(sys.argv[1], sys.argv[2])
         return
-    with tempfile.TemporaryDirectory() as work, Cluster(sys.argv[1], work, False, ONE_SERVER) as cluster:
+    with tempfile.TemporaryDirectory() as work, Cluster(sys.argv[1], work, False) as cluster:
         compare_with_redis(cluster)
         for test in (long_lists_come_in_pages, a_silent_node_is_named):
             test(cluster)
             print("ok:", test.__name__.replace("_", " "), flush=True)
-    with tempfile.TemporaryDirectory() as work, Cluster(sys.argv[1], work, True, ONE_SERVER) as cluster:
+    with tempfile.TemporaryDirectory() as work, Cluster(sys.argv[1], work) as cluster:
         for fault in ("paused", "killed"):
             a_lost_node_has_no_clients(cluster, fault)
             print(f"ok: a {fault} node has no clients", flush=True)

@@ -10,8 +10,6 @@ A stand-in is what the real server gets instead of a command.
 
 import re
 
-# A time to live is cut to 100 years.
-TTL_MS_MAX = 100 * 366 * 86_400_000
 
 # A script that fails writes nothing. For a call with this stand-in, the real server's keys are put back if it fails.
 UNDONE = ["undone if it fails"]
@@ -83,11 +81,6 @@ def has_wrong_bit_range(words):
     indices, units = words[start : start + 2], words[start + 2 :]
     are_integers = all(re.fullmatch(rb"0|-?[1-9]\d*", it) and -(2**63) <= int(it) < 2**63 for it in indices)
     return len(words) - start not in lengths or not are_integers or any(it.upper() not in (b"BIT", b"BYTE") for it in units)
-
-
-def overflowing_times(is_standalone):
-    """Times that Redis refuses. The cluster port takes them for 100 years, or for the past."""
-    return [2**63 - 1, (2**63 - 1) // 1000, -(2**63), -(2**63 // 1000) - 2] if is_standalone else []
 
 
 def after_refused_select(is_standalone):

@@ -68,7 +68,8 @@ class Commands:
     def time(self, option, may_be_huge=True):
         """A number for EX, PX, EXAT or PXAT."""
         if self.chance(0.2):
-            huge = [INT_MAX // 1000 + 1, 10**15, *differences.overflowing_times(self.is_standalone)] if may_be_huge else []
+            overflowing = [INT_MAX, INT_MAX // 1000, INT_MAX // 1000 + 1, -(2**63), -(2**63 // 1000) - 2]
+            huge = [10**15, *overflowing] if may_be_huge else []
             past = [1, 1_000_000] if option.endswith("AT") else []
             return self.pick([0, -1, -100, self.pick(NO_INTEGERS), *huge, *past])
         self.hours.append(self.hours.pop(0))

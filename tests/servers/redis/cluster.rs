@@ -1,7 +1,8 @@
 //! What clients of Redis Cluster are told, and commands on several keys with one tag.
 
+use jumpgate::config::{Config, GatewayConfig};
 use jumpgate_testing::resp::Resp;
-use jumpgate_types::base::{HASH_SLOTS, Level, Slot};
+use jumpgate_types::base::{HASH_SLOTS, Level, Slot, hash_slot};
 
 use super::nodes::{at_levels_from, until};
 use super::{Served, talk};
@@ -45,8 +46,68 @@ async fn clients_are_told_which_node_serves_which_slots() {
     assert!(client.ask("CLUSTER SHARDS").await.contains(&ids[1]));
     assert!(client.ask("CLUSTER INFO").await.contains("cluster_state:ok"));
     assert!(client.ask("INFO cluster").await.contains("cluster_enabled:1"));
-    // The map is new, so no client is redirected.
-    talk(&mut client, &[("SET b 1", "OK"), ("SET a 1", "OK"), ("MGET a b", "[\"1\", \"1\"]")]).await;
+    // A proxy redirects only the clients that have asked for the map.
+    let key = (0..).map(|nth| format!("k{nth}")).find(|key| map().by_hash_slot().nth(slot_of(key)) == Some(Slot(1)));
+    let get = format!("GET {}", key.expect("the second node has keys"));
+    until(async || client.ask(&get).await.starts_with("!MOVED ")).await;
+    talk(&mut served.connect().await, &[(&get, "nil")]).await;
+}
+
+fn slot_of(key: &str) -> usize {
+    hash_slot(key.as_bytes()).into()
+}
+
+/// Three nodes whose cluster ports have the default setting, once they redirect.
+async fn redis_cluster() -> Served {
+    let by_default = |config: &mut Config| config.gateway.own_slots_only = GatewayConfig::default().own_slots_only;
+    let served = Served::cluster(3, Level::NEWEST, by_default).await;
+    until(async || served.cores().all(|core| core.is_settled())).await;
+    served
+}
+
+/// Stores `count` keys, each at the node that a redirection names.
+async fn store_keys(served: &Served, count: usize) {
+    let mut first = served.connect().await;
+    for nth in 0..count {
+        let set = format!("SET k{nth} 1");
+        let mut reply = first.ask(&set).await;
+        if let Some((_, address)) = reply.strip_prefix("!MOVED ").and_then(|rest| rest.split_once(' ')) {
+            reply = Resp::connect(address.parse().expect("an address")).await.ask(&set).await;
+        }
+        assert_eq!(reply, "OK");
+    }
+}
+
+#[tokio::test]
+async fn by_default_the_cluster_port_refuses_what_a_redis_cluster_does() {
+    let mut served = redis_cluster().await;
+    let mut client = served.connect().await;
+    let nodes = Vec::from_iter(served.core(0).slot_map().expect("there are hash slots").by_hash_slot());
+    let keys_of =
+        |node| Vec::from_iter((0..99).map(|nth| format!("k{nth}")).filter(|key| nodes[slot_of(key)] == Slot(node)));
+    let (own, foreign) = (keys_of(0), keys_of(2).remove(0));
+    let moved = format!("!MOVED {} 127.0.0.1:{}", slot_of(&foreign), served.redis_port(2));
+    let (get, aborted) = (format!("GET {foreign}"), "!EXECABORT Transaction discarded because of previous errors.");
+    talk(&mut client, &[(&get, &moved), (&format!("WATCH {foreign}"), &moved)]).await;
+    talk(&mut client, &[("MULTI", "OK"), (&get, &moved), ("EXEC", aborted)]).await;
+    let [one, other] = [&own[0], &own[1]];
+    for command in ["MSET A 1 B 1", "MGET A B", "DEL A B", "EXISTS A B", "COPY A B"] {
+        let command = command.replace(" A", &format!(" {one}")).replace(" B", &format!(" {other}"));
+        assert!(client.ask(&command).await.starts_with("!CROSSSLOT "), "{command}");
+    }
+    let [set_one, set_other] = [one, other].map(|key| format!("SET {key} 1"));
+    talk(&mut client, &[("MULTI", "OK"), (&set_one, "QUEUED"), (&set_other, "QUEUED")]).await;
+    assert!(client.ask("EXEC").await.starts_with("!CROSSSLOT "));
+    talk(&mut client, &[("DBSIZE", ":0")]).await;
+
+    store_keys(&served, 99).await;
+    let mut second = served.connect_to(1).await;
+    talk(&mut client, &[("DBSIZE", &format!(":{}", own.len())), ("FLUSHDB", "OK"), ("DBSIZE", ":0")]).await;
+    talk(&mut second, &[("DBSIZE", &format!(":{}", keys_of(1).len()))]).await;
+
+    // While the views may differ, every node answers.
+    served.stop_node(2).await;
+    until(async || client.ask(&get).await == "\"1\"" && second.ask(&get).await == "\"1\"").await;
 }
 
 #[test]
@@ -133,9 +194,7 @@ async fn with_own_slots_only_the_nodes_together_give_each_key_and_event_once() {
         until(async || listener.ask("SUBSCRIBE __keyevent@0__:set").await.starts_with('[')).await;
         listeners.push(listener);
     }
-    for key in &expected {
-        assert_eq!(clients[0].ask(&format!("SET {key} 1")).await, "OK");
-    }
+    store_keys(&served, expected.len()).await;
     // Partitions may still move.
     until(async || {
         let (mut listed, mut are_alike) = (Vec::new(), true);
@@ -174,9 +233,7 @@ async fn with_own_slots_only_the_nodes_together_give_each_key_and_event_once() {
 async fn a_scan_of_own_slots_misses_no_key_that_comes_to_its_node_meanwhile() {
     let mut served = Served::cluster(3, Level::NEWEST, |config| config.gateway.own_slots_only = true).await;
     let mut client = served.connect().await;
-    for nth in 0..60 {
-        assert_eq!(client.ask(&format!("SET k{nth} 1")).await, "OK");
-    }
+    store_keys(&served, 60).await;
     let mut listed = texts_in(&client.ask("SCAN 0 COUNT 59").await);
     let cursor = listed.remove(0);
     let failing = served.core(0).slot_map().expect("there are hash slots").nodes[2];

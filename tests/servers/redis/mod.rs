@@ -26,6 +26,8 @@ mod tracking;
 mod without_quorum;
 mod writes;
 
+use std::collections::BTreeSet;
+
 use jumpgate_testing::resp::Resp;
 use jumpgate_types::api::{ContentType, Key, Operation, Precondition, PutMode, Response};
 use jumpgate_types::base::{Blob, Level};
@@ -123,6 +125,62 @@ fn keys_end_are_listed_and_copied() {
     });
 }
 
+#[tokio::test]
+async fn far_expiries_are_kept_and_compared_at_both_ports() {
+    let served = Served::new().await;
+    for mut client in [served.connect().await, served.connect_standalone(0).await] {
+        let lines = [
+            ("SET k v EXAT 33197904000", "OK"),
+            ("APPEND k w", ":2"),
+            ("PEXPIRETIME k", ":33197904000000"),
+            ("EXPIREAT k 33197905000 LT", ":0"),
+            ("EXPIREAT k 33197903000 LT", ":1"),
+            ("EXPIREAT k 33197903000 GT", ":0"),
+            ("PEXPIREAT k 9223372036854775807", ":1"),
+            ("PEXPIRETIME k", ":9223372036854775807"),
+            ("PEXPIRE k 9223372036854775807", "!ERR invalid expire time in 'pexpire' command"),
+        ];
+        talk(&mut client, &lines).await;
+    }
+}
+
+#[tokio::test]
+async fn randomkey_reaches_all_keys_at_both_ports() {
+    let served = Served::cluster(3, Level::NEWEST, |_| {}).await;
+    for mut client in [served.connect().await, served.connect_standalone(0).await] {
+        for part in 0..4 {
+            let pairs = Vec::from_iter((0..4000).map(|nth| format!("{part}:{nth} v")));
+            assert_eq!(client.ask(&format!("MSET {}", pairs.join(" "))).await, "OK");
+        }
+        // A quarter is missed by chance once in 10^12 runs.
+        let mut parts = BTreeSet::new();
+        for _ in 0..100 {
+            parts.insert(client.ask("RANDOMKEY").await[1..3].to_owned());
+        }
+        assert_eq!(Vec::from_iter(parts), ["0:", "1:", "2:", "3:"]);
+    }
+}
+
+#[tokio::test]
+async fn a_refused_exec_ends_its_transaction_and_lastsave_needs_no_journal() {
+    let served = Served::new().await;
+    let aborted = "!EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command";
+    for mut client in [served.connect().await, served.connect_standalone(0).await] {
+        let lines = [
+            ("WATCH a", "OK"),
+            ("MULTI", "OK"),
+            ("SET a lost", "QUEUED"),
+            ("EXEC IFEQ a 1", aborted),
+            ("INCR a", ":1"),
+            ("MULTI", "OK"),
+            ("EXEC", "[]"),
+            ("EXEC now", aborted),
+            ("LASTSAVE", ":1600000000..=9000000000"),
+        ];
+        talk(&mut client, &lines).await;
+    }
+}
+
 #[test]
 fn a_listing_goes_on_over_any_connection() {
     at_each_level(async |served| {
@@ -211,7 +269,7 @@ fn libraries_find_what_they_ask_for_when_they_connect() {
         let is_disabled = client.ask("CLUSTER INFO").await == "!ERR This instance has cluster support disabled";
         assert_eq!(is_disabled, served.level == Level::FIRST);
         let hello = client.ask("HELLO 3 SETNAME it").await;
-        assert!(hello.starts_with("{\"server\": \"jumpgate\", ") && hello.contains("\"proto\": :3"), "{hello}");
+        assert!(hello.starts_with("{\"server\": \"redis\", ") && hello.contains("\"proto\": :3"), "{hello}");
         assert_eq!(client.ask("CONFIG GET save").await, "{\"save\": \"\"}");
         assert!(client.ask("SELECT 1").await.contains("DB index is out of range"));
         assert!(client.ask("INFO").await.contains("redis_version:"));

@@ -40,6 +40,7 @@ impl Served {
 
     /// Lets [`Self::connect`] use a further gateway of `node`, with these options.
     pub(super) async fn serve_with(&mut self, node: usize, options: GatewayOptions) {
+        let options = GatewayOptions { redis_own_slots_only: self.config.gateway.own_slots_only, ..options };
         self.redis = Listening::start(self.core(node), options).await.redis;
     }
 

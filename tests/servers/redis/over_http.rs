@@ -126,7 +126,9 @@ fn numbers_keep_their_digits_and_base64_keeps_any_bytes() {
     assert_eq!(post(&mut http, ONE, r#"["INCRBY", "n", 9007199254740993]"#).body, br#"{"result":9007199254740993}"#);
 
     http.ask("PUT /v1/db/0/kv/bytes", b"\xff\"\0").expect("it answers");
-    assert_eq!(result(&mut http, json!(["GET", "bytes"])), "\u{fffd}\"\0");
+    assert_failed(&post(&mut http, ONE, json!(["GET", "bytes"])), 400, "definite", "Upstash-Encoding");
+    let written = post(&mut http, ONE, json!(["GETEX", "bytes", "EX", 100]));
+    assert_failed(&written, 400, "unknown", "the command was executed");
     let script = "return {redis.status_reply('OK'), 7}";
     let commands = json!([["GET", "bytes"], ["SET", "a", "OK"], ["GET", "a"], ["EVAL", script, 0], ["INCR", "a"]]);
     let error = json!({"error": "ERR value is not an integer or out of range"});
@@ -135,6 +137,24 @@ fn numbers_keep_their_digits_and_base64_keeps_any_bytes() {
         [PIPELINE, TRANSACTION].map(|path| post(&mut http, &format!("{path}\r\nUpstash-Encoding: base64"), &commands));
     assert_eq!([answers[0].json(), answers[1].json()], [entries.clone(), entries]);
     assert_ne!(answers[0].header("upstash-sync-token"), answers[1].header("upstash-sync-token"));
+}
+
+#[test]
+fn a_null_fails_only_its_own_command_and_a_scan_can_tell_types() {
+    let nodes = start(builder(1), |_| {});
+    let mut http = nodes.http(0);
+    let commands = json!([["INCR", "a"], ["SET", "b", null], [null], ["RPUSH", "c", 1], ["GET", null, null]]);
+    assert_failed(&post(&mut http, TRANSACTION, &commands), 400, "definite", "null");
+    assert_failed(&post(&mut http, ONE, &commands[1]), 400, "definite", "null");
+    let refused = json!({"error": "ERR an argument is null or undefined, so the command wasn't executed"});
+    assert_eq!(
+        succeeded(&mut http, PIPELINE, &commands),
+        json!([{"result": 1}, refused, refused, {"result": 1}, refused])
+    );
+    let typed = result(&mut http, json!(["scan", 0, "count", 9, "withtype"]));
+    assert_eq!(typed, json!(["0", ["a", "string", "c", "list"]]));
+    // A library with a wrong URL shows only this member, too.
+    assert_failed(&post(&mut http, "/v1/db/0/pipeline", &commands), 404, "definite", "");
 }
 
 #[test]
@@ -221,19 +241,19 @@ fn what_needs_a_connection_is_refused_with_its_alternative() {
 }
 
 #[test]
-fn a_page_needs_its_name_in_the_setting_or_a_type_that_only_the_nodes_own_pages_can_send() {
+fn a_page_of_another_port_or_host_needs_its_name_in_the_setting() {
     let nodes = start(builder(1), |config| config.gateway.origins = vec!["http://app.example".to_owned()]);
     let mut http = nodes.http(0);
     let mut ask = |origin: &str, kind: Option<&str>| {
         let content_type = kind.map(|kind| format!("\r\nContent-Type: {kind}")).unwrap_or_default();
         post(&mut http, &format!("{ONE}\r\nOrigin: {origin}{content_type}"), json!(["INCR", "n"]))
     };
-    for kind in [None, Some("text/plain")] {
+    for kind in [None, Some("text/plain"), Some("application/json")] {
         assert_failed(&ask("http://localhost:3000", kind), 403, "definite", "[gateway] origins");
         assert_eq!(ask("http://app.example", kind).status, 200);
     }
     assert_failed(&ask("http://elsewhere.example", Some("application/json")), 403, "definite", "[gateway] origins");
-    assert_eq!(ask("http://localhost", Some("application/json")).json(), json!({"result": 3}));
+    assert_eq!(ask("http://localhost", Some("application/json")).json(), json!({"result": 4}));
 }
 
 #[test]
@@ -256,6 +276,7 @@ fn the_main_key_space_is_whole_at_every_node_and_its_transactions_are_atomic_or_
     assert_failed(&post(&mut http, "/v1/redis", json!(["SCAN", 0])), 400, "definite", "/v1/search");
     let apart = post(&mut http, "/v1/redis/multi-exec", json!([["INCR", "a"], ["INCR", "b"]]));
     assert_failed(&apart, 400, "definite", "CROSSSLOT ");
+    assert_failed(&post(&mut http, "/v1/redis", json!(["MSET", "a", 1, "b", 1])), 400, "definite", "CROSSSLOT ");
     let together = succeeded(&mut http, "/v1/redis/multi-exec", json!([["INCR", "a"], ["INCR", "{a}b"]]));
     assert_eq!(together, json!([{"result": 1}, {"result": 1}]));
 }

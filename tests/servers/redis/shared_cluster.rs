@@ -199,6 +199,51 @@ async fn a_token_hears_only_of_the_keys_of_its_database() {
 }
 
 #[tokio::test]
+async fn a_token_shares_channels_only_with_the_clients_of_its_database() {
+    let scratch = Scratch::new();
+    let served = shared(&scratch).await;
+    let unselected = async |node| {
+        let mut client = served.connect_standalone(node).await;
+        talk(&mut client, &[(&format!("AUTH {}", token(CACHE)), "OK")]).await;
+        client
+    };
+    let (mut tenant, mut beside, mut apart) =
+        (unselected(1).await, client(&served, ADMIN, 2).await, client(&served, ADMIN, 0).await);
+    for subscriber in [&mut tenant, &mut beside, &mut apart] {
+        assert!(subscriber.ask("SUBSCRIBE results __keyevent@0__:set").await.contains("subscribe"));
+        subscriber.answer().await;
+    }
+    let mut hidden = client(&served, ADMIN, 1).await;
+    assert!(hidden.ask("SUBSCRIBE task-17").await.contains("subscribe"));
+
+    let (mut confined, mut of_0, mut of_2) =
+        (client(&served, CACHE, 2).await, client(&served, ADMIN, 0).await, client(&served, ADMIN, 2).await);
+    until(async || of_2.ask("PUBSUB NUMSUB results task-17").await == r#"["results", :3, "task-17", :1]"#).await;
+    let lines = [
+        ("PUBSUB CHANNELS [rt]*", r#"["results"]"#),
+        ("PUBSUB NUMSUB results task-17", r#"["results", :2, "task-17", :0]"#),
+        ("EVAL return(redis.call('pubsub','channels','t*')) 0", "[]"),
+    ];
+    talk(&mut confined, &lines).await;
+    // A message that reaches a wrong subscriber shows in the place of its next one.
+    let mut hear = async |publisher: &mut Resp, command: &str, receivers: &str, hearers: [bool; 3]| {
+        talk(publisher, &[(command, receivers)]).await;
+        for (subscriber, hears) in [&mut tenant, &mut beside, &mut apart].into_iter().zip(hearers) {
+            if hears {
+                let (message, payload) = (subscriber.answer().await, command.rsplit(' ').next().expect("a word"));
+                assert!(message.ends_with(&format!("\"{payload}\"]")), "{command}: {message}");
+            }
+        }
+    };
+    hear(&mut of_0, "PUBLISH results of-0", ":2", [false, true, true]).await;
+    hear(&mut confined, "PUBLISH __keyevent@0__:set forged", ":2", [true, true, false]).await;
+    hear(&mut confined, "EVAL return(redis.call('publish','results',ARGV[1])) 0 script", ":2", [true, true, false])
+        .await;
+    hear(&mut unselected(2).await, "PUBLISH results unselected", ":2", [true, true, false]).await;
+    hear(&mut of_2, "PUBLISH results of-2", ":3", [true, true, true]).await;
+}
+
+#[tokio::test]
 async fn no_route_takes_a_token_out_of_its_database() {
     let scratch = Scratch::new();
     let served = shared(&scratch).await;

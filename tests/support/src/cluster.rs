@@ -104,6 +104,8 @@ impl Builder {
         let sockets: Vec<Sockets> = (0..self.nodes).map(|_| self.bind_node()).collect();
         let ports: Vec<Ports> = sockets.iter().map(|sockets| sockets.ports().expect("they are bound")).collect();
         let mut config = self.config(&ports);
+        // Most tests ask any node for any key, as plain clients do.
+        config.gateway.own_slots_only = false;
         for (node, sockets) in config.nodes.iter_mut().zip(&sockets) {
             let address = |port| Address { port, ..node.gateway.clone() };
             node.redis = sockets.redis_port().map(address);

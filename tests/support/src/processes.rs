@@ -85,8 +85,9 @@ impl PortBlock {
     }
 }
 
-/// Gives each node of a [`Cluster`] a cluster port for Redis clients.
+/// Gives each node of a [`Cluster`] a cluster port for plain Redis clients, which ask any node for any key.
 pub fn add_redis(config: &mut Config) {
+    config.gateway.own_slots_only = false;
     for node in &mut config.nodes {
         node.redis = Some(Address { port: node.gateway.port + REDIS_ABOVE, ..node.gateway.clone() });
     }

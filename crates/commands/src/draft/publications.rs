@@ -71,7 +71,7 @@ impl Draft<'_> {
         let mut all = 0;
         let mut after = None;
         loop {
-            let query = Query::Receivers { is_sharded, channel: channel.clone(), after };
+            let query = Query::Receivers { is_sharded, channel: channel.clone(), after, scope: self.run.access.scope };
             let found = self.source.ask(query).map_err(|halt| self.halt(halt))?;
             let Found::Receivers { count, patterns, reached } = found else { return Ok(all) };
             all += count;
@@ -86,14 +86,16 @@ impl Draft<'_> {
         }
     }
 
-    /// Up to `count` channels or patterns from `start` on, with the numbers of their subscribers at all nodes.
+    /// Up to `count` channels or patterns from `start` on, with the numbers of those of their subscribers at all nodes that the
+    /// client shares channels with.
     pub(crate) fn topics(
         &mut self,
         kind: TopicKind,
         start: Bound<Blob>,
         count: usize,
     ) -> Result<Vec<(Blob, u64)>, Failure> {
-        let found = self.source.ask(Query::Topics { kind, start, count }).map_err(|halt| self.halt(halt))?;
+        let query = Query::Topics { kind, start, count, scope: self.run.access.scope };
+        let found = self.source.ask(query).map_err(|halt| self.halt(halt))?;
         let Found::Topics(page) = found else { return Ok(Vec::new()) };
         // The names are shared with the source, but a script copies them.
         let bytes = page.iter().map(|(name, _)| size_of::<Reply>() + name.len()).sum();

@@ -201,6 +201,8 @@ pub struct Scan {
     pub count: Option<u32>,
     /// The option `TYPE`, in lower case.
     pub type_name: Option<String>,
+    /// Upstash's option `WITHTYPE`: each name is followed by its key's type.
+    pub with_type: bool,
 }
 
 impl KeyspaceCommand {

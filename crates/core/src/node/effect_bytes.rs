@@ -11,7 +11,7 @@ use jumpgate_collections::RowChanges;
 use jumpgate_types::api::{ContentType, Done, Fingerprint, Idempotency, IdempotencyKey, Key};
 use jumpgate_types::base::Version;
 use jumpgate_types::codec::{PartReader, PartWriter};
-use jumpgate_types::redis::{EventClass, KeyEvent, Message, Publication, Reply};
+use jumpgate_types::redis::{ChannelScope, EventClass, KeyEvent, Message, Publication, Reply};
 
 use crate::store::{Effect, IdempotentWrite, StoredRun};
 
@@ -173,7 +173,8 @@ fn read_publication(parts: &mut PartReader<'_>) -> Option<Publication> {
     const CLASSES: [EventClass; 10] = [Generic, String, List, Set, Hash, SortedSet, Stream, Expired, Evicted, New];
     Some(match parts.byte()? {
         MESSAGE => {
-            Publication::Message(Message { is_sharded: parts.flag()?, channel: parts.blob()?, payload: parts.blob()? })
+            let (scope, is_sharded) = ChannelScope::of_byte(parts.byte()?, &[false, true])?;
+            Publication::Message(Message { is_sharded, channel: parts.blob()?, payload: parts.blob()?, scope })
         }
         KEY_EVENT => Publication::KeyEvent(KeyEvent {
             class: *CLASSES.get(usize::from(parts.byte()?))?,

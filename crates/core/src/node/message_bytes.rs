@@ -156,7 +156,12 @@ mod tests {
         let published = vec![
             Publication::of_key(EventClass::New, "new", &key),
             Publication::of_key(EventClass::Stream, "xgroup-create", &key),
-            Publication::Message(redis::Message { is_sharded: true, channel: vec![1].into(), payload: vec![2].into() }),
+            Publication::Message(redis::Message {
+                is_sharded: true,
+                channel: vec![1].into(),
+                payload: vec![2].into(),
+                scope: redis::ChannelScope::Confined(jumpgate_types::api::Database::FIRST),
+            }),
         ];
         let list = Reply::List(vec![Reply::fixed("a"), Reply::Null, Reply::NullList, Reply::Double(vec![b'1'].into())]);
         let rows = Effect::Rows {

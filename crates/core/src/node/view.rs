@@ -164,6 +164,11 @@ impl View {
         })
     }
 
+    /// The primary of each partition.
+    pub fn primaries(&self) -> impl Iterator<Item = Option<Slot>> {
+        self.table.iter().map(|record| record.primary)
+    }
+
     /// How the cluster hashes keys; none while no cluster is known.
     #[must_use]
     pub fn key_hash(&self) -> Option<KeyHash> {

@@ -1,7 +1,6 @@
 //! Messages between the replicas of one partition.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bincode::{Decode, Encode};
 use jumpgate_types::api::{ContentType, Key};
@@ -470,7 +469,7 @@ impl ScannedRecord {
             value: self.value.clone(),
             content_type: self.content_type.clone(),
             version: self.version,
-            expires_at: self.ttl_ms.map(|left| now + Duration::from_millis(left)),
+            expires_at: self.ttl_ms.map(|left| now.expiry_after(left)),
         }
     }
 }

@@ -191,7 +191,7 @@ impl Current {
 
     /// The whole milliseconds left, rounded up.
     fn ttl_ms(&self, now: Instant) -> Option<u64> {
-        self.expires_at.map(|at| at.0.saturating_sub(now.0).div_ceil(1_000_000))
+        self.expires_at.map(|at| at.ttl_ms(now))
     }
 
     /// The put that stores this value. A put has its time to live in whole milliseconds, so that time counts from up to
@@ -199,7 +199,7 @@ impl Current {
     #[inline]
     pub(super) fn into_effect(self, now: Instant, key: Key, marked: Option<IdempotentWrite>) -> Decided {
         let (ttl_ms, value, content_type) = (self.ttl_ms(now), self.bytes, self.content_type);
-        let since = self.expires_at.zip(ttl_ms).map_or(now, |(at, ttl_ms)| at - Duration::from_millis(ttl_ms));
+        let since = self.expires_at.zip(ttl_ms).map_or(now, |(at, ttl_ms)| at.expiry_less(ttl_ms));
         Decided { effect: Effect::Put { key, value, content_type, version: self.version, ttl_ms, marked }, since }
     }
 

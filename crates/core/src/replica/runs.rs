@@ -11,7 +11,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use jumpgate_collections::Rows;
 use jumpgate_commands::edit::{self, Ttl};
@@ -124,6 +123,9 @@ impl Replica {
         let now = reads.clock.now;
         Ok(match query {
             Query::Read(key) => Found::Record(self.record_for_draft(key, reads)?),
+            Query::RandomStart { database, bits } => {
+                Found::Cursor(self.table.random_gap(KeySpace::Database(*database), *bits).after)
+            }
             _ if reads.view == ReadView::Degraded => self.query_degraded(query, reads)?,
             Query::Rows(id) => Found::Rows(self.rows_for_draft(*id, false, reads)?),
             Query::Size(key) => Found::Size(self.size_for_draft(key, reads)?),
@@ -168,7 +170,7 @@ impl Replica {
         if self.verifying.is_rotten(&self.table, key) && is_stored() {
             return Err(NotServing);
         }
-        let ttl = expires_at.map(|at| Ttl::Read(at.0.saturating_sub(reads.clock.base().0).div_ceil(1_000_000)));
+        let ttl = expires_at.map(|at| Ttl::Read(at.ttl_ms(reads.clock.base())));
         Ok(Some(edit::Record { value: bytes, content_type, ttl }))
     }
 
@@ -547,7 +549,7 @@ impl Replica {
             let is_held = || flushed.is_none() && self.ordered().held_version(&key).is_some();
             match state.record {
                 Some(edit::Record { value, content_type, ttl }) => {
-                    let expires_at = ttl.map(|ttl| clock.base() + Duration::from_millis(ttl.ms()));
+                    let expires_at = ttl.map(|ttl| clock.base().expiry_after(ttl.ms()));
                     effects.push(entry_of(
                         Current { bytes: value, content_type, expires_at, version }.into_effect(now, key, None),
                     ));

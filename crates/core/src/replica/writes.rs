@@ -3,8 +3,6 @@
 //! The primary checks conditions, and computes new values, against the last ordered effect on the key, committed or
 //! not. So even a refusal may have to wait until that effect is committed.
 
-use std::time::Duration;
-
 use jumpgate_types::api::{
     BatchPart, Change, ContentType, Decimal, Done, Error, Idempotency, Key, Operation, PutMode, Response, Returns,
     Value, collection_length,
@@ -106,7 +104,7 @@ impl Replica {
             None => (Blob::default(), None, None),
         };
         check_type(&change, content_type.as_ref())?;
-        let after_ms = |ttl_ms: Option<u64>| ttl_ms.map(|ttl_ms| now + Duration::from_millis(ttl_ms));
+        let after_ms = |ttl_ms: Option<u64>| ttl_ms.map(|ttl_ms| now.expiry_after(ttl_ms));
         let (after, done) = match change {
             Change::Ttl(ttl_ms) => (Some((bytes, content_type, after_ms(ttl_ms))), done),
             Change::Add(number) => {

@@ -57,14 +57,14 @@ impl Expiry {
     pub(super) fn insert(&mut self, deadline: Instant, key: &Key) {
         let all = self.0.get_or_insert_default();
         all.add_due(deadline, key);
-        all.sum += u128::from(deadline.0);
+        all.sum += deadline.expiry_nanos();
     }
 
     /// Removes `key`, which was to expire at `deadline`. If damaged memory has changed the deadline, this searches all
     /// entries for the key.
     pub(super) fn remove(&mut self, deadline: Instant, key: &Key) {
         let Some(all) = self.0.as_deref_mut() else { return };
-        all.sum = all.sum.saturating_sub(u128::from(deadline.0));
+        all.sum = all.sum.saturating_sub(deadline.expiry_nanos());
         if deadline >= all.soonest && all.due.remove(deadline, key.as_bytes()) {
             if deadline == all.soonest {
                 all.soonest = all.first_deadline();

@@ -18,8 +18,8 @@ use std::hint::black_box;
 use std::ops::{Bound, Range};
 use std::slice;
 
-use jumpgate_types::base::Mover;
 use jumpgate_types::base::rule::{Rule, is_enforced};
+use jumpgate_types::base::{Mover, Rng};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Stored;
@@ -376,6 +376,14 @@ impl Index {
         let at = block.place_of(key);
         let leaf = block.children.get_mut(at)?;
         leaf.find(ShortHash::of(key), key).map(|place| &mut leaf.records[place])
+    }
+
+    /// A random record. All are equally likely.
+    pub(super) fn random(&self, rng: &mut Rng) -> Option<&Stored> {
+        let leaves = self.blocks().iter().map(|block| block.len() as u64).sum::<u64>();
+        // A free place is drawn again. Otherwise the records of short leaves would be more likely.
+        let mut draws = std::iter::repeat_with(|| (rng.below(leaves) as usize, rng.below(LEAF_MAX as u64) as usize));
+        if self.is_empty() { None } else { draws.find_map(|(leaf, place)| self.nth_leaf(leaf).records.get(place)) }
     }
 
     /// Up to `count` records at even distances, from the leaves up to the key `end` but not those that lie within `skipped`.

@@ -3,8 +3,6 @@
 //! A start counts the outage by the time of day. Right after a boot that clock may be far behind, and keys that have expired
 //! meanwhile would come back.
 
-use std::time::Duration;
-
 use jumpgate_types::api::Key;
 use jumpgate_types::base::{Instant, Version};
 
@@ -20,8 +18,8 @@ pub(super) struct Loaded {
     version_max: Version,
     /// The Unix time at [`Instant::ZERO`] that their deadlines assume, once the correction under way has ended.
     unix_ms_at_zero: u64,
-    /// A correction under way: by how much deadlines move, and the last key that has been looked at.
-    correction: Option<(Duration, Option<Key>)>,
+    /// A correction under way: by how many milliseconds deadlines move, and the last key that has been looked at.
+    correction: Option<(u64, Option<Key>)>,
 }
 
 impl Table {
@@ -41,17 +39,20 @@ impl Table {
     /// Corrects the deadlines of the next `count` records. Call it while [`Self::has_late_deadlines`].
     pub(crate) fn correct_deadlines(&mut self, unix_ms_at_zero: u64, count: usize) {
         let Some(mut loaded) = self.loaded.take() else { return };
-        let (step, after) = loaded.correction.take().unwrap_or_else(|| {
+        let (step_ms, after) = loaded.correction.take().unwrap_or_else(|| {
             let assumed = std::mem::replace(&mut loaded.unix_ms_at_zero, unix_ms_at_zero);
-            (Duration::from_millis(unix_ms_at_zero.saturating_sub(assumed)), None)
+            (unix_ms_at_zero.saturating_sub(assumed), None)
         });
         let next: Vec<_> = self.scan(&[], after.as_ref()).take(count).collect();
-        loaded.correction = next.last().filter(|_| next.len() == count).map(|last| (step, Some(last.key())));
+        loaded.correction = next.last().filter(|_| next.len() == count).map(|last| (step_ms, Some(last.key())));
         // A damaged record must keep its hash, by which it is found and repaired.
         let late =
             next.iter().filter(|it| it.expires_at().is_some() && it.version() <= loaded.version_max && it.is_sound());
         for (key, record) in late.map(|stored| (stored.key(), stored.to_record())).collect::<Vec<_>>() {
-            self.repair(&key, Some(Record { expires_at: record.expires_at.map(|at| at - step), ..record }));
+            self.repair(
+                &key,
+                Some(Record { expires_at: record.expires_at.map(|at| at.expiry_less(step_ms)), ..record }),
+            );
         }
         self.loaded = Some(loaded);
     }
@@ -59,6 +60,8 @@ impl Table {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     const HOUR: Duration = Duration::from_secs(3600);

@@ -1,7 +1,5 @@
 //! A key's value with its version and expiry: owned as a [`Record`], or borrowed as `Parts`.
 
-use std::time::Duration;
-
 use jumpgate_types::api::ContentType;
 use jumpgate_types::base::{Blob, Instant, Version};
 
@@ -29,7 +27,7 @@ impl Record {
             value: value.clone(),
             content_type: content_type.clone(),
             version: *version,
-            expires_at: ttl_ms.map(|left| received + Duration::from_millis(left)),
+            expires_at: ttl_ms.map(|left| received.expiry_after(left)),
         })
     }
 

@@ -35,7 +35,7 @@ impl Census {
     #[must_use]
     pub fn average_ttl(&self, now: Instant) -> Duration {
         let deadline = self.deadlines.checked_div(self.expiring.into()).unwrap_or(0);
-        Instant(u64::try_from(deadline).unwrap_or(u64::MAX)).since(now)
+        Duration::from_millis(Instant::expiry_at(deadline).ttl_ms(now))
     }
 }
 

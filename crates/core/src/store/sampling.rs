@@ -1,9 +1,10 @@
-//! Finds records that may be evicted, without reading those that may not.
+//! Random choices of records: for `RANDOMKEY`, and for evictions, which don't read the records that may not be evicted.
 
 use std::ops::Bound;
 
+use jumpgate_commands::source::KeyGap;
 use jumpgate_types::api::{Database, FILES, KeySpace, RESERVED};
-use jumpgate_types::base::EvictInDatabases;
+use jumpgate_types::base::{EvictInDatabases, Rng};
 
 use super::records::Records;
 use super::{Stored, Table};
@@ -14,6 +15,16 @@ const AFTER_FILES: &[u8] = b"files0";
 const END: &[u8] = &[u8::MAX];
 
 impl Table {
+    /// The gap among the records of `space` that the random `bits` choose.
+    #[must_use]
+    pub fn random_gap(&self, space: KeySpace, bits: u64) -> KeyGap {
+        let Some(Records { index, .. }) = self.records_in(space) else { return KeyGap::default() };
+        let mut rng = Rng::new(bits);
+        let before = if rng.below(index.len() as u64 + 1) == 0 { None } else { index.random(&mut rng) };
+        let last = index.range(before.map_or(Bound::Unbounded, |stored| Bound::Excluded(stored.key_bytes()))).next();
+        KeyGap { after: before.map(Stored::key), last: last.map(Stored::key) }
+    }
+
     /// Up to `count` text keys from all over the main key space, chosen by the random `bits`, and as many binary ones. Few
     /// of them belong to files, however many files there are.
     pub fn sample(&self, bits: u64, count: usize) -> impl Iterator<Item = &Stored> {

@@ -310,8 +310,7 @@ impl Stored {
     #[must_use]
     #[inline]
     pub fn ttl_ms(&self, now: Instant) -> Option<u64> {
-        let left = self.expires_at()?.since(now).as_nanos().div_ceil(1_000_000);
-        Some(u64::try_from(left).unwrap_or(u64::MAX))
+        Some(self.expires_at()?.ttl_ms(now))
     }
 
     /// Reads some bytes, which brings a small record into the processor's cache.

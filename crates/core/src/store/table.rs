@@ -286,7 +286,7 @@ impl Table {
         }
         match effect {
             Effect::Put { key, value, content_type, version, ttl_ms, .. } => {
-                let expires_at = ttl_ms.map(|left| received + Duration::from_millis(left));
+                let expires_at = ttl_ms.map(|left| received.expiry_after(left));
                 let parts = Parts { value, content_type: content_type.as_ref(), version: *version, expires_at };
                 self.insert(key, parts, RecordHash::of_borrowed(key, parts));
                 self.changes += 1;

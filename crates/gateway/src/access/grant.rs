@@ -181,7 +181,12 @@ impl Grant {
             Permissions::Token(token) => token.prefixes.iter().map(|prefix| prefix.as_slice().into()).collect(),
             _ => Vec::new(),
         };
-        Access { may_write: self.may(Role::Write).is_ok(), may_flush: self.may_flush().is_ok(), prefixes }
+        Access {
+            may_write: self.may(Role::Write).is_ok(),
+            may_flush: self.may_flush().is_ok(),
+            prefixes,
+            ..Access::ALL
+        }
     }
 
     /// Whether both come from the same token.

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use jumpgate_types::api::{Database, KeySpace};
+use jumpgate_types::redis::ChannelScope;
 
 /// All key spaces, or only some databases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +22,14 @@ impl Reach {
     #[inline]
     pub(crate) fn has(self, space: KeySpace) -> bool {
         self.0.is_none_or(|bits| space.database().is_some_and(|it| u32::from(bits) >> it.number() & 1 == 1))
+    }
+
+    /// The scope of a client that has selected `space`. If it doesn't reach that, as before its `SELECT`, its first database counts.
+    #[inline]
+    pub(crate) fn channel_scope(self, space: KeySpace) -> ChannelScope {
+        let Some(bits) = self.0 else { return ChannelScope::Open(space) };
+        let selected = space.database().filter(|_| self.has(space));
+        ChannelScope::Confined(selected.or_else(|| Database::new(bits.trailing_zeros())).unwrap_or_default())
     }
 
     pub(crate) fn has_database(self, number: u8) -> bool {

@@ -161,7 +161,7 @@ impl Deliveries {
 #[cfg(test)]
 mod tests {
     use jumpgate_types::base::Blob;
-    use jumpgate_types::redis::Message;
+    use jumpgate_types::redis::{ChannelScope, Message};
 
     use super::*;
 
@@ -170,7 +170,12 @@ mod tests {
         let pool = Pool::new(1 << 20);
         let (deliveries, third) = (Deliveries::new(&pool), pool.charge_bytes_max(Purpose::Unread) / 3);
         let send = |count, bytes| {
-            let message = Message { is_sharded: false, channel: Blob::default(), payload: vec![0; bytes].into() };
+            let message = Message {
+                is_sharded: false,
+                channel: Blob::default(),
+                payload: vec![0; bytes].into(),
+                scope: ChannelScope::Everywhere,
+            };
             (0..count).for_each(|_| deliveries.send(Delivery::Publication(Publication::Message(message.clone()))));
         };
         let take = || deliveries.take().map(|(number, next)| (number, next.is_some()));

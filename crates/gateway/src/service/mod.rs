@@ -21,6 +21,7 @@ use std::time::Duration;
 pub use answers::{Answer, Completion, LaterAnswer, stopped};
 pub(crate) use deliveries::Delivered;
 pub use deliveries::Deliveries;
+use jumpgate_commands::source::KeyGap;
 use jumpgate_commands::strings::StringSink;
 pub use jumpgate_requests::blocking::Faults;
 pub use jumpgate_requests::journal_sync::{SyncObstacle, SyncOutcome, SyncRequest, SyncScope};
@@ -32,7 +33,7 @@ use jumpgate_types::api::{
     PartitionMap, Request, RivalCluster, Unanswered, Value,
 };
 use jumpgate_types::base::{Blob, FollowerMode, KeyHash, Level, NodeId, PartitionId, Seq, Slot, SlotSet};
-use jumpgate_types::redis::{TopicCount, TopicKind};
+use jumpgate_types::redis::{ChannelScope, TopicCount, TopicKind};
 pub(crate) use long_answers::SHORT_BYTES_MAX;
 pub use long_answers::{LongAnswer, ReceiverRoom};
 pub use subscribers::{FeedEnd, FeedItem, FeedSender, FeedSubscription};
@@ -237,6 +238,21 @@ pub trait Core: Send + Sync + 'static {
         None
     }
 
+    /// Whether all nodes can be expected to know the same primaries as this one, because none has changed for a while.
+    fn is_settled(&self) -> bool {
+        false
+    }
+
+    /// The primary of `key`, if that is another node that is up, and the cluster [is settled](Self::is_settled).
+    fn primary_elsewhere(&self, _key: &Key) -> Option<Slot> {
+        None
+    }
+
+    /// A gap among the keys of the main key space, in one of the partitions that this node leads. The random `bits` choose it.
+    fn random_gap(&self, _bits: u64) -> KeyGap {
+        KeyGap::default()
+    }
+
     /// The nodes that can serve `database`, as this node knows them. Cheap.
     fn database_nodes(&self, _database: Database) -> DatabaseNodes {
         DatabaseNodes::default()
@@ -311,7 +327,15 @@ pub trait Core: Send + Sync + 'static {
     }
 
     /// Up to `count` channels or patterns after `start`, with the numbers of their subscribers: at all nodes, or at this one.
-    fn topics(&self, _kind: TopicKind, _start: Bound<&Blob>, _count: usize, _is_local: bool) -> Vec<(Blob, u64)> {
+    /// Only those count that share channels with `scope`, so a number may be 0.
+    fn topics(
+        &self,
+        _kind: TopicKind,
+        _start: Bound<&Blob>,
+        _count: usize,
+        _is_local: bool,
+        _scope: ChannelScope,
+    ) -> Vec<(Blob, u64)> {
         Vec::new()
     }
 }

@@ -14,6 +14,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
+use jumpgate_commands::source::KeyGap;
 use jumpgate_commands::strings::StringSink;
 use jumpgate_requests::durable::{self, Outlook, SyncWait};
 use jumpgate_requests::retry::PAUSE;
@@ -23,7 +24,7 @@ use jumpgate_types::api::{
     Operation, PartitionMap, Request, Response, RivalCluster, Unanswered, Value,
 };
 use jumpgate_types::base::{Blob, KeyHash, Level, NodeId, PartitionId, Seq, Slot, SlotSet};
-use jumpgate_types::redis::{TopicCount, TopicKind};
+use jumpgate_types::redis::{ChannelScope, TopicCount, TopicKind};
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -557,7 +558,26 @@ impl Core for SyncedCore {
         self.inner.deliveries()
     }
 
-    fn topics(&self, kind: TopicKind, start: Bound<&Blob>, count: usize, is_local: bool) -> Vec<(Blob, u64)> {
-        self.inner.topics(kind, start, count, is_local)
+    fn topics(
+        &self,
+        kind: TopicKind,
+        start: Bound<&Blob>,
+        count: usize,
+        is_local: bool,
+        scope: ChannelScope,
+    ) -> Vec<(Blob, u64)> {
+        self.inner.topics(kind, start, count, is_local, scope)
+    }
+
+    fn is_settled(&self) -> bool {
+        self.inner.is_settled()
+    }
+
+    fn primary_elsewhere(&self, key: &Key) -> Option<Slot> {
+        self.inner.primary_elsewhere(key)
+    }
+
+    fn random_gap(&self, bits: u64) -> KeyGap {
+        self.inner.random_gap(bits)
     }
 }

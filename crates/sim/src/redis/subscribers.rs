@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use jumpgate_types::api::Key;
 use jumpgate_types::base::{Blob, ClusterId, Feature, PartitionId, Slot};
-use jumpgate_types::redis::{Coverage, Delivery, Publication, TopicCount, TopicKind};
+use jumpgate_types::redis::{ChannelScope, Coverage, Delivery, Publication, TopicCount, TopicKind};
 
 use super::caches::CachingClient;
 use crate::world::World;
@@ -84,7 +84,12 @@ impl World {
         // Those of one node keep their caches.
         let wants_key_events = redis.rng.below(4) == 0 || drawn == 1;
         redis.subscribers.entry(slot).or_default().has_wanted_key_events |= wants_key_events;
-        let all = TopicCount { kind: TopicKind::Pattern, name: Blob::from_static(b"*"), subscribers: 1 };
+        let all = TopicCount {
+            kind: TopicKind::Pattern,
+            name: Blob::from_static(b"*"),
+            subscribers: 1,
+            scope: ChannelScope::Everywhere,
+        };
         node.handle_subscriptions(local, vec![all], wants_key_events);
         self.settle(slot);
     }

@@ -76,7 +76,7 @@ pub(super) fn queued(step: Step) -> Queued {
 impl Workload<'_> {
     pub(super) fn access(&self) -> Access {
         let prefix = Blob::from([tag(self.space), NAMES[0]].concat());
-        if self.is_limited { Access { may_write: true, may_flush: false, prefixes: vec![prefix] } } else { Access::ALL }
+        if self.is_limited { Access { may_flush: false, prefixes: vec![prefix], ..Access::ALL } } else { Access::ALL }
     }
 
     /// A key that the client reaches.

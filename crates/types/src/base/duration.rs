@@ -7,6 +7,10 @@ use std::time::Duration;
 /// # Errors
 /// If `text` is no duration, or uses the unit `M`. That would mean months, where people mean minutes.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    // Programs write this form. humantime takes only 584 years in it, and a key may live longer.
+    if let Some(Ok(ms)) = text.strip_suffix("ms").map(str::parse) {
+        return Ok(Duration::from_millis(ms));
+    }
     let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     match with_minutes(text) {
         Some(minutes) => Err(format!("M stands for months; write {minutes:?} for minutes")),
@@ -39,6 +43,7 @@ mod tests {
             assert!(error.contains(&format!("{minutes:?}")), "{error}");
         }
         assert_eq!(parse_duration("5m"), Ok(Duration::from_secs(300)));
+        assert_eq!(parse_duration("33197904000000ms"), Ok(Duration::from_secs(33_197_904_000)));
         assert_eq!(parse_duration("1h 30min 250ms"), Ok(Duration::from_millis(5_400_250)));
         assert_eq!(parse_duration("2months"), humantime::parse_duration("2M").map_err(|error| error.to_string()));
         assert!(parse_duration("soon").is_err() && parse_duration("5").is_err());

@@ -174,6 +174,10 @@ pub enum Feature {
     ExpiringEviction,
     /// The log says whether a stopping node has Redis clients. If it has none, its stop casts no doubt on popped jobs.
     ClientlessStops,
+    /// Messages and counts of subscribers say which database their clients have selected, and whether a token confines them to it.
+    ChannelScopes,
+    /// Upstash's option `WITHTYPE` of `SCAN`.
+    ScanWithType,
 }
 
 impl Feature {
@@ -256,7 +260,11 @@ impl Feature {
             | Self::LargeMessages
             | Self::KeyLockingFlag
             | Self::OneServer => Level::SEVENTH,
-            Self::SideClaims | Self::ExpiringEviction | Self::ClientlessStops => Level::EIGHTH,
+            Self::SideClaims
+            | Self::ExpiringEviction
+            | Self::ClientlessStops
+            | Self::ChannelScopes
+            | Self::ScanWithType => Level::EIGHTH,
         }
     }
 }

@@ -27,8 +27,8 @@ pub const MEMBER_STRING_BYTES_MAX: usize = 28 << 20;
 /// All strings of one member together, such as a field and its value. A new copy gets them in one frame, together with
 /// a page of other records.
 pub const MEMBER_BYTES_MAX: usize = FRAME_BYTES_MAX - PAGE_BYTES_MAX;
-/// A time to live in milliseconds: 100 years. The sum with any clock can't overflow.
-pub const TTL_MS_MAX: u64 = 100 * 366 * 24 * 60 * 60 * 1000;
+/// A time to live in milliseconds, as in Redis: 292 million years. The sum with the time of day can't overflow.
+pub const TTL_MS_MAX: u64 = i64::MAX as u64;
 /// A content type.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 255;
 /// The headers stored with a content type. A file name of 255 bytes fits, in both of HTTP's encodings.

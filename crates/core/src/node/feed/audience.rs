@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use jumpgate_commands::source::Found;
-use jumpgate_commands::topics::Topics;
+use jumpgate_commands::topics::{SubscriberCounts, Topics};
 use jumpgate_types::base::{Blob, Instant, NodeId};
-use jumpgate_types::redis::{TopicCount, TopicKind};
+use jumpgate_types::redis::{ChannelScope, TopicCount, TopicKind};
 
 use super::{TopicReport, WANTED_FOR};
 
@@ -19,7 +19,7 @@ pub(crate) struct Audience(BTreeMap<NodeId, Reported>);
 struct Reported {
     number: u64,
     until: Instant,
-    topics: Topics<u32>,
+    topics: Topics<SubscriberCounts>,
 }
 
 impl Audience {
@@ -50,9 +50,15 @@ impl Audience {
         self.0.retain(|node, known| now < known.until && is_up(*node));
     }
 
-    /// The subscriptions that a message to `channel` may be for, beginning with the pattern after `after`. Also returns
+    /// The subscriptions that a message from `scope` to `channel` may be for, beginning with the pattern after `after`. Also returns
     /// the work of finding them, in searches for a key.
-    pub(crate) fn receivers(&self, is_sharded: bool, channel: &Blob, after: Option<&Blob>) -> (Found, usize) {
+    pub(crate) fn receivers(
+        &self,
+        is_sharded: bool,
+        channel: &Blob,
+        after: Option<&Blob>,
+        scope: ChannelScope,
+    ) -> (Found, usize) {
         let kind = if is_sharded { TopicKind::ShardChannel } else { TopicKind::Channel };
         let mut count = 0;
         let mut patterns = Vec::new();
@@ -60,10 +66,10 @@ impl Audience {
         let mut work = self.0.len();
         for Reported { topics, .. } in self.0.values() {
             if after.is_none() {
-                count += topics[kind].get(channel).map_or(0, |subscribers| u64::from(*subscribers));
+                count += topics[kind].get(channel).map_or(0, |counts| u64::from(counts.seen_from(scope)));
             }
             if !is_sharded {
-                let page = topics.candidates(channel, after, |subscribers| *subscribers);
+                let page = topics.candidates(channel, after, |counts| counts.seen_from(scope));
                 patterns.extend(page.patterns);
                 (reached, work) = (reached.into_iter().chain(page.reached).min(), work + page.work);
             }
@@ -73,18 +79,20 @@ impl Audience {
         (Found::Receivers { count, patterns, reached }, work)
     }
 
-    /// Up to `count` names after `start`, with the numbers of their subscribers: those of all nodes, or `only` of one.
+    /// Up to `count` names after `start`, with the numbers of their subscribers: those of all nodes, or `only` of one. Only
+    /// those count that share channels with `scope`, so a number may be 0.
     pub(crate) fn page(
         &self,
         kind: TopicKind,
         start: Bound<&Blob>,
         count: usize,
         only: Option<NodeId>,
+        scope: ChannelScope,
     ) -> Vec<(Blob, u64)> {
         let mut sums = BTreeMap::new();
         for (_, known) in self.0.iter().filter(|(node, _)| only.is_none_or(|only| only == **node)) {
-            for (name, subscribers) in known.topics[kind].range((start, Bound::Unbounded)).take(count) {
-                *sums.entry(name).or_default() += u64::from(*subscribers);
+            for (name, counts) in known.topics[kind].range((start, Bound::Unbounded)).take(count) {
+                *sums.entry(name).or_default() += u64::from(counts.seen_from(scope));
             }
         }
         sums.into_iter().take(count).map(|(name, sum)| (name.clone(), sum)).collect()
@@ -92,10 +100,10 @@ impl Audience {
 }
 
 /// Notes a new number of subscribers.
-pub(super) fn apply(topics: &mut Topics<u32>, TopicCount { kind, name, subscribers }: TopicCount) {
-    if subscribers == 0 {
+pub(super) fn apply(topics: &mut Topics<SubscriberCounts>, TopicCount { kind, name, subscribers, scope }: TopicCount) {
+    let counts = topics[kind].entry(name.clone()).or_default();
+    counts.set(scope, subscribers);
+    if counts.is_empty() {
         topics[kind].remove(&name);
-    } else {
-        topics[kind].insert(name, subscribers);
     }
 }

@@ -173,7 +173,12 @@ fn unknown_senders_and_invalid_numbers_change_nothing() {
 
 /// A span of the first partition with one message, whose payload is the number of its `last` effect.
 fn span(after: u64, last: u64) -> PartitionPublications {
-    let message = redis::Message { is_sharded: false, channel: vec![].into(), payload: vec![last as u8].into() };
+    let message = redis::Message {
+        is_sharded: false,
+        channel: vec![].into(),
+        payload: vec![last as u8].into(),
+        scope: redis::ChannelScope::Everywhere,
+    };
     let publications = vec![(Seq(last), Publication::Message(message))];
     PartitionPublications {
         partition: PartitionId(0),
@@ -236,7 +241,12 @@ fn subscribers_are_cut_if_a_long_span_is_lost() {
     assert_eq!(renew(&mut bench, 1), [FollowerOutput::Cut], "its sender is gone");
 
     let mut bench = waiting();
-    let large = redis::Message { is_sharded: false, channel: vec![].into(), payload: vec![0; 100 << 20].into() };
+    let large = redis::Message {
+        is_sharded: false,
+        channel: vec![].into(),
+        payload: vec![0; 100 << 20].into(),
+        scope: redis::ChannelScope::Everywhere,
+    };
     let large = |last: u64| {
         let publications = vec![(Seq(last), Publication::Message(large.clone()))];
         message(1, 0, FeedBody::LongSpan(PartitionPublications { publications, ..span(last - 1, last) }))

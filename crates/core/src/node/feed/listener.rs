@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use jumpgate_commands::topics::Topics;
+use jumpgate_commands::topics::{SubscriberCounts, Topics};
 use jumpgate_types::base::{Instant, RequestId};
 use jumpgate_types::redis::{Coverage, TopicCount};
 
@@ -22,7 +22,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub(crate) struct Listener {
     pub follower: Follower,
-    topics: Topics<u32>,
+    topics: Topics<SubscriberCounts>,
     wants_key_events: bool,
     /// The coverage that was last announced to the subscribers.
     live: Coverage,
@@ -77,12 +77,10 @@ impl Listener {
             return Vec::new();
         }
         self.reported_all_after = self.renewal;
-        let count = |(kind, name, subscribers): (_, &_, &_)| TopicCount {
-            kind,
-            name: Clone::clone(name),
-            subscribers: *subscribers,
-        };
-        self.reports(self.topics.iter().map(count).collect(), true)
+        let counts = self.topics.iter().flat_map(|(kind, name, counts)| {
+            counts.iter().map(move |(scope, subscribers)| TopicCount { kind, name: name.clone(), subscribers, scope })
+        });
+        self.reports(counts.collect(), true)
     }
 
     /// The next renewal of the subscription `id`, which asks the shards in `restart` for a new stream.

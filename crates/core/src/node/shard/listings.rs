@@ -565,7 +565,7 @@ where
             true => Some(stored.to_blob()),
             false => is_head.then(|| stored.value()[..value_bytes].into()),
         };
-        let expires_in_ms = stored.expires_at().map(|at| at.since(now).as_millis() as u64);
+        let expires_in_ms = stored.expires_at().map(|at| at.ttl_ms(now));
         let key = stored.key();
         let version = stored.version();
         let item = Item { key, version, value_bytes: length as u64, content_type, expires_in_ms, value };

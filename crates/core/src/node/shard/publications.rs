@@ -9,7 +9,7 @@ use std::ops::Bound;
 use jumpgate_types::base::rule::is_enforced;
 use jumpgate_types::base::rule::{Rule, requires};
 use jumpgate_types::base::{Blob, Feature, Instant, NodeId, PartitionId, RequestId, Seq, ShardId, Slot, Version};
-use jumpgate_types::redis::{Coverage, Delivery, TopicCount, TopicKind};
+use jumpgate_types::redis::{ChannelScope, Coverage, Delivery, TopicCount, TopicKind};
 
 use super::context::Context;
 use super::outbox::Outbox;
@@ -23,9 +23,17 @@ use crate::replica::Replica;
 
 impl ShardCore {
     /// Up to `count` channels or patterns after `start`, with the numbers of their subscribers: at all nodes, or at this one.
+    /// Only those count that share channels with `scope`, so a number may be 0.
     #[must_use]
-    pub fn topics(&self, kind: TopicKind, start: Bound<&Blob>, count: usize, is_local: bool) -> Vec<(Blob, u64)> {
-        self.publications.audience().page(kind, start, count, is_local.then_some(self.context.view.me))
+    pub fn topics(
+        &self,
+        kind: TopicKind,
+        start: Bound<&Blob>,
+        count: usize,
+        is_local: bool,
+        scope: ChannelScope,
+    ) -> Vec<(Blob, u64)> {
+        self.publications.audience().page(kind, start, count, is_local.then_some(self.context.view.me), scope)
     }
 
     /// Tells one shard of a node that the node's clients have subscribed or unsubscribed, and whether any of them wants key

@@ -707,12 +707,14 @@ fn answer(
     match query {
         Query::OpenCursor { after, previous } => Ok(Found::Number(cursors.open(after, previous))),
         Query::FindCursor(cursor) => Ok(Found::Cursor(cursors.find(cursor))),
-        Query::Receivers { is_sharded, channel, after } => {
-            let (found, work) = audience.receivers(is_sharded, &channel, after.as_ref());
+        Query::Receivers { is_sharded, channel, after, scope } => {
+            let (found, work) = audience.receivers(is_sharded, &channel, after.as_ref(), scope);
             reads.work += work;
             Ok(found)
         }
-        Query::Topics { kind, start, count } => Ok(Found::Topics(audience.page(kind, start.as_ref(), count, None))),
+        Query::Topics { kind, start, count, scope } => {
+            Ok(Found::Topics(audience.page(kind, start.as_ref(), count, None, scope)))
+        }
         query => replica.query(&query, reads).map_err(|_| damaged(replica)),
     }
 }

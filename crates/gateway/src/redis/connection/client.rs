@@ -53,7 +53,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
 use jumpgate_commands::command::Command;
-use jumpgate_commands::table::Spec;
+use jumpgate_commands::table::{self, Spec};
 use jumpgate_types::api::KeySpace;
 use jumpgate_types::base::limits::COMMAND_BYTES_MAX;
 use jumpgate_types::redis::Failure;
@@ -177,14 +177,7 @@ impl Client {
         let options = &shared.options;
         let executor = Executor::new(server, (port, role), peer.ip(), options.value_bytes_max);
         let listed = Arc::new(Listed::new(executor.client, peer, local, waker));
-        let session = Session::new(
-            Arc::clone(&options.guard),
-            Arc::clone(&shared.core),
-            listed,
-            (port, role),
-            COMMAND_BYTES_MAX,
-            options.redis_server_name,
-        );
+        let session = Session::new(Arc::clone(&shared), listed, (port, role), COMMAND_BYTES_MAX);
         Self {
             socket: None,
             request: None,
@@ -408,6 +401,7 @@ impl Client {
             Admission::Queued(_, parts) => self.reserve_queued(length, parts),
             Admission::Reply(spec, reply) => {
                 self.count_command(spec, CommandResult::Rejected, Duration::ZERO, 1);
+                self.release_ended_transaction();
                 reply
             }
             Admission::Execute(_, Command::Data(_)) if self.executor.gave_up => not_tried().into(),
@@ -418,26 +412,11 @@ impl Client {
                 no_quorum().into()
             }
             Admission::Execute(spec, Command::Data(command)) => {
-                // A client of Redis Cluster may have an outdated map.
-                match self
-                    .session
-                    .understands_redirects
-                    .then(|| self.executor.redirect(&self.shared, &command))
-                    .flatten()
-                {
-                    Some(moved) => moved.into(),
-                    None if group.keeps_order && command.space == KeySpace::Main && !group.may_go_with(&command) => {
-                        return Some(Box::new((spec, Command::Data(command))));
-                    }
-                    None if self.executor.author.is_some() && !command.is_read() && can_name_author(&command) => {
-                        return Some(Box::new((spec, Command::Data(command))));
-                    }
-                    None => {
-                        return group
-                            .add(&*self.shared.core, &self.executor, command)
-                            .map(|command| Box::new((spec, Command::Data(command))));
-                    }
-                }
+                let is_alone = group.keeps_order && command.space == KeySpace::Main && !group.may_go_with(&command)
+                    || self.executor.author.is_some() && !command.is_read() && can_name_author(&command);
+                let alone =
+                    if is_alone { Some(command) } else { group.add(&*self.shared.core, &self.executor, command) };
+                return alone.map(|command| Box::new((spec, Command::Data(command))));
             }
             Admission::Execute(spec, command) => {
                 return self.join_keyless(group, spec, command).map(|command| Box::new((spec, command)));
@@ -451,8 +430,9 @@ impl Client {
     #[inline]
     fn next_command(&mut self, length: usize, refusal: Option<Refusal>) -> Option<Admission> {
         if let Some(refusal) = refusal {
+            let spec = table::find(self.parser.args(&self.buffer).get(0));
             self.buffer = BytesMut::from(&self.buffer[length..]);
-            return Some(Admission::Reply(None, self.session.refuse(refusal.into())));
+            return Some(Admission::Reply(None, self.session.refuse_command(spec, refusal.into())));
         }
         if self.is_screened
             && let Some(admission) = self.screen(length)

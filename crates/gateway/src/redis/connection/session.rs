@@ -23,16 +23,17 @@ use jumpgate_commands::keyspace::KeyspaceCommand;
 use jumpgate_commands::table::{self, Spec};
 use jumpgate_types::api::cause::{ReplyCause, needs_write_role};
 use jumpgate_types::api::{Database, Key, KeySpace};
-use jumpgate_types::base::{Blob, limits};
-use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol, Reply, TopicKind, Watch};
+use jumpgate_types::base::{Blob, Feature, limits};
+use jumpgate_types::redis::{Access, ChannelScope, ErrorCode, Failure, Protocol, Reply, TopicKind, Watch};
 
 use super::acl;
 use crate::access::{Denied, Grant, Reach, Role};
 use crate::redis::execution::{REDIS_VERSION, disabled, not_in_transaction};
 use crate::redis::inspection::{Activity, Description, Listed};
 use crate::redis::pubsub::names_key_events;
-use crate::redis::{self, Port};
-use crate::service::{Core, WriteStop};
+use crate::redis::{self, Port, own_slots};
+use crate::service::WriteStop;
+use crate::shared::Shared;
 use crate::{Guard, LiveSettings, Refused};
 
 /// The longest client name, in bytes.
@@ -40,8 +41,8 @@ const NAME_BYTES_MAX: usize = 256;
 
 /// The state of a client.
 pub(super) struct Session {
+    shared: Arc<Shared>,
     guard: Arc<Guard>,
-    core: Arc<dyn Core>,
     /// The client's entry in the node's list of clients, which also has the client's names.
     pub(super) listed: Arc<Listed>,
     /// The name of the client's last command.
@@ -62,11 +63,11 @@ pub(super) struct Session {
     has_other_database: bool,
     pub(super) watched: Vec<Watch>,
     /// Whether the client has asked for the nodes of hash slots, as only clients of Redis Cluster do.
-    pub(super) understands_redirects: bool,
+    understands_redirects: bool,
+    /// Whether the client is an HTTP request, which any node serves.
+    is_request: bool,
     /// Whether keys have hash slots, as of its last `HELLO` or `WATCH`.
     pub(super) has_hash_slots: bool,
-    /// What `HELLO` calls the server.
-    server_name: &'static str,
     /// The number of its subscriptions, by [`TopicKind`].
     pub(super) subscriptions: [usize; 3],
     pub(super) replies: ReplyMode,
@@ -121,19 +122,18 @@ impl Admission {
 
 impl Session {
     pub(super) fn new(
-        guard: Arc<Guard>,
-        core: Arc<dyn Core>,
+        shared: Arc<Shared>,
         listed: Arc<Listed>,
         (port, role): (Port, redis::Role),
         multi_bytes_max: usize,
-        server_name: &'static str,
     ) -> Self {
+        let guard = Arc::clone(&shared.options.guard);
         // Without a tokens file, every client has full access.
         let grant = guard.access().authenticate(None).ok();
         *listed.description() = Description { grant: grant.clone(), ..Description::default() };
         Self {
+            shared,
             guard,
-            core,
             listed,
             last_command: "NULL",
             port,
@@ -147,8 +147,8 @@ impl Session {
             has_other_database: false,
             watched: Vec::new(),
             understands_redirects: false,
+            is_request: false,
             has_hash_slots: false,
-            server_name,
             subscriptions: [0; 3],
             replies: ReplyMode::On,
         }
@@ -157,6 +157,7 @@ impl Session {
     /// Makes this the session of an HTTP request, whose token was checked already. It gets no replies in RESP.
     pub(super) fn begin_request(&mut self, grant: Grant, space: KeySpace) {
         (self.grant, self.space, self.replies) = (Some(grant), space, ReplyMode::Off);
+        self.is_request = true;
     }
 
     /// Whether the client has any permission.
@@ -227,7 +228,7 @@ impl Session {
             return self.reject(spec, args, failure);
         }
         self.understands_redirects |= self.port == Port::Cluster && asks_for_map(&command);
-        // `SCAN` lists the keys of all nodes. Tools such as `valkey-cli --memkeys` expect a node to answer for what it has listed.
+        // A proxy's `SCAN` lists the keys of all nodes. Tools such as `valkey-cli --memkeys` expect a node to answer for what it has listed.
         self.understands_redirects &= !spec.has(CommandFlags::ENDS_REDIRECTS);
         match self.multi {
             None => Admission::Execute(spec, command),
@@ -255,14 +256,41 @@ impl Session {
         self.authorize(command)?;
         self.check_database(spec)?;
         self.check_role(command)?;
+        if self.port == Port::Cluster {
+            self.check_slot(command)?;
+        }
         self.check_disk(command)
+    }
+
+    /// Refuses keys of several hash slots, and those of another node, as a node of Redis Cluster does. A proxy serves them, and
+    /// redirects only clients that have asked for the map.
+    fn check_slot(&self, command: &Command) -> Result<(), Failure> {
+        let keys = match command {
+            Command::Data(command) => &command.keys[..],
+            Command::Session(SessionCommand::Watch(keys)) => keys,
+            _ => return Ok(()),
+        };
+        let is_redis_cluster = own_slots::is_redis_cluster(&self.shared);
+        if is_redis_cluster && keys.len() > 1 {
+            check_slots(true, keys)?;
+        }
+        let redirects = if is_redis_cluster {
+            // A client would send its transaction to the other node without its `WATCH`.
+            !self.is_request && self.watched.is_empty()
+        } else {
+            self.understands_redirects && self.multi.is_none() && matches!(command, Command::Data(_))
+        };
+        if redirects && let Some(moved) = own_slots::redirection(&self.shared, self.listed.peer.ip(), keys) {
+            return Err(moved);
+        }
+        Ok(())
     }
 
     #[cold]
     fn reject(&mut self, spec: &'static Spec, args: Args<'_>, failure: Failure) -> Admission {
         self.has_other_database |= spec.has(CommandFlags::SELECTS_DATABASE)
             && (args.get(1) != b"0" && self.port == Port::Cluster || failure.code == ErrorCode::NoPerm);
-        Admission::Reply(Some(spec), self.refuse(failure))
+        Admission::Reply(Some(spec), self.refuse_command(Some(spec), failure))
     }
 
     /// Queues a command of so many `words`, unless it concerns the transaction itself.
@@ -280,7 +308,7 @@ impl Session {
             Command::Session(Watch(_)) => refusal("WATCH inside MULTI is not allowed"),
             Command::Session(Exec) => {
                 // The disk may have failed since the commands were queued.
-                if let Some(stop) = self.core.write_stop()
+                if let Some(stop) = self.shared.core.write_stop()
                     && let Some(transaction) = &mut self.multi
                     && transaction.commands.iter().any(surely_writes)
                 {
@@ -378,7 +406,7 @@ impl Session {
     /// Refuses writes while the disk of a lone node has failed. Redis also refuses `PING` then, so that monitors notice.
     fn check_disk(&self, command: &Command) -> Result<(), Failure> {
         if (surely_writes(command) || matches!(command, Command::Local(LocalCommand::Ping(_))))
-            && let Some(stop) = self.core.write_stop()
+            && let Some(stop) = self.shared.core.write_stop()
         {
             return Err(stop.failure());
         }
@@ -393,7 +421,7 @@ impl Session {
         } else if self.role == redis::Role::Replica {
             Some(read_only())
         } else if self.access().may_write {
-            self.core.write_stop().map(|stop| stop.failure())
+            self.shared.core.write_stop().map(|stop| stop.failure())
         } else {
             None
         }
@@ -488,12 +516,10 @@ impl Session {
             }
             SessionCommand::Reset => {
                 *self = Self::new(
-                    Arc::clone(&self.guard),
-                    Arc::clone(&self.core),
+                    Arc::clone(&self.shared),
                     Arc::clone(&self.listed),
                     (self.port, self.role),
                     self.multi_bytes_max,
-                    self.server_name,
                 );
                 Ok(Reply::status("RESET"))
             }
@@ -507,6 +533,17 @@ impl Session {
             (transaction.is_broken, transaction.commands, transaction.specs) = (true, Vec::new(), Vec::new());
         }
         failure.into()
+    }
+
+    /// The same for a command with the row `spec`. As in Redis, a refused `EXEC` ends the transaction. Otherwise the client's later
+    /// writes would only be queued.
+    pub(super) fn refuse_command(&mut self, spec: Option<&Spec>, failure: Failure) -> Reply {
+        if !spec.is_some_and(|spec| spec.has(CommandFlags::ENDS_TRANSACTION)) || self.is_request {
+            return self.refuse(failure);
+        }
+        (self.multi, self.watched) = (None, Vec::new());
+        let why = if failure.code == ErrorCode::Generic { failure.detail } else { failure.to_string().into() };
+        Failure::new(ErrorCode::ExecAbort, format!("Transaction discarded because of: {why}")).into()
     }
 
     /// The client's permissions.
@@ -524,9 +561,19 @@ impl Session {
         self.grant.as_ref().map_or(Reach::NOTHING, Grant::reach)
     }
 
+    /// With whom the client shares channels, as far as other nodes can be told of that.
+    pub(super) fn stated_scope(&self) -> ChannelScope {
+        if self.shared.core.level().has(Feature::ChannelScopes) {
+            self.reach().channel_scope(self.space)
+        } else {
+            ChannelScope::Everywhere
+        }
+    }
+
     /// The client's permissions in the form that a run carries to its primary.
     pub(super) fn access(&self) -> Access {
-        let access = self.grant.as_ref().map_or_else(|| Grant::none().to_access(), Grant::to_access);
+        let mut access = self.grant.as_ref().map_or_else(|| Grant::none().to_access(), Grant::to_access);
+        access.scope = self.stated_scope();
         if self.role == redis::Role::Replica { Access { may_write: false, may_flush: false, ..access } } else { access }
     }
 
@@ -569,7 +616,7 @@ impl Session {
     fn hello(&self) -> Reply {
         let version = if self.protocol == Protocol::Resp3 { 3 } else { 2 };
         let facts = [
-            ("server", Reply::fixed(self.server_name)),
+            ("server", Reply::fixed(self.shared.options.redis_server_name)),
             ("version", Reply::fixed(REDIS_VERSION)),
             ("proto", Reply::Number(version)),
             ("id", Reply::number(self.listed.number)),
@@ -690,7 +737,7 @@ fn flushes_scripts(command: &Command) -> bool {
     matches!(command, Command::Local(LocalCommand::Script(args)) if args.first().is_some_and(|it| it.eq_ignore_ascii_case(b"flush")))
 }
 
-/// The key space that `command` uses while `selected` is the client's. Channels belong to none, as in Redis.
+/// The key space that `command` uses while `selected` is the client's. A message uses none: it has its client's scope.
 #[inline]
 fn space_used_by(command: &Command, selected: KeySpace) -> Option<KeySpace> {
     match command {

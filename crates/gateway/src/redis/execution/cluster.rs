@@ -1,20 +1,9 @@
-//! `CLUSTER`: tells clients of Redis Cluster which node serves which hash slots, and redirects them.
-//!
-//! Any node answers for any key. So a client whose map is outdated is served all the same, only with a detour. `MOVED`
-//! asks it to load a new map. Two conditions keep that useful:
-//!
-//! - The client has asked for the map on the same connection, or has sent `READONLY`. Any other client wouldn't
-//!   understand the error.
-//! - The hash slot has had its node for [`SETTLED_AFTER`]. After a failure partitions move more than once, and some
-//!   libraries load the whole map after a few redirections.
+//! `CLUSTER`: tells clients of Redis Cluster which node serves which hash slots.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
-use jumpgate_commands::command::DataCommand;
 use jumpgate_types::api::HashSlotMap;
 use jumpgate_types::base::{HASH_SLOTS, KeyHash, NodeId, Slot, hash_slot};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
@@ -23,10 +12,6 @@ use tokio::time::Instant;
 use crate::service::Core;
 use crate::{GatewayOptions, RedisAddress};
 
-/// How long a hash slot must have had the same node before clients are redirected to it.
-const SETTLED_AFTER: Duration = Duration::from_secs(10);
-/// How often the map for redirections is refreshed.
-const LOOKED_AT_EVERY: Duration = Duration::from_secs(1);
 /// How long a command waits for a node that has just started. With its own time limit, it still ends within two seconds.
 const CLUSTER_AWAITED_FOR: Duration = Duration::from_millis(200);
 /// How often it looks meanwhile.
@@ -195,89 +180,5 @@ impl<'a> Nodes<'a> {
             ("cluster_my_epoch", "1".to_owned()),
         ];
         Reply::text(facts.map(|(name, value)| format!("{name}:{value}\r\n")).concat())
-    }
-}
-
-/// The node of each hash slot, and since when it has had it.
-#[derive(Debug)]
-struct Seen {
-    looked_at: Instant,
-    me: Slot,
-    nodes: Vec<(Slot, Instant)>,
-}
-
-impl Seen {
-    fn next(before: Option<&Self>, map: &HashSlotMap, now: Instant) -> Self {
-        let since = |slot: usize, node: Slot| {
-            let known = before.and_then(|before| before.nodes.get(slot)).filter(|(known, _)| *known == node);
-            known.map_or(now, |(_, since)| *since)
-        };
-        let nodes = map.by_hash_slot().enumerate().map(|(slot, node)| (node, since(slot, node))).collect();
-        Self { looked_at: now, me: map.me.slot, nodes }
-    }
-
-    /// The node of `slot`, if it is another one and has had it for long enough.
-    fn elsewhere(&self, slot: u16, now: Instant) -> Option<Slot> {
-        let (node, since) = *self.nodes.get(usize::from(slot))?;
-        (node != self.me && now.duration_since(since) >= SETTLED_AFTER).then_some(node)
-    }
-}
-
-/// Redirects clients to the nodes that serve their keys.
-#[derive(Debug, Default)]
-pub(super) struct Redirects(ArcSwapOption<Seen>);
-
-impl Redirects {
-    /// The redirection of `command`, if there should be one.
-    pub(super) fn of(
-        &self,
-        core: &dyn Core,
-        addresses: &[Option<RedisAddress>],
-        command: &DataCommand,
-    ) -> Option<Failure> {
-        let slot = the_only_slot(command)?;
-        let now = Instant::now();
-        let mut seen = self.0.load_full();
-        if seen.as_ref().is_none_or(|seen| now.duration_since(seen.looked_at) >= LOOKED_AT_EVERY) {
-            let next = Nodes::of(core, addresses).map(|nodes| Arc::new(Seen::next(seen.as_deref(), &nodes.map, now)));
-            self.0.store(next.clone());
-            seen = next;
-        }
-        let node = seen?.elsewhere(slot, now)?;
-        let address = addresses.get(node.index())?.as_ref()?;
-        Some(Failure::new(ErrorCode::Moved, format!("{slot} {}:{}", address.host, address.port)))
-    }
-}
-
-/// The hash slot of all keys of `command`. `None` if there are no keys, or several slots.
-fn the_only_slot(command: &DataCommand) -> Option<u16> {
-    let mut slots = command.keys.iter().map(|key| hash_slot(key.name()));
-    slots.next().filter(|first| slots.all(|slot| slot == *first))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn map(nodes: [u8; 2]) -> HashSlotMap {
-        let half = HASH_SLOTS / 2;
-        let nodes = (0..HASH_SLOTS).map(|slot| Slot(nodes[usize::from(slot >= half)]));
-        HashSlotMap { ranges: HashSlotMap::ranges_of(nodes), ..HashSlotMap::default() }
-    }
-
-    #[test]
-    fn clients_are_redirected_to_nodes_that_have_settled() {
-        let begun = Instant::now();
-        let at = |seconds| begun + Duration::from_secs(seconds);
-        let mut seen = Seen::next(None, &map([0, 1]), begun);
-        assert_eq!(seen.elsewhere(HASH_SLOTS - 1, at(9)), None, "it may move on");
-        seen = Seen::next(Some(&seen), &map([0, 1]), at(10));
-        assert_eq!(seen.elsewhere(HASH_SLOTS - 1, at(10)), Some(Slot(1)));
-        assert_eq!(seen.elsewhere(0, at(10)), None, "this node serves it");
-        seen = Seen::next(Some(&seen), &map([0, 2]), at(11));
-        assert_eq!(
-            (seen.elsewhere(HASH_SLOTS - 1, at(20)), seen.elsewhere(HASH_SLOTS - 1, at(21))),
-            (None, Some(Slot(2)))
-        );
     }
 }

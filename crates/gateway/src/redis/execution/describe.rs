@@ -48,6 +48,7 @@ const TIPS: &[(&str, &str)] = &[
 #[rustfmt::skip]
 const TIPS_FOR_OWN_SLOTS: &[(&str, &str)] = &[
     ("request_policy:all_shards response_policy:agg_sum", "dbsize"),
+    ("request_policy:all_shards response_policy:all_succeeded", "flushall flushdb"),
     ("request_policy:all_shards nondeterministic_output_order", "keys"),
     ("request_policy:all_shards response_policy:special nondeterministic_output", "randomkey"),
     ("nondeterministic_output request_policy:special response_policy:special", "scan"),

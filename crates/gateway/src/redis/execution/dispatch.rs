@@ -189,7 +189,7 @@ impl Executor {
                 };
                 Ok(Reply::Number(i64::from(copies.saturating_sub(1))))
             }
-            LocalCommand::Persistence(command) => persistence::answer(shared, command),
+            LocalCommand::Persistence(command) => persistence::answer(shared, &self.server, command),
             LocalCommand::Process(_) => Err(not_in_transaction()),
             LocalCommand::Info(sections) => Ok(info::answer(shared, self, &sections).await),
             LocalCommand::Config(args) => Box::pin(config::answer(shared, self, &args, self.access.may_write)).await,

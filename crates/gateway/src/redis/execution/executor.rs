@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use jumpgate_commands::command::DataCommand;
 use jumpgate_requests::lane::{Lane, Numbering, OpenRuns};
 use jumpgate_types::api::{Database, Error, Idempotency, KeySpace, RedisAnswer, RedisQuestion, SettingValue};
 use jumpgate_types::base::{self, Blob, Feature, PartitionId, Rng, Slot, SlotSet};
@@ -13,7 +12,7 @@ use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol};
 use tokio::time::Instant;
 
 use super::blocking::BlockedClients;
-use super::cluster::{self, Redirects};
+use super::cluster;
 use super::command_charge::CommandCharge;
 use super::counter_samples::CounterSamples;
 use super::cursors::Cursors;
@@ -35,6 +34,7 @@ use crate::redis::{EventFlags, Port, Role, own_slots};
 use crate::service::{BoxFuture, Core};
 use crate::shared::alarm::Alarm;
 use crate::shared::client_report::{ClientGroup, RedisClients, SlowCommand};
+use crate::shared::clock::micros_now;
 use crate::shared::{Arrival, Shared};
 
 /// State that all Redis clients of a node share.
@@ -45,7 +45,6 @@ pub(crate) struct ServerState {
     pub(super) libraries: KnownLibraries,
     pub(super) statistics: Statistics,
     pub(super) samples: CounterSamples,
-    redirects: Redirects,
     pub(super) idempotency_keys: IdempotencyKeys,
     pub(super) runs: SharedRuns,
     pub(super) hub: Arc<Hub>,
@@ -62,6 +61,8 @@ pub(crate) struct ServerState {
     /// For the main key space, and then for each database.
     windows: Vec<Window>,
     begun: Instant,
+    /// The Unix time of the node's start.
+    pub(super) started_at_s: u64,
 }
 
 impl ServerState {
@@ -78,7 +79,6 @@ impl ServerState {
             libraries: KnownLibraries::default(),
             statistics: Statistics::default(),
             samples: CounterSamples::default(),
-            redirects: Redirects::default(),
             idempotency_keys: IdempotencyKeys::new(rand::random()),
             runs: SharedRuns(Mutex::new(OpenRuns::new(rand::random()))),
             hub: Arc::default(),
@@ -94,6 +94,7 @@ impl ServerState {
             rounds: Rounds::new(),
             windows: (0..=Database::all().count()).map(|_| Window::default()).collect(),
             begun: Instant::now(),
+            started_at_s: micros_now() / 1_000_000,
         }
     }
 
@@ -243,7 +244,7 @@ impl Executor {
             unconfirmed_since: None,
             has_waited: false,
             spare_lane: None,
-            access: Access { may_write: false, may_flush: false, prefixes: Vec::new() },
+            access: Access { may_write: false, may_flush: false, ..Access::ALL },
             protocol: Protocol::default(),
             reach: Reach::NOTHING,
             space: KeySpace::Main,
@@ -325,11 +326,6 @@ impl Executor {
     /// An empty charge against the node's pool.
     pub(crate) fn new_charge(&self) -> CommandCharge {
         CommandCharge::new(&self.server.pool)
-    }
-
-    /// The `MOVED` for a client of Redis Cluster whose map is outdated.
-    pub(crate) fn redirect(&self, shared: &Shared, command: &DataCommand) -> Option<Failure> {
-        self.server.redirects.of(&*shared.core, shared.options.addresses_for(self.peer).cluster, command)
     }
 
     /// Refuses a write that may have waited during a pause until its client gave up.

@@ -89,7 +89,9 @@ pub(super) async fn answer(shared: &Shared, executor: &mut Executor, sections: &
     if info.begin("Persistence") {
         let is_loading = has_hash_slots.is_none() || shared.process.is_loading();
         info.add("loading", u8::from(is_loading));
-        persistence::fields(shared, &status.node).iter().for_each(|(name, value)| info.add(name, value));
+        persistence::fields(shared, &executor.server, &status.node)
+            .iter()
+            .for_each(|(name, value)| info.add(name, value));
         if shared.process.redis_server.is_none() {
             info.add("rdb_changes_since_last_save", executor.server.samples.unsaved_changes(shared));
         }

@@ -1,7 +1,6 @@
 //! Commands on all keys of the main key space, which is spread over all partitions.
 //!
-//! Listings and counts may be limited to the node's [own hash slots](crate::redis::own_slots). A flush never is: keys whose slots moved between the
-//! flushes of two nodes would stay.
+//! By default they concern only the node's [own hash slots](crate::redis::own_slots).
 //!
 //! Files are no keys to these commands, unless a pattern begins with `files/`. So neither a flush deletes them, nor a client
 //! that deletes all keys that it has listed.
@@ -10,13 +9,14 @@ use std::time::Duration;
 
 use jumpgate_commands::glob::{self, Pattern};
 use jumpgate_commands::keyspace::{self, KeyspaceCommand, SCANNED, Scan};
+use jumpgate_commands::source::KeyGap;
 use jumpgate_requests::retry;
 use jumpgate_types::api::members::STAGING;
 use jumpgate_types::api::{
     CensusScope, ClusterCensus, ClusterStatus, CollectionKind, Error, FILES, Item, Key, KeySpace, Match, Operation,
     Page, Precondition, RESERVED, Request, Response,
 };
-use jumpgate_types::base::{Blob, Feature, SlotSet, limits};
+use jumpgate_types::base::{Blob, Feature, Rng, SlotSet, limits};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use tokio::time::Instant as Moment;
 
@@ -38,6 +38,10 @@ const COUNTED_MAX: usize = 100_000;
 const PAGE_TIMEOUT: Duration = Duration::from_millis(2500);
 /// `FLUSHALL` ends with an error if it has deleted nothing for this long.
 const FLUSH_PATIENCE: Duration = Duration::from_millis(2500);
+/// The page of `RANDOMKEY`, which holds most gaps whole.
+const RANDOM_PAGE: u32 = 1000;
+/// After so many gaps without a key to return, `RANDOMKEY` lists all keys.
+const RANDOM_GAPS_MAX: usize = 16;
 /// Keys that `FLUSHALL` deletes at once.
 const FLUSHED: u32 = 500;
 
@@ -110,7 +114,11 @@ async fn stored_page(shared: &Shared, prefix: &[u8], after: Option<Key>, limit: 
 }
 
 async fn scan(shared: &Shared, executor: &mut Executor, options: Scan) -> Result<Reply, Failure> {
-    let Scan { cursor, pattern, count, type_name } = options;
+    let Scan { cursor, pattern, count, type_name, with_type } = options;
+    // The option is for Upstash's libraries, which can't scan the main key space.
+    if with_type {
+        return Err(Failure::syntax());
+    }
     let pattern = pattern.as_deref().unwrap_or(b"*");
     let slots = OwnSlots::of(shared, executor.listed_servers(shared));
     let after = match cursor {
@@ -174,16 +182,35 @@ async fn keys(shared: &Shared, executor: &mut Executor, pattern: &[u8]) -> Resul
 }
 
 async fn random(shared: &Shared, executor: &mut Executor) -> Result<Reply, Failure> {
-    let slots = OwnSlots::of(shared, executor.listed_servers(shared));
-    let mut after = None;
-    loop {
-        let page = own_page(shared, &slots, b"", after, limits::PAGE_ITEMS_MAX as u32).await?;
-        if !page.items.is_empty() {
-            return Ok(name(&page.items[executor.random.below(page.items.len() as u64) as usize]));
+    let (slots, rng) = (OwnSlots::of(shared, executor.listed_servers(shared)), &mut executor.random);
+    let first = own_page(shared, &slots, b"", None, RANDOM_PAGE).await?;
+    if first.next_after.is_none() || slots.is_empty() {
+        let nth = rng.bits().checked_rem(first.items.len() as u64);
+        return Ok(nth.map_or(Reply::Null, |nth| name(&first.items[nth as usize])));
+    }
+    for _ in 0..RANDOM_GAPS_MAX {
+        if let Some(name) = random_in(shared, &slots, shared.core.random_gap(rng.bits()), rng).await? {
+            return Ok(name);
         }
-        after = page.next_after;
+    }
+    Ok(random_in(shared, &slots, KeyGap::default(), rng).await?.unwrap_or(Reply::Null))
+}
+
+/// The name of a random key in `gap`. All are equally likely.
+async fn random_in(shared: &Shared, slots: &OwnSlots, gap: KeyGap, rng: &mut Rng) -> Result<Option<Reply>, Failure> {
+    let (KeyGap { mut after, last }, mut chosen, mut count) = (gap, None, 0);
+    let is_within = |key: &Key| last.as_ref().is_none_or(|last| key <= last);
+    loop {
+        let page = own_page(shared, slots, b"", after, RANDOM_PAGE).await?;
+        for item in page.items.iter().take_while(|item| is_within(&item.key)) {
+            count += 1;
+            if rng.below(count) == 0 {
+                chosen = Some(name(item));
+            }
+        }
+        after = page.next_after.filter(is_within);
         if after.is_none() {
-            return Ok(Reply::Null);
+            return Ok(chosen);
         }
     }
 }
@@ -208,18 +235,17 @@ async fn count(shared: &Shared, servers: Option<SlotSet>) -> Result<Reply, Failu
     Ok(Reply::number(count))
 }
 
-/// How many files and folders the nodes' counts include in `slots`, among the first [`COUNTED_MAX`] keys below `files/`.
+/// How many files and folders the nodes' counts include in `slots`.
 async fn count_files(shared: &Shared, slots: &OwnSlots) -> Result<u64, Failure> {
     let (mut after, mut files) = (None, 0);
-    for _ in 0..COUNTED_MAX.div_ceil(limits::PAGE_ITEMS_MAX) {
+    loop {
         let page = stored_page(shared, FILES.as_bytes(), after, limits::PAGE_ITEMS_MAX as u32).await?;
         files += page.items.iter().filter(|item| is_listed_file_or_folder(item) && slots.has(&item.key)).count() as u64;
         after = page.next_after;
         if after.is_none() {
-            break;
+            return Ok(files);
         }
     }
-    Ok(files)
 }
 
 async fn count_all(shared: &Shared) -> Result<Reply, Failure> {
@@ -253,14 +279,28 @@ pub(super) fn estimated_keys(status: &ClusterStatus, census: &ClusterCensus) -> 
     all.saturating_sub(census.databases.iter().map(|database| database.keys).sum())
 }
 
-/// Deletes the listed versions, so newer values stay.
+/// A cluster client flushes node after node, and would miss the hash slots that move meanwhile. So while they move, a node
+/// deletes the keys of all.
 async fn flush(shared: &Shared, executor: &Executor) -> Result<Reply, Failure> {
+    let own = || OwnSlots::of(shared, executor.listed_servers(shared).filter(|_| shared.core.is_settled()));
+    let slots = own();
+    flush_slots(shared, executor, &slots).await?;
+    if !slots.is_all() && own() != slots {
+        let unknown = |failure: Failure| Failure::new(ErrorCode::Unknown, failure.detail);
+        flush_slots(shared, executor, &OwnSlots::of(shared, None)).await.map_err(unknown)?;
+    }
+    Ok(Reply::OK)
+}
+
+/// Deletes the listed versions, so newer values stay.
+async fn flush_slots(shared: &Shared, executor: &Executor, slots: &OwnSlots) -> Result<(), Failure> {
     shared.check_syncable(KeySpace::Main).await?;
     // A merge's ledger is hidden from listings. If it stayed, the next merge would restore nothing.
     let mut hidden = shared.core.level().has(Feature::MergingImports).then_some(STAGING.as_bytes());
     let (mut prefix, mut after, mut moved_at, mut has_begun) = (&b""[..], None, Moment::now(), false);
     loop {
-        let page = page(shared, prefix, after.clone(), FLUSHED).await?;
+        let mut page = page(shared, prefix, after.clone(), FLUSHED).await?;
+        page.items.retain(|item| !prefix.is_empty() || slots.has(&item.key));
         match if page.degraded { Err(no_quorum()) } else { executor.arrival.check(&*shared.core) } {
             Ok(()) => has_begun = true,
             Err(error) if has_begun => {
@@ -293,12 +333,12 @@ async fn flush(shared: &Shared, executor: &Executor) -> Result<Reply, Failure> {
                 tokio::time::sleep(retry::PAUSE).await;
                 continue;
             }
-            None => after = page.next_after,
+            None => (after, moved_at) = (page.next_after, Moment::now()),
         }
         if after.is_none() {
             let Some(next) = hidden.take() else {
                 shared.sync_what_was_read(KeySpace::Main, executor.arrival, PAGE_TIMEOUT).await?;
-                return Ok(Reply::OK);
+                return Ok(());
             };
             prefix = next;
         }

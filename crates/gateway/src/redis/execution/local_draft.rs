@@ -175,8 +175,8 @@ impl DraftSource for Copies {
         let key = match &query {
             Query::Read(key) | Query::Size(key) => key,
             Query::Receivers { .. } => return Ok(Found::Number(0)),
-            Query::Topics { kind, start, count } => {
-                return Ok(Found::Topics(self.core.topics(*kind, start.as_ref(), *count, false)));
+            Query::Topics { kind, start, count, scope } => {
+                return Ok(Found::Topics(self.core.topics(*kind, start.as_ref(), *count, false, *scope)));
             }
             _ => return Err(Halt::TooLong),
         };

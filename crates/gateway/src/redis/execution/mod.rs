@@ -27,7 +27,7 @@
 //! | `info`, `config`, `describe` | `INFO`, `CONFIG` and `COMMAND` |
 //! | `statistics` | the counters of `INFO`, since `CONFIG RESETSTAT` |
 //! | `counter_samples` | the recent past of counters, for the rates of `INFO` |
-//! | `cluster` | the map of hash slots for clients of Redis Cluster, and redirections |
+//! | `cluster` | the map of hash slots for clients of Redis Cluster |
 //! | `command_charge` | the memory of the values and answers that commands build |
 //! | `unread_replies` | the memory of replies that the client hasn't read yet |
 //! | `window` | limits how much of all clients' pipelines is under way |

@@ -1,7 +1,7 @@
 //! `WATCH` and `EXEC`.
 //!
-//! The commands of an `EXEC` are one atomic step if their keys can change together. Otherwise they run one by one if
-//! release 0.2.0 ran them that way, and are refused if not.
+//! The commands of an `EXEC` are one atomic step if their keys can change together. Otherwise they are refused. Only a proxy
+//! runs them one by one, if they are basic commands.
 
 use jumpgate_commands::command::{Command, DataCommand, check_slots};
 use jumpgate_commands::connection::LocalCommand;
@@ -16,6 +16,7 @@ use super::executor::Executor;
 use super::gateway_execution::compat;
 use super::pipeline::route_of;
 use super::{cluster, not_tried};
+use crate::redis::own_slots;
 use crate::shared::Shared;
 
 impl Executor {
@@ -64,8 +65,7 @@ impl Executor {
         };
         match together {
             Ok(()) => Ok(level.has(Feature::Runs) || compat::is_atomic(&data, has_slots)),
-            // No earlier release ran such a transaction one by one, so no program relies on that.
-            Err(failure) if self.is_over_http => Err(failure),
+            Err(failure) if self.is_over_http || own_slots::is_redis_cluster(shared) => Err(failure),
             Err(failure) if data.iter().any(|command| command.is_script() || !command.spec.exists_at_every_level()) => {
                 Err(failure)
             }

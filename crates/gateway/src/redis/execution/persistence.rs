@@ -7,6 +7,7 @@ use jumpgate_commands::connection::PersistenceCommand;
 use jumpgate_types::api::{JournalStatus, NodeJournal};
 use jumpgate_types::redis::{Failure, Reply, SaveTimes};
 
+use super::executor::ServerState;
 use crate::shared::Shared;
 use crate::shared::clock::micros_now;
 use crate::shared::process::{RedisProcess, SaveStatus};
@@ -17,14 +18,15 @@ const NO_JOURNAL: &str =
     "nothing is on disk; `[cluster] journal` turns the journal on, and `jumpgate export` saves keys in a file";
 
 /// Answers a command without waiting.
-pub(super) fn answer(shared: &Shared, command: PersistenceCommand) -> Result<Reply, Failure> {
+pub(super) fn answer(shared: &Shared, server: &ServerState, command: PersistenceCommand) -> Result<Reply, Failure> {
     let status = shared.core.journal();
     let rewrite = |started| shared.core.rewrite_journal().then(|| Reply::status(started)).ok_or_else(no_journal);
     match (command, &shared.process.redis_server) {
         (PersistenceCommand::WaitAof { local, .. }, _) if status.nodes.is_empty() => without_journal(local),
         (PersistenceCommand::WaitAof { .. }, _) => Ok(disk_counts(0)),
         (PersistenceCommand::LastSave, Some(server)) => Ok(Reply::number(server.save_status().saved_at_s)),
-        (PersistenceCommand::LastSave, None) if status.nodes.is_empty() => Err(no_journal()),
+        // As a Redis that has never saved.
+        (PersistenceCommand::LastSave, None) if status.nodes.is_empty() => Ok(Reply::number(server.started_at_s)),
         (PersistenceCommand::LastSave, None) => Ok(Reply::number(last_save(&status))),
         (PersistenceCommand::BgSave { may_wait }, Some(server)) => save_in_background(server, may_wait),
         (PersistenceCommand::BgSave { .. }, None) => rewrite(SAVING),
@@ -82,13 +84,14 @@ fn last_save(status: &JournalStatus) -> u64 {
 }
 
 /// The fields of `INFO persistence` at the node `name`, after `loading`. As in Redis, only `aof_enabled` brings further fields.
-pub(super) fn fields(shared: &Shared, name: &str) -> Vec<(&'static str, String)> {
+pub(super) fn fields(shared: &Shared, server: &ServerState, name: &str) -> Vec<(&'static str, String)> {
     let status = shared.core.journal();
     let own = status.nodes.iter().find(|node| node.node == name);
     let activity = own.map(|own| own.activity).unwrap_or_default();
     let has_trouble = own.is_some_and(|own| own.trouble.is_some());
     let saves = match &shared.process.redis_server {
         Some(server) => server.save_status(),
+        None if status.nodes.is_empty() => SaveStatus { saved_at_s: server.started_at_s, ..SaveStatus::default() },
         None => rewrites_as_saves(&status, own),
     };
     let has_failed_rewrite = has_trouble || saves.is_append_only && saves.has_failed;

@@ -14,7 +14,7 @@ use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use super::hub::Hub;
-use super::mailbox::{Cut, Posted};
+use super::mailbox::{Cut, Origin, Posted};
 use super::matching::select;
 use crate::redis::backlog::Backlog;
 use crate::redis::execution::TimeSlice;
@@ -65,7 +65,7 @@ impl Dispatcher<'_> {
     async fn post(&mut self, number: u64, delivered: Option<Delivered>) -> Option<()> {
         match delivered {
             Some(Delivered { publication: Publication::Message(it), .. }) => {
-                let message = Posted::new(number, (it.channel, it.payload), None, &self.backlog);
+                let message = Posted::new(number, (it.channel, it.payload), Origin::Publisher(it.scope), &self.backlog);
                 self.post_message(it.is_sharded, message).await?;
             }
             Some(Delivered { publication: Publication::KeyEvent(event), primary }) => {
@@ -83,7 +83,8 @@ impl Dispatcher<'_> {
         let flags = self.hub.flags_for_subscribers().filter(|_| event.key.whole_database().is_none());
         let flags = flags.filter(|_| event.key.space() != KeySpace::Main || self.announces_for(primary));
         for message in flags.into_iter().flat_map(|flags| flags.messages(&event)).collect::<Vec<_>>() {
-            self.post_message(false, Posted::new(number, message, Some(event.key.clone()), &self.backlog)).await?;
+            self.post_message(false, Posted::new(number, message, Origin::Key(event.key.clone()), &self.backlog))
+                .await?;
         }
         Some(())
     }

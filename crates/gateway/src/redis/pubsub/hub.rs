@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 use std::time::{Duration, Instant};
 
-use jumpgate_commands::topics::{Candidates, Topics};
+use jumpgate_commands::topics::{Candidates, SubscriberCounts, Topics};
 use jumpgate_types::api::KeySpace;
 use jumpgate_types::base::Blob;
-use jumpgate_types::redis::{Coverage, TopicCount, TopicKind};
+use jumpgate_types::redis::{ChannelScope, Coverage, TopicCount, TopicKind};
 use tokio::sync::oneshot;
 
 use super::dispatcher;
@@ -44,6 +44,15 @@ struct Recipient {
     mailbox: Arc<Mailbox>,
     /// The number of the last publication that is too old for it.
     after: u64,
+    /// The scope in which it is counted.
+    scope: ChannelScope,
+}
+
+/// The subscribers of a channel or pattern.
+#[derive(Default)]
+struct Subscribers {
+    mailboxes: Mailboxes,
+    counts: SubscriberCounts,
 }
 
 /// The mailboxes that get the publication with this number.
@@ -53,7 +62,7 @@ fn recipients(mailboxes: &Mailboxes, number: u64) -> impl Iterator<Item = &Mailb
 
 #[derive(Default)]
 struct State {
-    topics: Topics<Mailboxes>,
+    topics: Topics<Subscribers>,
     /// Those with a subscription.
     mailboxes: Mailboxes,
     /// `None` until a client or the file sets it.
@@ -114,13 +123,14 @@ impl Hub {
         self: &Arc<Self>,
         shared: &Arc<Shared>,
         (subscriber, mailbox): (u64, &Arc<Mailbox>),
+        scope: ChannelScope,
         kind: TopicKind,
         names: &[Blob],
     ) -> Coverage {
         self.start_dispatcher(shared);
         let mut state = self.lock();
         let after = shared.core.deliveries().map_or(0, Deliveries::arrived);
-        let recipient = Recipient { mailbox: Arc::clone(mailbox), after };
+        let recipient = Recipient { mailbox: Arc::clone(mailbox), after, scope };
         state.mailboxes.entry(subscriber).or_insert_with(|| recipient.clone());
         let covering = state.covering;
         let counts = names.iter().map(|name| state.change(shared, subscriber, Some(&recipient), kind, name)).collect();
@@ -226,8 +236,8 @@ impl Hub {
         backlog: &Arc<Backlog>,
         counts: &PubSubCounts,
     ) {
-        let (state, key) = (self.lock(), message.key.as_ref());
-        let Some((topic, mailboxes)) = state.topics[kind].get_key_value(topic) else { return };
+        let (state, key) = (self.lock(), message.origin.key());
+        let Some((topic, Subscribers { mailboxes, .. })) = state.topics[kind].get_key_value(topic) else { return };
         if key.is_some() && state.flags.is_none() && !names_key_events(kind, topic) {
             return;
         }
@@ -262,24 +272,24 @@ impl State {
         kind: TopicKind,
         name: &Blob,
     ) -> TopicCount {
-        let subscribers = self.topics[kind].entry(name.clone()).or_default();
+        let Subscribers { mailboxes, counts } = self.topics[kind].entry(name.clone()).or_default();
         let gauge = &shared.options.traffic.redis.pubsub.subscriptions;
-        let step = if let Some(recipient) = recipient {
-            subscribers.insert(subscriber, recipient.clone());
+        let (scope, step): (_, fn(usize, usize) -> usize) = if let Some(recipient) = recipient {
+            mailboxes.insert(subscriber, recipient.clone());
             gauge.add();
-            usize::saturating_add
+            (recipient.scope, usize::saturating_add)
         } else {
-            subscribers.remove(&subscriber);
             gauge.remove();
-            usize::saturating_sub
+            (mailboxes.remove(&subscriber).map(|removed| removed.scope).unwrap_or_default(), usize::saturating_sub)
         };
-        let subscribers = subscribers.len() as u32;
-        if subscribers == 0 {
+        let subscribers = step(counts.of(scope) as usize, 1) as u32;
+        counts.set(scope, subscribers);
+        if mailboxes.is_empty() {
             self.topics[kind].remove(name);
         }
         self.covering = step(self.covering, covers_key_events(kind, name).into());
         self.naming = step(self.naming, names_key_events(kind, name).into());
-        TopicCount { kind, name: name.clone(), subscribers }
+        TopicCount { kind, name: name.clone(), subscribers, scope }
     }
 
     fn wants_key_events(&self) -> bool {

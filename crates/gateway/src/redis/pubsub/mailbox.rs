@@ -9,8 +9,9 @@ use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use jumpgate_types::api::{Key, KeySpace};
 use jumpgate_types::base::{Blob, limits};
-use jumpgate_types::redis::{Reply, TopicKind};
+use jumpgate_types::redis::{ChannelScope, Reply, TopicKind};
 
+use crate::access::Reach;
 use crate::redis::Port;
 use crate::redis::backlog::{Backlog, Share};
 
@@ -25,14 +26,27 @@ pub(super) struct Posted {
     pub(super) number: u64,
     pub(super) channel: Blob,
     payload: Blob,
-    /// The key, if it is a keyspace notification.
-    pub(super) key: Option<Key>,
+    pub(super) origin: Origin,
     _share: Share,
+}
+
+/// Where a message comes from. That decides who may get it.
+pub(super) enum Origin {
+    /// A client of this scope has published it.
+    Publisher(ChannelScope),
+    /// It is a keyspace notification for this key.
+    Key(Key),
+}
+
+impl Origin {
+    pub(super) const fn key(&self) -> Option<&Key> {
+        if let Self::Key(key) = self { Some(key) } else { None }
+    }
 }
 
 impl Posted {
     /// A channel and its payload, which count in `backlog` until it is dropped.
-    pub(super) fn new(number: u64, message: (Blob, Blob), key: Option<Key>, backlog: &Arc<Backlog>) -> Self {
+    pub(super) fn new(number: u64, message: (Blob, Blob), origin: Origin, backlog: &Arc<Backlog>) -> Self {
         let (channel, mut payload) = message;
         let mut payload_bytes = payload.len();
         if is_large(&payload) {
@@ -40,9 +54,9 @@ impl Posted {
             let _share = backlog.add(std::mem::take(&mut payload_bytes));
             payload = Blob(Bytes::from_owner(ChargedPayload { payload, _share }));
         }
-        let key_bytes = key.as_ref().map_or(0, |key| key.as_bytes().len());
+        let key_bytes = origin.key().map_or(0, |key| key.as_bytes().len());
         let _share = backlog.add(size_of::<Self>() + channel.len() + payload_bytes + key_bytes);
-        Self { number, channel, payload, key, _share }
+        Self { number, channel, payload, origin, _share }
     }
 }
 
@@ -87,12 +101,15 @@ impl Letter {
 
     /// The name that the subscriber's token must reach.
     pub(crate) fn guarded_name(&self) -> &[u8] {
-        self.message.key.as_ref().map_or(&self.message.channel, Key::name)
+        self.message.origin.key().map_or(&self.message.channel, Key::name)
     }
 
-    /// The key space of a key event, which the subscriber's token must reach, too.
-    pub(crate) fn space(&self) -> Option<KeySpace> {
-        self.message.key.as_ref().map(Key::space)
+    /// Whether it is for a client that has selected `space`, and whose token has this `reach`.
+    pub(crate) fn is_for(&self, reach: Reach, space: KeySpace) -> bool {
+        match &self.message.origin {
+            Origin::Publisher(scope) => scope.shares_with(reach.channel_scope(space)),
+            Origin::Key(key) => reach.has(key.space()),
+        }
     }
 
     /// What the client gets.

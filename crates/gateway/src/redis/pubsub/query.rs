@@ -7,7 +7,7 @@ use jumpgate_commands::glob::{Pattern, literal_prefix};
 use jumpgate_commands::pubsub::{CHANNEL_BYTES_MAX, HELP, PubSubQuery};
 use jumpgate_commands::topics::work_to_match;
 use jumpgate_types::base::Blob;
-use jumpgate_types::redis::{Access, Reply, TopicKind};
+use jumpgate_types::redis::{Access, ChannelScope, Reply, TopicKind};
 use tokio::sync::Semaphore;
 
 use super::matching::{is_long, select};
@@ -19,23 +19,24 @@ const PAGE_NAMES: usize = 1000;
 /// The threads that match for `PUBSUB`. More would only take processor time from the workers.
 static THREADS: Semaphore = Semaphore::const_new(2);
 
-/// The answer for a client at `port`. Names that its token doesn't reach are left out, or have no subscribers.
+/// The answer for a client at `port`. Names that its token doesn't reach are left out, or have no subscribers. Only
+/// subscribers that it shares channels with count.
 pub(crate) async fn answer(core: &dyn Core, port: Port, access: &Access, query: PubSubQuery) -> Reply {
     let is_local = port == Port::Cluster;
     match query {
         PubSubQuery::Names(kind, pattern) => {
-            let names = names(core, kind, is_local, |name| access.reaches(name)).await;
+            let names = names(core, kind, is_local, access.scope, |name| access.reaches(name)).await;
             let names = if let Some(pattern) = pattern { matching(&pattern, names).await } else { names };
             Reply::List(names.into_iter().map(Reply::Text).collect())
         }
         PubSubQuery::Patterns => {
             let is_counted = |name: &Blob| access.reaches(&literal_prefix(name));
-            Reply::number(names(core, TopicKind::Pattern, is_local, is_counted).await.len())
+            Reply::number(names(core, TopicKind::Pattern, is_local, access.scope, is_counted).await.len())
         }
         PubSubQuery::Subscribers(kind, names) => {
             let mut pairs = Vec::new();
             for name in names {
-                let next = core.topics(kind, Bound::Included(&name), 1, is_local).pop();
+                let next = core.topics(kind, Bound::Included(&name), 1, is_local, access.scope).pop();
                 let count = next.filter(|(found, _)| *found == name && access.reaches(&name)).map_or(0, |it| it.1);
                 pairs.extend([Reply::Text(name), Reply::number(count)]);
                 tokio::task::coop::consume_budget().await;
@@ -55,12 +56,20 @@ async fn matching(text: &Blob, names: Vec<Blob>) -> Vec<Blob> {
     select(names, work.unwrap_or(usize::MAX), matches).await.unwrap_or_default()
 }
 
-async fn names(core: &dyn Core, kind: TopicKind, is_local: bool, is_wanted: impl Fn(&Blob) -> bool) -> Vec<Blob> {
+async fn names(
+    core: &dyn Core,
+    kind: TopicKind,
+    is_local: bool,
+    scope: ChannelScope,
+    is_wanted: impl Fn(&Blob) -> bool,
+) -> Vec<Blob> {
     let (mut names, mut start) = (Vec::new(), Bound::Unbounded);
     loop {
-        let page = core.topics(kind, start.as_ref(), PAGE_NAMES, is_local);
+        let page = core.topics(kind, start.as_ref(), PAGE_NAMES, is_local, scope);
         let last = page.get(PAGE_NAMES - 1).map(|(name, _)| name.clone());
-        names.extend(page.into_iter().map(|(name, _)| name).filter(&is_wanted));
+        names.extend(
+            page.into_iter().filter(|(_, subscribers)| *subscribers > 0).map(|(name, _)| name).filter(&is_wanted),
+        );
         let Some(last) = last else { return names };
         start = Bound::Excluded(last);
         tokio::task::yield_now().await;

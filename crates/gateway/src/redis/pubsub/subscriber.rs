@@ -9,7 +9,7 @@ use jumpgate_commands::pubsub::SubscriptionChange;
 use jumpgate_commands::topics::Topics;
 use jumpgate_types::api::KeySpace;
 use jumpgate_types::base::Blob;
-use jumpgate_types::redis::{Coverage, ErrorCode, Failure, Reply, TopicKind};
+use jumpgate_types::redis::{ChannelScope, Coverage, ErrorCode, Failure, Reply, TopicKind};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::hub::Hub;
@@ -61,10 +61,11 @@ impl Subscriber {
     }
 
     /// Changes the subscriptions, and returns a confirmation for each name. What is published afterwards arrives. The
-    /// other nodes have `time` to confirm that.
+    /// other nodes have `time` to confirm that. New subscriptions are counted in `scope`.
     pub(crate) async fn change(
         &mut self,
         change: SubscriptionChange,
+        scope: ChannelScope,
         mut time: Duration,
     ) -> Result<Vec<Reply>, Failure> {
         let SubscriptionChange { subscribes, kind, mut names } = change;
@@ -105,7 +106,7 @@ impl Subscriber {
             }
             if !subscribes {
                 self.end(kind, &changed);
-            } else if let Err(failure) = self.begin(kind, changed, &mut added, time).await {
+            } else if let Err(failure) = self.begin(kind, scope, changed, &mut added, time).await {
                 self.undo(kind, &added).await;
                 return Err(failure);
             }
@@ -145,6 +146,7 @@ impl Subscriber {
     async fn begin(
         &mut self,
         kind: TopicKind,
+        scope: ChannelScope,
         mut names: Vec<Blob>,
         added: &mut Vec<Blob>,
         time: Duration,
@@ -153,7 +155,7 @@ impl Subscriber {
             names.iter().for_each(|name| _ = self.set(kind, name, false));
             return Err(Failure::generic("this node has as many subscriptions as it can; use another, or a pattern"));
         }
-        let coverage = self.hub.add(&self.shared, (self.number, &self.mailbox), kind, &names);
+        let coverage = self.hub.add(&self.shared, (self.number, &self.mailbox), scope, kind, &names);
         added.append(&mut names);
         until_live(&self.shared, coverage, time).await
     }

@@ -68,15 +68,20 @@ const RENAMED: [(&str, &str); 4] = [
     (" has_doubtful_files: ", " has_suspect_files: "),
 ];
 
-/// A later field that a released message leaves empty.
-const NOT_ON_THE_WIRE: &str = ", evidence: Evidence { last_sets: None, survivor: None, provenances: [] }";
+/// Later fields that a released message leaves empty.
+const NOT_ON_THE_WIRE: [&str; 2] =
+    [", evidence: Evidence { last_sets: None, survivor: None, provenances: [] }", ", scope: Everywhere"];
+
+fn on_the_wire(meaning: &str) -> String {
+    NOT_ON_THE_WIRE.iter().fold(meaning.to_owned(), |meaning, field| meaning.replace(field, ""))
+}
 
 /// Decodes a message, compares its meaning, and encodes it again.
 fn decoded<T: Encode + Decode<()> + Debug>(digits: &str, says: &str) -> T {
     let bytes = from_hex(digits);
     let message: T = codec::decode(&bytes).unwrap_or_else(|error| panic!("{says} isn't understood: {error}"));
-    let says = RENAMED.iter().fold(says.replace(NOT_ON_THE_WIRE, ""), |says, (old, new)| says.replace(old, new));
-    assert_eq!(format!("{message:?}").replace(NOT_ON_THE_WIRE, ""), says, "the bytes {digits} mean something else");
+    let says = RENAMED.iter().fold(on_the_wire(says), |says, (old, new)| says.replace(old, new));
+    assert_eq!(on_the_wire(&format!("{message:?}")), says, "the bytes {digits} mean something else");
     assert_eq!(encoded(&message), bytes, "{says} is written in another way");
     message
 }
@@ -174,7 +179,7 @@ fn messages_of_0_7_0_are_understood_and_written_as_before() {
 /// Like [`decoded`], for a value that travels as a reply.
 fn check_reply<T: Debug>(digits: &str, says: &str, read: fn(Reply) -> T, write: fn(T) -> Reply) {
     let value = read(codec::decode(&from_hex(digits)).expect("a reply"));
-    assert_eq!(format!("{value:?}"), says, "the bytes {digits} mean something else");
+    assert_eq!(on_the_wire(&format!("{value:?}")), says, "the bytes {digits} mean something else");
     assert_eq!(encoded(&write(value)), from_hex(digits), "{says} is written in another way");
 }
 

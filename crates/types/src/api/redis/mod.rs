@@ -8,9 +8,11 @@
 //! | `reply` | [`Reply`] and [`Failure`] |
 //! | `blocking` | [`Blocking`]: the steps of a command that waits; [`Hold`] |
 //! | `pubsub` | [`Publication`]: messages and keyspace notifications |
+//! | `channel_scope` | [`ChannelScope`]: who shares channels with whom |
 //! | `persistence` | [`JournalActivity`] and [`SaveTimes`]: figures for `INFO` |
 
 mod blocking;
+mod channel_scope;
 mod persistence;
 mod pubsub;
 mod quotes;
@@ -19,6 +21,7 @@ mod run;
 mod words;
 
 pub use blocking::{BlockedClient, Blocking, Hold, Settlement, Ticket, TicketId, Tried};
+pub use channel_scope::ChannelScope;
 pub use persistence::{JournalActivity, SaveTimes};
 pub use pubsub::{Coverage, Delivery, EventClass, KeyEvent, Message, Publication, TopicCount, TopicKind};
 pub use quotes::{unquote, unquoted_words};

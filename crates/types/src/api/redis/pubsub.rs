@@ -1,9 +1,11 @@
 //! The types of publish and subscribe: messages, keyspace notifications, and subscriptions.
 
 use bincode::de::Decoder;
-use bincode::error::DecodeError;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 
+use super::ChannelScope;
 use crate::api::Key;
 use crate::base::{Blob, decode_bytes, limits};
 
@@ -21,7 +23,7 @@ pub enum Publication {
 }
 
 /// A message for the subscribers of a channel.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     /// Whether the message is for a shard channel. Shard channels have their own namespace, and no pattern matches
     /// them.
@@ -30,6 +32,8 @@ pub struct Message {
     pub channel: Blob,
     /// The content.
     pub payload: Blob,
+    /// The publisher's scope.
+    pub scope: ChannelScope,
 }
 
 /// A keyspace notification: an event that has happened to a key.
@@ -54,8 +58,8 @@ pub enum TopicKind {
     ShardChannel,
 }
 
-/// How many clients of one node subscribe to a channel or pattern.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+/// How many clients of one node and scope subscribe to a channel or pattern.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicCount {
     /// Whether the topic is a channel, a pattern or a shard channel.
     pub kind: TopicKind,
@@ -63,6 +67,8 @@ pub struct TopicCount {
     pub name: Blob,
     /// The number of subscribers; 0 after the last has left.
     pub subscribers: u32,
+    /// Their scope.
+    pub scope: ChannelScope,
 }
 
 /// Which publications a node gets. Each variant includes those before it.
@@ -96,6 +102,38 @@ impl Message {
         self.payload.len() > limits::MEMBER_STRING_BYTES_MAX
     }
 }
+
+impl Encode for Message {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        self.scope.encode_beside(self.is_sharded.into(), encoder)?;
+        (&self.channel, &self.payload).encode(encoder)
+    }
+}
+
+impl<Context> Decode<Context> for Message {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let (scope, is_sharded) = ChannelScope::decode_beside(&[false, true], decoder)?;
+        Ok(Self { is_sharded, channel: Decode::decode(decoder)?, payload: Decode::decode(decoder)?, scope })
+    }
+}
+
+bincode::impl_borrow_decode!(Message);
+
+impl Encode for TopicCount {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        self.scope.encode_beside(self.kind as u8, encoder)?;
+        (&self.name, self.subscribers).encode(encoder)
+    }
+}
+
+impl<Context> Decode<Context> for TopicCount {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let (scope, kind) = ChannelScope::decode_beside(&TopicKind::ALL, decoder)?;
+        Ok(Self { kind, name: Decode::decode(decoder)?, subscribers: Decode::decode(decoder)?, scope })
+    }
+}
+
+bincode::impl_borrow_decode!(TopicCount);
 
 impl Publication {
     /// Whether it is a [large](Message::is_large) message.

@@ -3,9 +3,12 @@
 
 use std::sync::Arc;
 
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 
-use super::{Blocking, Protocol, Reply, Words};
+use super::{Blocking, ChannelScope, Protocol, Reply, Words};
 use crate::api::Key;
 use crate::base::{Blob, Epoch, Version};
 
@@ -106,7 +109,7 @@ pub enum Seen {
 }
 
 /// The permissions of a client.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Access {
     /// Whether the client may change keys.
     pub may_write: bool,
@@ -114,6 +117,8 @@ pub struct Access {
     pub may_flush: bool,
     /// The client may use only keys whose names begin with one of these. Empty if it may use all keys.
     pub prefixes: Vec<Blob>,
+    /// With whom the client shares channels.
+    pub scope: ChannelScope,
 }
 
 /// The answer to a run.
@@ -236,7 +241,8 @@ impl Seen {
 
 impl Access {
     /// Full access, as in a cluster without tokens.
-    pub const ALL: Self = Self { may_write: true, may_flush: true, prefixes: Vec::new() };
+    pub const ALL: Self =
+        Self { may_write: true, may_flush: true, prefixes: Vec::new(), scope: ChannelScope::Everywhere };
 
     /// Whether the client may use the key with this name, and so all keys whose names begin with it.
     #[must_use]
@@ -245,3 +251,21 @@ impl Access {
         self.prefixes.is_empty() || self.prefixes.iter().any(|prefix| name.starts_with(prefix))
     }
 }
+
+impl Encode for Access {
+    #[inline]
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        self.scope.encode_beside(self.may_write.into(), encoder)?;
+        (self.may_flush, &self.prefixes).encode(encoder)
+    }
+}
+
+impl<Context> Decode<Context> for Access {
+    #[inline]
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let (scope, may_write) = ChannelScope::decode_beside(&[false, true], decoder)?;
+        Ok(Self { may_write, may_flush: Decode::decode(decoder)?, prefixes: Decode::decode(decoder)?, scope })
+    }
+}
+
+bincode::impl_borrow_decode!(Access);

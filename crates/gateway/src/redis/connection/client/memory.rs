@@ -255,8 +255,7 @@ impl Client {
             reply = self.session.refuse(no_room_for_transaction(refusal));
         }
         // A broken transaction keeps no commands.
-        self.untimed_queued.clear();
-        self.release_queued();
+        self.release_ended_transaction();
         reply
     }
 
@@ -286,6 +285,14 @@ impl Client {
     pub(super) fn reserve_watched(&mut self, more: &[Watch]) -> Result<(), Failure> {
         let bytes = watched_bytes(self.session.watched.iter().chain(more));
         self.queued.resize(bytes).map_err(no_room_for_transaction)
+    }
+
+    /// Frees what a refused command has left of a transaction.
+    pub(super) fn release_ended_transaction(&mut self) {
+        if !self.session.can_exec() {
+            self.untimed_queued.clear();
+            self.release_queued();
+        }
     }
 
     /// Keeps only the memory of the keys that are still watched.

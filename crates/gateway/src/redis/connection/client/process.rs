@@ -57,7 +57,7 @@ impl Client {
         {
             // Libraries compare this text.
             let loading = Failure::new(ErrorCode::Loading, "Redis is loading the dataset in memory");
-            return Some(Admission::Reply(Some(spec), self.session.refuse(loading)));
+            return Some(Admission::Reply(Some(spec), self.session.refuse_command(Some(spec), loading)));
         }
         if let Some(request) = &mut self.request
             && let Some(spec) = table::find(args.get(0))

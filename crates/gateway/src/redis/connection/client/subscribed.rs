@@ -58,7 +58,7 @@ impl Client {
                 return subscriber.check().map(|()| false).map_err(io::Error::other);
             };
             if self.session.may_receive(letter.guarded_name()).map_err(|it| io::Error::other(it.to_string()))?
-                && letter.space().is_none_or(|space| self.session.reach().has(space))
+                && letter.is_for(self.session.reach(), self.session.space)
             {
                 self.outgoing.output.write(self.session.protocol, &letter.to_reply());
             }
@@ -109,7 +109,7 @@ impl Client {
             let (shared, executor) = (Arc::clone(&self.shared), &self.executor);
             Box::new(Subscriber::new(shared, Arc::clone(executor.hub()), executor.port, self.session.space))
         });
-        Box::pin(subscriber.change(change, self.executor.patience.time())).await
+        Box::pin(subscriber.change(change, self.session.stated_scope(), self.executor.patience.time())).await
     }
 
     /// Writes all confirmations but the last, which is the command's answer.
