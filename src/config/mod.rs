@@ -208,6 +208,11 @@ impl Config {
         Some(certificates::path(self.cluster.keep_on_disk.as_ref()?, &self.nodes.get(slot.index())?.id))
     }
 
+    /// Whether a node that starts has to learn the values of `CONFIG SET` from other nodes.
+    pub(crate) const fn shares_overrides(&self) -> bool {
+        self.gateway.one_server && self.nodes.len() > 1
+    }
+
     /// Refuses a configuration that doesn't say where a stop of all nodes leaves the data. No folder is guessed: nodes
     /// that start with another one would serve an empty store.
     pub(crate) fn require_keep_choice(&self) -> Result<(), ConfigError> {

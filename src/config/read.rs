@@ -307,8 +307,7 @@ fn misspelled_protection(known: &[Keys], variable: &str) -> Option<String> {
         stem.unwrap_or(key).to_owned()
     };
     let upper = variable.to_uppercase();
-    let names: Vec<String> =
-        variables(known).map(|(name, ..)| name).chain(OTHER_VARIABLES.map(str::to_owned)).collect();
+    let names: Vec<String> = variables(known).map(|(name, ..)| name).collect();
     let typo_of = nearest(&upper, &names.iter().map(String::as_str).collect::<Vec<_>>());
     let written = upper.strip_prefix(PREFIX)?;
     let tables: Vec<&str> = known.iter().map(|(table, _)| *table).collect();

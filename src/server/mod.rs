@@ -267,7 +267,7 @@ impl Server {
         let events = host::warn_of_empty_start(files.as_deref(), tally.counting(events));
         let engine =
             Engine::with_pool(options.clone(), clock, Arc::<PeerStreams>::clone(&links), inbox.0.clone(), events, pool);
-        if config.gateway.one_server {
+        if config.shares_overrides() {
             // Until the other nodes have told their overrides, the file's limits may be far too low.
             engine.suspend_memory_limits(memory.usable_bytes().max(1));
         }

@@ -79,7 +79,7 @@ impl NodeSteering {
             file_warnings: Vec::new(),
         };
         let live = Arc::new(LiveSettings::new(&state.gateway_options(slot)));
-        if config.gateway.one_server {
+        if config.shares_overrides() {
             live.set_awaits_overrides(true);
         }
         live.queue(SettingValue::KeyspaceEvents(config.gateway.keyspace_events.clone()));

@@ -47,7 +47,7 @@ fn examples_in_the_shipped_configuration_are_valid() {
     let text = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/cluster.toml")).expect("cluster.toml");
     let is_example = |line: &&str| line.starts_with("# [") || line.starts_with("# ") && line.contains(" = \"");
     let examples = text.lines().filter(is_example).count();
-    assert_eq!(examples, 47, "two tables and 45 settings are commented out");
+    assert_eq!(examples, 48, "two tables and 46 settings are commented out");
     let uncommented: Vec<&str> =
         text.lines().map(|line| if is_example(&line) { line.trim_start_matches("# ") } else { line }).collect();
     let (mut config, _) =

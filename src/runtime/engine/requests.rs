@@ -340,7 +340,9 @@ impl Core for Engine {
     }
 
     fn is_filled(&self) -> bool {
-        self.health().ready && self.view.load().filled && self.has_passed_disk_wait()
+        // A rolling restart that went on before this node has the others' overrides could end them all.
+        let has_overrides = self.suspended_within_bytes.load(Ordering::SeqCst) == 0;
+        has_overrides && self.health().ready && self.view.load().filled && self.has_passed_disk_wait()
     }
 
     fn health(&self) -> Health {

@@ -92,14 +92,16 @@ def transactions_stay_whole_in_a_failover(cluster: Cluster) -> None:
         check("both keys", store.mget(names), [b"%d" % turn] * 2)
         return "MOVED" in str(plain.ask("GET", names[0]))
 
-    def is_forwarded_again() -> bool:
-        return not any([work() for _ in range(50)])  # noqa: C419 - It writes every tag.
+    def work_until_redirected(nodes: int) -> None:
+        until(f"redirections among {nodes} nodes", lambda: work() and len(plain.ask("CLUSTER", "SHARDS").value) == nodes, 0)
 
-    until("the first redirection", work, 0)
-    for change in (cluster.kill, cluster.start):
-        change(2)
-        until("the nodes forward", is_forwarded_again, 0)
-        until("they redirect again", work, 0)
+    work_until_redirected(3)
+    cluster.kill(2)
+    work_until_redirected(2)
+    cluster.start(2)
+    work_until_redirected(3)
+    for _ in range(50):
+        work()
     check("the keys", len(list(store.scan_iter())), 100)
 
 

@@ -111,7 +111,7 @@ def patience_changes_for_open_connections() -> None:
 
 
 def config_set_reaches_all_nodes_and_lasts_until_the_file_changes_it() -> None:
-    with steered(has_faults=True) as cluster:
+    with steered(has_faults=True, JUMPGATE_REDIS_ONE_SERVER="off") as cluster:
         admin = cluster.connect(2, 0)
         has(
             "a writer's refusal",
@@ -143,7 +143,7 @@ def config_set_reaches_all_nodes_and_lasts_until_the_file_changes_it() -> None:
 
 
 def a_node_that_returns_with_too_low_a_limit_stops_no_writes() -> None:
-    with steered(has_faults=True) as cluster:
+    with steered(has_faults=True, JUMPGATE_REDIS_ONE_SERVER="off") as cluster:
         cluster.edit('memory = "100MiB"', 'memory = "8MiB"')
         cluster.run("reload")
         cluster.connect(1, 1).ask("CONFIG", "SET", "maxmemory", "100mb")

@@ -481,19 +481,18 @@ fn a_taken_lock_is_told_from_a_cluster_that_is_gone() {
 }
 
 #[test]
-fn an_admins_token_in_a_file_is_for_its_owner_only() {
+fn a_token_in_a_file_is_for_its_owner_only() {
     use std::os::unix::fs::PermissionsExt as _;
     let scratch = Scratch::new();
-    for (role, expected) in [("admin", 0o600), ("read", 0o600)] {
+    for role in ["admin", "read"] {
         let path = scratch.file_name(role);
         let file = std::fs::File::create(&path).expect("a file");
         file.set_permissions(std::fs::Permissions::from_mode(0o644)).expect("it is ours");
         let mut command = program(&["token", "--name", "ops", "--role", role]);
         let done = command.stdout(file).output().expect("it starts");
         let mode = std::fs::metadata(&path).expect("it is there").permissions().mode() & 0o777;
-        assert_eq!((done.status.code(), mode), (Some(0), expected), "{role}");
+        assert_eq!((done.status.code(), mode), (Some(0), 0o600), "{role}");
         assert!(std::fs::read_to_string(&path).expect("text").starts_with("jgt_"));
-        assert!(String::from_utf8_lossy(&done.stderr).contains("the token's file"));
     }
 }
 

@@ -149,7 +149,7 @@ async fn no_form_of_a_page_is_a_batch_and_it_goes_where_writes_go() {
     for head in ["", "\r\nContent-Type: application/x-www-form-urlencoded"] {
         assert_eq!(served.ask(&format!("POST /v1/batch{head}"), b"{\"ops\":[]}").await.status, 200);
     }
-    let page = "\r\nOrigin: http://localhost:7401\r\nContent-Type: text/plain";
+    let page = "\r\nOrigin: http://localhost\r\nContent-Type: text/plain";
     assert_eq!(served.ask(&format!("POST /v1/batch{page}"), b"{\"ops\":[]}").await.status, 415);
     assert_eq!(served.get("/v1/batch").await.header("allow"), "POST, OPTIONS");
     assert_eq!(served.ask("OPTIONS /v1/batch", b"").await.status, 204);

@@ -74,7 +74,7 @@ async fn a_change_that_makes_no_sense_is_refused_before_the_core_sees_it() {
         ("a", "{}"),
         ("a", r#"{"add":1,"ttl":"1s"}"#),
         ("a", r#"{"increment":1}"#),
-        ("a", r#"{"ttl":"101y"}"#),
+        ("a", r#"{"ttl":"300000000y"}"#),
         ("a?ttl=30s", r#"{"add":1}"#),
         ("a\r\nContent-Range: bytes 0-1/2", r#"{"add":1}"#),
     ] {

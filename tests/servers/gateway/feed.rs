@@ -124,7 +124,7 @@ async fn only_a_proper_handshake_from_here_opens_the_feed() {
     client.send(old.as_bytes()).await;
     assert_eq!(client.answer(false).await.map(|answer| answer.status), Some(426), "HTTP/1.0 can't become a WebSocket");
     assert_eq!(client.ask(&format!("GET /v1/feed?values=x\r\n{handshake}"), b"").await.status, 400);
-    let answer = client.ask(&format!("GET /v1/feed\r\nOrigin: http://localhost:9\r\n{handshake}"), b"").await;
+    let answer = client.ask(&format!("GET /v1/feed\r\nOrigin: http://localhost\r\n{handshake}"), b"").await;
     assert_eq!((answer.status, answer.header("sec-websocket-accept")), (101, "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="));
 }
 

@@ -205,7 +205,9 @@ async fn parameters_reach_the_core() {
     served.core.state().degraded = true;
     assert_eq!(client.ask("GET /v1/kv/a", b"").await.header("jumpgate-degraded"), "true");
     let handed_in = served.core.state().requests.len();
-    for bad in ["ttl=0s", "ttl=soon", "ttl=5", "ttl=200y", "ttl=1s&ttl=2s", "timeout=-1s", "timeout=", "timeout=%zz"] {
+    for bad in
+        ["ttl=0s", "ttl=soon", "ttl=5", "ttl=300000000y", "ttl=1s&ttl=2s", "timeout=-1s", "timeout=", "timeout=%zz"]
+    {
         let answer = client.ask(&format!("PUT /v1/kv/a?{bad}"), b"x").await;
         assert_eq!((answer.status, answer.problem()), (400, "bad-request".into()), "{bad}");
         assert_eq!(answer.json()["outcome"], "definite");

@@ -166,7 +166,8 @@ async fn foreign_hosts_and_origins_are_refused() {
     }
     let answer = client.ask("POST /v1/kv/a\r\nOrigin: http://evil.example", b"x").await;
     assert_eq!((answer.status, answer.problem()), (403, "foreign-origin".into()));
-    assert_eq!(client.ask("POST /v1/kv/a\r\nOrigin: http://localhost:7401", b"x").await.status, 201);
+    assert_eq!(client.ask("POST /v1/kv/a\r\nOrigin: http://localhost:7401", b"x").await.status, 403);
+    assert_eq!(client.ask("POST /v1/kv/a\r\nOrigin: http://localhost", b"x").await.status, 201);
     client.send(b"GET /v1/kv/a HTTP/1.0\r\n\r\n").await;
     assert_eq!(client.answer(false).await.map(|answer| answer.status), Some(200), "HTTP/1.0 has no Host");
 }

@@ -106,8 +106,8 @@ async fn by_default_the_cluster_port_refuses_what_a_redis_cluster_does() {
     talk(&mut second, &[("DBSIZE", &format!(":{}", keys_of(1).len()))]).await;
 
     // While the views may differ, every node answers.
-    served.stop_node(2).await;
-    until(async || client.ask(&get).await == "\"1\"" && second.ask(&get).await == "\"1\"").await;
+    let both_answer = until(async || client.ask(&get).await == "\"1\"" && second.ask(&get).await == "\"1\"");
+    tokio::join!(served.stop_node(2), both_answer);
 }
 
 #[test]

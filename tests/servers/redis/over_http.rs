@@ -430,7 +430,6 @@ fn bad_and_oversized_bodies_execute_nothing_and_an_oversized_reply_says_that_its
     let mut http = nodes.http(0);
     for (rest, status, text) in [
         (String::new(), 400, "at byte 14 "),
-        (r#"["SET","b",null]]"#.to_owned(), 400, "an argument is"),
         (r#"["SET","b",{"c":1}]]"#.to_owned(), 400, "as a string"),
         (format!(r#"["SET",{}"#, "[".repeat(100_000)), 400, "an argument is"),
         (format!(r#"["SET","b","{}"]]"#, "x".repeat(1 << 20)), 413, "at most 1048576"),

@@ -96,11 +96,7 @@ where
         return answer;
     }
     refuse_forms_of_pages(call)?;
-    call.refuse_all_but_parameters(if route == Route::Merge {
-        &["overdraft", "end", "remember"]
-    } else {
-        &["overdraft"]
-    })?;
+    call.refuse_all_but_parameters(&["overdraft", "end", "remember"])?;
     call.redirect(shared)?;
     let merge = (route == Route::Merge).then(|| Merge::of(call)).transpose()?;
     let overdraws = call.query().switch("overdraft")?;

@@ -72,7 +72,7 @@ const RENAMED: [(&str, &str); 4] = [
 const NOT_ON_THE_WIRE: [&str; 2] =
     [", evidence: Evidence { last_sets: None, survivor: None, provenances: [] }", ", scope: Everywhere"];
 
-fn on_the_wire(meaning: &str) -> String {
+pub(super) fn on_the_wire(meaning: &str) -> String {
     NOT_ON_THE_WIRE.iter().fold(meaning.to_owned(), |meaning, field| meaning.replace(field, ""))
 }
 

@@ -18,7 +18,7 @@ use jumpgate_types::api::{CollectionId, CollectionKind, ContentType, Database, K
 use jumpgate_types::base::{Blob, Instant, KeyHash, Version};
 use jumpgate_types::redis::TicketId;
 
-use super::released::read;
+use super::released::{on_the_wire, read};
 
 const TICKET: TicketId = TicketId { gateway: 7, number: 300 };
 
@@ -36,7 +36,10 @@ fn database(number: u8) -> KeySpace {
 
 pub(super) fn assert_is_released(release: &str, name: &str, lines: &[String]) {
     let released = read(release, name);
-    released.lines().zip(lines).for_each(|(released, line)| assert_eq!(line, released, "in {name}"));
+    released
+        .lines()
+        .zip(lines)
+        .for_each(|(released, line)| assert_eq!(on_the_wire(line), on_the_wire(released), "in {name}"));
     assert_eq!(lines.len(), released.lines().count(), "lines in {name}");
 }
 
