@@ -38,7 +38,7 @@ const CENSUS_SHARD: ShardId = ShardId(0);
 const SHARDS_ALIVE_FOR: Duration = Duration::from_secs(1);
 /// How long no primary must have changed before clients are redirected. Until then the views of nodes may differ, and after a
 /// failure partitions move more than once. It is over twice the longest election, after which a node that is cut off isn't ready.
-const SETTLED_AFTER: Duration = Duration::from_secs(3);
+const STEADY_AFTER: Duration = Duration::from_secs(3);
 /// A control core that hasn't run for this long hangs.
 const PULSE_ALIVE_FOR: Duration = Duration::from_secs(2);
 
@@ -263,15 +263,15 @@ impl Core for Engine {
         self.view.load().slot_map()
     }
 
-    fn is_settled(&self) -> bool {
+    fn has_steady_primaries(&self) -> bool {
         let now = self.now();
-        now.since(Instant(self.primaries_changed_at.load(Ordering::Acquire))) >= SETTLED_AFTER && self.is_ready(now)
+        now.since(Instant(self.primaries_changed_at.load(Ordering::Acquire))) >= STEADY_AFTER && self.is_ready(now)
     }
 
     fn primary_elsewhere(&self, key: &Key) -> Option<Slot> {
         let view = self.view.load();
         let primary = view.record(view.partition_of(key.as_bytes())?)?.primary?;
-        (primary != view.me.slot && view.up.contains(primary) && self.is_settled()).then_some(primary)
+        (primary != view.me.slot && view.up.contains(primary) && self.has_steady_primaries()).then_some(primary)
     }
 
     fn random_gap(&self, bits: u64) -> KeyGap {

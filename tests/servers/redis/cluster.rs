@@ -61,7 +61,7 @@ fn slot_of(key: &str) -> usize {
 async fn redis_cluster() -> Served {
     let by_default = |config: &mut Config| config.gateway.own_slots_only = GatewayConfig::default().own_slots_only;
     let served = Served::cluster(3, Level::NEWEST, by_default).await;
-    until(async || served.cores().all(|core| core.is_settled())).await;
+    until(async || served.cores().all(|core| core.has_steady_primaries())).await;
     served
 }
 

@@ -239,11 +239,11 @@ pub trait Core: Send + Sync + 'static {
     }
 
     /// Whether all nodes can be expected to know the same primaries as this one, because none has changed for a while.
-    fn is_settled(&self) -> bool {
+    fn has_steady_primaries(&self) -> bool {
         false
     }
 
-    /// The primary of `key`, if that is another node that is up, and the cluster [is settled](Self::is_settled).
+    /// The primary of `key`, if that is another node that is up, and the primaries [are steady](Self::has_steady_primaries).
     fn primary_elsewhere(&self, _key: &Key) -> Option<Slot> {
         None
     }

@@ -569,8 +569,8 @@ impl Core for SyncedCore {
         self.inner.topics(kind, start, count, is_local, scope)
     }
 
-    fn is_settled(&self) -> bool {
-        self.inner.is_settled()
+    fn has_steady_primaries(&self) -> bool {
+        self.inner.has_steady_primaries()
     }
 
     fn primary_elsewhere(&self, key: &Key) -> Option<Slot> {

@@ -282,7 +282,7 @@ pub(super) fn estimated_keys(status: &ClusterStatus, census: &ClusterCensus) -> 
 /// A cluster client flushes node after node, and would miss the hash slots that move meanwhile. So while they move, a node
 /// deletes the keys of all.
 async fn flush(shared: &Shared, executor: &Executor) -> Result<Reply, Failure> {
-    let own = || OwnSlots::of(shared, executor.listed_servers(shared).filter(|_| shared.core.is_settled()));
+    let own = || OwnSlots::of(shared, executor.listed_servers(shared).filter(|_| shared.core.has_steady_primaries()));
     let slots = own();
     flush_slots(shared, executor, &slots).await?;
     if !slots.is_all() && own() != slots {
