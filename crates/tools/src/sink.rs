@@ -42,8 +42,8 @@ impl Sink {
         // A link stays, and the file that it names is replaced or made.
         let path = &behind_links(path);
         let cannot = |error| cannot_write(path, &error);
-        let temporary = AtomicFile::beside(path, 0o666).map_err(cannot)?;
-        // A file that was private stays private.
+        // Values may be secrets. But a file that is replaced keeps the readers that its owner has chosen.
+        let temporary = AtomicFile::beside(path, 0o600).map_err(cannot)?;
         if let Ok(replaced) = fs::metadata(path) {
             temporary.take_after(&replaced).map_err(cannot)?;
         }

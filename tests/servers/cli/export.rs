@@ -39,6 +39,16 @@ fn count_files(scratch: &Scratch) -> usize {
 }
 
 #[test]
+fn a_new_file_with_values_is_private() {
+    let (gateway, scratch) = (with_one_key(), Scratch::new());
+    for command in [&["export"][..], &["get", "a"]] {
+        let file = scratch.file_name(command[0]);
+        succeed(&gateway, &[command, &["--output", &file]].concat(), b"");
+        assert_eq!(fs::metadata(&file).expect("it is there").permissions().mode() & 0o777, 0o600, "{command:?}");
+    }
+}
+
+#[test]
 fn nightly_exports_of_an_emptied_cluster_keep_the_last_full_one() {
     let (gateway, scratch) = (MockGateway::start(), Scratch::new());
     let file = scratch.file_name("store.ndjson");
