@@ -75,32 +75,55 @@ impl Delete {
 
 /// Deletes every key with `prefix`, page by page.
 async fn delete_prefix(client: &Client, options: KeyOptions, prefix: &str, is_sure: bool) -> Result<(), Failure> {
-    let (scope, prefix) = (options.scope(), options.bytes(prefix)?);
+    let prefix = options.bytes(prefix)?;
     if !is_sure {
-        let mut pages = client.pages_in(scope, &prefix, limits::PAGE_ITEMS_MAX as u32, false);
-        let count = pages.next().await?.map_or(0, |items| items.len() as u64);
-        let more = if pages.has_more() { "more than " } else { "" };
-        let place = if scope == Scope::Text { String::new() } else { format!(" in {scope}") };
-        let prefix = options.printable(&prefix);
-        note(&format!("{more}{} will be deleted: those{place} that begin with {prefix}", keys(count)));
-        ask()?;
+        ask_about_prefix(client, options, &prefix).await?;
     }
-    let (mut deleted, mut changed, mut cursor) = (0, 0, None);
-    loop {
-        let step = client.delete_prefix_in(scope, &prefix, cursor.as_deref()).await.inspect_err(|_| {
-            note(&format!("{} were deleted before this failed; run it again to delete the rest", keys(deleted)));
-        })?;
-        deleted += step.deleted;
-        changed += step.changed;
-        cursor = step.cursor;
-        if cursor.is_none() {
-            break;
+    let (mut deleted, mut changed) = (0, 0);
+    for scope in options.scopes() {
+        let mut cursor = None;
+        loop {
+            let step = match client.delete_prefix_in(scope, &prefix, cursor.as_deref()).await {
+                Ok(step) => step,
+                Err(error) if options.is_without_keys(scope, &error) => break,
+                Err(error) => {
+                    note(&format!(
+                        "{} were deleted before this failed; run it again to delete the rest",
+                        keys(deleted)
+                    ));
+                    return Err(error.into());
+                }
+            };
+            deleted += step.deleted;
+            changed += step.changed;
+            cursor = step.cursor;
+            if cursor.is_none() {
+                break;
+            }
         }
     }
     let kept = if changed > 0 { format!(", kept {} with new values", keys(changed)) } else { String::new() };
     let mut output = Output::new();
     output.line(format!("deleted {}{kept}", keys(deleted)))?;
     output.flush()
+}
+
+async fn ask_about_prefix(client: &Client, options: KeyOptions, prefix: &[u8]) -> Result<(), Failure> {
+    let (mut count, mut has_more) = (0, false);
+    for scope in options.scopes() {
+        let mut pages = client.pages_in(scope, prefix, limits::PAGE_ITEMS_MAX as u32, false);
+        match pages.next().await {
+            Ok(items) => count += items.map_or(0, |items| items.len() as u64),
+            Err(error) if options.is_without_keys(scope, &error) => continue,
+            Err(error) => return Err(error.into()),
+        }
+        has_more |= pages.has_more();
+    }
+    let more = if has_more { "more than " } else { "" };
+    let scope = options.scope();
+    let place = if scope == Scope::Text { String::new() } else { format!(" in {scope}") };
+    note(&format!("{more}{} will be deleted: those{place} that begin with {}", keys(count), options.printable(prefix)));
+    ask()
 }
 
 fn keys(count: u64) -> String {

@@ -325,8 +325,7 @@ impl Exporter {
         if self.follows_files && key.starts_with(RESERVED) {
             return key != LAST_BACKUP && self.files.takes(key);
         }
-        if self.follows_files
-            && key.starts_with(FILES)
+        if key.starts_with(FILES)
             && let Some(value) = value.as_deref().and_then(|value| from_base64(value).ok())
         {
             self.files.add(key, &value, content_type.as_deref().and_then(ContentType::new).as_ref());
@@ -460,7 +459,15 @@ impl Exporter {
             note(&format!("{} is in the main key space and in database 0", printable(&key.to_string())));
         }
         self.refused_libraries.iter().for_each(|text| note(&one_line(text)));
-        match self.files.broken()[..] {
+        let mut broken = self.files.broken();
+        if !self.follows_files && !broken.is_empty() {
+            note(&format!(
+                "{} files are exported without their contents; only an export of all keys has those",
+                broken.len()
+            ));
+            broken.clear();
+        }
+        match broken[..] {
             [] if self.is_degraded => Err(Failure::Failed(SURVIVORS.to_owned())),
             [] if !commands.twice.is_empty() => Err(Failure::Failed(
                 "these keys of database 0 replace those of the main key space, unless `redis-cli -n` puts that elsewhere"

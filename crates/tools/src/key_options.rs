@@ -3,9 +3,11 @@
 use std::borrow::Cow;
 
 use clap::Args;
+use jumpgate_client::client::ClientError;
 use jumpgate_types::api::{Database, Key, KeySpace, Scope};
 
 use super::Failure;
+use super::failure::is_unknown_scope;
 use super::output::printable;
 
 /// Which keys a command means.
@@ -14,8 +16,8 @@ pub struct KeyOptions {
     /// Use this database, from 0 to 15, instead of the main key space
     #[arg(long, value_name = "N", value_parser = database)]
     pub db: Option<Database>,
-    /// Write keys and prefixes with \xNN for any byte and \\ for a backslash. Without --db, a prefix then selects the keys
-    /// that aren't text
+    /// Write keys and prefixes with \xNN for any byte and \\ for a backslash. Without --db, a prefix then selects only the
+    /// keys that aren't text
     #[arg(long)]
     pub binary: bool,
 }
@@ -27,6 +29,19 @@ impl KeyOptions {
             None if self.binary => Scope::Binary,
             None => Scope::Text,
         }
+    }
+
+    /// All scopes that a prefix means. The main key space has two.
+    pub(super) fn scopes(self) -> Vec<Scope> {
+        match self.scope() {
+            Scope::Text => vec![Scope::Text, Scope::Binary],
+            scope => vec![scope],
+        }
+    }
+
+    /// Whether `error` only says that the cluster's level has no binary keys, which the user hasn't asked for.
+    pub(super) fn is_without_keys(self, scope: Scope, error: &ClientError) -> bool {
+        scope == Scope::Binary && !self.binary && is_unknown_scope(error)
     }
 
     /// The key that an argument names.

@@ -21,20 +21,20 @@ const PAGE_ITEMS_WITH_VALUES: u32 = 200;
 #[command(after_help = "\
 In a pipe each line is one key. On a terminal its size and content type come first, or a collection's type and length. Keys
 are sorted by their bytes. For keys with line breaks use --json. Keys that aren't text are printed in the form that --binary
-reads.
+reads, and in the main key space they come last.
 
 Examples:
   jumpgate list
   jumpgate list users/ | wc -l
   jumpgate list users/ --values --limit 10
   jumpgate list --db 0                           the keys of database 0
-  jumpgate list --binary                         the main key space's keys that aren't text
+  jumpgate list --binary                         only the main key space's keys that aren't text
   jumpgate list --json                           one JSON object a line")]
 pub struct List {
     /// Only keys with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     pub prefix: String,
-    /// Also print the values after a tab: the text, the size if it isn't text, or a collection's type and length
+    /// Also print the values after a tab: the text, the size if it isn't text or is too long, or a collection's type and length
     #[arg(long)]
     pub values: bool,
     /// At most this many keys
@@ -59,19 +59,25 @@ impl List {
         let page_items = u32::try_from(left).unwrap_or(u32::MAX).min(page_items);
         let prefix = self.keys.bytes(&self.prefix)?;
         let client = self.target.client()?;
-        let mut pages = client.pages_in(self.keys.scope(), &prefix, page_items, self.values);
         let mut output = Output::new();
         let (for_people, mut is_degraded) = (io::stdout().is_terminal(), false);
-        while left > 0
-            && let Some(items) = pages.next_keyed().await?
-        {
-            for item in items.iter().take(usize::try_from(left).unwrap_or(usize::MAX)) {
-                output.line(self.line(item, for_people)?)?;
-                left -= 1;
+        for scope in self.keys.scopes() {
+            let mut pages = client.pages_in(scope, &prefix, page_items, self.values);
+            while left > 0 {
+                let items = match pages.next_keyed().await {
+                    Ok(Some(items)) => items,
+                    Ok(None) => break,
+                    Err(error) if self.keys.is_without_keys(scope, &error) => break,
+                    Err(error) => return Err(error.into()),
+                };
+                for item in items.iter().take(usize::try_from(left).unwrap_or(usize::MAX)) {
+                    output.line(self.line(item, for_people)?)?;
+                    left -= 1;
+                }
+                // Print each page as it comes.
+                output.flush()?;
+                is_degraded |= pages.is_degraded();
             }
-            // Print each page as it comes.
-            output.flush()?;
-            is_degraded |= pages.is_degraded();
         }
         if is_degraded {
             note(SURVIVORS);
@@ -96,6 +102,9 @@ impl List {
         };
         if let Some(collection) = collection.filter(|_| self.values) {
             line.push_str(&format!("\t<{collection}>"));
+        } else if self.values && item.value.is_none() {
+            // A page has no room for a long string.
+            line.push_str(&format!("\t<{} bytes>", item.size));
         } else if self.values {
             let value = from_base64(item.value.as_deref().unwrap_or_default())
                 .map_err(|reason| Failure::Failed(format!("the value of {} is {reason}", self.keys.printable(name))))?;

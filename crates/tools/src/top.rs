@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use comfy_table::{CellAlignment, Table, presets};
 use indicatif::{BinaryBytes, ProgressBar};
-use jumpgate_client::client::Client;
+use jumpgate_client::client::{Client, ClientError};
 use jumpgate_types::api::key_usage::{BusiestKeys, KeyUsage};
 use jumpgate_types::api::{Database, FullStatus, Scope};
 use serde::Serialize;
@@ -71,6 +71,13 @@ impl Top {
             chosen => chosen,
         };
         let mut usage = measure(&client, scope, &prefix).await?;
+        if scope == Scope::Text {
+            match measure(&client, Scope::Binary, &prefix).await {
+                Ok(binary) => usage.add(binary),
+                Err(error) if self.keys.is_without_keys(Scope::Binary, &error) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
         // An attempt gets half of a client's time.
         let patient = client.with_timeout(self.target.timeout + 2 * self.time);
         let mut busiest = patient.busiest_keys(scope, &prefix, self.time).await?;
@@ -102,7 +109,7 @@ fn largest_scope(full: &FullStatus) -> Scope {
     database.map_or(Scope::Text, Scope::Database)
 }
 
-async fn measure(client: &Client, scope: Scope, prefix: &[u8]) -> Result<KeyUsage, Failure> {
+async fn measure(client: &Client, scope: Scope, prefix: &[u8]) -> Result<KeyUsage, ClientError> {
     let bar = ProgressBar::new_spinner();
     let mut usage = client.key_usage(scope, prefix, None).await?;
     while let Some(cursor) = usage.cursor.take() {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::FutureExt as _;
 use jumpgate_client::client::{Client, ClientError, Feed};
+use jumpgate_types::api::Scope;
 use jumpgate_types::api::json::{FeedMessage, from_base64};
 
 use super::other_spaces::{Sought, note_other_spaces};
@@ -28,7 +29,8 @@ const LOOKS_APART_MAX: Duration = Duration::from_secs(60);
 Each line is a change: put, delete or expire, the key, and its version, separated by tabs. A lost connection is opened again at
 this or another gateway and continues where it was. So no change is missed, but one may come twice. If older changes aren't kept
 any more, `gap` is printed on stderr, and all present values follow (snapshot). `flush`, without a key, means that the
-database was emptied. `change` is a write to a collection, and ends with its type.
+database was emptied. `change` is a write to a collection, and ends with its type. In the main key space, the keys that
+aren't text have a feed of their own: --binary.
 
 Examples:
   jumpgate watch
@@ -145,7 +147,9 @@ impl Watch {
             output.line(line_of(keyed, self.keys)?)?;
         } else {
             let detail = event.detail.as_deref().map(|detail| format!(": {detail}")).unwrap_or_default();
-            note(&one_line(&format!("{} ({url}){detail}", event.kind)));
+            let is_partial = event.kind == "live" && self.keys.scope() == Scope::Text;
+            let others = if is_partial { "; keys that aren't text need --binary" } else { "" };
+            note(&one_line(&format!("{} ({url}){detail}{others}", event.kind)));
         }
         output.flush()?;
         Ok(change)

@@ -368,6 +368,7 @@ fn watch_goes_on_after_its_connection_was_lost() {
     assert_eq!(watch.code, 0, "{watch:?}");
     assert_eq!(watch.text(), "put\ta\\nb\t7\tv\ndelete\tc\t8\n");
     assert!(watch.stderr.contains("opening it again"), "{}", watch.stderr);
+    assert!(watch.stderr.contains("keys that aren't text need --binary"), "{}", watch.stderr);
     runtime.block_on(server).expect("both feeds were asked for");
 }
 

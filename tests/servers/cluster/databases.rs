@@ -254,7 +254,7 @@ fn commands_name_databases_and_binary_keys() {
     assert!(run(r"get --binary \xff --json").starts_with(r#"{"key_base64":"/w==","version""#));
     assert_eq!(run("list --db 1"), "a\\b\n\\xac\\x1b\\\\\n");
     assert_eq!(run("list --db 1 --binary a"), "a\\\\b\n");
-    assert_eq!([run("list"), run("list --binary --values")], ["", "\\xff\ttwo\n"]);
+    assert_eq!([run("list"), run("list --binary --values")], ["\\xff\n", "\\xff\ttwo\n"]);
     assert!(run(r"locate --db 1 --binary \xff").starts_with(r"\xff is in partition "));
     let (_, cursor) = cluster.events(&mut cluster.watch(database(1), b"", None), "live");
     assert_eq!(run(r"delete --db 1 --binary --prefix \xac --yes"), "deleted 1 key\n");
@@ -264,6 +264,19 @@ fn commands_name_databases_and_binary_keys() {
         assert_eq!(cluster.run(arguments, "").0, code, "{arguments:?}");
     }
     assert_eq!(cluster.run(&["list", "--db", "16"], "").0, 2);
+}
+
+#[test]
+fn a_prefix_of_the_main_key_space_means_text_keys_and_binary_ones() {
+    let cluster = Cluster::new();
+    cluster.store(&["kv/s/z", "binary/kv/s/%FF", "binary/kv/t/%FF"]);
+    assert_eq!(cluster.succeed(&["list", "s/"], ""), "s/z\ns/\\xff\n");
+    assert_eq!(cluster.succeed(&["list", "--limit", "2"], ""), "s/z\ns/\\xff\n");
+    let top = cluster.succeed(&["top", "s/", "--main", "--for", "1ms"], "");
+    assert!(top.starts_with("the main key space: 2 keys"), "{top}");
+    assert!(cluster.run(&["delete", "--prefix", "s/"], "").1.contains("2 keys will be deleted"));
+    assert_eq!(cluster.succeed(&["delete", "--prefix", "s/", "--yes"], ""), "deleted 2 keys\n");
+    assert_eq!(cluster.succeed(&["list"], ""), "t/\\xff\n");
 }
 
 #[test]
@@ -305,6 +318,8 @@ fn below_level_3_the_routes_say_what_to_do_and_exports_work() {
     }
     assert_eq!(cluster.succeed(&["export"], ""), "{\"key\":\"a\",\"value\":\"dg==\"}\n");
     assert_eq!(cluster.run(&["export", "--db", "0"], "").0, 1);
+    assert_eq!(cluster.succeed(&["list"], ""), "a\n");
+    assert_eq!(cluster.succeed(&["delete", "--prefix", "b", "--yes"], ""), "deleted 0 keys\n");
     let (code, message) = cluster.run(&["import"], "{\"key\":\"a\",\"db\":0,\"text\":\"\"}");
     assert!(code == 1 && message.contains("jumpgate upgrade --finish"), "{message}");
 }

@@ -382,3 +382,17 @@ fn redis_gets_the_count_of_a_trimmed_stream_before_those_of_its_groups() {
     let end = "XSETID s 2-0 ENTRIESADDED 2 MAXDELETEDID 0-0 XGROUP SETID s g 2-0 ENTRIESREAD 2";
     assert!(words.join(" ").ends_with(end), "{words:?}");
 }
+
+#[test]
+fn tools_say_what_they_leave_out() {
+    let cluster = Cluster::new();
+    assert_eq!(cluster.ask(0, "PUT /v1/files/large", &vec![7; 3 << 20]).status, 201);
+    let (code, said) = run_at(&cluster.url(), &["export", "--prefix", "files/"]);
+    assert!(code == 0 && said.contains("1 files are exported without their contents"), "{said}");
+
+    cluster.redis(DATABASE, "SETRANGE long 19999999 x");
+    assert_eq!(cluster.succeed(&["list", "--db", "0", "--values"], ""), "long\t<20000000 bytes>\n");
+    cluster.redis(MAIN, "SET a 1");
+    let export = cluster.succeed(&["export", "--db", "0"], "");
+    assert_eq!(cluster.succeed(&["import", "--verify"], &export), "all 1 keys are equal in database 0\n");
+}

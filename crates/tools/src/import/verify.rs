@@ -71,7 +71,9 @@ pub(super) async fn run(
         return output.line("the source has no keys, so nothing was compared").and_then(|()| output.flush());
     }
     if different + lost == 0 {
-        return output.line(format!("all {equal} keys are equal")).and_then(|()| output.flush());
+        let compared: Vec<String> = spaces.into_iter().map(space_name).collect();
+        let text = format!("all {equal} keys are equal in {}", compared.join(" and "));
+        return output.line(text).and_then(|()| output.flush());
     }
     _ = printed.and_then(|()| output.flush());
     let unread = if lost > 0 { format!(", and {lost} could not be compared") } else { String::new() };
