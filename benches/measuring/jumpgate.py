@@ -73,5 +73,7 @@ class Jumpgate:
         """Stores 128 bytes under each key that wrk asks for."""
         record = {"value": base64.b64encode(b"v" * 128).decode(), "content_type": "application/octet-stream"}
         file = self.cluster.work / "keys.jsonl"
-        file.write_text("".join(json.dumps({"key": f"key-{nth:08}", **record}) + "\n" for nth in range(keys)))
+        # Without spaces, these are the lines of an export, which every release imports without an option.
+        lines = (json.dumps({"key": f"key-{nth:08}", **record}, separators=(",", ":")) for nth in range(keys))
+        file.write_text("".join(line + "\n" for line in lines))
         self.import_file(file)

@@ -39,7 +39,6 @@ mod follow;
 mod json;
 mod lines;
 mod memory;
-mod mistaken_text;
 mod not_text;
 mod outcome;
 mod rdb;
@@ -71,9 +70,8 @@ pub(super) use lines::LINE_BYTES_MAX;
 pub(super) use lines::testing::found_in_pieces;
 use lines::{InputFile, Line, Outlet, Reading};
 use memory::LedgerBudget;
-use mistaken_text::Doubts;
 use outcome::{Cause, NotStored, Stored};
-use record::Record;
+use record::{Record, Values};
 use redis_keys::Choice;
 pub(super) use redis_server::PASSWORD;
 use redis_server::{Server, TlsOptions};
@@ -115,9 +113,11 @@ A key that can't be restored is named, and all others are. If the cluster evicts
 Other input is JSON or a table, in UTF-8 or UTF-16, and may be compressed with gzip. Of two records with the same key the first
 is stored, and with --replace the last.
 
-JSON has records on one line each, indented, or in a list: {\"key\":…,\"value\":…} with the value in base64, or
-{\"key\":…,\"text\":…}. The output of `jumpgate list --values --json` works, too. A table is CSV or TSV with a key and a text
-in each row, with the header `key,value` or none.
+JSON has records on one line each, indented, or in a list: {\"key\":…,\"text\":…}, or {\"key\":…,\"value\":…}. In the lines of
+`jumpgate export`, value is base64. Any other file with value needs --values. Without that option, all of the JSON is checked before
+anything is stored, and a long pipe is copied to TMPDIR for that.
+
+A table is CSV or TSV with a key and a text in each row. Unless its header is `key,value`, it needs --header or --no-header.
 
 Records and rows may have content_type, ttl_ms, which counts from now, and expires_at_ms, in milliseconds since 1970. What has
 expired by this machine's clock is left out. A record may have key_base64 instead of key, and db, the number of its database.
@@ -159,8 +159,10 @@ Examples:
   jumpgate import store.ndjson --replace                all keys: newer values are lost
   jumpgate import store.ndjson --continue-on-error      report bad lines and continue
   jumpgate import store.ndjson --relative-ttl           expired values live again
-  jumpgate import prices.csv --db 2                     into database 2
-  jumpgate import prices.csv                            commas, semicolons or tabs
+  jumpgate import bulk.json --values text               a bulk file of Cloudflare's Workers KV
+  consul kv export | jumpgate import --values base64
+  jumpgate import prices.csv --db 2                     with the header key,value, into database 2
+  jumpgate import prices.csv --no-header                commas, semicolons or tabs
   jumpgate import shop.csv --header --columns key,-,value    the first and third of three columns")]
 pub struct Import {
     /// The file to read, or a Redis: redis://USER:PASSWORD@HOST:PORT, or rediss://…; stdin by default
@@ -216,6 +218,9 @@ pub struct Import {
     /// Store nothing; compare the source with the cluster, and name the keys that differ
     #[arg(long, conflicts_with_all = ["follow", "create", "replace", "merge", "dry_run", "relative_ttl", "prefix"])]
     verify: bool,
+    /// What `value` holds in JSON that is no export, or in a table
+    #[arg(long, value_name = "FORM")]
+    values: Option<Values>,
     #[command(flatten)]
     table: TableOptions,
     #[command(flatten)]
@@ -310,7 +315,7 @@ impl Import {
         let named = endings.into_iter().find(|(ending, _)| name.ends_with(ending)).map(|(_, named)| named);
         let (table, prefix) = (std::mem::take(&mut self.table), self.prefix.take());
         let report = Report::new(source.name.clone(), source.bytes_total, self.dry_run);
-        Ok((report, source.read(Reading { table, choice, named, prefix, files: Some(files) })))
+        Ok((report, source.read(Reading { table, values: self.values, choice, named, prefix, files: Some(files) })))
     }
 }
 
@@ -487,6 +492,8 @@ struct Importer {
     stored: u64,
     /// Keys that had a value, which was kept.
     kept: u64,
+    /// Libraries whose names the cluster has with other code.
+    libraries_kept: u64,
     /// Keys that had the values of their records. They aren't in `kept`.
     same: u64,
     joined: u64,
@@ -496,7 +503,6 @@ struct Importer {
     /// A record was exported later than now.
     is_clock_behind: bool,
     failed: u64,
-    doubts: Doubts,
     /// The files whose manifests were sent. Their chunks follow.
     files: Vec<Key>,
     /// No new request starts.
@@ -531,13 +537,13 @@ impl Importer {
             bytes_in_flight: 0,
             stored: 0,
             kept: 0,
+            libraries_kept: 0,
             same: 0,
             joined: 0,
             merged_before: 0,
             expired: 0,
             is_clock_behind: false,
             failed: 0,
-            doubts: Doubts::default(),
             files: Vec::new(),
             stopped: false,
         }
@@ -595,7 +601,6 @@ impl Importer {
         if record.is_library() {
             return self.take_library(number, record).await;
         }
-        self.doubts.add(number, &record.key, record.written);
         record.options.mode = self.mode;
         record.chunk.iter_mut().filter(|_| self.relative_ttl).for_each(|chunk| chunk.count_from(unix_ms()));
         if self.relative_ttl && record.options.ttl.is_some() {
@@ -717,7 +722,7 @@ impl Importer {
                     if present.iter().any(|(_, other)| *other == code) {
                         return;
                     }
-                    self.kept += 1;
+                    self.libraries_kept += 1;
                 }
                 self.report.tell(number, &format!("the library {name} is left out: the cluster has one of that name"))
             }
@@ -922,26 +927,36 @@ impl Importer {
         }
     }
 
-    /// The failure of an import that has left keys out. No option limits a second import to those, so the advice must.
+    /// The failure of an import that has left keys or libraries out. No option limits a second import to those, so the advice must.
     fn left_out_failure(&self) -> Failure {
+        let name = &self.report.name;
+        let libraries = format!(
+            "{} libraries of {name} are left out, because the cluster has other code under their names",
+            self.libraries_kept
+        );
+        if self.kept == 0 {
+            return Failure::Failed(format!(
+                "{libraries}; the rest is stored. `FUNCTION LOAD REPLACE` overwrites a library, and leaves the keys alone"
+            ));
+        }
+        if self.libraries_kept > 0 {
+            note(&one_line(&libraries));
+        }
         let how = if self.report.backup_bytes.is_some() {
             "with --prefix and --db (a prefix also takes every longer name)"
         } else {
             "from a source that has no others"
         };
         Failure::Failed(format!(
-            "{} keys of {} are left out, because they have other values; the rest is stored. Importing all of it again would bring \
+            "{} keys of {name} are left out, because they have other values; the rest is stored. Importing all of it again would bring \
              back what clients have removed since, such as finished jobs. If clients are running, import only the keys that are named \
              above, {how}: --merge adds the members that collections lack, and --replace overwrites the values",
-            self.kept, self.report.name
+            self.kept
         ))
     }
 
     fn finish(self, evicted: u64) -> Result<(), Failure> {
         self.report.bar.finish_and_clear();
-        if let Some((number, warning)) = self.doubts.warning() {
-            self.report.tell(number, &warning);
-        }
         if let Some(dry_run) = &self.dry_run {
             self.report.ended_early()?;
             return dry_run.finish(
@@ -985,7 +1000,7 @@ impl Importer {
                 "{evicted} keys were evicted to make room, so keys of {} or others are missing; raise [limits] memory, and import it again",
                 self.report.name
             ))),
-            (0, _) if self.compares && self.kept > 0 => Err(self.left_out_failure()),
+            (0, _) if self.compares && self.kept + self.libraries_kept > 0 => Err(self.left_out_failure()),
             // If stdout is closed, the exit code still tells the result.
             (0, _) => told,
             (_, false) => Err(Failure::Failed(format!("{lines} of {} failed", self.report.name))),

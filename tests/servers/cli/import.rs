@@ -57,29 +57,22 @@ fn an_import_reads_files_as_people_save_them() {
     let utf16 = format!("\u{feff}{record}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
     let listed = MockGateway::start();
     listed.store("café", b"2.80");
+    for input in [format!("\u{feff}{record}\r\n\r\n").into_bytes(), utf16] {
+        let gateway = MockGateway::start();
+        succeed(&gateway, &["import"], &input);
+        assert_eq!(gateway.entry("café").expect("it is stored").value, b"2.80");
+    }
     for input in [
-        format!("\u{feff}{record}\r\n\r\n").into_bytes(),
-        utf16,
         format!("[\n  {record}\n]\n").into_bytes(),
         format!("{record},\n").into_bytes(),
         succeed(&listed, &["list", "--values", "--json"], b"").stdout,
         succeed(&listed, &["get", "café", "--json"], b"").stdout,
     ] {
         let gateway = MockGateway::start();
-        let import = succeed(&gateway, &["import"], &input);
+        let import = succeed(&gateway, &["import", "--values", "base64"], &input);
         assert!(import.text().starts_with("imported 1 keys in "), "{import:?}");
         assert_eq!(gateway.entry("café").expect("it is stored").value, b"2.80");
     }
-}
-
-#[test]
-fn text_that_happens_to_be_base64_is_noticed() {
-    let gateway = MockGateway::start();
-    let words = b"{\"key\":\"name\",\"value\":\"Anna\"}\n{\"key\":\"colour\",\"value\":\"blue\"}\n";
-    let import = succeed(&gateway, &["import"], words);
-    assert!(import.stderr.contains("look like text; \"text\" instead of \"value\""), "{}", import.stderr);
-    let import = succeed(&gateway, &["import", "--replace"], b"{\"key\":\"name\",\"text\":\"Anna\"}\n");
-    assert_eq!((import.stderr.as_str(), gateway.entry("name").expect("stored").value), ("", b"Anna".to_vec()));
 }
 
 #[test]
@@ -103,14 +96,14 @@ fn an_import_stops_at_the_first_bad_line_and_names_it() {
                  {\"key\":\"three\",\"value\":\"Mw==\"}\nnonsense\n";
     std::fs::write(&file, lines).expect("a file");
 
-    let stopped = run(&gateway, &["import", &file], b"");
+    let stopped = run(&gateway, &["import", &file, "--values", "base64"], b"");
     assert_eq!(stopped.code, 1);
     assert!(stopped.text().starts_with("imported 1 keys in "), "{stopped:?}");
     assert!(stopped.stderr.contains(&format!("{file}:3: the value of two is not base64")), "{}", stopped.stderr);
     assert!(stopped.stderr.contains("after 1 stored keys"), "{}", stopped.stderr);
     assert!(gateway.entry("one").is_some() && gateway.entry("three").is_none());
 
-    let went_on = run(&gateway, &["import", &file, "--continue-on-error"], b"");
+    let went_on = run(&gateway, &["import", &file, "--values", "base64", "--continue-on-error"], b"");
     assert_eq!(went_on.code, 1);
     assert!(
         went_on.text().starts_with("imported 1 keys in ") && went_on.text().contains("1 were there already"),
@@ -271,15 +264,15 @@ fn a_failed_import_has_an_exit_code_even_if_its_output_is_not_read() {
 }
 
 #[test]
-fn an_export_keeps_a_private_file_private_and_leaves_no_draft() {
+fn an_export_keeps_the_mode_of_its_file_and_leaves_no_draft() {
     use std::os::unix::fs::PermissionsExt as _;
     let (gateway, scratch) = (MockGateway::start(), Scratch::new());
     gateway.store("a", b"1");
     let file = scratch.file_name("store.ndjson");
     std::fs::write(&file, "an earlier one").expect("a file");
-    std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).expect("a mode");
+    std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o640)).expect("a mode");
     succeed(&gateway, &["export", "--output", &file], b"");
-    assert_eq!(std::fs::metadata(&file).expect("it is there").permissions().mode() & 0o777, 0o600);
+    assert_eq!(std::fs::metadata(&file).expect("it is there").permissions().mode() & 0o777, 0o640);
     gateway.answer_next(Canned::problem(500, None));
     assert_eq!(run(&gateway, &["export", "--output", &file], b"").code, 1);
     assert_eq!(std::fs::read_dir(scratch.folder()).expect("the directory").count(), 1, "a draft is left");

@@ -155,13 +155,22 @@ fn an_import_keeps_newer_values_and_fails_only_for_those_that_differ() {
         let new = cluster.contents();
         redis(&["DEL lost"]);
         let (code, text) = cluster.import(&[], &source);
-        let told = [": 7 keys of ", "long in database 0 is left out", "library l is left out", "--merge", "--replace"];
+        let told = [
+            ": 6 keys of ",
+            ": 1 libraries of ",
+            "long in database 0 is left out",
+            "library l is left out",
+            "--merge",
+            "--replace",
+        ];
         assert!(code == 1 && told.iter().all(|words| text.contains(words)), "{code}, {text}");
         assert!(cluster.contents() == new);
 
         assert_eq!(cluster.import(&["--replace"], &source).0, 0);
         assert!(cluster.contents() == old);
     }
+    let (code, text) = cluster.import(&[], library(3));
+    assert!(code == 1 && text.contains("1 libraries of ") && !text.contains("1 keys"), "{text}");
 }
 
 #[test]

@@ -18,7 +18,6 @@ use jumpgate_types::base::limits;
 
 use super::collections::Chunk;
 use super::lines::{Content, Line, Outlet};
-use super::mistaken_text::Written;
 use super::record::Record;
 use super::redis_keys::Choice;
 use super::strings;
@@ -163,15 +162,7 @@ impl Restore {
         let options =
             PutOptions { ttl: ttl_ms.filter(|ms| *ms > 0).map(Duration::from_millis), ..PutOptions::default() };
         let expires_at_ms = ttl_ms.map(|ttl_ms| read_at_ms.saturating_add(ttl_ms));
-        let mut record = Record {
-            key,
-            value: Bytes::new(),
-            options,
-            expires_at_ms,
-            written: Written::Text,
-            chunk: None,
-            pieces: Vec::new(),
-        };
+        let mut record = Record { key, value: Bytes::new(), options, expires_at_ms, chunk: None, pieces: Vec::new() };
         match contents {
             Contents::String(value, content_type) => {
                 (record.value, record.options.content_type) = (value.0, content_type);

@@ -3,12 +3,11 @@
 //! A record is an object at the top or in a list. Only its braces and strings are followed here, so that a bad record costs
 //! no other one, and a list of any length needs the memory of one record. `record` parses what is found.
 
-use std::io::{self, BufRead as _};
-
-use jumpgate_types::api::Database;
+use std::collections::BTreeSet;
+use std::io::{self, BufRead};
 
 use super::lines::{Input, LINE_BYTES_MAX};
-use super::record::{self, Record};
+use super::record::{Fields, Flaw, Record, Values};
 
 /// Whether text that begins like this is JSON. The first key of a table may begin with a `{tag}`.
 pub(super) fn begins(text: &[u8]) -> bool {
@@ -19,32 +18,46 @@ pub(super) fn begins(text: &[u8]) -> bool {
     )
 }
 
-/// Reads all records.
-pub(super) fn read(input: &mut Input) {
-    let mut scanner = Scanner { database: input.database, line: 1, ..Scanner::default() };
-    if let Err(error) = scan(input, &mut scanner) {
-        return input.push_unreadable(scanner.line, &error);
-    }
-    if scanner.place != Place::Between {
-        let (line, record) = scanner.end_record();
-        input.push(line, record);
-    }
-    if scanner.is_in_list {
-        input.push(scanner.line, Err("the list has no closing `]`: it is cut off".to_owned()));
+/// Checks that `text` can be read without `--values`. Other bad records are named when the import reaches them.
+///
+/// # Errors
+/// The line that shows otherwise, and the message.
+pub(super) fn check_values(mut text: impl BufRead) -> Result<(), (u64, String)> {
+    let mut scanner = Scanner::new(None);
+    loop {
+        match scanner.next_record(&mut text) {
+            Ok(None) => return Ok(()),
+            Ok(Some((line, Err(Flaw::NoExport(reason))))) => return Err((line, reason)),
+            Ok(Some(_)) => {}
+            Err(error) => return Err((scanner.line, format!("cannot be read: {error}"))),
+        }
     }
 }
 
-fn scan(input: &mut Input, scanner: &mut Scanner) -> io::Result<()> {
+/// Reads all records.
+pub(super) fn read(input: &mut Input) {
+    let mut scanner = Scanner::new(input.values);
+    let mut left_out = BTreeSet::new();
     loop {
-        let buffer = input.fill_buf()?;
-        if buffer.is_empty() {
-            return Ok(());
+        let (line, fields) = match scanner.next_record(input) {
+            Ok(Some(found)) => found,
+            Ok(None) => break,
+            Err(error) => return input.push_unreadable(scanner.line, &error),
+        };
+        match fields {
+            Ok(fields) => {
+                for name in fields.left_out().filter(|name| left_out.insert(*name)) {
+                    input.push_note(line, format!("{name:?} is left out of all records: a key has no place for it"));
+                }
+                // Without the option, only the lines of exports come here with `value`.
+                input.push(line, Record::of(fields, input.values.unwrap_or(Values::Base64), input.database));
+            }
+            Err(Flaw::Bad(reason)) => input.push(line, Err(reason)),
+            Err(Flaw::NoExport(reason)) => return input.push_failure(line, reason),
         }
-        let (taken, found) = scanner.handle_bytes(buffer);
-        input.consume(taken);
-        if let Some((line, record)) = found {
-            input.push(line, record);
-        }
+    }
+    if scanner.is_in_list {
+        input.push(scanner.line, Err("the list has no closing `]`: it is cut off".to_owned()));
     }
 }
 
@@ -63,11 +76,11 @@ enum Place {
 }
 
 /// A record or what is wrong with it, and the line where it begins.
-type Found = (u64, Result<Record, String>);
+type Found = (u64, Result<Fields, Flaw>);
 
 #[derive(Default)]
 struct Scanner {
-    database: Option<Database>,
+    values: Option<Values>,
     place: Place,
     line: u64,
     first_line: u64,
@@ -75,6 +88,8 @@ struct Scanner {
     /// The lists that are open inside the record.
     lists: u64,
     is_line_start: bool,
+    /// The record has begun its line, outside of a list.
+    begins_line: bool,
     /// After a `[` that isn't closed. A bad record may hide the `]`, so it ends the list.
     is_in_list: bool,
     /// The last byte outside of strings that is no space.
@@ -84,16 +99,35 @@ struct Scanner {
 }
 
 impl Scanner {
+    fn new(values: Option<Values>) -> Self {
+        Self { values, line: 1, is_line_start: true, ..Self::default() }
+    }
+
+    fn next_record(&mut self, text: &mut impl BufRead) -> io::Result<Option<Found>> {
+        loop {
+            let buffer = text.fill_buf()?;
+            if buffer.is_empty() {
+                return Ok((self.place != Place::Between).then(|| self.end_record(true)));
+            }
+            let (taken, found) = self.handle_bytes(buffer);
+            text.consume(taken);
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+    }
+
     /// Takes bytes up to the end of a record. Returns how many.
     fn handle_bytes(&mut self, bytes: &[u8]) -> (usize, Option<Found>) {
         let mut start = 0;
         for (at, &byte) in bytes.iter().enumerate() {
             if self.place == Place::Between {
                 (start, self.first_line) = (at, self.line);
+                self.begins_line = self.is_line_start && !self.is_in_list;
             }
             let Some(next) = self.next_place(byte) else {
                 self.keep(&bytes[start..at]);
-                return (at, Some(self.end_record()));
+                return (at, Some(self.end_record(byte == b'\n')));
             };
             self.place = next;
             self.is_line_start = byte == b'\n';
@@ -148,11 +182,11 @@ impl Scanner {
         self.record.extend_from_slice(&bytes[..bytes.len().min(room)]);
     }
 
-    fn end_record(&mut self) -> Found {
+    fn end_record(&mut self, ends_line: bool) -> Found {
         let record = if self.record.len() > LINE_BYTES_MAX {
-            Err(format!("it is longer than any record ({LINE_BYTES_MAX} bytes)"))
+            Err(Flaw::Bad(format!("it is longer than any record ({LINE_BYTES_MAX} bytes)")))
         } else {
-            record::parse(&self.record, self.database)
+            Fields::parse(&self.record, self.begins_line && ends_line, self.values)
         };
         self.record.clear();
         self.is_in_list &= record.is_ok();
@@ -177,6 +211,16 @@ mod tests {
             (format!("{a}\n{b}").replace("\":", "\":\n  "), [1, 4]),
         ] {
             assert_eq!(found(&text), [format!("{}: a=}}\"{{\\", lines[0]), format!("{}: b=", lines[1])], "{text}");
+        }
+    }
+
+    #[test]
+    fn the_record_of_an_export_has_a_line_of_its_own() {
+        let line = r#"{"key":"a","value":"b25l"}"#;
+        assert_eq!(found(&format!("{line}\r\n\n{line}")), ["1: a=one", "3: a=one"]);
+        for text in ["[#]", "[\n#\n]\n", "#,\n", "##\n", "  #\n", "#\n[#]"] {
+            let found = found(&text.replace('#', line));
+            assert!(found.len() == 1 && found[0].contains("--values"), "{text}: {found:?}");
         }
     }
 

@@ -1,8 +1,9 @@
 //! The records of the input with their lines, read ahead by a thread of its own.
 //!
 //! The first lines show whether the input is JSON, a table, a backup or an RDB file. Records arrive in chunks, with as many as are there without
-//! waiting. So a line that is typed or piped slowly is stored at once, and a file is read a thousand records at a time. Only
-//! a table without a header waits for its first hundred lines, which show its delimiter.
+//! waiting. So a line that is typed or piped slowly is stored at once, and a file is read a thousand records at a time. But
+//! a table without a header waits for its first hundred lines, which show its delimiter. And JSON without `--values` is read
+//! twice, because its last line may show that it is no export.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Cursor, Read, Seek as _};
@@ -15,10 +16,11 @@ use tokio::sync::mpsc;
 
 use super::backup::Restore;
 use super::encoding::{self, GZIP, READ_AHEAD_BYTES, Reader};
-use super::record::Record;
+use super::record::{Record, Values};
 use super::redis_keys::Choice;
 use super::table::{self, TableOptions};
 use super::{json, not_text, rdb};
+use crate::atomic_file::unnamed_file;
 use crate::backup::folder::ENDING;
 use crate::{Failure, NewFileBackup, backup};
 
@@ -32,6 +34,8 @@ const CHUNK_BYTES: u64 = 1 << 20;
 /// The most lines and bytes that are looked at to detect the format.
 const SAMPLE_LINES: usize = 100;
 const SAMPLE_BYTES: usize = 1 << 20;
+/// So much of a pipe is checked in memory. Only a longer one needs a temporary file.
+const PIPE_MEMORY_BYTES: usize = 16 << 20;
 /// Why other sources refuse `--prefix`.
 pub(super) const PREFIX_OF_BACKUPS: &str =
     "--prefix is for a backup; `jumpgate export --prefix` chooses the keys of an export";
@@ -62,7 +66,7 @@ pub(super) enum Content {
     Bad(String),
     /// What the user should know.
     Note(String),
-    /// More of an RDB file or a backup was checked.
+    /// More of the source was checked.
     Checked,
     /// The keys of a Redis or a backup follow; about so many.
     Keys {
@@ -82,6 +86,7 @@ pub(super) enum Content {
 #[derive(Default)]
 pub(super) struct Reading {
     pub(super) table: TableOptions,
+    pub(super) values: Option<Values>,
     pub(super) choice: Choice,
     /// What the file's name says that it is, if that is "an RDB file" or "a backup".
     pub(super) named: Option<&'static str>,
@@ -200,9 +205,10 @@ fn is_packed(file: &mut File) -> io::Result<bool> {
 
 /// Reads the source to its end, or until no more is wanted.
 fn read_chunks(source: Reader, file: Option<File>, reading: &Reading, outlet: Outlet) {
-    let Reading { table: options, choice, named, prefix, files } = reading;
+    let Reading { table: options, values, choice, named, prefix, files } = reading;
     let mut input = Input {
         database: choice.into.and_then(KeySpace::database),
+        values: *values,
         sample: Cursor::default(),
         source: BufReader::with_capacity(0, Box::new(io::empty())),
         outlet,
@@ -249,7 +255,10 @@ fn read_chunks(source: Reader, file: Option<File>, reading: &Reading, outlet: Ou
     input.sample = Cursor::new(sample.clone());
     match is_table {
         Ok(true) => table::read(&mut input, &sample, options),
-        Ok(false) => json::read(&mut input),
+        Ok(false) => match input.check_values(file) {
+            Ok(()) => json::read(&mut input),
+            Err((line, reason)) => input.push_failure(line, format!("{reason}. Nothing was stored")),
+        },
         Err(error) => input.push_unreadable(1, &error),
     }
     input.outlet.flush();
@@ -286,7 +295,8 @@ fn is_table(source: &mut Reader, sample: &mut Vec<u8>, options: &TableOptions) -
 pub(super) struct Input {
     /// For records that name none.
     pub(super) database: Option<Database>,
-    /// What was read to detect the format. It is read again before `source`.
+    pub(super) values: Option<Values>,
+    /// What was read to detect the format, or to check a pipe. It is read again before `source`.
     sample: Cursor<Vec<u8>>,
     source: Reader,
     /// If the import wants no more, the text ends.
@@ -296,6 +306,41 @@ pub(super) struct Input {
 }
 
 impl Input {
+    /// Without `--values`, checks all of the JSON, and returns to its beginning. `file` is the source once more, unless it is a
+    /// pipe. Fails like [`json::check_values`].
+    fn check_values(&mut self, file: Option<File>) -> Result<(), (u64, String)> {
+        if self.values.is_some() {
+            return Ok(());
+        }
+        self.outlet.tell(Content::Checked);
+        self.outlet.flush();
+        let Some(mut file) = file else { return self.check_values_of_pipe() };
+        json::check_values(std::mem::take(&mut self.sample).chain(&mut self.source))?;
+        self.source = file.rewind().and_then(|()| encoding::text_of(encoding::buffered(file))).map_err(unreadable)?;
+        Ok(())
+    }
+
+    fn check_values_of_pipe(&mut self) -> Result<(), (u64, String)> {
+        let start = self.sample.get_mut();
+        let bytes = self.source.by_ref().take(PIPE_MEMORY_BYTES as u64).read_to_end(start).map_err(unreadable)?;
+        if bytes < PIPE_MEMORY_BYTES {
+            // A terminal would wait for more.
+            self.source = BufReader::with_capacity(0, Box::new(io::empty()));
+            return json::check_values(&start[..]);
+        }
+        let folder = std::env::temp_dir();
+        // An export must be restored in a read-only container, too. There a later line that is no export's stops the import.
+        let Ok(mut copy) = unnamed_file(&folder) else { return json::check_values(&start[..]) };
+        io::copy(&mut self.source, &mut copy).and_then(|_| copy.rewind()).map_err(|error| {
+            let folder = folder.display();
+            (0, format!("cannot be read, or copied to {folder}: {error}; with --values it needs no copy"))
+        })?;
+        json::check_values(start.as_slice().chain(BufReader::with_capacity(READ_AHEAD_BYTES, &copy)))?;
+        copy.rewind().map_err(unreadable)?;
+        self.source = encoding::buffered(copy);
+        Ok(())
+    }
+
     /// Adds the record that begins in line `number`, or what is wrong with it.
     pub(super) fn push(&mut self, number: u64, record: Result<Record, String>) {
         self.push_content(number, record.map_or_else(Content::Bad, |record| Content::Record(Box::new(record))));
@@ -305,8 +350,13 @@ impl Input {
         self.push(number, Err(format!("cannot be read: {error}")));
     }
 
-    pub(super) fn push_note(&mut self, number: u64, note: &'static str) {
-        self.push_content(number, Content::Note(note.to_owned()));
+    pub(super) fn push_note(&mut self, number: u64, note: String) {
+        self.push_content(number, Content::Note(note));
+    }
+
+    /// Ends the import, also with `--continue-on-error`.
+    pub(super) fn push_failure(&mut self, number: u64, reason: String) {
+        self.push_content(number, Content::Failed(Failure::Failed(reason)));
     }
 
     fn push_content(&mut self, number: u64, content: Content) {
@@ -317,6 +367,10 @@ impl Input {
     fn has_sample(&self) -> bool {
         self.sample.position() < self.sample.get_ref().len() as u64
     }
+}
+
+fn unreadable(error: io::Error) -> (u64, String) {
+    (0, format!("cannot be read: {error}"))
 }
 
 impl BufRead for Input {
@@ -349,13 +403,21 @@ pub(crate) mod testing {
     use super::*;
 
     /// Each line's record, error or note as text, if the source is read in pieces of this size.
+    #[cfg(fuzzing)]
     pub(crate) fn found_in_pieces(bytes: &[u8], piece_bytes: usize) -> Vec<String> {
+        // Without the second way, no table with an unknown header would be read.
+        let found = found_with(bytes, piece_bytes, &Reading::default());
+        let table = TableOptions::without_header();
+        [found, found_with(bytes, piece_bytes, &Reading { table, ..Reading::default() })].concat()
+    }
+
+    fn found_with(bytes: &[u8], piece_bytes: usize, reading: &Reading) -> Vec<String> {
         let source: Reader = BufReader::with_capacity(piece_bytes, Box::new(Cursor::new(bytes.to_vec())));
         let (sender, chunks) = std::sync::mpsc::channel();
-        read_chunks(source, None, &Reading::default(), Outlet::new(move |chunk| sender.send(chunk).is_ok()));
+        read_chunks(source, None, reading, Outlet::new(move |chunk| sender.send(chunk).is_ok()));
         let tell = |Line { number, content, .. }| match content {
             Content::Record(record) => format!("{number}: {}={}", record.key, String::from_utf8_lossy(&record.value)),
-            Content::Bad(reason) => format!("{number}! {reason}"),
+            Content::Bad(reason) | Content::Failed(Failure::Failed(reason)) => format!("{number}! {reason}"),
             Content::Note(note) | Content::Lost(note) => format!("{number}? {note}"),
             Content::Failed(failure) => format!("{failure:?}"),
             Content::Checked | Content::Keys { .. } | Content::Backup { .. } => String::new(),
@@ -366,8 +428,14 @@ pub(crate) mod testing {
     /// The same for any size of pieces.
     #[cfg(test)]
     pub(crate) fn found(text: &str) -> Vec<String> {
-        let found = found_in_pieces(text.as_bytes(), READ_AHEAD_BYTES);
-        assert!(text.len() > SAMPLE_BYTES || found_in_pieces(text.as_bytes(), 1) == found, "{text}");
+        found_in_table(text, TableOptions::default())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn found_in_table(text: &str, table: TableOptions) -> Vec<String> {
+        let reading = Reading { table, ..Reading::default() };
+        let found = found_with(text.as_bytes(), READ_AHEAD_BYTES, &reading);
+        assert!(text.len() > SAMPLE_BYTES || found_with(text.as_bytes(), 1, &reading) == found, "{text}");
         found
     }
 }
@@ -377,16 +445,26 @@ mod tests {
     use super::*;
 
     fn chunks_of(source: impl Read + Send + 'static) -> mpsc::Receiver<Vec<Line>> {
-        InputFile::of(Box::new(source), String::new(), None).read(Reading::default())
+        let reading = Reading { values: Some(Values::Text), ..Reading::default() };
+        InputFile::of(Box::new(source), String::new(), None).read(reading)
     }
 
     #[test]
     fn a_file_comes_in_chunks() {
-        for line in ["{\"key\":\"a\",\"text\":\"\"}\n", "a,1\n"] {
-            let mut chunks = chunks_of(Cursor::new(line.repeat(2 * limits::BATCH_OPS_MAX + 1)));
+        for (header, line) in [("", "{\"key\":\"a\",\"text\":\"\"}\n"), ("key,value\n", "a,1\n")] {
+            let mut chunks = chunks_of(Cursor::new(header.to_owned() + &line.repeat(2 * limits::BATCH_OPS_MAX + 1)));
             let sizes: Vec<usize> = std::iter::from_fn(|| Some(chunks.blocking_recv()?.len())).collect();
             assert_eq!(sizes, [limits::BATCH_OPS_MAX, limits::BATCH_OPS_MAX, 1]);
         }
+    }
+
+    #[test]
+    fn a_long_pipe_is_checked_to_its_end() {
+        let line = format!("{{\"key\":\"a\",\"value\":\"{}\"}}\n", "eHh4".repeat(PIPE_MEMORY_BYTES / 12));
+        let found = testing::found(&line.repeat(5));
+        assert!(found.len() == 5 && found.iter().all(|record| record.ends_with("xxx")));
+        let found = testing::found(&(line.repeat(5) + r#"{"key":"b","value":"x y"}"#));
+        assert!(found.len() == 1 && found[0].starts_with("6! ") && found[0].ends_with("Nothing was stored"));
     }
 
     #[test]

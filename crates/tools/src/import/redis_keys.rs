@@ -16,7 +16,6 @@ use jumpgate_types::base::limits;
 
 use super::collections::Chunk;
 use super::lines::{Content, Outlet};
-use super::mistaken_text::Written;
 use super::record::Record;
 use crate::Failure;
 use crate::clock::unix_ms;
@@ -216,15 +215,7 @@ impl<'a> RedisKeys<'a> {
 }
 
 fn record(key: Key, value: Bytes, chunk: Option<Chunk>) -> Record {
-    Record {
-        key,
-        value,
-        options: PutOptions::default(),
-        expires_at_ms: None,
-        written: Written::Text,
-        chunk,
-        pieces: Vec::new(),
-    }
+    Record { key, value, options: PutOptions::default(), expires_at_ms: None, chunk, pieces: Vec::new() }
 }
 
 /// What `[limits] value` bounds of a member: all of a stream's entry, or else the longest string.

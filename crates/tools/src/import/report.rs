@@ -28,8 +28,8 @@ pub(super) struct Report {
     notes: u64,
     /// The things that can't be kept.
     lost: u64,
-    /// Why the source has ended early.
-    failure: Option<Failure>,
+    /// Why the source has ended early, and in which line; 0 for none.
+    failure: Option<(u64, Failure)>,
 }
 
 impl Report {
@@ -66,7 +66,7 @@ impl Report {
                 self.bar.reset();
             }
             Content::Backup { memory_bytes } => self.backup_bytes = Some(memory_bytes),
-            Content::Failed(failure) => self.failure = Some(failure),
+            Content::Failed(failure) => self.failure = Some((number, failure)),
         }
         None
     }
@@ -94,12 +94,13 @@ impl Report {
 
     /// Why the source has ended early, if it has.
     pub(super) fn ended_early(&self) -> Result<(), Failure> {
-        match &self.failure {
-            None => Ok(()),
-            Some(Failure::Failed(reason)) => Err(Failure::Failed(format!("{}: {reason}", self.name))),
-            Some(Failure::Usage(reason)) => Err(Failure::Usage(format!("{}: {reason}", self.name))),
-            Some(other) => Err(other.clone()),
-        }
+        let Some((number, failure)) = &self.failure else { return Ok(()) };
+        let place = if *number == 0 { self.name.clone() } else { format!("{}:{number}", self.name) };
+        Err(match failure {
+            Failure::Failed(reason) => Failure::Failed(format!("{place}: {reason}")),
+            Failure::Usage(reason) => Failure::Usage(format!("{place}: {reason}")),
+            other => other.clone(),
+        })
     }
 
     pub(super) const fn lost(&self) -> u64 {

@@ -1,7 +1,7 @@
 //! Reads CSV and TSV as spreadsheets save them: RFC 4180, with any delimiter and any line ends.
 //!
-//! The first rows decide the [`Layout`]. If they are ambiguous, nothing is stored, and the user is asked to give an
-//! option. A row with a cell too many, or with a quote out of place, is refused, because its value would be stored in
+//! The first rows decide the [`Layout`]. If they have no known header or are ambiguous, nothing is stored, and the user
+//! is asked to give an option. A row with a cell too many, or with a quote out of place, is refused, because its value would be stored in
 //! part.
 
 use std::io::{self, Read};
@@ -11,14 +11,17 @@ use csv::{ByteRecord, ReaderBuilder};
 use jumpgate_types::api::{Database, KeyError};
 
 use super::lines::{Input, LINE_BYTES_MAX};
-use super::record::{self, Fields, Record};
+use super::record::{self, Fields, Record, Values};
 
 /// The delimiters that are tried.
 const DELIMITERS: [u8; 3] = [b'\t', b';', b','];
 /// A header is looked for in so many rows, because a title may stand above it.
 pub(super) const HEADER_ROWS_MAX: usize = 8;
-/// First cells that name a column more often than a key.
-const COLUMN_NAMES: [&str; 9] = ["key", "keys", "k", "id", "name", "code", "sku", "field", "setting"];
+/// What spreadsheets put between thousands, in one country or another.
+const THOUSANDS_MARKS: [char; 7] = [',', '.', ' ', '\u{a0}', '\u{202f}', '\'', '\u{2019}'];
+/// Excel saves a number from here on with an exponent, and rounds it to so many digits.
+const ROUNDED_FROM: u64 = 100_000_000_000;
+const ROUNDED_DIGITS_MAX: usize = 6;
 
 /// The options of `import` for tables.
 #[derive(Clone, Debug, Default, Args)]
@@ -41,6 +44,11 @@ impl TableOptions {
     /// Whether an option says that the input is a table.
     pub(super) const fn is_table(&self) -> bool {
         self.delimiter.is_some() || self.header || self.no_header || self.columns.is_some()
+    }
+
+    #[cfg(any(test, fuzzing))]
+    pub(super) fn without_header() -> Self {
+        Self { no_header: true, ..Self::default() }
     }
 }
 
@@ -119,10 +127,6 @@ struct Layout {
     rows_before: usize,
     /// The header has spaces around its delimiters, so those in other rows belong to no cell either.
     is_padded: bool,
-    /// The first row is taken for a record, although it could be a header.
-    is_doubtful: bool,
-    /// Nothing says that the first row is a record. If it is the only one, it may be another program's error message.
-    is_guessed: bool,
 }
 
 impl Layout {
@@ -140,30 +144,35 @@ impl Layout {
             (None, None) => (detect_delimiter(sample)?, 0),
         };
         let first = rows(sample, delimiter).nth(at).unwrap_or_default();
-        let name = first.first().map_or("", |cell| cell.trim());
-        let is_guessed = header.is_none() && !options.header && !options.no_header;
+        if header.is_none() && !options.header && !options.no_header {
+            return Err(format!(
+                "a table needs the header key,value, or else --header or --no-header to say whether its first row is one. \
+                 If it is no table: {}, and commands go to `redis-cli --pipe`",
+                record::FORM
+            ));
+        }
+        // The row below a title would be stored as a record.
+        if header.is_none() && options.header && first.iter().skip(1).all(|cell| is_blank(cell.as_bytes())) {
+            return Err(
+                "the first row has only one cell, so it may be a title; remove it, or name all columns".to_owned()
+            );
+        }
         let columns = match &options.columns {
             Some(columns) => Ok(columns.clone()),
             None if header.is_some() => Columns::named(&first),
             None => Columns::of_pair(&first),
         };
         let columns = columns.map_err(|reason| format!("{reason}; say what they hold, as in --columns key,-,value"))?;
-        if is_guessed && COLUMN_NAMES.iter().any(|known| known.eq_ignore_ascii_case(name)) {
-            return Err(format!("the row that begins with {name:?} may be a header; say --header or --no-header"));
-        }
         let has_header = header.is_some() || options.header;
-        let is_word = |cell: &String| cell.chars().all(|letter| letter.is_alphabetic() || " _-()".contains(letter));
         Ok(Self {
             delimiter,
             columns,
             rows_before: at + usize::from(has_header),
             is_padded: has_header && first.iter().skip(1).any(|cell| cell.starts_with(' ')),
-            is_doubtful: is_guessed && first.iter().all(is_word),
-            is_guessed,
         })
     }
 
-    fn record(&self, row: &ByteRecord, database: Option<Database>) -> Result<Record, String> {
+    fn record(&self, row: &ByteRecord, values: Values, database: Option<Database>) -> Result<Record, String> {
         let columns = &self.columns.0;
         let is_unnamed = |(column, cell): (&Column, &[u8])| *column == Column::Empty && !is_blank(cell);
         if row.len() > columns.len() || columns.iter().zip(row).any(is_unnamed) {
@@ -183,40 +192,64 @@ impl Layout {
             let cell = if self.is_padded { cell.trim_matches(' ') } else { cell };
             let filled = Some(cell.trim()).filter(|cell| !cell.is_empty());
             let number = || {
-                let parse = |cell: &str| {
-                    whole_number(cell).ok_or_else(|| format!("{cell:?} is no whole number of milliseconds"))
-                };
+                let parse = |cell: &str| whole_number(cell).map_err(|reason| format!("{cell:?} {reason}"));
                 filled.map(parse).transpose()
             };
             match column {
                 Column::Key => fields.key = Some(cell.to_owned()).filter(|key| !key.is_empty()),
-                Column::Value => fields.text = Some(cell.to_owned()),
+                Column::Value => fields.value = Some(cell.to_owned()),
                 Column::ContentType => fields.content_type = filled.map(str::to_owned),
                 Column::TtlMs => fields.ttl_ms = number()?,
                 Column::ExpiresAtMs => fields.expires_at_ms = number()?,
                 Column::Skipped | Column::Empty => {}
             }
         }
-        if fields.text.is_none() {
+        if fields.value.is_none() {
             return Err("the row has no cell for the value".to_owned());
         }
         if fields.key.is_none() {
             // A database would take the empty key, but in a table it is a mistake.
             return Err(KeyError::Empty.to_string());
         }
-        Record::of(fields, b"", database)
+        Record::of(fields, values, database)
     }
 }
 
-/// A whole number, also as `86400000.0`: pandas writes that if a column has empty cells.
-fn whole_number(cell: &str) -> Option<u64> {
-    let Some((whole, fraction)) = cell.split_once(['.', ',']) else { return cell.parse().ok() };
-    // In one country or another, `60.000` and `60,000` are sixty thousand.
-    let may_be_thousands = whole.len() <= 3 && fraction.len() == 3;
-    if may_be_thousands || fraction.is_empty() || fraction.bytes().any(|digit| digit != b'0') {
-        return None;
+/// A whole number as spreadsheets and pandas save it: also `86400000.0`, `86,400,000`, `86 400 000,00` or `8.64E+07`.
+fn whole_number(cell: &str) -> Result<u64, &'static str> {
+    const NO_NUMBER: &str = "is no whole number of milliseconds";
+    let (mantissa, exponent) = match cell.split_once(['e', 'E']) {
+        Some((mantissa, exponent)) => (mantissa, Some(exponent.parse::<u32>().map_err(|_| NO_NUMBER)?)),
+        None => (cell, None),
+    };
+    // A mark that is there twice stands between thousands.
+    let (whole, fraction) = match mantissa.rfind(['.', ',']) {
+        Some(at) if !mantissa[..at].contains(&mantissa[at..=at]) => (&mantissa[..at], &mantissa[at + 1..]),
+        _ => (mantissa, ""),
+    };
+    let groups: Vec<&str> = whole.split(THOUSANDS_MARKS).collect();
+    let is_grouped = match groups[..] {
+        // India has groups of two digits before the last one.
+        [first, ref middle @ .., last] => {
+            matches!(first.len(), 1..=3) && middle.iter().all(|group| matches!(group.len(), 2 | 3)) && last.len() == 3
+        }
+        _ => !whole.is_empty(),
+    };
+    let decimals = fraction.trim_end_matches('0');
+    let digits = groups.concat() + decimals;
+    if !is_grouped || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
+        return Err(NO_NUMBER);
     }
-    whole.parse().ok()
+    if exponent.is_none() && whole.len() <= 3 && fraction.len() == 3 {
+        return Err("may have thousands or decimals; save the column without separators");
+    }
+    let zeros = exponent.unwrap_or(0).checked_sub(decimals.len() as u32).ok_or(NO_NUMBER)?;
+    let number = digits.parse::<u64>().ok().and_then(|digits| digits.checked_mul(10_u64.checked_pow(zeros)?));
+    let number = number.ok_or(NO_NUMBER)?;
+    if exponent.is_some() && number >= ROUNDED_FROM && whole.len() + fraction.len() <= ROUNDED_DIGITS_MAX {
+        return Err("may have been rounded by a spreadsheet; format the column as a number with all its digits");
+    }
+    Ok(number)
 }
 
 fn reader<R: Read>(source: R, delimiter: u8) -> csv::Reader<R> {
@@ -291,14 +324,13 @@ pub(super) fn read(input: &mut Input, sample: &[u8], options: &TableOptions) {
         Ok(layout) => layout,
         Err(reason) => {
             let blank = &sample[..sample.len() - sample.trim_ascii_start().len()];
-            return input.push(1 + blank.iter().filter(|byte| **byte == b'\n').count() as u64, Err(reason));
+            let line = 1 + blank.iter().filter(|byte| **byte == b'\n').count() as u64;
+            return input.push_failure(line, format!("{reason}. Nothing was stored"));
         }
     };
+    let (values, database) = (input.values.unwrap_or(Values::Text), input.database);
     let mut reader = reader(Recorder { input, bytes: Vec::new(), start: 0, line: 1, last: 0 }, layout.delimiter);
     let (mut row, mut nth) = (ByteRecord::new(), 0);
-    // A first row that may be a sentence waits for a different one: a program that retries repeats its message.
-    let mut waiting: Option<(u64, Record)> = None;
-    let mut first = ByteRecord::new();
     loop {
         let before = reader.position().byte();
         let read = reader.read_byte_record(&mut row);
@@ -308,47 +340,16 @@ pub(super) fn read(input: &mut Input, sample: &[u8], options: &TableOptions) {
         let is_sound = has_sound_quotes(written, &row);
         match read {
             Ok(true) if is_sound && row.iter().all(is_blank) => continue,
-            Ok(true) if is_sound && waiting.is_some() && row == first => continue,
             Ok(true) => nth += 1,
-            Ok(false) => return refuse_lone_row(recorder.input, waiting),
-            Err(error) => {
-                refuse_lone_row(recorder.input, waiting);
-                return recorder.input.push_unreadable(line, &error);
-            }
-        }
-        if let Some((line, record)) = waiting.take() {
-            push_first(recorder.input, &layout, line, Ok(record));
+            Ok(false) => return,
+            Err(error) => return recorder.input.push_unreadable(line, &error),
         }
         if !is_sound {
             let reason = "a cell begins with a quote and doesn't end with one; a quote within quotes is written twice";
             recorder.input.push(line, Err(reason.to_owned()));
         } else if nth > layout.rows_before {
-            match layout.record(&row, recorder.input.database) {
-                record if nth > layout.rows_before + 1 => recorder.input.push(line, record),
-                Ok(record) if layout.is_guessed && record.key.name().contains(&b' ') => {
-                    first.clone_from(&row);
-                    waiting = Some((line, record));
-                }
-                record => push_first(recorder.input, &layout, line, record),
-            }
+            recorder.input.push(line, layout.record(&row, values, database));
         }
-    }
-}
-
-fn push_first(input: &mut Input, layout: &Layout, line: u64, record: Result<Record, String>) {
-    if layout.is_doubtful {
-        input.push_note(line, "the first row is read as a record; --header skips it");
-    }
-    input.push(line, record);
-}
-
-fn refuse_lone_row(input: &mut Input, row: Option<(u64, Record)>) {
-    if let Some((line, Record { key, .. })) = row {
-        let reason = format!(
-            "the only row looks like a message, because its key would be {:?}; if it is a record, say --no-header",
-            key.as_str()
-        );
-        input.push(line, Err(reason));
     }
 }
 
@@ -413,26 +414,63 @@ impl Read for Recorder<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::lines::testing::found;
+    use super::super::lines::testing::{found, found_in_table};
     use super::*;
 
     #[test]
-    fn delimiter_and_header_are_detected() {
+    fn the_delimiter_is_detected() {
         for (table, expected) in [
             ("a1,1\nb,\"2,5\"", &["1: a1=1", "2: b=2,5"][..]),
             ("{t}a;3,20\r{t}b;1,10\r", &["1: {t}a=3,20", "2: {t}b=1,10"]),
             ("a1,x;y\nb,z\n", &["1: a1=x;y", "2: b=z"]),
             ("Smith, J.\t{\"a\":1}\nb\t2\n", &["1: Smith, J.={\"a\":1}", "2: b=2"]),
-            ("Prices,,\n,,\nValue,KEY,\n1,a,\n,,\n,b,\n", &["4: a=1", "6: b="]),
             ("a1,\"x;\ny;\nz;\"\n", &["1: a1=x;\ny;\nz;"]),
             ("a1,\"x\ty\"\n", &["1: a1=x\ty"]),
             ("a1;\"x,y\"\n", &["1: a1=x,y"]),
             ("sep=|\r\na|1\r\n", &["2: a=1"]),
+        ] {
+            assert_eq!(found_in_table(table, TableOptions::without_header()), expected, "{table:?}");
+        }
+    }
+
+    #[test]
+    fn a_known_header_needs_no_option() {
+        for (table, expected) in [
+            ("Prices,,\n,,\nValue,KEY,\n1,a,\n,,\n,b,\n", &["4: a=1", "6: b="][..]),
             ("key, value\na, 1\n", &["2: a=1"]),
             ("key,text\na, 1 \n", &["2: a= 1 "]),
-            ("Artikel;Preis\n", &["1? the first row is read as a record; --header skips it", "1: Artikel=Preis"]),
         ] {
             assert_eq!(found(table), expected, "{table:?}");
+        }
+    }
+
+    #[test]
+    fn numbers_are_read_as_spreadsheets_save_them() {
+        for cell in [
+            "86400000",
+            "86400000.000",
+            "86,400,000",
+            "86.400.000",
+            "86,400,000.00",
+            "86.400.000,00",
+            "86\u{a0}400\u{a0}000,0",
+            "86'400'000",
+            "8,64,00,000",
+            "8.64E+07",
+            "8,640E+07",
+            "864e5",
+        ] {
+            assert_eq!(whole_number(cell), Ok(86_400_000), "{cell}");
+        }
+        assert_eq!(whole_number("1.7987616E+12"), Ok(1_798_761_600_000));
+        for (cells, words) in [
+            (&["1.5", ".0", "-1", "1,2,3", "1.2.2027", "1.25E+01", "1E-3", "1E+30", "E5", "1h"][..], "no whole number"),
+            (&["60.000", "60,000", "1,500"], "thousands or decimals"),
+            (&["1.79876E+12", "1,8E+12"], "rounded"),
+        ] {
+            for cell in cells {
+                assert!(whole_number(cell).is_err_and(|reason| reason.contains(words)), "{cell}");
+            }
         }
     }
 
@@ -443,7 +481,7 @@ mod tests {
             ("id,price\na,1\n", 1, "--header or --no-header"),
             ("\na,b;c\n", 2, "--delimiter"),
             ("a;1,5\nb;2,5;x\n", 1, "--delimiter"),
-            ("a,1,2\n", 1, "--columns"),
+            ("a,1\nb,2\n", 1, "--header or --no-header"),
             ("key,value,colour\na,1,red\n", 1, "\"colour\" is unknown"),
             ("key,value,\na,Smith, Jr.\n", 2, "needs quotes"),
             ("key,value\na\n", 2, "no cell for the value"),
@@ -458,18 +496,22 @@ mod tests {
             let is_refused = found.len() == 1 && found[0].starts_with(&format!("{line}! ")) && found[0].contains(words);
             assert!(is_refused, "{words}: {found:?}");
         }
+        assert!(found_in_table("a,1,2\n", TableOptions::without_header())[0].contains("--columns"));
+        let with_header = TableOptions { header: true, ..TableOptions::default() };
+        assert!(found_in_table("Prices,\nsku,price\na,1\n", with_header)[0].contains("may be a title"));
     }
 
     #[test]
     fn further_columns_are_the_type_and_the_expiry() {
         let table = b"key,value,Content-Type,ttl_ms,expires_at_ms\n";
         let layout = Layout::of(table, &TableOptions::default()).expect("a header");
-        let record = layout.record(&ByteRecord::from(vec!["a", "1", "x/y", "5", "9"]), None).expect("a record");
+        let record =
+            layout.record(&ByteRecord::from(vec!["a", "1", "x/y", "5", "9"]), Values::Text, None).expect("a record");
         assert_eq!(record.options.content_type, jumpgate_types::api::ContentType::new("x/y"));
         assert_eq!((record.options.ttl.map(|ttl| ttl.as_millis()), record.expires_at_ms), (Some(5), Some(9)));
-        let record = layout.record(&ByteRecord::from(vec!["a", "1", "", ""]), None).expect("a record");
+        let record = layout.record(&ByteRecord::from(vec!["a", "1", "", ""]), Values::Text, None).expect("a record");
         assert_eq!((record.options.content_type, record.options.ttl), (None, None));
-        let latin = layout.record(&ByteRecord::from(vec![&b"a"[..], b"Zo\xeb"]), None);
+        let latin = layout.record(&ByteRecord::from(vec![&b"a"[..], b"Zo\xeb"]), Values::Text, None);
         assert!(latin.is_err_and(|reason| reason.contains("not UTF-8")));
     }
 }
