@@ -56,12 +56,12 @@ class Certificates:
             expect(line, f'tls_client_authority = "{work / name}/authority.pem"\n')
         self.sign("expired", self.of_clients, work / "good/authority.key", days=-1)
 
-    def sign(self, client: str, issuer: pathlib.Path, issuer_key: pathlib.Path, days: int) -> None:
+    def sign(self, client: str, issuer: pathlib.Path, issuer_key: pathlib.Path, days: int, signs: bool = False) -> None:
         """Makes the files of a new client."""
         (self.work / client).mkdir()
         certificate, key = self.files(client)
         request, uses = self.work / "request", self.work / "uses"
-        uses.write_text("extendedKeyUsage=clientAuth\n")
+        uses.write_text("basicConstraints=critical,CA:TRUE\n" if signs else "extendedKeyUsage=clientAuth\n")
         must("openssl", "req", *NEW_KEY, "-subj", f"/CN={client}", "-keyout", key, "-out", request)
         signer = ["-CA", issuer, "-CAkey", issuer_key, "-extfile", uses]
         must("openssl", "x509", "-req", "-in", request, *signer, "-days", days, "-out", certificate)
@@ -277,15 +277,22 @@ def redis_settings_let_in_the_clients_that_redis_does(folder: Folder) -> None:
     # A self-signed certificate admits itself. If it is no authority, it admits none that it signs.
     both = made.work / "both.pem"
     both.write_text(made.of_clients.read_text())
-    for name, is_authority in (("self-signed", "TRUE"), ("no-authority", "FALSE")):
+    for name, is_authority in (("self-signed", "TRUE"), ("no-authority", "FALSE"), ("last", "TRUE,pathlen:0")):
         (made.work / name).mkdir()
         own, key = made.files(name)
         files = ["-addext", f"basicConstraints=critical,CA:{is_authority}", "-keyout", key, "-out", own]
         must("openssl", "req", "-x509", *NEW_KEY, "-subj", f"/CN={name}", *files)
         both.write_text(both.read_text() + own.read_text())
     made.sign("forged", *made.files("no-authority"), days=3650)
-    welcome = ("good", "self-signed", "no-authority")
-    clients = (*welcome, "forged", *STRANGERS)
+    # Below "last" there may be no further authority.
+    made.sign("direct", *made.files("last"), days=1)
+    for name, root in (("chained", "self-signed"), ("too-deep", "last")):
+        made.sign(f"above-{name}", *made.files(root), days=1, signs=True)
+        made.sign(name, *made.files(f"above-{name}"), days=1)
+        leaf, issuer = made.files(name)[0], made.files(f"above-{name}")[0]
+        leaf.write_text(leaf.read_text() + issuer.read_text())
+    welcome = ("good", "self-signed", "no-authority", "direct", "chained")
+    clients = (*welcome, "forged", "too-deep", *STRANGERS)
     for real in (True, False):
         server = folder.start(*usual, "--tls-ca-cert-file", both, real=real)
         for client in clients:

@@ -1,6 +1,7 @@
 //! Looks at the entries in the file of clients' authorities, before TLS trusts them.
 //!
-//! rustls takes any certificate for an authority, also one that may sign nothing, and one whose signatures it can't check.
+//! rustls takes any certificate for an authority, also one that may sign nothing, and one whose signatures it can't check. It ignores
+//! an entry's limit on further authorities.
 
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
@@ -14,11 +15,11 @@ use x509_parser::x509::{SubjectPublicKeyInfo, X509Version};
 /// What TLS can check here, for messages.
 pub(super) const KEY_TYPES: &str = "RSA of 2048 to 8192 bits (not RSA-PSS), P-256, P-384 or Ed25519";
 
-/// Whether the entry `der` may sign certificates. Otherwise it admits only itself.
+/// How many authorities may stand between the entry `der` and a client; `None` if it may sign nothing, and admits only itself.
 ///
 /// # Errors
 /// If it would admit nobody, or not all that it should. The error names it.
-pub(super) fn is_authority(der: &[u8]) -> Result<bool, String> {
+pub(super) fn path_length(der: &[u8]) -> Result<Option<usize>, String> {
     let (_, entry) =
         x509_parser::parse_x509_certificate(der).map_err(|error| format!("an entry can't be read: {error}"))?;
     let is_authority = may_sign(&entry);
@@ -29,7 +30,8 @@ pub(super) fn is_authority(der: &[u8]) -> Result<bool, String> {
     } else if is_authority && has_unknown_constraint(&entry) {
         "has constraints on other names than DNS names and IP addresses, such as URIs".to_owned()
     } else {
-        return Ok(is_authority);
+        let stated = entry.basic_constraints().ok().flatten().and_then(|it| it.value.path_len_constraint);
+        return Ok(is_authority.then_some(stated.map_or(usize::MAX, |length| length as usize)));
     };
     Err(format!("the entry {:?} {flaw}", entry.subject().to_string()))
 }

@@ -6,6 +6,7 @@
 //! - that of another gateway, which relays a request. It is verified as this node verifies that gateway before it sends
 //!   a token there, so nodes need no further certificate.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -21,7 +22,7 @@ use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
 use tokio::time::Instant;
 
-use super::authority_entries::{KEY_TYPES, is_authority};
+use super::authority_entries::{KEY_TYPES, path_length};
 
 /// How often each kind of refusal is logged. Any client that reaches the port can cause one.
 const LOGGED_EVERY: Duration = Duration::from_secs(60);
@@ -44,8 +45,8 @@ pub(super) struct Verifier {
     /// Trusts every entry of the file, so it may judge only those entries.
     of_entries: Arc<dyn ClientCertVerifier>,
     entries: Vec<CertificateDer<'static>>,
-    /// Trusts the entries that may sign; `None` if there is none.
-    of_authorities: Option<Arc<dyn ClientCertVerifier>>,
+    /// Each trusts the entries that may sign, and allow that many authorities below them.
+    of_authorities: Vec<(usize, Arc<dyn ClientCertVerifier>)>,
     gateway_roots: Arc<RootCertStore>,
     gateway_names: Vec<ServerName<'static>>,
     provider: Arc<CryptoProvider>,
@@ -59,17 +60,20 @@ impl Verifier {
         gateway_roots: Arc<RootCertStore>,
         provider: Arc<CryptoProvider>,
     ) -> Result<Self, String> {
-        let (entries, mut authorities) = (pem::certificates(&authority.pem)?, Vec::new());
+        let (entries, mut authorities) = (pem::certificates(&authority.pem)?, BTreeMap::<_, Vec<_>>::new());
         for entry in &entries {
-            if is_authority(entry)? {
-                authorities.push(entry.clone());
+            if let Some(length) = path_length(entry)? {
+                authorities.entry(length).or_default().push(entry.clone());
             }
         }
+        let of_authorities =
+            authorities.iter().map(|(length, trusted)| Ok((*length, verifier_of(trusted, &provider)?)));
+        let of_authorities = of_authorities.collect::<Result<_, String>>()?;
         let gateway_names = authority.gateway_names.iter().filter_map(|name| name.clone().try_into().ok()).collect();
         Ok(Self {
             of_entries: verifier_of(&entries, &provider)?,
             entries,
-            of_authorities: (!authorities.is_empty()).then(|| verifier_of(&authorities, &provider)).transpose()?,
+            of_authorities,
             gateway_roots,
             gateway_names,
             provider,
@@ -80,6 +84,21 @@ impl Verifier {
     /// The same, but a handshake without a certificate succeeds. The protocol then has to refuse the client.
     pub(super) fn allowing_none(&self) -> Self {
         Self { is_mandatory: false, ..self.clone() }
+    }
+
+    fn verify_by_authorities(
+        &self,
+        leaf: &CertificateDer<'_>,
+        between: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        let mut result = Err(CertificateError::UnknownIssuer.into());
+        for (length, verifier) in &self.of_authorities {
+            if result.as_ref().is_err_and(|error| Refusal::of_tls(error) == Some(Refusal::Foreign)) {
+                result = verifier.verify_client_cert(leaf, between.get(..*length).unwrap_or(between), now);
+            }
+        }
+        result
     }
 
     fn is_of_a_gateway(&self, leaf: &CertificateDer<'_>, between: &[CertificateDer<'_>], now: UnixTime) -> bool {
@@ -119,9 +138,12 @@ impl ClientCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
         let is_entry = self.entries.contains(leaf);
-        let verifier = if is_entry { Some(&self.of_entries) } else { self.of_authorities.as_ref() };
-        let foreign = || Err(CertificateError::UnknownIssuer.into());
-        match verifier.map_or_else(foreign, |verifier| verifier.verify_client_cert(leaf, between, now)) {
+        let result = if is_entry {
+            self.of_entries.verify_client_cert(leaf, between, now)
+        } else {
+            self.verify_by_authorities(leaf, between, now)
+        };
+        match result {
             // An entry needs no issuer, and an authority in the place of a leaf is `Other`. The period of validity is checked
             // before both.
             Err(rustls::Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::UnknownIssuer))
@@ -175,7 +197,11 @@ impl Refusal {
 
     /// The refusal that has ended a handshake; `None` if it has failed for another reason.
     pub(crate) fn of(error: &io::Error) -> Option<Self> {
-        match error.get_ref()?.downcast_ref()? {
+        Self::of_tls(error.get_ref()?.downcast_ref()?)
+    }
+
+    fn of_tls(error: &rustls::Error) -> Option<Self> {
+        match error {
             rustls::Error::NoCertificatesPresented => Some(Self::Missing),
             rustls::Error::InvalidCertificate(error) => Some(match error {
                 CertificateError::Expired | CertificateError::ExpiredContext { .. } => Self::Expired,
