@@ -2,6 +2,7 @@
 //!
 //! This layer is given the known names of tables and keys, and refuses others. It doesn't know what they mean.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -313,12 +314,20 @@ fn misspelled_protection(known: &[Keys], variable: &str) -> Option<String> {
     let tables: Vec<&str> = known.iter().map(|(table, _)| *table).collect();
     let in_table = written.split_once('_').filter(|(table, _)| nearest(&table.to_lowercase(), &tables).is_some());
     let written = without_path(in_table.map_or(written, |(_, key)| key));
-    let mut protections =
-        variables(known).filter(|(_, table, key)| *table == "security" || PROTECTING_KEYS.contains(key));
-    let meant = protections.find(|(name, _, key)| match typo_of {
-        Some(typo_of) => typo_of == name,
-        None => strsim::osa_distance(&written, &without_path(&key.to_uppercase())) <= 1,
-    });
+    let protections =
+        || variables(known).filter(|(_, table, key)| *table == "security" || PROTECTING_KEYS.contains(key));
+    let distance = |key: &str| strsim::osa_distance(&written, &without_path(&key.to_uppercase()));
+    let by_typo = protections().find(|(name, ..)| typo_of == Some(name));
+    if typo_of.is_some() && by_typo.is_none() {
+        return None;
+    }
+    // In `[security]` one word is enough.
+    let is_of_security = in_table.is_some_and(|(table, _)| nearest(&table.to_lowercase(), &tables) == Some("security"));
+    let words = written.replace("PASSWORD", "TOKENS").replace("CERTIFICATE", "CERT").to_lowercase();
+    let shared_words = |key: &str| key.split('_').filter(|word| words.split('_').any(|own| own == *word)).count();
+    let by_words = protections().filter(|(_, _, key)| is_of_security && shared_words(key) > 0);
+    let by_words = by_words.min_by_key(|(_, _, key)| (Reverse(shared_words(key)), distance(key)));
+    let meant = protections().find(|(_, _, key)| distance(key) <= 1).or(by_typo).or(by_words);
     meant.map(|(name, ..)| name)
 }
 
