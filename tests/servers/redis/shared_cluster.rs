@@ -236,7 +236,10 @@ async fn a_token_shares_channels_only_with_the_clients_of_its_database() {
         }
     };
     hear(&mut of_0, "PUBLISH results of-0", ":2", [false, true, true]).await;
-    hear(&mut confined, "PUBLISH __keyevent@0__:set forged", ":2", [true, true, false]).await;
+    let refusal = "!NOPERM this token doesn't reach the database of this channel";
+    hear(&mut confined, "PUBLISH __keyevent@0__:set forged", refusal, [false; 3]).await;
+    hear(&mut confined, "PUBLISH __keyspace@20__:k forged", refusal, [false; 3]).await;
+    hear(&mut confined, "PUBLISH __keyevent@2__:set own", ":2", [true, true, false]).await;
     hear(&mut confined, "EVAL return(redis.call('publish','results',ARGV[1])) 0 script", ":2", [true, true, false])
         .await;
     hear(&mut unselected(2).await, "PUBLISH results unselected", ":2", [true, true, false]).await;

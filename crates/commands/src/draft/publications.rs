@@ -2,11 +2,11 @@
 
 use std::ops::Bound;
 
-use jumpgate_types::api::{self, Key};
+use jumpgate_types::api::{self, Database, Key};
 use jumpgate_types::base::{Blob, Feature};
-use jumpgate_types::redis::{EventClass, Failure, Message, Publication, Reply, TopicKind};
+use jumpgate_types::redis::{ChannelScope, EventClass, Failure, Message, Publication, Reply, TopicKind};
 
-use super::Draft;
+use super::{Draft, denied};
 use crate::edit::Edit;
 use crate::events;
 use crate::source::{Found, Query};
@@ -14,6 +14,12 @@ use crate::topics::{matches, work_to_match};
 
 /// A run gets the memory for one event of each step, up to this many. Rings keep that memory.
 const EVENTS_EXPECTED_MAX: usize = 7;
+
+/// Listeners of keyspace notifications hear those of all databases, whichever they have selected.
+fn is_for_events_of_another_database(channel: &[u8], own: Database) -> bool {
+    let number = [b"__keyspace@", b"__keyevent@"].into_iter().find_map(|start| channel.strip_prefix(start));
+    number.is_some_and(|number| !number.starts_with(format!("{}__:", own.number()).as_bytes()))
+}
 
 impl Draft<'_> {
     /// Notes what a command has done to `key`, under Redis' name for it in keyspace notifications.
@@ -40,6 +46,11 @@ impl Draft<'_> {
     pub(crate) fn publish(&mut self, message: Message) -> Result<u64, Failure> {
         self.check_may_write()?;
         self.check_reaches(&message.channel)?;
+        if let ChannelScope::Confined(own) = self.run.access.scope
+            && is_for_events_of_another_database(&message.channel, own)
+        {
+            return Err(denied("this token doesn't reach the database of this channel"));
+        }
         if message.is_large() && self.environment.level.has(Feature::LargeMessages) {
             self.check_large_message(message.payload.len())?;
         } else {

@@ -86,6 +86,8 @@ impl Level {
                 "every node follows the rules of 0.8.0, because earlier releases can no longer join",
                 "CONFIG SET of a `volatile-…` policy, which evicts no key without an expiry",
                 "the stop of a node without Redis clients repeats no popped job",
+                "a token for one database shares channels only with the clients of that database",
+                "SCAN has WITHTYPE",
             ],
             _ => &[],
         }

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use jumpgate_commands::topics::{SubscriberCounts, Topics};
-use jumpgate_types::base::{Instant, RequestId};
-use jumpgate_types::redis::{Coverage, TopicCount};
+use jumpgate_types::base::{Feature, Instant, Level, RequestId};
+use jumpgate_types::redis::{ChannelScope, Coverage, TopicCount};
 
 use super::{Follower, Interest, MESSAGE_BYTES_MAX, TopicReport, audience};
 use crate::node::View;
@@ -23,6 +23,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 pub(crate) struct Listener {
     pub follower: Follower,
     topics: Topics<SubscriberCounts>,
+    /// Whether reports tell the scopes of subscribers apart.
+    states_scopes: bool,
     wants_key_events: bool,
     /// The coverage that was last announced to the subscribers.
     live: Coverage,
@@ -44,6 +46,12 @@ impl Listener {
     pub(crate) fn begin(&mut self, now: Instant, id: RequestId, view: &View) {
         self.follower.begin(now, id, view);
         (self.live, self.must_report_all, self.confirmed) = (Coverage::Nothing, true, (0, now));
+    }
+
+    /// Reports all topics again when the level gets scopes, because subscriptions outlast an upgrade.
+    pub(crate) fn follow_level(&mut self, level: Level) {
+        let states_scopes = level.has(Feature::ChannelScopes);
+        self.must_report_all |= std::mem::replace(&mut self.states_scopes, states_scopes) != states_scopes;
     }
 
     /// Takes new numbers of subscribers. Returns the reports that tell all shards of them.
@@ -104,7 +112,11 @@ impl Listener {
     }
 
     /// Splits `counts` into reports that fit into a message.
-    fn reports(&mut self, counts: Vec<TopicCount>, replaces_all: bool) -> Vec<TopicReport> {
+    fn reports(&mut self, mut counts: Vec<TopicCount>, replaces_all: bool) -> Vec<TopicReport> {
+        for count in counts.iter_mut().filter(|_| !self.states_scopes) {
+            count.scope = ChannelScope::Everywhere;
+            count.subscribers = self.topics[count.kind].get(&count.name).map_or(0, |all| all.seen_from(count.scope));
+        }
         let mut counts = counts.into_iter();
         let mut reports = Vec::new();
         while reports.is_empty() || counts.len() > 0 {
@@ -119,5 +131,34 @@ impl Listener {
             reports.push(TopicReport { number: self.report, replaces_all, counts: part.collect() });
         }
         reports
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jumpgate_types::api::{Database, KeySpace};
+    use jumpgate_types::base::Blob;
+    use jumpgate_types::redis::TopicKind;
+
+    use super::*;
+
+    #[test]
+    fn subscribers_from_before_an_upgrade_are_reported_with_their_scopes_after_it() {
+        let count = |scope, subscribers| TopicCount {
+            kind: TopicKind::Channel,
+            name: Blob::from(&b"c"[..]),
+            subscribers,
+            scope,
+        };
+        let counts =
+            [count(ChannelScope::Open(KeySpace::Main), 2), count(ChannelScope::Confined(Database::default()), 1)];
+        let mut listener = Listener::default();
+        listener.follow_level(Level::SEVENTH);
+        let reports = listener.change(Instant::default(), counts.to_vec(), false);
+        assert_eq!(reports[0].counts, [count(ChannelScope::Everywhere, 3), count(ChannelScope::Everywhere, 3)]);
+        listener.follow_level(Level::EIGHTH);
+        let reports = listener.poll_all_reports();
+        assert!(reports[0].replaces_all);
+        assert_eq!(reports[0].counts, counts);
     }
 }

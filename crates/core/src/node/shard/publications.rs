@@ -164,6 +164,7 @@ impl Publications {
         if self.listener.follower.id().is_none() {
             self.listener.begin(now, outbox.new_id(), &context.view);
         }
+        self.listener.follow_level(context.view.level);
         send_reports(self.listener.change(now, counts, wants_key_events), context, outbox);
         if now >= self.due_at() {
             self.renew(now, context, outbox);
@@ -192,6 +193,7 @@ impl Publications {
         } else if self.listener.is_stalled(now) {
             return self.cut_subscribers(now, context, outbox);
         }
+        self.listener.follow_level(context.view.level);
         send_reports(self.listener.poll_all_reports(), context, outbox);
         let interest = self.listener.renew(id, Vec::new());
         outbox.broadcast(&context.view, context.view.up, NodeMessage::Interest(interest));

@@ -24,7 +24,7 @@ use jumpgate_commands::table::{self, Spec};
 use jumpgate_types::api::cause::{ReplyCause, needs_write_role};
 use jumpgate_types::api::{Database, Key, KeySpace};
 use jumpgate_types::base::{Blob, Feature, limits};
-use jumpgate_types::redis::{Access, ChannelScope, ErrorCode, Failure, Protocol, Reply, TopicKind, Watch};
+use jumpgate_types::redis::{Access, ErrorCode, Failure, Protocol, Reply, TopicKind, Watch};
 
 use super::acl;
 use crate::access::{Denied, Grant, Reach, Role};
@@ -561,19 +561,12 @@ impl Session {
         self.grant.as_ref().map_or(Reach::NOTHING, Grant::reach)
     }
 
-    /// With whom the client shares channels, as far as other nodes can be told of that.
-    pub(super) fn stated_scope(&self) -> ChannelScope {
-        if self.shared.core.level().has(Feature::ChannelScopes) {
-            self.reach().channel_scope(self.space)
-        } else {
-            ChannelScope::Everywhere
-        }
-    }
-
     /// The client's permissions in the form that a run carries to its primary.
     pub(super) fn access(&self) -> Access {
         let mut access = self.grant.as_ref().map_or_else(|| Grant::none().to_access(), Grant::to_access);
-        access.scope = self.stated_scope();
+        if self.shared.core.level().has(Feature::ChannelScopes) {
+            access.scope = self.reach().channel_scope(self.space);
+        }
         if self.role == redis::Role::Replica { Access { may_write: false, may_flush: false, ..access } } else { access }
     }
 

@@ -109,7 +109,12 @@ impl Client {
             let (shared, executor) = (Arc::clone(&self.shared), &self.executor);
             Box::new(Subscriber::new(shared, Arc::clone(executor.hub()), executor.port, self.session.space))
         });
-        Box::pin(subscriber.change(change, self.session.stated_scope(), self.executor.patience.time())).await
+        Box::pin(subscriber.change(
+            change,
+            self.session.reach().channel_scope(self.session.space),
+            self.executor.patience.time(),
+        ))
+        .await
     }
 
     /// Writes all confirmations but the last, which is the command's answer.
