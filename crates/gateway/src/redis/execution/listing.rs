@@ -279,10 +279,11 @@ pub(super) fn estimated_keys(status: &ClusterStatus, census: &ClusterCensus) -> 
     all.saturating_sub(census.databases.iter().map(|database| database.keys).sum())
 }
 
-/// A cluster client flushes node after node, and would miss the hash slots that move meanwhile. So while they move, a node
-/// deletes the keys of all.
+/// A cluster client flushes the nodes of its map one by one. It would miss the hash slots that move meanwhile, and a node that has
+/// returned since it got the map. So if any have moved since it has connected, a node deletes the keys of all.
 async fn flush(shared: &Shared, executor: &Executor) -> Result<Reply, Failure> {
-    let own = || OwnSlots::of(shared, executor.listed_servers(shared).filter(|_| shared.core.has_steady_primaries()));
+    let has_current_map = || shared.core.has_steady_primaries(executor.connected.elapsed());
+    let own = || OwnSlots::of(shared, executor.listed_servers(shared).filter(|_| has_current_map()));
     let slots = own();
     flush_slots(shared, executor, &slots).await?;
     if !slots.is_all() && own() != slots {
