@@ -25,6 +25,7 @@ use jumpgate_types::api::follow::MARK;
 use jumpgate_types::api::json::{ItemJson, Listed, from_base64, to_base64};
 use jumpgate_types::api::members::STAGING;
 use jumpgate_types::api::{ContentType, Database, FILES, HeadersJson, Key, KeySpace, LAST_BACKUP, RESERVED, Scope};
+use jumpgate_types::base::limits;
 use serde::Serialize;
 
 use self::collections::Reading;
@@ -36,7 +37,7 @@ use super::failure::is_unknown_scope;
 use super::files::is_of_tree;
 use super::import::LINE_BYTES_MAX;
 use super::key_options::{database, space_name};
-use super::output::{SURVIVORS, note, one_line, printable};
+use super::output::{SURVIVORS, keep_stdout_private, note, one_line, printable};
 use super::signals::Signals;
 use super::sink::{Sink, is_stdout, is_written_atomically};
 use super::{Failure, FileBackup, Target};
@@ -176,6 +177,9 @@ impl Export {
 
     async fn export(self, files: Box<dyn FileBackup>, check_library: CheckLibrary) -> Result<(), Failure> {
         let (client, sink) = (self.target.client()?, Sink::open(self.output.as_deref())?);
+        if matches!(sink, Sink::Stdout(_)) {
+            keep_stdout_private();
+        }
         let source = Source::choose(&self, &client, &sink).await?;
         let rdb = match (self.format, &source) {
             (Format::Rdb, Source::Snapshots(spool)) => {
@@ -527,7 +531,7 @@ fn hash_versions(items: &[Listed], versions: &mut DefaultHasher) {
 fn expiry(expires_in_ms: Option<u64>, read_at_ms: u64) -> (Option<u64>, Option<u64>) {
     // An import refuses 0. The value still exists, so it has at least a moment left.
     let ttl_ms = expires_in_ms.map(|milliseconds| milliseconds.max(1));
-    (ttl_ms, ttl_ms.map(|ttl_ms| read_at_ms.saturating_add(ttl_ms)))
+    (ttl_ms, ttl_ms.map(|ttl_ms| limits::expires_at_ms(read_at_ms, ttl_ms)))
 }
 
 /// A line of an export. It has either `key` or `key_base64`, and either `value` or `text`.

@@ -43,7 +43,7 @@ TIMED = {b"TTL": 1000, b"PTTL": 1, b"EXPIRETIME": 1000, b"PEXPIRETIME": 1}
 # What a cluster answers if its machine stands still.
 OVERLOADED = re.compile("UNAVAILABLE|UNKNOWN|ERR (the command took too long|Error running script: it took longer)")
 SAVE = """local records = {}
-for nth, key in ipairs(redis.call('keys', '*')) do records[nth] = {key, redis.call('dump', key), redis.call('pexpiretime', key)} end
+for nth, key in ipairs(redis.call('keys', '*')) do records[nth] = {key, redis.call('dump', key)} end
 return records"""
 QUEUED = Reply("+", b"QUEUED")
 
@@ -151,15 +151,12 @@ class Run:
         return self.observer.real.pipeline(commands)[2]
 
     def ask_and_undo(self, real, words):
-        saved, reply = real.pipeline([["EVAL", SAVE, 0], words])
+        records = [[part.value for part in record.value] for record in real.ask("EVAL", SAVE, 0).value]
+        # Lua would round the far ones.
+        *ends, reply = real.pipeline([*(["PEXPIRETIME", key] for key, _ in records), words])
         if re.search(r" script: \w{40}, on @", reply.error):
-            records = [[part.value for part in record.value] for record in saved.value]
-            real.pipeline(
-                [
-                    ["FLUSHDB"],
-                    *(["RESTORE", key, max(int(end), 0), value, "ABSTTL"] for key, value, end in records),
-                ]
-            )
+            saved = [(*record, max(int(end.value), 0)) for record, end in zip(records, ends) if end.value != b"-2"]
+            real.pipeline([["FLUSHDB"], *(["RESTORE", key, end, value, "ABSTTL"] for key, value, end in saved)])
         return reply
 
     def agree(self, client, call, real, ours):

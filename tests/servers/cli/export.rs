@@ -46,6 +46,11 @@ fn a_new_file_with_values_is_private() {
         succeed(&gateway, &[command, &["--output", &file]].concat(), b"");
         assert_eq!(fs::metadata(&file).expect("it is there").permissions().mode() & 0o777, 0o600, "{command:?}");
     }
+    let stdout = File::create(scratch.file_name("stdout")).expect("a file");
+    stdout.set_permissions(fs::Permissions::from_mode(0o644)).expect("it is ours");
+    let mut export = program(&["export", "--url", &gateway.url]);
+    assert!(export.stdout(stdout.try_clone().expect("a descriptor")).output().expect("it runs").status.success());
+    assert_eq!(stdout.metadata().expect("it is there").permissions().mode() & 0o777, 0o600);
 }
 
 #[test]

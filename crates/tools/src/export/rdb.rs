@@ -8,6 +8,7 @@ use jumpgate_client::client::Client;
 use jumpgate_commands::internal::{Collection, add_member, expire_member};
 use jumpgate_rdb::{FileWriter, Value};
 use jumpgate_types::api::{ContentType, Database, Key, KeySpace};
+use jumpgate_types::base::limits;
 
 use super::collections::Chunk;
 use super::redis_commands::SharedNames;
@@ -159,7 +160,7 @@ impl RdbExport {
         self.has_expiring_fields |= value.has_expiring_fields();
         self.misread.extend(value.is_misread_by_redis_7().then(|| key.clone()));
         let (database, expires_at_ms) =
-            (key.space().database(), ttl_ms.map(|ttl_ms| read_at_ms.saturating_add(ttl_ms)));
+            (key.space().database(), ttl_ms.map(|ttl_ms| limits::expires_at_ms(read_at_ms, ttl_ms)));
         let database = database.map_or(0, Database::number);
         self.writer.add_in_parts(database, key.name(), value, expires_at_ms, &mut self.unwritten, |unwritten| {
             if unwritten.len() >= WRITTEN_BYTES {

@@ -161,7 +161,7 @@ impl Restore {
         let ttl_ms = ttl_ms.map(|ttl_ms| ttl_ms.min(limits::TTL_MS_MAX));
         let options =
             PutOptions { ttl: ttl_ms.filter(|ms| *ms > 0).map(Duration::from_millis), ..PutOptions::default() };
-        let expires_at_ms = ttl_ms.map(|ttl_ms| read_at_ms.saturating_add(ttl_ms));
+        let expires_at_ms = ttl_ms.map(|ttl_ms| limits::expires_at_ms(read_at_ms, ttl_ms));
         let mut record = Record { key, value: Bytes::new(), options, expires_at_ms, chunk: None, pieces: Vec::new() };
         match contents {
             Contents::String(value, content_type) => {

@@ -250,7 +250,7 @@ impl Rules {
         } else if !self.prefixes.is_empty() && !self.prefixes.iter().any(|prefix| name.starts_with(prefix)) {
             "this token is limited to keys with other prefixes".to_owned()
         } else if ttl_ms.is_some_and(|ttl_ms| ttl_ms > limits::TTL_MS_MAX) {
-            "its time to live is longer than 100 years".to_owned()
+            "its time to live is longer than 292 million years".to_owned()
         } else if bytes > limits::STRING_BYTES_MAX {
             too_large(bytes)
         } else if bytes > value_bytes {

@@ -8,6 +8,7 @@ use jumpgate_backup::snapshot::{Contents, Entry};
 use jumpgate_client::client::Client;
 use jumpgate_types::api::members::take_page;
 use jumpgate_types::api::{Key, KeySpace};
+use jumpgate_types::base::limits;
 use tokio::sync::mpsc;
 
 use super::lines::Line;
@@ -115,7 +116,7 @@ impl Comparison {
             }
             Contents::Lost(why) => return self.name(&key, &format!("is damaged in the cluster: {why}")),
         };
-        found.expires_at_ms = ttl_ms.map(|ttl_ms| read_at_ms.saturating_add(ttl_ms));
+        found.expires_at_ms = ttl_ms.map(|ttl_ms| limits::expires_at_ms(read_at_ms, ttl_ms));
         match expected.map(|expected| (expected.difference(&found), expected.may_be_gone())) {
             Some((None, _)) => self.equal += 1,
             None | Some((_, true)) if found.may_be_gone() => {}

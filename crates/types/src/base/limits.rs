@@ -29,6 +29,13 @@ pub const MEMBER_STRING_BYTES_MAX: usize = 28 << 20;
 pub const MEMBER_BYTES_MAX: usize = FRAME_BYTES_MAX - PAGE_BYTES_MAX;
 /// A time to live in milliseconds, as in Redis: 292 million years. The sum with the time of day can't overflow.
 pub const TTL_MS_MAX: u64 = i64::MAX as u64;
+
+/// When a key expires that had `ttl_ms` left at `read_at_ms`. Redis would take a later time than its last for the past.
+#[must_use]
+pub fn expires_at_ms(read_at_ms: u64, ttl_ms: u64) -> u64 {
+    read_at_ms.saturating_add(ttl_ms).min(TTL_MS_MAX)
+}
+
 /// A content type.
 pub const CONTENT_TYPE_BYTES_MAX: usize = 255;
 /// The headers stored with a content type. A file name of 255 bytes fits, in both of HTTP's encodings.
