@@ -18,7 +18,7 @@ import sys
 import tempfile
 import urllib.request
 
-from tests.deployment.recipes.pages import PRODUCTION, PROXIES, RECIPES
+from tests.deployment.recipes.pages import PRODUCTION, RECIPES
 from tests.deployment.recipes.snippets import PROXY, Case, cases, check_marks
 from tests.harness.cluster import Cluster
 from tests.harness.network import restart_in_namespaces

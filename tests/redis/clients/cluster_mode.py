@@ -93,7 +93,8 @@ def transactions_stay_whole_in_a_failover(cluster: Cluster) -> None:
         return "MOVED" in str(plain.ask("GET", names[0]))
 
     def work_until_redirected(nodes: int) -> None:
-        until(f"redirections among {nodes} nodes", lambda: work() and len(plain.ask("CLUSTER", "SHARDS").value) == nodes, 0)
+        awaited = f"redirections among {nodes} nodes"
+        until(awaited, lambda: work() and len(plain.ask("CLUSTER", "SHARDS").value) == nodes, 0)
 
     work_until_redirected(3)
     cluster.kill(2)

@@ -66,7 +66,8 @@ def a_lower_limit_deletes_nothing_that_may_not_be_evicted() -> None:
         check("the refusals of a cache", fill(sessions, range(20_000, 21_000)), 0)
         check("whether it is still nearly full", int(sessions.ask("DBSIZE").value) > 6000, True)
         sessions.ask("CONFIG", "SET", "maxmemory", "50mb")
-        has("the status", cluster.run("status").stdout, "WARNING: after a restart of all nodes, their files' values hold again")
+        warning = "WARNING: after a restart of all nodes, their files' values hold again"
+        has("the status", cluster.run("status").stdout, warning)
         cluster.edit('memory = "8MiB"', 'memory = "50MiB"')
         has("the report", cluster.run("reload").stdout, "n1: already runs with the settings in its file")
 
