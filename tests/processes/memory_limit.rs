@@ -27,9 +27,10 @@ fn each_node_takes_its_share_and_a_setting_that_does_not_fit_is_a_warning_everyw
     assert!([room * 65 / 100, floor * 65 / 40].contains(&auto), "{limits}");
     let pool = (room / 5).min(4 << 30);
     for (node, data) in [auto, room / 10, 1 << 50].into_iter().enumerate() {
+        // The limit holds once the other nodes have said that no `CONFIG SET` overrides it.
+        until("the limit holds", || (cluster.status(node).nodes[node].memory_limit_bytes == Some(data)).then_some(()));
         assert_eq!(cluster.metric(node, "jumpgate_memory_limit_bytes"), data);
         assert_eq!(cluster.metric(node, "jumpgate_pool_limit_bytes"), pool);
-        assert_eq!(cluster.status(node).nodes[node].memory_limit_bytes, Some(data));
         let is_told = |text| cluster.process(node).log().contains(text);
         until("the node says what it took", || is_told(" answers at ").then_some(()));
         assert!(is_told("of memory for data"));

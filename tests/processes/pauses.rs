@@ -48,6 +48,8 @@ fn a_write_that_waited_for_a_paused_node_is_refused_for_good() {
         let beside = |ports| Some(Address { host: "127.0.0.1".to_owned(), port: config.nodes[0].gateway.port + ports });
         let (redis, ftp) = (beside(10), beside(11).filter(|_| cfg!(feature = "ftp")));
         (config.nodes[0].redis, config.gateway.ftp) = (redis, ftp);
+        // A proxy also takes commands over several tags.
+        config.gateway.own_slots_only = false;
     });
     cluster.spawn(0);
     cluster.wait_until_whole();

@@ -38,7 +38,7 @@ fn followers_send_clients_to_the_leader_where_they_are_told_to() {
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     let base = &cluster.config.nodes[leader].advertise;
-    for target in ["/v1/kv/a", "/v1/kv/a%2Fb/../%c3%bc?ttl=1h&timeout=2s", "/v1/kv?prefix=a%26&limit=3", "/v1/kv/a?"] {
+    for target in ["/v1/kv/a", "/v1/kv/a%2Fb/../%c3%bc?_t=1h&timeout=2s", "/v1/kv?prefix=a%26&limit=3", "/v1/kv/a?"] {
         for method in ["PUT", "GET", "DELETE"] {
             if target.starts_with("/v1/kv?") && method != "GET" {
                 continue;

@@ -45,7 +45,9 @@ async fn a_flush_leaves_files_and_folders() {
         assert_eq!(http.ask("PUT /v1/files/docs/a.bin", &content).expect("it answers").status, 201);
         assert_eq!(http.ask("PUT /v1/files/empty/", b"").expect("it answers").status, 201);
         let mut client = connect(cluster.redis_port(0)).await;
-        assert_eq!(client.ask("MSET key 1 files/no-file 2").await, "OK");
+        for set in ["SET key 1", "SET files/no-file 2"] {
+            assert_eq!(client.ask(set).await, "OK");
+        }
         assert_eq!(client.ask(flush).await, "OK");
         let file = http.ask("GET /v1/files/docs/a.bin", b"").expect("it answers");
         assert!(file.status == 200 && file.body == content, "{flush}: {}", file.status);

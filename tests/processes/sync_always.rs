@@ -294,9 +294,10 @@ fn only_the_database_or_the_request_that_asks_waits_for_the_disk() {
     let cluster = &disks.cluster;
     let synced = cluster.http(0).ask("PUT /v1/kv/a?sync=always", b"1").expect("it answers");
     assert_eq!((synced.status, synced.header("jumpgate-sync")), (201, "always"));
-    // Programs for earlier releases may send any parameter.
-    let plain = cluster.http(0).ask("PUT /v1/kv/a?sync=true", b"1").expect("it answers");
-    assert_eq!((plain.status, plain.header("jumpgate-sync")), (204, ""));
+    for (target, status) in [("a", 204), ("a?sync=true", 400)] {
+        let answer = cluster.http(0).ask(&format!("PUT /v1/kv/{target}"), b"1").expect("it answers");
+        assert_eq!((answer.status, answer.header("jumpgate-sync")), (status, ""));
+    }
     let settings = ask(cluster, &["CONFIG GET appendfsync", "SELECT 1", "CONFIG GET appendfsync"]);
     assert!(settings[0].contains("everysec") && settings[2].contains("always"), "{settings:?}");
 

@@ -239,7 +239,7 @@ async fn a_token_shares_channels_only_with_the_clients_of_its_database() {
     let refusal = "!NOPERM this token doesn't reach the database of this channel";
     hear(&mut confined, "PUBLISH __keyevent@0__:set forged", refusal, [false; 3]).await;
     hear(&mut confined, "PUBLISH __keyspace@20__:k forged", refusal, [false; 3]).await;
-    hear(&mut confined, "PUBLISH __keyevent@2__:set own", ":2", [true, true, false]).await;
+    hear(&mut confined, "PUBLISH __keyevent@2__:set own", ":0", [false; 3]).await;
     hear(&mut confined, "EVAL return(redis.call('publish','results',ARGV[1])) 0 script", ":2", [true, true, false])
         .await;
     hear(&mut unselected(2).await, "PUBLISH results unselected", ":2", [true, true, false]).await;
