@@ -277,7 +277,7 @@ def redis_settings_let_in_the_clients_that_redis_does(folder: Folder) -> None:
     # A self-signed certificate admits itself. If it is no authority, it admits none that it signs.
     both = made.work / "both.pem"
     both.write_text(made.of_clients.read_text())
-    for name, is_authority in (("self-signed", "TRUE"), ("no-authority", "FALSE"), ("last", "TRUE,pathlen:0")):
+    for name, is_authority in (("self-signed", "TRUE,pathlen:1"), ("no-authority", "FALSE"), ("last", "TRUE,pathlen:0")):
         (made.work / name).mkdir()
         own, key = made.files(name)
         files = ["-addext", f"basicConstraints=critical,CA:{is_authority}", "-keyout", key, "-out", own]
@@ -290,7 +290,8 @@ def redis_settings_let_in_the_clients_that_redis_does(folder: Folder) -> None:
         made.sign(f"above-{name}", *made.files(root), days=1, signs=True)
         made.sign(name, *made.files(f"above-{name}"), days=1)
         leaf, issuer = made.files(name)[0], made.files(f"above-{name}")[0]
-        leaf.write_text(leaf.read_text() + issuer.read_text())
+        # As `cat cert.pem fullchain.pem` writes it.
+        leaf.write_text(leaf.read_text() * 2 + issuer.read_text())
     welcome = ("good", "self-signed", "no-authority", "direct", "chained")
     clients = (*welcome, "forged", "too-deep", *STRANGERS)
     for real in (True, False):

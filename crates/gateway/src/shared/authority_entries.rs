@@ -3,6 +3,7 @@
 //! rustls takes any certificate for an authority, also one that may sign nothing, and one whose signatures it can't check. It ignores
 //! an entry's limit on further authorities.
 
+use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::oid_registry::{
@@ -34,6 +35,21 @@ pub(super) fn path_length(der: &[u8]) -> Result<Option<usize>, String> {
         return Ok(is_authority.then_some(stated.map_or(usize::MAX, |length| length as usize)));
     };
     Err(format!("the entry {:?} {flaw}", entry.subject().to_string()))
+}
+
+/// At most `length` of the certificates that a client has sent with its `leaf`, in any order: its issuer, that one's, and so on.
+pub(super) fn nearest_issuers<'a>(leaf: &[u8], sent: &[CertificateDer<'a>], length: usize) -> Vec<CertificateDer<'a>> {
+    if sent.len() <= length {
+        return sent.to_vec();
+    }
+    let issuer_of = |der: &[u8]| {
+        let (_, signed) = x509_parser::parse_x509_certificate(der).ok()?;
+        let is_issuer = |other: &[u8]| {
+            x509_parser::parse_x509_certificate(other).is_ok_and(|(_, it)| it.subject() == signed.issuer())
+        };
+        sent.iter().find(|other| is_issuer(other)).cloned()
+    };
+    std::iter::successors(issuer_of(leaf), |last| issuer_of(last)).take(length).collect()
 }
 
 /// By OpenSSL's rule, which Redis follows.

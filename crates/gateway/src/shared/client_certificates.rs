@@ -22,7 +22,7 @@ use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
 use tokio::time::Instant;
 
-use super::authority_entries::{KEY_TYPES, path_length};
+use super::authority_entries::{KEY_TYPES, nearest_issuers, path_length};
 
 /// How often each kind of refusal is logged. Any client that reaches the port can cause one.
 const LOGGED_EVERY: Duration = Duration::from_secs(60);
@@ -95,7 +95,7 @@ impl Verifier {
         let mut result = Err(CertificateError::UnknownIssuer.into());
         for (length, verifier) in &self.of_authorities {
             if result.as_ref().is_err_and(|error| Refusal::of_tls(error) == Some(Refusal::Foreign)) {
-                result = verifier.verify_client_cert(leaf, between.get(..*length).unwrap_or(between), now);
+                result = verifier.verify_client_cert(leaf, &nearest_issuers(leaf, between, *length), now);
             }
         }
         result
@@ -237,7 +237,9 @@ impl fmt::Display for Refusal {
             Self::Missing => write!(f, "it has shown no certificate, or none with a key of {KEY_TYPES}"),
             Self::Expired => f.write_str("its certificate has expired"),
             Self::NotYetValid => f.write_str("its certificate is not valid yet; check the clocks"),
-            Self::Foreign => f.write_str("its certificate is from another authority than tls_client_authority"),
+            Self::Foreign => {
+                f.write_str("its certificate is from another authority than tls_client_authority, or too far below it")
+            }
             Self::NotForClients => f.write_str("its certificate's extended key usage lacks clientAuth"),
             Self::UnknownSignature => write!(
                 f,
