@@ -2,7 +2,6 @@
 //!
 //! This layer is given the known names of tables and keys, and refuses others. It doesn't know what they mean.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -273,7 +272,8 @@ impl<'a> Settings<'a> {
             return Ok(None);
         }
         let Some((_, table, key)) = variables(known).find(|(name, ..)| name == variable) else {
-            if let Some(meant) = misspelled_protection(known, variable).filter(|_| !value.is_empty()) {
+            let meant = misspelled_protection(known, variable).or_else(|| security_variables(known, variable));
+            if let Some(meant) = meant.filter(|_| !value.is_empty()) {
                 let problem = format!("is not known, and would protect nothing; write {meant}, or remove it");
                 return Err(ConfigError::new(Place::Variable { name: variable.to_owned() }, None, problem));
             }
@@ -321,14 +321,15 @@ fn misspelled_protection(known: &[Keys], variable: &str) -> Option<String> {
     if typo_of.is_some() && by_typo.is_none() {
         return None;
     }
-    // In `[security]` one word is enough.
-    let is_of_security = in_table.is_some_and(|(table, _)| nearest(&table.to_lowercase(), &tables) == Some("security"));
-    let words = written.replace("PASSWORD", "TOKENS").replace("CERTIFICATE", "CERT").to_lowercase();
-    let shared_words = |key: &str| key.split('_').filter(|word| words.split('_').any(|own| own == *word)).count();
-    let by_words = protections().filter(|(_, _, key)| is_of_security && shared_words(key) > 0);
-    let by_words = by_words.min_by_key(|(_, _, key)| (Reverse(shared_words(key)), distance(key)));
-    let meant = protections().find(|(_, _, key)| distance(key) <= 1).or(by_typo).or(by_words);
+    let meant = protections().find(|(_, _, key)| distance(key) <= 1).or(by_typo);
     meant.map(|(name, ..)| name)
+}
+
+/// All variables of `[security]`, if the unknown `variable` is meant for that table.
+fn security_variables(known: &[Keys], variable: &str) -> Option<String> {
+    let names = variables(known).filter(|(_, table, _)| *table == "security").map(|(name, ..)| name);
+    let is_meant = variable.to_uppercase().starts_with(&format!("{PREFIX}SECURITY_"));
+    is_meant.then(|| format!("one of {}", Vec::from_iter(names).join(", ")))
 }
 
 fn unknown_variable(known: &[Keys], variable: &str) -> Warning {

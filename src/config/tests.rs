@@ -630,9 +630,6 @@ fn a_misspelled_variable_that_would_protect_data_is_refused_with_its_spelling() 
         ("GATEWAY_TLS_CERT_FILE", "SECURITY_TLS_CERT"),
         ("security_secret_file", "SECURITY_SECRET_FILE"),
         ("SECURITY_TOKEN", "SECURITY_TOKENS_FILE"),
-        ("SECURITY_PASSWORD", "SECURITY_TOKENS_FILE"),
-        ("SECURITY_TLS_CERTIFICATE", "SECURITY_TLS_CERT"),
-        ("SECURITY_CLIENT_AUTHORITY", "SECURITY_TLS_CLIENT_AUTHORITY"),
         ("JOURNAL", "CLUSTER_JOURNAL"),
         ("CLUSTER_JOURNAL_DIR", "CLUSTER_JOURNAL"),
         ("CLUSTER_JORUNAL", "CLUSTER_JOURNAL"),
@@ -645,9 +642,12 @@ fn a_misspelled_variable_that_would_protect_data_is_refused_with_its_spelling() 
         assert!(error.contains(&variable) && error.contains(&format!("write JUMPGATE_{meant},")), "{error}");
         assert!(!error.contains("hunter2") && parse_with(NODES, &[(&variable, "")]).is_ok(), "{error}");
     }
+    for written in ["JUMPGATE_SECURITY_REQUIREPASS", "JUMPGATE_SECURITY_TLS_CLIENT_CA"] {
+        let error = parse_with(NODES, &[(written, "1")]).expect_err(written).to_string();
+        assert!(error.contains("JUMPGATE_SECURITY_TOKENS_FILE") && error.contains("_TLS_CLIENT_AUTHORITY"), "{error}");
+    }
     // Those of Kubernetes, of applications, and of later releases.
-    for other in ["PORT", "SERVICE_HOST", "NODES_PORT_7501_TCP", "BACKUP_TOKEN", "API_SECRET", "SECURITY_AUDIT", "HELP"]
-    {
+    for other in ["PORT", "SERVICE_HOST", "NODES_PORT_7501_TCP", "BACKUP_TOKEN", "API_SECRET", "LIMITS_AUDIT", "HELP"] {
         assert!(parse_with(NODES, &[(&format!("JUMPGATE_{other}"), "1")]).is_ok(), "{other}");
     }
 }
