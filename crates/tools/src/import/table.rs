@@ -127,6 +127,8 @@ struct Layout {
     rows_before: usize,
     /// The header has spaces around its delimiters, so those in other rows belong to no cell either.
     is_padded: bool,
+    /// The cells of the header, if there is one.
+    header: Vec<String>,
 }
 
 impl Layout {
@@ -138,12 +140,20 @@ impl Layout {
             _ => None,
         };
         let header = find_header(sample, options.delimiter.or(hinted)).filter(|_| !options.no_header);
+        let header = header.filter(|(_, at)| !options.header || *at == usize::from(hinted.is_some()));
         let (delimiter, at) = match (header, options.delimiter.or(hinted)) {
             (Some(header), _) => header,
             (None, Some(delimiter)) => (delimiter, usize::from(hinted.is_some())),
-            (None, None) => (detect_delimiter(sample)?, 0),
+            (None, None) => {
+                let no_record =
+                    || format!("not a record: {}, or a row of a table, such as shop/tea,3.20", record::FORM);
+                (only_delimiter(sample)?.or(options.header.then_some(b',')).ok_or_else(no_record)?, 0)
+            }
         };
         let first = rows(sample, delimiter).nth(at).unwrap_or_default();
+        if first.iter().any(|cell| cell.contains('\0')) {
+            return Err("it may be UTF-16 without a byte-order mark; save the table as \"CSV UTF-8\"".to_owned());
+        }
         if header.is_none() && !options.header && !options.no_header {
             return Err(format!(
                 "a table needs the header key,value, or else --header or --no-header to say whether its first row is one. \
@@ -169,10 +179,20 @@ impl Layout {
             columns,
             rows_before: at + usize::from(has_header),
             is_padded: has_header && first.iter().skip(1).any(|cell| cell.starts_with(' ')),
+            header: if has_header { first } else { Vec::new() },
         })
     }
 
-    fn record(&self, row: &ByteRecord, values: Values, database: Option<Database>) -> Result<Record, String> {
+    fn record(
+        &self,
+        row: &ByteRecord,
+        has_quotes: bool,
+        values: Values,
+        database: Option<Database>,
+    ) -> Result<Record, String> {
+        if row.iter().eq(self.header.iter().map(String::as_bytes)) {
+            return Err("the row repeats the header; import each table by itself".to_owned());
+        }
         let columns = &self.columns.0;
         let is_unnamed = |(column, cell): (&Column, &[u8])| *column == Column::Empty && !is_blank(cell);
         if row.len() > columns.len() || columns.iter().zip(row).any(is_unnamed) {
@@ -186,8 +206,11 @@ impl Layout {
         let mut fields = Fields::default();
         for (column, cell) in columns.iter().zip(row).filter(|(column, _)| **column != Column::Skipped) {
             let cell = std::str::from_utf8(cell).map_err(|_| "it is not UTF-8; save the table as \"CSV UTF-8\"")?;
-            if self.is_padded && cell.starts_with(" \"") {
-                return Err("a space stands before a quote; remove the spaces between the cells".to_owned());
+            // Within quotes a space belongs to the cell.
+            if self.is_padded && has_quotes && cell != cell.trim_matches(' ') {
+                return Err(
+                    "a row with quotes has spaces around a cell; remove the spaces between the cells".to_owned()
+                );
             }
             let cell = if self.is_padded { cell.trim_matches(' ') } else { cell };
             let filled = Some(cell.trim()).filter(|cell| !cell.is_empty());
@@ -286,35 +309,24 @@ fn find_header(sample: &[u8], delimiter: Option<u8>) -> Option<(u8, usize)> {
     delimiter.map_or_else(|| DELIMITERS.into_iter().find_map(find), find)
 }
 
-/// The delimiter that splits the first row, and the most other rows into as many cells.
-fn detect_delimiter(sample: &[u8]) -> Result<u8, String> {
-    let fitting_rows = |delimiter| {
-        // In `a,"x;y"` the semicolon is within a quoted cell, however many lines of that cell have one.
-        let opens_quote = |pair: &[u8]| pair[0] != delimiter && DELIMITERS.contains(&pair[0]) && pair[1] == b'"';
-        if rows(sample, delimiter).next().is_some_and(|row| row[0].as_bytes().windows(2).any(opens_quote)) {
-            return 0;
-        }
-        let widths: Vec<usize> = rows(sample, delimiter).map(|row| row.len()).collect();
-        widths.iter().filter(|width| **width > 1 && **width == widths[0]).count()
+/// The one delimiter that splits the first row; `None` if none does.
+fn only_delimiter(sample: &[u8]) -> Result<Option<u8>, String> {
+    let splits = |delimiter: &u8| {
+        // In `a,"x;y"` the semicolon is within a quoted cell.
+        let opens_quote = |pair: &[u8]| pair[0] != *delimiter && DELIMITERS.contains(&pair[0]) && pair[1] == b'"';
+        rows(sample, *delimiter)
+            .next()
+            .is_some_and(|row| row.len() > 1 && !row[0].as_bytes().windows(2).any(opens_quote))
     };
-    // Where commas are decimal, spreadsheets write semicolons.
-    let has_decimal_commas = || {
-        let is_number =
-            |cell: &String| cell.split(',').skip(1).all(|part| part.starts_with(|it: char| it.is_ascii_digit()));
-        rows(sample, b';').all(|row| !row[0].contains(',') && row.iter().all(is_number))
+    let option = |delimiter| match delimiter {
+        b'\t' => "--delimiter tab".to_owned(),
+        other => format!("--delimiter '{}'", char::from(other)),
     };
-    match DELIMITERS.map(fitting_rows) {
-        [0, 0, 0] => Err(format!("not a record: {}, or a row of a table, such as shop/tea,3.20", record::FORM)),
-        [tabs, semicolons, commas] if tabs >= semicolons.max(commas) => Ok(b'\t'),
-        [_, semicolons, commas] if semicolons > commas || semicolons == commas && has_decimal_commas() => Ok(b';'),
-        [_, 0, _] => Ok(b','),
-        // Decimal commas fit better if one row has a semicolon too many, but they would cut every value.
-        _ if rows(sample, b';').any(|row| row.len() == 1) && rows(sample, b',').all(|row| !row[0].contains(';')) => {
-            Ok(b',')
+    match Vec::from_iter(DELIMITERS.into_iter().rev().filter(splits))[..] {
+        [one, other, ..] => {
+            Err(format!("two characters may separate the cells; say {} or {}", option(one), option(other)))
         }
-        _ => {
-            Err("both commas and semicolons may separate the cells; say --delimiter ',' or --delimiter ';'".to_owned())
-        }
+        ref fitting => Ok(fitting.first().copied()),
     }
 }
 
@@ -337,7 +349,7 @@ pub(super) fn read(input: &mut Input, sample: &[u8], options: &TableOptions) {
         let length = (reader.position().byte() - before) as usize;
         let recorder = reader.get_mut();
         let (line, written) = recorder.take_row(length);
-        let is_sound = has_sound_quotes(written, &row);
+        let (is_sound, has_quotes) = (has_sound_quotes(written, &row), written.contains(&b'"'));
         match read {
             Ok(true) if is_sound && row.iter().all(is_blank) => continue,
             Ok(true) => nth += 1,
@@ -348,7 +360,7 @@ pub(super) fn read(input: &mut Input, sample: &[u8], options: &TableOptions) {
             let reason = "a cell begins with a quote and doesn't end with one; a quote within quotes is written twice";
             recorder.input.push(line, Err(reason.to_owned()));
         } else if nth > layout.rows_before {
-            recorder.input.push(line, layout.record(&row, values, database));
+            recorder.input.push(line, layout.record(&row, has_quotes, values, database));
         }
     }
 }
@@ -421,9 +433,8 @@ mod tests {
     fn the_delimiter_is_detected() {
         for (table, expected) in [
             ("a1,1\nb,\"2,5\"", &["1: a1=1", "2: b=2,5"][..]),
-            ("{t}a;3,20\r{t}b;1,10\r", &["1: {t}a=3,20", "2: {t}b=1,10"]),
-            ("a1,x;y\nb,z\n", &["1: a1=x;y", "2: b=z"]),
-            ("Smith, J.\t{\"a\":1}\nb\t2\n", &["1: Smith, J.={\"a\":1}", "2: b=2"]),
+            ("{t}a;3\r{t}b;1,10\r", &["1: {t}a=3", "2: {t}b=1,10"]),
+            ("b\t2\nSmith, J.\t{\"a\":1}\n", &["1: b=2", "2: Smith, J.={\"a\":1}"]),
             ("a1,\"x;\ny;\nz;\"\n", &["1: a1=x;\ny;\nz;"]),
             ("a1,\"x\ty\"\n", &["1: a1=x\ty"]),
             ("a1;\"x,y\"\n", &["1: a1=x,y"]),
@@ -487,7 +498,9 @@ mod tests {
             ("key,value\na\n", 2, "no cell for the value"),
             ("key,value\na,\"open\nb,2\n", 2, "doesn't end with one"),
             ("key\tvalue\na\t\"So\" he said\n", 2, "doesn't end with one"),
-            ("key, value\na, \"x\"\n", 2, "a space stands before a quote"),
+            ("key, value\na, \"x\"\n", 2, "spaces around a cell"),
+            ("key, value\na,\" x \"\n", 2, "spaces around a cell"),
+            ("key,value\nkey,value\n", 2, "repeats the header"),
             ("key,value,ttl_ms\na,1,1h\n", 2, "whole number"),
             (&open, 2, "longer than any record"),
             ("nonsense\n", 1, "not a record"),
@@ -498,20 +511,28 @@ mod tests {
         }
         assert!(found_in_table("a,1,2\n", TableOptions::without_header())[0].contains("--columns"));
         let with_header = TableOptions { header: true, ..TableOptions::default() };
-        assert!(found_in_table("Prices,\nsku,price\na,1\n", with_header)[0].contains("may be a title"));
+        for table in ["Prices,\nsku,price\na,1\n", "Prices\nsku;price\n", "name,\na,\nkey,value\nc,1\n"] {
+            assert!(found_in_table(table, with_header.clone())[0].contains("may be a title"), "{table:?}");
+        }
+        assert!(found_in_table("k\0,\0v\0\n\0a\0,\0x\0", with_header)[0].contains("UTF-16"));
+        for table in ["a,x\ty\nb,z\tw\n", "a;b,1\nc;d,2\n", "h1,color:red;top:0\nh3,font:a,b;top:0\n"] {
+            assert!(found_in_table(table, TableOptions::without_header())[0].contains("--delimiter"), "{table:?}");
+        }
     }
 
     #[test]
     fn further_columns_are_the_type_and_the_expiry() {
         let table = b"key,value,Content-Type,ttl_ms,expires_at_ms\n";
         let layout = Layout::of(table, &TableOptions::default()).expect("a header");
-        let record =
-            layout.record(&ByteRecord::from(vec!["a", "1", "x/y", "5", "9"]), Values::Text, None).expect("a record");
+        let record = layout
+            .record(&ByteRecord::from(vec!["a", "1", "x/y", "5", "9"]), false, Values::Text, None)
+            .expect("a record");
         assert_eq!(record.options.content_type, jumpgate_types::api::ContentType::new("x/y"));
         assert_eq!((record.options.ttl.map(|ttl| ttl.as_millis()), record.expires_at_ms), (Some(5), Some(9)));
-        let record = layout.record(&ByteRecord::from(vec!["a", "1", "", ""]), Values::Text, None).expect("a record");
+        let record =
+            layout.record(&ByteRecord::from(vec!["a", "1", "", ""]), false, Values::Text, None).expect("a record");
         assert_eq!((record.options.content_type, record.options.ttl), (None, None));
-        let latin = layout.record(&ByteRecord::from(vec![&b"a"[..], b"Zo\xeb"]), Values::Text, None);
+        let latin = layout.record(&ByteRecord::from(vec![&b"a"[..], b"Zo\xeb"]), false, Values::Text, None);
         assert!(latin.is_err_and(|reason| reason.contains("not UTF-8")));
     }
 }
