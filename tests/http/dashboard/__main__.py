@@ -38,7 +38,7 @@ from tests.http.dashboard.page import Page
 
 Step = Callable[[Page, Any], None]
 
-WITHOUT_KEYS: list[Step] = [overview.tunnel]
+WITHOUT_KEYS: list[Step] = [overview.tunnel, keys.removal_of_all]
 UNDER_LOAD: list[Step] = [
     overview.healthy,
     changes.live,

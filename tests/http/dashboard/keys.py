@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 from tests.harness.checks import ensure
 from tests.http.dashboard.files import downloaded
-from tests.http.dashboard.nodes import NamedNodes
+from tests.http.dashboard.nodes import NUMBERS, NamedNodes
 from tests.http.dashboard.page import MARKUP, Page
 
 
@@ -250,3 +250,17 @@ def removal(page: Page, cluster: NamedNodes) -> None:
     page.agree("Delete 3 keys")
     listed(page, "This key space has no keys.", [])
     ensure(cluster.get("/v1/db/3/kv/") is not None, "other databases keep their keys")
+
+
+def removal_of_all(page: Page, cluster: NamedNodes) -> None:
+    """Deleting all keys of the main key space covers the binary ones, which have a listing of their own."""
+    paths = ["/v1/kv/text", "/v1/binary/kv/%FF"]
+    for path in paths:
+        cluster.put(path, b"1")
+    page.load(cluster.url(NUMBERS[cluster.home]))
+    page.go("#/keys?db=main")
+    listed(page, "1 key.", ["text"])
+    page.click("keys-delete")
+    page.agree("Delete 2 keys?")
+    page.says("keys-news", "Deleted 2 keys.")
+    ensure([cluster.get(path) for path in paths] == [None, None], "no key is left")

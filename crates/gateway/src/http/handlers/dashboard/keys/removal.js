@@ -23,8 +23,16 @@ async function changeManyKeys(act) {
 
 async function removeMatches() {
   const { root, search } = keys;
-  const { items, hasMore } = await listMatches(root, search);
   const isFlush = !search && dbOf(root) === null;
+  // The main key space lists its binary keys under another root, whose batches take all keys.
+  const roots = isFlush && root === MAIN_ROOT && reachedRoots().includes(BINARY_ROOT) ? [root, BINARY_ROOT] : [root];
+  const items = [];
+  let [hasMore, batchRoot] = [false, root];
+  for (const listed of roots) {
+    const before = items.length;
+    hasMore ||= before >= REMOVED_AT_ONCE_MAX || (await listMatches(listed, search, items));
+    if (items.length > before) batchRoot = listed;
+  }
   note('keys-news', '', isFlush && items.length === 0 ? 'Only files are left. Search for files/ to delete them.' : '');
   if (items.length === 0 || root !== keys.root || search !== keys.search || shownView !== 'keys') return;
   const which = search
@@ -44,7 +52,7 @@ async function removeMatches() {
   const tally = { deleted: 0, changed: 0 };
   try {
     for (const batch of batchesOfDeletes(items)) {
-      await removeBatch(root, batch, tally);
+      await removeBatch(batchRoot, batch, tally);
       note('keys-news', '', `Deleted ${count(tally.deleted)} of ${count(items.length)} keys …`);
     }
   } catch (error) {
@@ -58,8 +66,8 @@ async function removeMatches() {
   );
 }
 
-async function listMatches(root, search) {
-  const items = [];
+// Adds to `items`. Returns whether more are left.
+async function listMatches(root, search, items) {
   let cursor = '';
   do {
     note('keys-news', '', `Counting: ${count(items.length)} so far …`);
@@ -68,7 +76,7 @@ async function listMatches(root, search) {
     items.push(...page.items.filter((item) => search || !fileKindOf(root, item.key, item.content_type)));
     cursor = page.cursor;
   } while (cursor && items.length < REMOVED_AT_ONCE_MAX && search === keys.search);
-  return { items, hasMore: Boolean(cursor) };
+  return Boolean(cursor);
 }
 
 // Yields lists of operations, each as JSON.
