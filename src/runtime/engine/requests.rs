@@ -263,16 +263,15 @@ impl Core for Engine {
         self.view.load().slot_map()
     }
 
-    fn has_steady_primaries(&self, for_at_least: Duration) -> bool {
-        let (now, changed_at) = (self.now(), Instant(self.primaries_changed_at.load(Ordering::Acquire)));
-        now.since(changed_at) >= STEADY_AFTER.max(for_at_least) && self.is_ready(now)
+    fn has_steady_primaries(&self) -> bool {
+        let now = self.now();
+        now.since(Instant(self.primaries_changed_at.load(Ordering::Acquire))) >= STEADY_AFTER && self.is_ready(now)
     }
 
     fn primary_elsewhere(&self, key: &Key) -> Option<Slot> {
         let view = self.view.load();
         let primary = view.record(view.partition_of(key.as_bytes())?)?.primary?;
-        (primary != view.me.slot && view.up.contains(primary) && self.has_steady_primaries(Duration::ZERO))
-            .then_some(primary)
+        (primary != view.me.slot && view.up.contains(primary) && self.has_steady_primaries()).then_some(primary)
     }
 
     fn random_gap(&self, bits: u64) -> KeyGap {

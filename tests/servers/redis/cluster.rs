@@ -1,7 +1,5 @@
 //! What clients of Redis Cluster are told, and commands on several keys with one tag.
 
-use std::time::Duration;
-
 use jumpgate::config::{Config, GatewayConfig};
 use jumpgate_testing::resp::Resp;
 use jumpgate_types::base::{HASH_SLOTS, Level, Slot, hash_slot};
@@ -63,7 +61,7 @@ fn slot_of(key: &str) -> usize {
 async fn redis_cluster() -> Served {
     let by_default = |config: &mut Config| config.gateway.own_slots_only = GatewayConfig::default().own_slots_only;
     let served = Served::cluster(3, Level::NEWEST, by_default).await;
-    until(async || served.cores().all(|core| core.has_steady_primaries(Duration::ZERO))).await;
+    until(async || served.cores().all(|core| core.has_steady_primaries())).await;
     served
 }
 
@@ -104,19 +102,16 @@ async fn by_default_the_cluster_port_refuses_what_a_redis_cluster_does() {
 
     store_keys(&served, 99).await;
     let mut second = served.connect_to(1).await;
-    talk(&mut client, &[("DBSIZE", &format!(":{}", own.len())), ("FLUSHDB", "OK"), ("DBSIZE", ":0")]).await;
+    talk(&mut client, &[("DBSIZE", &format!(":{}", own.len()))]).await;
     talk(&mut second, &[("DBSIZE", &format!(":{}", keys_of(1).len()))]).await;
+    // A client's map may lack a node, so a flush covers all.
+    talk(&mut client, &[("FLUSHDB", "OK"), ("DBSIZE", ":0")]).await;
+    talk(&mut second, &[("DBSIZE", ":0")]).await;
+    store_keys(&served, 99).await;
 
     // While the views may differ, every node answers.
     let both_answer = until(async || client.ask(&get).await == "\"1\"" && second.ask(&get).await == "\"1\"");
     tokio::join!(served.stop_node(2), both_answer);
-
-    // The map of a client that was here before a change may lack a node, so its flush covers all.
-    until(async || second.ask(&get).await.starts_with("!MOVED ") || client.ask(&get).await.starts_with("!MOVED "))
-        .await;
-    until(async || served.core(0).has_steady_primaries(Duration::ZERO)).await;
-    talk(&mut client, &[("FLUSHALL", "OK")]).await;
-    until(async || second.ask("DBSIZE").await == ":0").await;
 }
 
 #[test]

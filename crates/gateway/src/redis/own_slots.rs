@@ -15,7 +15,6 @@ use jumpgate_types::redis::{ErrorCode, Failure};
 use crate::shared::Shared;
 
 /// The hash slots whose keys a node lists.
-#[derive(PartialEq, Eq)]
 pub(super) struct OwnSlots {
     /// The first and the last one of each range, in rising order; `None` for all.
     ranges: Option<Vec<(u16, u16)>>,
@@ -34,11 +33,6 @@ impl OwnSlots {
     /// Whether there is none, as at a node that is drained.
     pub(super) fn is_empty(&self) -> bool {
         self.ranges.as_ref().is_some_and(Vec::is_empty)
-    }
-
-    /// Whether they are all, as at a proxy.
-    pub(super) const fn is_all(&self) -> bool {
-        self.ranges.is_none()
     }
 
     /// Whether `key` has one of them.

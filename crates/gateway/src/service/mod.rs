@@ -238,9 +238,8 @@ pub trait Core: Send + Sync + 'static {
         None
     }
 
-    /// Whether all nodes can be expected to know the same primaries as this one, because none has changed for a while, and
-    /// `for_at_least` that long.
-    fn has_steady_primaries(&self, _for_at_least: Duration) -> bool {
+    /// Whether all nodes can be expected to know the same primaries as this one, because none has changed for a while.
+    fn has_steady_primaries(&self) -> bool {
         false
     }
 

@@ -569,8 +569,8 @@ impl Core for SyncedCore {
         self.inner.topics(kind, start, count, is_local, scope)
     }
 
-    fn has_steady_primaries(&self, for_at_least: Duration) -> bool {
-        self.inner.has_steady_primaries(for_at_least)
+    fn has_steady_primaries(&self) -> bool {
+        self.inner.has_steady_primaries()
     }
 
     fn primary_elsewhere(&self, key: &Key) -> Option<Slot> {

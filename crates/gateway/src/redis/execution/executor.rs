@@ -189,7 +189,6 @@ pub(crate) struct Executor {
     pub(crate) is_over_http: bool,
     /// The address that the client has connected from.
     pub(super) peer: IpAddr,
-    pub(super) connected: Arrival,
     /// The client's id, which names this node.
     pub(crate) client: u64,
     /// The memory of the current command's values and answers, unless the command belongs to a group.
@@ -239,7 +238,6 @@ impl Executor {
             charge: CommandCharge::new(&server.pool),
             random: Rng::new(rand::random()),
             value_bytes_max,
-            connected: Arrival::now(),
             arrival: Arrival::now(),
             gave_up: false,
             has_written: false,

@@ -1,6 +1,6 @@
 //! Commands on all keys of the main key space, which is spread over all partitions.
 //!
-//! By default they concern only the node's [own hash slots](crate::redis::own_slots).
+//! By default all but flushes concern only the node's [own hash slots](crate::redis::own_slots).
 //!
 //! Files are no keys to these commands, unless a pattern begins with `files/`. So neither a flush deletes them, nor a client
 //! that deletes all keys that it has listed.
@@ -279,29 +279,17 @@ pub(super) fn estimated_keys(status: &ClusterStatus, census: &ClusterCensus) -> 
     all.saturating_sub(census.databases.iter().map(|database| database.keys).sum())
 }
 
-/// A cluster client flushes the nodes of its map one by one. It would miss the hash slots that move meanwhile, and a node that has
-/// returned since it got the map. So if any have moved since it has connected, a node deletes the keys of all.
-async fn flush(shared: &Shared, executor: &Executor) -> Result<Reply, Failure> {
-    let has_current_map = || shared.core.has_steady_primaries(executor.connected.elapsed());
-    let own = || OwnSlots::of(shared, executor.listed_servers(shared).filter(|_| has_current_map()));
-    let slots = own();
-    flush_slots(shared, executor, &slots).await?;
-    if !slots.is_all() && own() != slots {
-        let unknown = |failure: Failure| Failure::new(ErrorCode::Unknown, failure.detail);
-        flush_slots(shared, executor, &OwnSlots::of(shared, None)).await.map_err(unknown)?;
-    }
-    Ok(Reply::OK)
-}
-
 /// Deletes the listed versions, so newer values stay.
-async fn flush_slots(shared: &Shared, executor: &Executor, slots: &OwnSlots) -> Result<(), Failure> {
+///
+/// It covers the keys of all nodes. A cluster client flushes only the nodes of its map, which lacks one that has returned since,
+/// and hash slots may move between its flushes.
+async fn flush(shared: &Shared, executor: &Executor) -> Result<Reply, Failure> {
     shared.check_syncable(KeySpace::Main).await?;
     // A merge's ledger is hidden from listings. If it stayed, the next merge would restore nothing.
     let mut hidden = shared.core.level().has(Feature::MergingImports).then_some(STAGING.as_bytes());
     let (mut prefix, mut after, mut moved_at, mut has_begun) = (&b""[..], None, Moment::now(), false);
     loop {
-        let mut page = page(shared, prefix, after.clone(), FLUSHED).await?;
-        page.items.retain(|item| !prefix.is_empty() || slots.has(&item.key));
+        let page = page(shared, prefix, after.clone(), FLUSHED).await?;
         match if page.degraded { Err(no_quorum()) } else { executor.arrival.check(&*shared.core) } {
             Ok(()) => has_begun = true,
             Err(error) if has_begun => {
@@ -339,7 +327,7 @@ async fn flush_slots(shared: &Shared, executor: &Executor, slots: &OwnSlots) -> 
         if after.is_none() {
             let Some(next) = hidden.take() else {
                 shared.sync_what_was_read(KeySpace::Main, executor.arrival, PAGE_TIMEOUT).await?;
-                return Ok(());
+                return Ok(Reply::OK);
             };
             prefix = next;
         }
