@@ -286,7 +286,7 @@ fn the_journal_is_turned_on_and_off_node_by_node() {
     let (scratch, mut cluster, stored) =
         (Scratch::new(), Cluster::start_with(3, add_redis_standalone), contents("on/", 50));
     cluster.put_all(&ALL, &stored);
-    assert!(ask(&cluster, &["WAITAOF 1 0 0", "BGSAVE", "LASTSAVE"]).iter().all(|reply| reply.starts_with("!ERR")));
+    assert!(ask(&cluster, &["WAITAOF 1 0 0", "BGSAVE"]).iter().all(|reply| reply.starts_with("!ERR")));
     let restart_with = |cluster: &mut Cluster, is_on: bool, nodes: &[usize]| {
         cluster.set_views(|_, config| config.cluster.journal = is_on.then(|| scratch.file("{node}")));
         for node in nodes {

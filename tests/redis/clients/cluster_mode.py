@@ -7,6 +7,7 @@ import contextlib
 import itertools
 import sys
 import tempfile
+from collections.abc import Callable
 
 import redis
 from redis.backoff import ConstantBackoff
@@ -92,15 +93,26 @@ def transactions_stay_whole_in_a_failover(cluster: Cluster) -> None:
         check("both keys", store.mget(names), [b"%d" % turn] * 2)
         return "MOVED" in str(plain.ask("GET", names[0]))
 
-    def work_until_redirected(nodes: int) -> None:
-        awaited = f"redirections among {nodes} nodes"
-        until(awaited, lambda: work() and len(plain.ask("CLUSTER", "SHARDS").value) == nodes, 0)
+    def slots() -> list[tuple[object, ...]]:
+        ranges = (entry.value for entry in plain.ask("CLUSTER", "SLOTS").value)
+        return [(first, last, node.value[1]) for first, last, node in ranges]
 
-    work_until_redirected(3)
+    def work_until_redirected(what: str, is_awaited: Callable[[], bool]) -> None:
+        def has_come() -> bool:
+            work()
+            return is_awaited()
+
+        until(what, has_come, 0)
+        until(f"a redirection after {what}", work, 0)
+
+    cluster.wait_for_copies()
+    until("a redirection", work, 0)
+    first_slots = slots()
     cluster.kill(2)
-    work_until_redirected(2)
+    work_until_redirected("a map of 2 nodes", lambda: len({port for *_, port in slots()}) == 2)
     cluster.start(2)
-    work_until_redirected(3)
+    # A listing may miss the keys of slots that move meanwhile.
+    work_until_redirected("the return of all slots", lambda: slots() == first_slots)
     for _ in range(50):
         work()
     check("the keys", len(list(store.scan_iter())), 100)

@@ -279,9 +279,10 @@ def beside_release_0_6_0_all_keep_to_themselves(cluster: Cluster) -> None:
 
 
 def lists_and_counters(program: str) -> list[object]:
-    """What each node tells of its clients without the setting."""
+    """What each node tells of its clients if `one_server` is off."""
     counters = ("connected_clients", "tracking_clients", "blocked_clients")
-    with tempfile.TemporaryDirectory() as work, Cluster(program, work, False) as cluster:
+    apart = dict.fromkeys(ONE_SERVER, "off")
+    with tempfile.TemporaryDirectory() as work, Cluster(program, work, False, apart) as cluster:
         clients = [named(connector(cluster), node, f"client{nth}")[0] for nth, node in enumerate((1, 2, 3, 1, 2, 2))]
         clients[4].ask("CLIENT", "TRACKING", "ON")
         clients[2].ask("CONFIG", "SET", "slowlog-log-slower-than", -1)
@@ -315,7 +316,7 @@ def compare_with_release(program: str, released: str) -> None:
             compare_with_redis(cluster)
     print(f"ok: beside a node of {release}")
     check("lists and counters", lists_and_counters(program), lists_and_counters(released))
-    print(f"as in {release}: lists and counters without the setting")
+    print(f"as in {release}: lists and counters with one_server off")
 
 
 def main() -> None:
