@@ -84,7 +84,8 @@ if [ "${DRILL_NETWORK:-}" = yes ]; then
     sed -E 's/"n([0-9]+):/"10.0.0.\1:/; s#http://127.0.0.1:740([0-9])#http://10.0.0.\1:7501#' "$repository/cluster.toml" \
         | awk -v count="$count" '/^\[\[node\]\]/ { node++ } node <= count' >"$work/cluster.toml"
     "$program" secret "$work/secret" 2>/dev/null
-    export JUMPGATE_SECURITY_SECRET_FILE=$work/secret
+    # No other machine reaches these namespaces.
+    export JUMPGATE_SECURITY_SECRET_FILE=$work/secret JUMPGATE_SECURITY_OPEN=on
     options+=(--namespaces)
 else
     "$program" dev --nodes "$count" --port 17400 --print-config >"$work/cluster.toml"
