@@ -277,10 +277,10 @@ def redis_settings_let_in_the_clients_that_redis_does(folder: Folder) -> None:
     # A self-signed certificate admits itself. If it is no authority, it admits none that it signs.
     both = made.work / "both.pem"
     both.write_text(made.of_clients.read_text())
-    for name, is_authority in (("self-signed", "TRUE,pathlen:1"), ("no-authority", "FALSE"), ("last", "TRUE,pathlen:0")):
+    for name, constraints in (("self-signed", "TRUE,pathlen:1"), ("no-authority", "FALSE"), ("last", "TRUE,pathlen:0")):
         (made.work / name).mkdir()
         own, key = made.files(name)
-        files = ["-addext", f"basicConstraints=critical,CA:{is_authority}", "-keyout", key, "-out", own]
+        files = ["-addext", f"basicConstraints=critical,CA:{constraints}", "-keyout", key, "-out", own]
         must("openssl", "req", "-x509", *NEW_KEY, "-subj", f"/CN={name}", *files)
         both.write_text(both.read_text() + own.read_text())
     made.sign("forged", *made.files("no-authority"), days=3650)
