@@ -1,4 +1,5 @@
-//! Which clients have access to a node. A start refuses ports that are open by mistake, and logs who gets in.
+//! Which clients have access to a node. The node refuses to start if clients of other machines would need neither a token nor a
+//! certificate, unless `[security] open` allows that. For each port it logs which clients it admits.
 
 use jumpgate_types::base::Slot;
 use tracing::{info, warn};

@@ -1,4 +1,5 @@
-//! The table `[security]`: the files with secrets, certificates and tokens, and who gets in without them.
+//! The table `[security]`: the files with secrets, certificates and tokens, and whether a node may serve clients of other
+//! machines that show neither a token nor a certificate.
 
 use std::path::PathBuf;
 

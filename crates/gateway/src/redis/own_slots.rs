@@ -2,8 +2,8 @@
 //! proxy for all keys instead.
 //!
 //! Cluster clients ask every node and add up the answers, while plain clients ask one node. A node can't tell which kind of client
-//! a connection belongs to, because a cluster client asks for the map on only one of its connections. So a setting decides. Its
-//! default can't be silently wrong: a plain client gets `MOVED` and `CROSSSLOT`.
+//! a connection belongs to, because a cluster client asks for the map on only one of its connections. So a setting decides. By
+//! default a plain client gets `MOVED` and `CROSSSLOT`, so its user notices the wrong port.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::IpAddr;

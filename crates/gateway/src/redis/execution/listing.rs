@@ -1,6 +1,6 @@
 //! Commands on all keys of the main key space, which is spread over all partitions.
 //!
-//! By default all but flushes concern only the node's [own hash slots](crate::redis::own_slots).
+//! By default, listings and counts cover only the node's [own hash slots](crate::redis::own_slots). A flush covers all nodes.
 //!
 //! Files are no keys to these commands, unless a pattern begins with `files/`. So neither a flush deletes them, nor a client
 //! that deletes all keys that it has listed.

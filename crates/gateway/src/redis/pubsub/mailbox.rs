@@ -30,7 +30,7 @@ pub(super) struct Posted {
     _share: Share,
 }
 
-/// Where a message comes from. That decides who may get it.
+/// The source of a message, by which the subscribers' node decides which of its clients may get the message.
 pub(super) enum Origin {
     /// A client of this scope has published it.
     Publisher(ChannelScope),

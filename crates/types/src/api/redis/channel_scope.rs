@@ -1,4 +1,5 @@
-//! Who shares channels with whom. As in Redis all clients do, except those whose tokens are limited to databases.
+//! Which subscribers get a publisher's messages. As in Redis, all of them do. But a client whose token is limited to databases
+//! exchanges messages only with the clients that have selected the same database.
 
 use bincode::de::Decoder;
 use bincode::enc::Encoder;
@@ -10,7 +11,7 @@ use crate::api::{Database, KeySpace};
 /// The bits of a byte that [`ChannelScope::encode_beside`] leaves to another field.
 const OTHER_BITS: u8 = 2;
 
-/// Where a publisher or subscriber stands.
+/// The key space that a publisher or subscriber has selected, and whether its token limits it to that one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ChannelScope {
     /// Shares channels with all. Below level 8 there is no other scope.

@@ -8,7 +8,7 @@
 //! | `reply` | [`Reply`] and [`Failure`] |
 //! | `blocking` | [`Blocking`]: the steps of a command that waits; [`Hold`] |
 //! | `pubsub` | [`Publication`]: messages and keyspace notifications |
-//! | `channel_scope` | [`ChannelScope`]: who shares channels with whom |
+//! | `channel_scope` | [`ChannelScope`]: which subscribers get a publisher's messages |
 //! | `persistence` | [`JournalActivity`] and [`SaveTimes`]: figures for `INFO` |
 
 mod blocking;

@@ -117,7 +117,7 @@ pub struct Access {
     pub may_flush: bool,
     /// The client may use only keys whose names begin with one of these. Empty if it may use all keys.
     pub prefixes: Vec<Blob>,
-    /// With whom the client shares channels.
+    /// Decides which subscribers get this client's messages, and which its `PUBSUB` counts.
     pub scope: ChannelScope,
 }
 
