@@ -1,9 +1,9 @@
-//! Lends the pool for clients the memory that a node's data doesn't use.
+//! Publishes the limits of the pool for clients, which borrows the memory that a node's data doesn't use.
 
 use std::time::Duration;
 
 use jumpgate_core::node::SpareMemory;
-use jumpgate_gateway::pool::{Loan, Pool, Purpose};
+use jumpgate_gateway::pool::{Limits, Pool, Purpose};
 use jumpgate_types::base::Instant;
 
 /// The memory of the program, its threads and its tables of partitions.
@@ -42,10 +42,41 @@ pub(super) struct Lender {
     utmost_bytes: u64,
 }
 
+/// The memory that the pool may use beyond its fixed size.
+struct Loan {
+    /// All that the data leaves.
+    bytes: usize,
+    /// The part of it that the process has room for at the moment.
+    now_bytes: usize,
+    /// The part of it that the copies of a dead node wouldn't need.
+    lasting_bytes: usize,
+}
+
+impl Loan {
+    /// The limits of `pool` with this loan. The process has room for charges of `ceiling` bytes, which is below the fixed size
+    /// if its heap is fragmented.
+    fn limits(&self, pool: &Pool, ceiling: usize) -> Limits {
+        let own = Limits::without_loan(pool.bytes_max());
+        let size = own.fixed + self.now_bytes.min(self.bytes);
+        let connections = own.connections + self.lasting_bytes.min(self.bytes);
+        let connected = pool.used_bytes_for(Purpose::Connection).min(connections);
+        // What connections have borrowed doesn't count for the fifth, so large requests go on beside many connections.
+        let for_small = size.saturating_sub(connected.saturating_sub(own.connections)) / 5;
+        Limits {
+            fixed: own.fixed,
+            small: size,
+            large: (size - for_small).min(ceiling.max(own.large_min() + connected)),
+            connections,
+            at_rest: own.fixed + self.bytes,
+            overdraft: ceiling.min(size + own.fixed),
+        }
+    }
+}
+
 impl Lender {
-    /// Sets the loan of `pool`. Returns whether freed memory should leave the process at once, because it looks like used
-    /// memory until then.
-    pub(super) fn lend(&mut self, now: Instant, pool: &Pool, spare: SpareMemory) -> bool {
+    /// Sets the limits of `pool`. The process `is_short` if it is near the limit of its container. Returns whether freed
+    /// memory should leave the process at once, because it looks like used memory until then.
+    pub(super) fn lend(&mut self, now: Instant, pool: &Pool, spare: SpareMemory, is_short: bool) -> bool {
         // The estimate by the data is made for the worst case, and most processes have more room.
         // Connections are there at rest, too, but their memory is a part of the pool.
         let connection_bytes = pool.counted_connection_bytes() as u64;
@@ -61,8 +92,9 @@ impl Lender {
         let unused_bytes = beyond_fixed(spare.unused_bytes + resident_bytes);
         // Otherwise a stream of large requests would keep out the copy of a dead node, or a large job, for as long as it lasts.
         let now_bytes = if spare.is_needed { unused_bytes.min(lasting_bytes) } else { unused_bytes };
-        pool.set_loan(Loan { bytes: beyond_fixed(whole), now_bytes, lasting_bytes });
-        pool.set_ceiling(resident_bytes.saturating_add(spare.utmost_bytes).try_into().unwrap_or(usize::MAX));
+        let loan = Loan { bytes: beyond_fixed(whole), now_bytes, lasting_bytes };
+        let ceiling = resident_bytes.saturating_add(spare.utmost_bytes).try_into().unwrap_or(usize::MAX);
+        pool.set_limits(loan.limits(pool, if is_short { 0 } else { ceiling }));
         // Just below the point where the node is full, its room is only the part of the pool that is left to small requests. If
         // connections stayed then, large writes would be refused for good, because the node would never become full.
         let refusals = pool.refusals();
@@ -111,6 +143,27 @@ mod tests {
     }
 
     #[test]
+    fn the_limits_follow_the_loan_the_connections_and_the_room_of_the_process() {
+        const MIB: usize = 1 << 20;
+        // What connections hold, the loan at the moment and the ceiling; then the limits for small and large charges and
+        // for overdrafts.
+        let table = [
+            ([0, 0, 999], [60, 48, 120]),
+            ([0, 120, 999], [180, 144, 240]),
+            ([104, 120, 999], [180, 160, 240]),
+            ([0, 0, 30], [60, 30, 30]),
+            ([3, 0, 0], [60, 23, 0]),
+        ];
+        for (given, expected) in table {
+            let (pool, [connected, now_bytes, ceiling]) = (Pool::new(60 * MIB), given.map(|mib| mib * MIB));
+            let _connections = pool.force(Purpose::Connection, connected);
+            let limits = Loan { bytes: 120 * MIB, now_bytes, lasting_bytes: 100 * MIB }.limits(&pool, ceiling);
+            assert_eq!([limits.small, limits.large, limits.overdraft].map(|bytes| bytes / MIB), expected, "{given:?}");
+            assert_eq!((limits.connections, limits.at_rest), (124 * MIB, 180 * MIB));
+        }
+    }
+
+    #[test]
     fn the_room_before_a_request_counts_for_some_seconds_less_the_new_data() {
         let mut lender = Lender::default();
         let measured = [(0, 70, 80), (1, 30, 80), (3, 20, 50), (5, 10, 50), (6, 10, 50), (7, 90, 50)];
@@ -124,10 +177,10 @@ mod tests {
         let (pool, mut lender, mut spare) = (Pool::new(40 * MIB), Lender::default(), SpareMemory::default());
         (spare.beside_data_bytes, spare.after_death_bytes, spare.is_needed) = (208 << 20, 208 << 20, true);
         let mut connections = pool.charge(Purpose::Connection);
-        connections.set(100 * MIB);
+        connections.force(100 * MIB);
         let staying_mib = [1, 0].map(|utmost_bytes| {
             spare.utmost_bytes = utmost_bytes;
-            lender.lend(at(0), &pool, spare);
+            lender.lend(at(0), &pool, spare, false);
             pool.counted_connection_bytes() / MIB
         });
         assert_eq!(staying_mib, [100, 16 + 40]);
@@ -139,13 +192,13 @@ mod tests {
         let (pool, mut lender, mut spare) = (Pool::new(40 * MIB), Lender::default(), SpareMemory::default());
         (spare.beside_data_bytes, spare.after_death_bytes, spare.utmost_bytes) = (148 << 20, 112 << 20, 40 << 20);
         let mut charges = [Purpose::Connection, Purpose::Request].map(|purpose| pool.charge(purpose));
-        charges.iter_mut().zip([100, 15]).for_each(|(charge, mib)| charge.set(mib * MIB));
+        charges.iter_mut().zip([100, 15]).for_each(|(charge, mib)| charge.force(mib * MIB));
         let mut ask = |ms: u64, unused_mib: u64, asked_mib: usize| {
             let now = Instant::ZERO + Duration::from_millis(ms);
             spare.unused_bytes = unused_mib << 20;
-            (0..3).for_each(|_| _ = lender.lend(now, &pool, spare));
+            (0..3).for_each(|_| _ = lender.lend(now, &pool, spare, false));
             let is_granted = pool.reserve(Purpose::Request, asked_mib * MIB).is_ok();
-            lender.lend(now, &pool, spare);
+            lender.lend(now, &pool, spare, false);
             (is_granted, pool.recalled_bytes() > 0)
         };
         assert_eq!(ask(0, 20, 1), (true, false));
@@ -161,10 +214,10 @@ mod tests {
         for is_allocated in [false, true] {
             let (pool, mut lender, mut spare) = (Pool::new(60 * MIB), Lender::default(), SpareMemory::default());
             spare.utmost_bytes = 40 << 20;
-            lender.lend(at(0), &pool, spare);
+            lender.lend(at(0), &pool, spare, false);
             let _granted = pool.reserve(Purpose::Request, 24 * MIB).expect("room");
             spare.utmost_bytes -= if is_allocated { 24 << 20 } else { 0 };
-            lender.lend(at(0), &pool, spare);
+            lender.lend(at(0), &pool, spare, false);
             assert_eq!([16, 17].map(|mib| pool.has_room(Purpose::Request, mib * MIB)), [true, false], "{is_allocated}");
         }
     }

@@ -138,8 +138,9 @@ impl<L: PulseTransport> Pulse<L> {
                     self.engine.handle_resident(resident, load.memory_bytes);
                     self.core
                         .handle_resident(now, resident.with_unread_replies(self.engine.pool().has_too_much_unread()));
-                    self.engine.pool().set_short(self.core.is_near_real_limit());
-                    if self.core.spare_memory().is_some_and(|spare| lender.lend(now, self.engine.pool(), spare)) {
+                    if let Some(spare) = self.core.spare_memory()
+                        && lender.lend(now, self.engine.pool(), spare, self.core.is_near_real_limit())
+                    {
                         sweeps::hurry();
                     }
                 }

@@ -401,6 +401,8 @@ impl Numbers {
             .of(self.steering.process_bytes_max()),
             Family::gauge("jumpgate_pool_bytes", "Memory that clients' requests, replies and connections take now.")
                 .of(Some(self.engine.pool().used_bytes() as u64)),
+            Family::gauge("jumpgate_pool_peak_bytes", "The highest jumpgate_pool_bytes since the node's start.")
+                .of(Some(self.engine.pool().peak_bytes() as u64)),
             Family::gauge("jumpgate_pool_limit_bytes", "The limit for jumpgate_pool_bytes.")
                 .of(Some(self.engine.pool().size() as u64)),
             Family::counter(

@@ -138,9 +138,9 @@ impl Incoming {
     /// many bytes are being decoded.
     pub(super) async fn add(&mut self, fragment: &Frame, sink: &Arc<impl FrameSink>) -> Result<(), CodecError> {
         let whole = self.reassembler.add(fragment)?;
-        self.arriving.iter_mut().for_each(|charge| charge.set(self.reassembler.bytes()));
+        self.arriving.iter_mut().for_each(|charge| charge.force(self.reassembler.bytes()));
         let Some(whole) = whole else { return Ok(()) };
-        let charge = sink.pool().map(|pool| pool.charge_arrived(whole.payload.len()));
+        let charge = sink.pool().map(|pool| pool.force(Purpose::PeerMessage, whole.payload.len()));
         let permits = whole.payload.len().div_ceil(self.permit_bytes).min(DECODING_PERMITS);
         let permit = DECODING.acquire_many(permits as u32).await;
         let sink = Arc::clone(sink);

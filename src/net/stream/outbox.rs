@@ -328,7 +328,7 @@ impl Queue {
     fn update_charge(&mut self) {
         let bytes = self.all_bytes() / CHARGED_STEP_BYTES * CHARGED_STEP_BYTES;
         if let Some(charge) = self.charge.as_mut().filter(|charge| charge.bytes() != bytes) {
-            charge.set(bytes);
+            charge.force(bytes);
         }
     }
 

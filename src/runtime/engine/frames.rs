@@ -46,7 +46,9 @@ impl Engine {
         SORTED.set(for_shards);
         self.transport.flush();
         // A node can't refuse these frames, and on a busy machine they come faster than the sweeps return what they leave behind.
-        if frame.payload.len() >= LONG_FRAME_BYTES && !self.pool.may_exceed(LONG_FRAMES_AHEAD * frame.payload.len()) {
+        if frame.payload.len() >= LONG_FRAME_BYTES
+            && !self.pool.process_has_room(LONG_FRAMES_AHEAD * frame.payload.len())
+        {
             sweeps::purge();
         }
     }

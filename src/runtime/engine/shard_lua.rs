@@ -52,14 +52,14 @@ impl ShortInterpreter for ShardLua {
         let (result, steps) = self.lua.run(call, host, steps_max(work_max * STEPS_PER_WORK));
         match self.lua.idle_bytes().saturating_sub(IDLE_BYTES_FREE) {
             bytes if bytes > self.kept_bytes_max => self.forget(),
-            bytes => self.kept.set(bytes.next_multiple_of(STEP_BYTES)),
+            bytes => self.kept.force(bytes.next_multiple_of(STEP_BYTES)),
         }
         ScriptEnd { result, work: steps.div_ceil(STEPS_PER_WORK), time: begun.elapsed() }
     }
 
     fn forget(&mut self) {
         self.lua.forget();
-        self.kept.set(0);
+        self.kept.release();
     }
 }
 

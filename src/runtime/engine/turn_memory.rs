@@ -14,8 +14,7 @@
 //! waiting turn blocks the other writers of its partition.
 //!
 //! A long command occupies pool memory while it waits for its turn, and enough such commands would leave no memory to
-//! execute any of them. So a turn that runs alone may take more than is free, in proportion to the size of its command.
-//! That overdraft isn't charged, or small commands and connections would find no room.
+//! execute any of them. So a turn that runs alone gets the pool's overdraft, in proportion to the size of its command.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -120,6 +119,7 @@ struct Account {
     seats_held: usize,
     /// Up to this size the turn may grow although the pool is full. Zero unless the turn runs alone.
     overdraft_bytes: usize,
+    overdraft: Option<Charge>,
     lack: Option<Lack>,
 }
 
@@ -182,6 +182,7 @@ impl TurnMemory {
             seats,
             seats_held: 0,
             overdraft_bytes: 0,
+            overdraft: None,
             lack: None,
         };
         Arc::new(Self(Mutex::new(account)))
@@ -205,11 +206,11 @@ impl TurnMemory {
     pub(super) fn shrink_to(&self, bytes: usize) {
         let account = &mut *self.lock();
         if let Some(excess @ 1..) = account.charge.bytes().checked_sub(bytes) {
-            account.charge.set(bytes);
+            account.charge.force(bytes);
             account.seats.charged_bytes.fetch_sub(excess, Ordering::Relaxed);
         }
         if account.seats_held > 0 {
-            account.overdraft_bytes = 0;
+            (account.overdraft_bytes, account.overdraft) = (0, None);
             account.seats.line().taken -= std::mem::take(&mut account.seats_held);
         }
     }
@@ -296,17 +297,26 @@ impl Account {
         true
     }
 
-    /// Grows the charge to at least `bytes`. If the pool refuses, up to `overdraft_bytes` may be used without a charge.
+    /// Grows the charge to at least `bytes`. If the pool refuses, the turn may use up to `overdraft_bytes` by an overdraft.
     fn raise(&mut self, bytes: usize, overdraft_bytes: usize) -> bool {
         let more = bytes.saturating_sub(self.charge.bytes());
         if self.charge.add(more).is_err() {
             // The message to the backups will take as much again.
-            return bytes <= overdraft_bytes && self.charge.pool().may_exceed(more + bytes);
+            return bytes <= overdraft_bytes && self.overdraw(more + bytes);
         }
         if more > 0 {
             self.seats.charged_bytes.fetch_add(more, Ordering::Relaxed);
         }
         true
+    }
+
+    fn overdraw(&mut self, bytes: usize) -> bool {
+        let taken = self.overdraft.take().or_else(|| self.charge.pool().overdraft(Purpose::Request));
+        let Some(mut overdraft) = taken else { return false };
+        let is_granted = overdraft.resize(bytes).is_ok();
+        // A turn that goes on waiting must leave the overdraft to the others.
+        self.overdraft = (overdraft.bytes() > 0).then_some(overdraft);
+        is_granted
     }
 }
 
@@ -324,9 +334,12 @@ const fn charged(bytes: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use jumpgate_gateway::pool::Limits;
+
     use super::*;
 
     const MIB: usize = 1 << 20;
+    const LIMITS: Limits = Limits::without_loan(40 * MIB);
     const SHORT: Asker = Asker { partition: PartitionId(0), command_bytes: 100, commands: 1 };
 
     #[test]
@@ -384,9 +397,9 @@ mod tests {
     fn a_process_that_stays_near_its_limit_gets_no_more_room() {
         let pool = Pool::new(40 * MIB);
         assert!(!may_get_more_room(&pool, 0, Instant::now()));
-        pool.set_short(true);
+        pool.set_limits(LIMITS.when_short());
         let since = pool.short_since().expect("it is short");
-        pool.set_short(true);
+        pool.set_limits(LIMITS.when_short());
         assert!(may_get_more_room(&pool, 0, since + SETTLED_AFTER / 2));
         assert!(!may_get_more_room(&pool, 0, since + SETTLED_AFTER));
         let _of_clients = pool.reserve(Purpose::Request, 10 * MIB);
@@ -444,9 +457,9 @@ mod tests {
         let (pool, seats) = (Pool::new(40 * MIB), Seats::new(2, 1));
         let (turn, _waiting) = (TurnMemory::new(&pool, seats, MIB), pool.reserve(Purpose::Request, 30 * MIB));
         let wait = || turn.wait_for(Lack::Bytes(5 * MIB), Asker { command_bytes: MIB / 2, ..SHORT }, Instant::now());
-        pool.set_short(true);
+        pool.set_limits(LIMITS.when_short());
         assert_eq!(wait(), Err(Obstacle::Clients), "the process is near its real limit");
-        pool.set_short(false);
+        pool.set_limits(LIMITS);
         assert_eq!(wait(), Ok(()));
         assert_eq!((turn.grant_draft(16 * MIB).is_some(), turn.grant_draft(17 * MIB)), (true, None));
         assert!(pool.has_room(Purpose::Connection, pool.small_bytes()));

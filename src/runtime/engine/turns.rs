@@ -222,7 +222,7 @@ impl Executor {
         let (peak_bytes, lack) = self.memory.end_run();
         match self.lua.idle_bytes().saturating_sub(IDLE_BYTES_FREE) {
             bytes if bytes > self.kept_bytes_max => self.forget_scripts(),
-            bytes => self.kept.set(bytes.next_multiple_of(STEP_BYTES)),
+            bytes => self.kept.force(bytes.next_multiple_of(STEP_BYTES)),
         }
         if peak_bytes > self.unswept_bytes_max {
             // Otherwise each thread would keep the memory of its largest turn, while the pool lends it to the next.
@@ -236,7 +236,7 @@ impl Executor {
 
     fn forget_scripts(&mut self) {
         self.lua.forget();
-        self.kept.set(0);
+        self.kept.release();
     }
 
     /// Sweeps the thread's heap if a sweep is due. Returns how long the thread may sleep.

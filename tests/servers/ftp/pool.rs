@@ -52,7 +52,7 @@ fn a_long_listing_and_a_session_need_room() {
     (0..100).for_each(|nth| assert_eq!(ftp.ask(&format!("MKD {nth:03}")).0, 257));
     let others = [Purpose::Unread, Purpose::Connection].map(|purpose| {
         let mut charge = pool.charge(purpose);
-        charge.set(pool.charge_bytes_max(purpose));
+        charge.force(pool.charge_bytes_max(purpose));
         charge
     });
     assert_eq!((ftp.take("NLST").0, ftp.ask("STAT .").0), (450, 450));

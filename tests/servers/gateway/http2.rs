@@ -99,7 +99,7 @@ async fn streams_are_charged_and_those_that_do_not_fit_are_reset() {
     until(|| served.core.state().hanging.len() == 1).await;
     assert!(pool.used_bytes() > 12_000 + (16 << 10) + (20 << 10), "{}", pool.used_bytes());
     let mut others = pool.charge(jumpgate_gateway::pool::Purpose::Request);
-    others.set(pool.bytes_max());
+    others.force(pool.bytes_max());
     assert!(soon(sender.send_request(request(1))).await.is_err());
     assert_eq!(served.core.state().hanging.len(), 1, "a request that was reset has begun");
     drop((others, waiting));

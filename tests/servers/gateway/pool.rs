@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use jumpgate_gateway::GatewayOptions;
 use jumpgate_gateway::files::CHUNK_BYTES;
-use jumpgate_gateway::pool::{Charge, Loan, Pool, Purpose};
+use jumpgate_gateway::pool::{Charge, Limits, Pool, Purpose};
 use jumpgate_testing::mock_core;
 use jumpgate_testing::raw_http::{Client, Served, soon};
 use jumpgate_types::api::json::to_base64;
@@ -40,7 +40,7 @@ pub(super) async fn until(holds: impl Fn() -> bool) {
 /// Takes the whole share of clients that don't read.
 fn fill_unread(pool: &Arc<Pool>) -> Charge {
     let mut charge = pool.charge(Purpose::Unread);
-    charge.set(pool.bytes_max() / 2);
+    charge.force(pool.bytes_max() / 2);
     charge
 }
 
@@ -288,7 +288,8 @@ async fn beyond_the_allowance_for_buffers_only_long_headers_close_a_connection()
 async fn a_recalled_loan_closes_idle_connections_and_lets_a_request_finish() {
     // Without its loan this pool has room for 81 connections.
     let pool = Pool::new(4 * MIB);
-    pool.set_loan(Loan { bytes: MIB, now_bytes: MIB, lasting_bytes: MIB });
+    let own = Limits::without_loan(4 * MIB);
+    pool.set_limits(Limits { connections: own.connections + MIB, ..own });
     let served = Served::start(GatewayOptions { pool: Some(Arc::clone(&pool)), ..Default::default() }).await;
     let mut idle = Vec::new();
     for _ in 0..100 {
@@ -300,7 +301,7 @@ async fn a_recalled_loan_closes_idle_connections_and_lets_a_request_finish() {
     busy.send(b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n").await;
     soon(busy.stream.read_exact(&mut [0; b"HTTP/1.1 100 Continue\r\n\r\n".len()])).await.expect("it may go on");
 
-    pool.set_loan(Loan::default());
+    pool.set_limits(own);
     pool.set_recalled(true);
     for client in &mut idle {
         assert_eq!(soon(client.stream.read(&mut [0])).await.expect("a plain close"), 0);

@@ -49,7 +49,7 @@ async fn a_popped_job_arrives_although_others_hold_the_pool() {
     client.send_words(&[b"RPUSH", b"jobs", &vec![b'x'; MIB]]).await;
     assert_eq!(client.answer().await, ":1");
     let mut others = pool.charge(Purpose::Unread);
-    others.set(pool.bytes_max());
+    others.force(pool.bytes_max());
     let answer = client.ask("LPOP jobs").await;
     assert!(answer.len() > MIB, "{answer}");
 }

@@ -28,7 +28,7 @@ impl Backlog {
     pub(super) fn add(self: &Arc<Self>, bytes: usize) -> Share {
         let mut charge = self.lock();
         let all = charge.bytes() + bytes;
-        charge.set(all);
+        charge.force(all);
         Share { backlog: Arc::clone(self), bytes }
     }
 
@@ -52,7 +52,7 @@ impl Drop for Share {
     fn drop(&mut self) {
         let mut charge = self.backlog.lock();
         let rest = charge.bytes() - self.bytes;
-        charge.set(rest);
+        charge.force(rest);
     }
 }
 

@@ -108,7 +108,7 @@ impl Deliveries {
             // The queue is replaced by one gap, which gets the number of the last publication.
             (waiting.taken, waiting.publications, bytes) = (waiting.arrived() - 1, [None].into(), 0);
         }
-        waiting.charge.set(bytes);
+        waiting.charge.force(bytes);
         self.arrival.notify_one();
     }
 
@@ -137,7 +137,7 @@ impl Deliveries {
             waiting.exempt_bytes = 0;
         }
         let bytes = waiting.charge.bytes() - taken_bytes;
-        waiting.charge.set(bytes);
+        waiting.charge.force(bytes);
         shrink_if_sparse(&mut waiting.publications);
         Some((waiting.taken, next))
     }

@@ -56,13 +56,8 @@ impl LongAnswer {
     /// # Errors
     /// The error to answer instead, if the pool has no room.
     pub fn charge(self, pool: &Arc<Pool>) -> Result<Charge, Error> {
-        let may_exceed = || self.may_overdraw(pool) || self.is_of_write && pool.may_exceed(0);
-        match pool.reserve_passage(self.bytes) {
-            Err(_) if pool.has_reserved_for(self.bytes) || may_exceed() => {
-                let mut charge = pool.charge(Purpose::Passage);
-                charge.set(self.bytes);
-                Ok(charge)
-            }
+        match reserve(pool, self.bytes) {
+            Err(_) if self.must_stay(pool) => Ok(pool.force(Purpose::Answer, self.bytes)),
             result => result.map_err(|refusal| self.error_at_receiver(refusal)),
         }
     }
@@ -74,10 +69,16 @@ impl LongAnswer {
     /// The error to answer instead, if the pool has no room.
     pub fn charge_for_peer(self, pool: &Arc<Pool>) -> Result<Charge, Error> {
         let bytes = if self.is_of_write { 0 } else { 2 * self.bytes };
-        pool.reserve_passage(bytes).map_err(|refusal| match refusal {
+        reserve(pool, bytes).map_err(|refusal| match refusal {
             Refusal::InUse { .. } if !self.is_of_write && pool.is_idle_beside(0) => Cause::AnswerTooLong.error(),
             _ => self.error(refusal),
         })
+    }
+
+    /// The answer's size, if it is that of a read. A read can be refused and repeated.
+    #[must_use]
+    pub const fn bytes_of_read(self) -> Option<usize> {
+        if self.is_of_write { None } else { Some(self.bytes) }
     }
 
     /// Whether most of `response`, which is this answer, is one value.
@@ -104,8 +105,9 @@ impl LongAnswer {
     }
 
     /// Whether the answer is kept although the pool has refused it. The reply to a pop has the only copy of its job.
-    pub(crate) fn may_overdraw(self, pool: &Pool) -> bool {
-        self.is_of_write && (self.bytes <= pool.small_bytes() || pool.counted_bytes() + self.bytes <= pool.size())
+    pub(crate) fn must_stay(self, pool: &Pool) -> bool {
+        let fits_pool = self.bytes <= pool.small_bytes() || pool.counted_bytes() + self.bytes <= pool.size();
+        self.is_of_write && (fits_pool || pool.process_has_room(self.bytes))
     }
 
     /// Like [`Self::error`], at a node that has received the answer.
@@ -127,5 +129,16 @@ impl LongAnswer {
                 self.bytes
             )),
         }
+    }
+}
+
+/// A charge for an answer on its way. One at a time may exceed the pool, or a flood of uploads would block them all.
+fn reserve(pool: &Arc<Pool>, bytes: usize) -> Result<Charge, Refusal> {
+    match pool.reserve(Purpose::Answer, bytes) {
+        Err(refusal @ Refusal::InUse { .. }) => {
+            let mut overdraft = pool.overdraft(Purpose::Answer).ok_or(refusal)?;
+            overdraft.add(bytes).map(|()| overdraft)
+        }
+        result => result,
     }
 }

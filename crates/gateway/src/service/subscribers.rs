@@ -85,7 +85,7 @@ impl FeedSender {
         let bytes = item.bytes();
         let mut backlog = self.backlog.lock().expect(POISONED);
         backlog.make_room_for(bytes, &self.pool);
-        let waiting = Arc::new(Waiting::from_pointee((Arc::new(item), self.pool.force_answer(bytes))));
+        let waiting = Arc::new(Waiting::from_pointee((Arc::new(item), self.pool.force(Purpose::Unread, bytes))));
         backlog.waiting.push_back((Arc::downgrade(&waiting), bytes));
         backlog.bytes += bytes;
         // It is fine if there is no client.
@@ -227,7 +227,7 @@ mod tests {
         let (slow, mut fast) = (sender.subscribe("c".into(), ()), sender.subscribe("c".into(), ()));
         let mut others = pool.charge(Purpose::Unread);
         for (others_bytes, waiting) in [(0, 7), (20 * VALUE_BYTES, 1)] {
-            others.set(others_bytes);
+            others.force(others_bytes);
             for version in 1..=20 {
                 sender.send(change(version, VALUE_BYTES));
                 assert_eq!(fast.next().await.expect("a change").event.version, Version(version));

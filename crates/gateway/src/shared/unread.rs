@@ -99,7 +99,7 @@ impl<T> AsRef<[u8]> for Tied<T> {
 /// a request. So small reads and monitoring go on.
 pub(crate) fn reserve_answer(pool: &Arc<Pool>, bytes: usize) -> Result<Charge, Refusal> {
     pool.reserve(Purpose::Unread, bytes).or_else(|refusal| {
-        let has_room = pool.has_room_to_spare(Purpose::Request, bytes) || pool.is_assured(Purpose::Request, bytes);
+        let has_room = pool.has_room_to_spare(Purpose::Request, bytes) || pool.has_few_small_requests();
         if bytes <= SHORT_ANSWER_BYTES_MAX && has_room { pool.reserve(Purpose::Request, bytes) } else { Err(refusal) }
     })
 }

@@ -61,7 +61,7 @@ pub(crate) async fn for_client(
     let charge = match charge {
         Some(charge) => charge,
         None if method.is_safe() => Arc::new(reserve_answer(pool, plain.len())?),
-        None => Arc::new(pool.force_answer(plain.len())),
+        None => Arc::new(pool.force(Purpose::Unread, plain.len())),
     };
     response.headers_mut().append(VARY, HeaderValue::from_static("accept-encoding"));
     let compressed =

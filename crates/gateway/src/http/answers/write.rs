@@ -131,7 +131,7 @@ fn with_value(
         value.bytes.0 = charged;
     } else if value.bytes.len() > UNCOUNTED_BYTES_MAX {
         // The old value exists nowhere else, so it is sent even if the pool is full.
-        value.bytes.0 = shared.pool.force_answer(value.bytes.len()).attach_to(value.bytes.0);
+        value.bytes.0 = shared.pool.force(Purpose::Unread, value.bytes.len()).attach_to(value.bytes.0);
     }
     let mut response = value_response(value, &Method::GET, &HeaderMap::new(), &Precondition::NONE)?;
     if done == Done::Created {

@@ -14,7 +14,7 @@ use jumpgate_commands::strings::LongString;
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 
-use crate::pool::{Charge, Pool, Purpose, RightOfWay};
+use crate::pool::{Charge, Pool, Purpose};
 use crate::redis::protocol::Output;
 
 /// Answers are sent before the following ones are ready once they have so many bytes, or this fraction of the pool.
@@ -41,8 +41,9 @@ pub(super) struct Outgoing {
     is_held_back: bool,
     /// The pool's memory for answers that the socket hasn't taken.
     charge: Charge,
-    /// The memory for those that don't fit into `charge`, because other clients' answers wait, too.
-    right_of_way: Option<RightOfWay>,
+    /// The memory for those that don't fit into `charge`. Clients whose answers have used up their share would wait for
+    /// each other for ever. With the overdraft one of them goes on, and the others follow in turn.
+    overdraft: Option<Charge>,
     /// The memory for long strings, until they have left or `charge` includes them.
     reserved: Option<Charge>,
     /// This many bytes may wait even if the pool is full.
@@ -79,7 +80,7 @@ impl Outgoing {
             leaving: Output::default(),
             is_held_back: false,
             charge: pool.charge(Purpose::Unread),
-            right_of_way: None,
+            overdraft: None,
             reserved: None,
             burst_bytes: BURST_BYTES_MAX.min(pool.bytes_max() / BURST_PART_MAX),
             is_short: false,
@@ -152,8 +153,8 @@ impl Outgoing {
                 }
             }
             (self.is_held_back, self.is_short, self.waits) = (false, false, None);
-            self.charge.set(0);
-            self.right_of_way = None;
+            self.charge.release();
+            self.overdraft = None;
             self.reserved = None;
             if self.charge.pool().has_many_connections() {
                 [&mut self.output, &mut self.leaving].into_iter().for_each(Output::release);
@@ -220,8 +221,8 @@ impl Outgoing {
         let bytes = self.len();
         self.is_short = false;
         if bytes <= self.burst_bytes {
-            self.charge.set(if is_known { bytes } else { 0 });
-            self.right_of_way = None;
+            self.charge.force(if is_known { bytes } else { 0 });
+            self.overdraft = None;
             return true;
         }
         if !is_known || bytes > BYTES_MAX {
@@ -233,15 +234,16 @@ impl Outgoing {
         let half = pool.charge_bytes_max(Purpose::Unread) / 2;
         let reserved = self.reserved.as_ref().map_or(0, Charge::bytes);
         if more == 0 || pool.has_room(Purpose::Unread, (more + half).saturating_sub(reserved)) {
-            self.charge.set(bytes);
-            self.right_of_way.iter_mut().for_each(|RightOfWay(charge)| charge.set(0));
+            self.charge.force(bytes);
+            if let Some(overdraft) = &mut self.overdraft {
+                overdraft.release();
+            }
             return true;
         }
-        if bytes <= half && self.right_of_way.is_none() {
-            self.right_of_way = pool.take_right_of_way();
+        if bytes <= half && self.overdraft.is_none() {
+            self.overdraft = pool.overdraft(Purpose::Unread);
         }
-        let way = self.right_of_way.as_mut().filter(|_| bytes <= half);
-        self.is_short = way.is_none_or(|RightOfWay(charge)| charge.resize(more).is_err());
+        self.is_short = bytes > half || self.overdraft.as_mut().is_none_or(|overdraft| overdraft.resize(more).is_err());
         !self.is_short
     }
 }

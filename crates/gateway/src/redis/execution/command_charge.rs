@@ -66,14 +66,14 @@ impl CommandCharge {
     }
 
     /// Sets the size without asking: for memory that was freed, or that is already allocated.
-    pub(super) fn set(&mut self, bytes: usize) {
-        self.counted.set(counted(bytes));
+    pub(super) fn force(&mut self, bytes: usize) {
+        self.counted.force(counted(bytes));
         self.bytes = bytes;
     }
 
     /// Releases everything, and forgets a refusal.
     pub(crate) fn clear(&mut self) {
-        self.set(0);
+        self.force(0);
         self.refusal = None;
     }
 
@@ -86,7 +86,7 @@ impl CommandCharge {
     /// Releases what `replies` can't hold. A part of a value may hold twice its size.
     pub(crate) fn keep_for(&mut self, replies: &[Reply]) {
         if self.bytes > FREE_BYTES {
-            self.set(self.bytes.min(2 * replies.iter().map(Reply::bytes).sum::<usize>()));
+            self.force(self.bytes.min(2 * replies.iter().map(Reply::bytes).sum::<usize>()));
         }
     }
 

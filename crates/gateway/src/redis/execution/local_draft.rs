@@ -148,8 +148,10 @@ impl Copies {
             self.spend(0, script_bytes_max)?;
             self.ends = Instant::now() + run::TIME_MAX;
             match run::execute(run, Environment { script_bytes_max, ..environment }, self, Some(lua)) {
-                Err(Halt::TooLarge) if self.charge.check().is_ok() && self.needed.is_none() => self.charge.set(before),
-                result => return result.inspect(|_| self.charge.set(self.charge.bytes() - script_bytes_max)),
+                Err(Halt::TooLarge) if self.charge.check().is_ok() && self.needed.is_none() => {
+                    self.charge.force(before)
+                }
+                result => return result.inspect(|_| self.charge.force(self.charge.bytes() - script_bytes_max)),
             }
         }
         Err(Halt::TooLarge)

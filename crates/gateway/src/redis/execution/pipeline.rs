@@ -397,7 +397,7 @@ impl Pipeline {
         loop {
             let bytes = self.unread.bytes();
             if let Some(reply) = self.next_reply() {
-                executor.charge.set(executor.charge.bytes() + bytes);
+                executor.charge.force(executor.charge.bytes() + bytes);
                 self.finish(shared, executor);
                 return reply;
             }

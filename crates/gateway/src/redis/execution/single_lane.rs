@@ -48,7 +48,7 @@ impl SingleLane {
         loop {
             single.proceed(shared, executor).await;
             if let Some(reply) = single.lane.poll_reply() {
-                executor.charge.set(executor.charge.bytes() + single.unread.bytes());
+                executor.charge.force(executor.charge.bytes() + single.unread.bytes());
                 single.finish(shared, executor);
                 return reply;
             }

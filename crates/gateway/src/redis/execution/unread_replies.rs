@@ -101,7 +101,7 @@ impl UnreadReplies {
             let charge = self.charge.get_or_insert_with(|| pool.charge(Purpose::Unread));
             match grow(charge, total) {
                 Ok(()) => {}
-                Err(_) if long.bytes <= SHORT_BYTES_MAX || long.may_overdraw(pool) => charge.set(total),
+                Err(_) if long.bytes <= SHORT_BYTES_MAX || long.must_stay(pool) => charge.force(total),
                 Err(refusal) => {
                     let may_fit = long.bytes <= pool.charge_bytes_max(Purpose::Request);
                     self.dropped = self.dropped.or(may_fit.then_some(long));
@@ -125,25 +125,21 @@ impl UnreadReplies {
     /// Releases what no reply needs any more.
     pub(super) fn settle(&mut self) {
         if let Some(charge) = self.charge.as_mut().filter(|charge| charge.bytes() > self.bytes) {
-            charge.set(self.bytes);
+            charge.force(self.bytes);
             self.awaited = None;
         }
     }
 
     /// Waits until there is room for the answer that was dropped, or `deadline` has come, and keeps that room.
-    ///
-    /// A write's reply is stored only for seconds, and may be the only copy of a popped job. So for a write this waits
-    /// only half of the time, and then exceeds the pool if the pool allows it.
     pub(crate) async fn reserve(&mut self, deadline: Option<Instant>) {
         self.settle();
         let Some((dropped, charge)) = self.dropped.take().zip(self.charge.as_mut()) else { return };
-        let (bytes, begun) = (self.bytes + dropped.bytes, Instant::now());
+        let bytes = self.bytes + dropped.bytes;
         let idle_ends = self.refused_idle_since.map(|since| since + IDLE_REFUSALS_FOR);
         let deadline = deadline.into_iter().chain(idle_ends).min();
-        let exceeds_at = deadline.filter(|_| dropped.is_of_write).map(|at| begun + (at - begun) / 2);
         while grow(charge, bytes).is_err() && deadline.is_none_or(|at| Instant::now() + PAUSE < at) {
-            if exceeds_at.is_some_and(|at| at <= Instant::now()) && charge.pool().may_exceed(dropped.bytes) {
-                charge.set(bytes);
+            if dropped.must_stay(charge.pool()) {
+                charge.force(bytes);
                 break;
             }
             let _claim = if deadline.is_none() { charge.claim(bytes) } else { None };
@@ -158,23 +154,17 @@ impl UnreadReplies {
     }
 }
 
-/// Grows `charge` to at least `bytes`. One reply may be larger than the share of all unread ones, if the pool has room for it.
+/// Grows `charge` to at least `bytes`. One reply may be larger than the share of all unread ones: it counts as a request then.
 fn grow(charge: &mut Charge, bytes: usize) -> Result<(), Refusal> {
-    let more = bytes.saturating_sub(charge.bytes());
-    // A reply that comes in parts holds some of the pool already. The process needs room to copy all replies into their outputs.
-    let has_room_for_part = |pool: &Pool| {
-        pool.has_room_to_spare(Purpose::Request, more)
-            && pool.may_exceed(pool.used_bytes_for(Purpose::Unread) + 2 * more)
-    };
-    match charge.add(more) {
-        Err(Refusal::TooLarge { .. })
-            if charge.pool().has_room(Purpose::Request, bytes) || has_room_for_part(charge.pool()) =>
-        {
-            charge.set(bytes);
-            Ok(())
-        }
-        result => result,
+    let (pool, more) = (Arc::clone(charge.pool()), bytes.saturating_sub(charge.bytes()));
+    if bytes <= pool.charge_bytes_max(Purpose::Unread) {
+        return charge.add(more);
     }
+    // The parts of a reply are copied into the output at the end, so the process needs their room once more.
+    if charge.bytes() > more && !pool.process_has_room(bytes + more) {
+        return Err(Refusal::InUse { bytes });
+    }
+    charge.resize_for(Purpose::Request, charge.bytes() + more)
 }
 
 /// The memory that only the holder of `reply` keeps.
@@ -193,16 +183,22 @@ pub(super) fn own_reply_bytes(reply: &Reply) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pool::Limits;
 
     const MIB: usize = 1 << 20;
+
+    const fn limits(is_short: bool) -> Limits {
+        let limits = Limits::without_loan(40 * MIB);
+        if is_short { limits.when_short() } else { limits }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_read_that_lacks_room_in_an_idle_pool_is_refused_for_good() {
         let is_final_after = async |cause: Cause, others_mib: usize| {
             let (pool, mut unread) = (Pool::new(40 * MIB), UnreadReplies::default());
             let mut others = pool.charge(Purpose::Unread);
-            others.set(others_mib * MIB);
-            let _own_answer = pool.charge_arrived(30 * MIB);
+            others.force(others_mib * MIB);
+            let _own_answer = pool.force(Purpose::PeerMessage, 30 * MIB);
             let mut is_final = || matches!(unread.admit(&pool, Err(cause.error()), false), Err(Error::BadRequest(_)));
             assert!(!is_final(), "freed memory may return");
             tokio::time::sleep(IDLE_REFUSALS_FOR).await;
@@ -225,7 +221,7 @@ mod tests {
     async fn blocked_clients_get_room_although_large_requests_take_all_that_is_freed() {
         for is_short in [false, true] {
             let pool = Pool::new(40 * MIB);
-            pool.set_short(is_short);
+            pool.set_limits(limits(is_short));
             let fill = || std::iter::from_fn(|| pool.reserve(Purpose::Request, MIB).ok());
             let mut requests: Vec<Charge> = fill().collect();
             let flood = async {
@@ -233,7 +229,7 @@ mod tests {
                     tokio::time::sleep(PAUSE * 3 / 2).await;
                     requests.pop();
                     requests.extend(fill());
-                    pool.set_ceiling(usize::MAX);
+                    pool.set_limits(limits(is_short));
                     assert!(pool.reserve(Purpose::Request, pool.small_bytes()).is_ok(), "small requests go on");
                 }
             };
@@ -249,8 +245,8 @@ mod tests {
     async fn a_blocked_client_that_waits_for_slow_readers_keeps_out_nothing_shorter() {
         for (is_short, unread_mebibytes) in [(false, 14), (true, 11)] {
             let pool = Pool::new(40 * MIB);
-            pool.set_short(is_short);
-            let _unread = pool.force_answer(unread_mebibytes * MIB);
+            pool.set_limits(limits(is_short));
+            let _unread = pool.force(Purpose::Unread, unread_mebibytes * MIB);
             let others = async {
                 tokio::time::sleep(PAUSE * 3 / 2).await;
                 for purpose in [Purpose::Unread, Purpose::Request] {
@@ -269,7 +265,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn reservations_that_fill_a_short_pool_let_their_own_answers_pass() {
         let pool = Pool::new(40 * MIB);
-        pool.set_short(true);
+        pool.set_limits(limits(true));
         let mut clients = [(); 3].map(|()| without_room(&pool, 4 * MIB));
         for client in &mut clients {
             client.reserve(None).await;
@@ -277,25 +273,22 @@ mod tests {
         let arrive = || LongAnswer { bytes: 4 * MIB, is_of_write: false }.charge(&pool).ok();
         assert_eq!(std::iter::from_fn(arrive).take(5).collect::<Vec<Charge>>().len(), 3);
         drop(clients);
-        let _unread = pool.force_answer(12 * MIB);
+        let _unread = pool.force(Purpose::Unread, 12 * MIB);
         assert!(arrive().is_none(), "no room is reserved any more");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_blocked_client_claims_no_room_for_a_huge_reply_or_after_it_has_left() {
+    async fn a_blocked_client_that_waits_for_slow_uploads_keeps_out_no_request_that_fits() {
         let pool = Pool::new(40 * MIB);
-        let _upload = pool.reserve(Purpose::Request, 30 * MIB).expect("room");
-        let has_room_later = async || {
+        let _uploads = pool.reserve(Purpose::Request, 28 * MIB).expect("room");
+        let mut client = without_room(&pool, 10 * MIB);
+        let write = async {
             tokio::time::sleep(PAUSE * 3 / 2).await;
-            pool.has_room(Purpose::Request, 2 * MIB)
+            pool.charge(Purpose::Request).add(800_000)
         };
-        for (mebibytes, leaves_room) in [(4, false), (20, true)] {
-            let mut client = without_room(&pool, mebibytes * MIB);
-            tokio::select! {
-                () = client.reserve(None) => panic!("{mebibytes} MiB don't fit"),
-                has_room = has_room_later() => assert_eq!(has_room, leaves_room, "beside {mebibytes} MiB"),
-            }
-            assert!(has_room_later().await, "the client has left");
+        tokio::select! {
+            () = client.reserve(None) => panic!("10 MiB don't fit"),
+            charged = write => assert_eq!(charged, Ok(())),
         }
     }
 
@@ -303,7 +296,7 @@ mod tests {
     fn a_reply_in_parts_grows_as_far_as_a_whole_one_if_the_process_has_room_for_its_copy() {
         let largest = |ceiling: usize| {
             let pool = Pool::new(40 * MIB);
-            pool.set_ceiling(ceiling * MIB);
+            pool.set_limits(Limits { overdraft: ceiling * MIB, ..limits(false) });
             let mut charge = pool.charge(Purpose::Unread);
             (1..).take_while(|parts| grow(&mut charge, parts * MIB).is_ok()).count()
         };

@@ -169,7 +169,7 @@ impl JsonReplies {
             return Ok(self.json.into());
         }
         self.json.shrink_to_fit();
-        self.charge.set(self.json.len());
+        self.charge.force(self.json.len());
         Ok(self.charge.attach_to(self.json.into()))
     }
 

@@ -247,5 +247,5 @@ fn bytes_of(names: &[Blob]) -> usize {
 }
 
 fn release(charge: &mut Charge, names: &[Blob]) {
-    charge.set(charge.bytes() - bytes_of(names));
+    charge.force(charge.bytes() - bytes_of(names));
 }

@@ -156,7 +156,7 @@ impl Entry {
     }
 
     fn release_key(&mut self) {
-        self.keys.set(self.keys.bytes().saturating_sub(TrackingTable::KEY_BYTES));
+        self.keys.force(self.keys.bytes().saturating_sub(TrackingTable::KEY_BYTES));
     }
 }
 

@@ -94,7 +94,7 @@ where
     execute(shared, call, ops, timeout, &mut results, &mut values).await;
     let json = results_json(results);
     // The writes have happened, so the answer is charged even if the pool is full.
-    values.charge.set(json.len());
+    values.charge.force(json.len());
     Ok(compress::page("application/json", json, values.charge))
 }
 

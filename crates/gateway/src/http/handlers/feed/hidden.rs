@@ -35,7 +35,7 @@ impl HiddenCollections {
         if self.charge.bytes() > BYTES_MAX || !self.charge.pool().has_room_to_spare(Purpose::Connection, bytes) {
             *self = Self::new(self.charge.pool());
         }
-        self.charge.set(self.charge.bytes() + bytes);
+        self.charge.force(self.charge.bytes() + bytes);
         self.keys.insert(key.clone())
     }
 

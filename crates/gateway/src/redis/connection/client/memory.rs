@@ -54,7 +54,7 @@ const QUEUE_WAIT_MAX: Duration = Duration::from_millis(500);
 impl Client {
     /// Makes the empty buffer small. Usually that only reclaims the space of executed commands, without an allocation.
     pub(super) fn reuse_buffer(&mut self) {
-        self.reserved.set(0);
+        self.reserved.release();
         self.buffer.reserve(IDLE_BYTES);
         if self.buffer.capacity() > IDLE_BYTES {
             self.buffer = BytesMut::with_capacity(IDLE_BYTES);
@@ -113,7 +113,7 @@ impl Client {
             let ends = Instant::now() + self.shared.options.body_timeout;
             // While waiting, keep only the reservation for the buffer itself. The memory that this frees may let
             // another command finish.
-            self.reserved.set(self.reserved.bytes().min(capacity));
+            self.reserved.force(self.reserved.bytes().min(capacity));
             reserved = self.reserved.resize_by(COPIES * wanted, ends).await;
         }
         // An inline command has no lengths to skip it by, but it is short.
@@ -130,7 +130,7 @@ impl Client {
             self.skip().map_err(io::Error::other)?;
             self.buffer = BytesMut::from(&self.buffer[..]);
             self.buffer.reserve(IDLE_BYTES);
-            self.reserved.set(0);
+            self.reserved.release();
             return Ok(());
         }
         self.grow_buffer(wanted);
@@ -176,7 +176,7 @@ impl Client {
     pub(super) fn shrink_buffer(&mut self) {
         if self.reserved.bytes() > 0 {
             self.buffer = BytesMut::from(&self.buffer[..]);
-            self.reserved.set(self.reserved.bytes().min(COPIES * self.buffer.len()));
+            self.reserved.force(self.reserved.bytes().min(COPIES * self.buffer.len()));
         }
     }
 
@@ -211,7 +211,7 @@ impl Client {
             return Err(no_room_to_wait());
         }
         let mut charge = pool.charge(if is_assured { Purpose::Connection } else { Purpose::Request });
-        charge.set(bytes);
+        charge.force(bytes);
         Ok(Some(charge))
     }
 
@@ -278,7 +278,7 @@ impl Client {
         // If the wait fails, so does `reserve_queued`.
         let bytes = self.queued_bytes(length, self.parser.count());
         let _ = self.queued.resize_by(held + bytes, ends).await;
-        self.queued.set(held);
+        self.queued.force(held);
     }
 
     /// Reserves memory for further watched keys. A few are a part of the connection.
@@ -297,7 +297,7 @@ impl Client {
 
     /// Keeps only the memory of the keys that are still watched.
     pub(super) fn release_queued(&mut self) {
-        self.queued.set(watched_bytes(&self.session.watched));
+        self.queued.force(watched_bytes(&self.session.watched));
     }
 
     /// The charge for parsing the next command, if the command has many arguments. Parsed arguments take much more

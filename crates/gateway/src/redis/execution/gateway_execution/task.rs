@@ -449,7 +449,7 @@ impl Task {
     fn on_value(&mut self, value: Value, env: &mut Environment<'_>) -> Stage {
         self.value_bytes = value.bytes.len();
         if let bytes @ 1.. = own_bytes(&value.bytes) {
-            self.charge.insert(Box::new(CommandCharge::new(env.pool))).set(bytes);
+            self.charge.insert(Box::new(CommandCharge::new(env.pool))).force(bytes);
         }
         match *self.edits {
             // The most frequent command needs no copy.
@@ -480,7 +480,7 @@ impl Task {
             Err(refusal @ Refusal::TooLarge { .. }) => return Stage::Done(TaskResult::Failed(refusal.into())),
             Err(Refusal::InUse { .. }) => {
                 self.transient_error = Some(Box::new(Cause::MemoryInUse.error()));
-                charge.set(0);
+                charge.force(0);
                 self.charge = Some(Box::new(charge));
                 return Stage::Read;
             }
