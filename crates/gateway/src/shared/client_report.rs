@@ -67,8 +67,3 @@ pub(crate) struct SlowCommand {
     pub(crate) command: String,
     pub(crate) client: String,
 }
-
-/// The first `chars_max` characters of a text that a client has chosen.
-pub(crate) fn shortened(text: &str, chars_max: usize) -> String {
-    text.char_indices().nth(chars_max).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
-}

@@ -41,6 +41,7 @@ pub(crate) mod known_queues;
 mod last_backup;
 pub(crate) mod live_settings;
 pub(crate) mod long_strings;
+pub(crate) mod lua_checks;
 pub(crate) mod node_questions;
 pub(crate) mod options;
 pub(crate) mod pages;

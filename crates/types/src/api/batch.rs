@@ -1,13 +1,17 @@
 //! The JSON form of a batch: many operations in one request, each with its own outcome.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use serde::de::{Error as _, SeqAccess, Visitor};
+use serde::de::value::MapDeserializer;
+use serde::de::{self, Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::value::RawValue;
 
-use super::json::{Keyed, from_base64, read_body, text_name, to_base64, whole_number};
+use super::json::{Keyed, from_base64, text_name, to_base64, whole_number};
+use super::metered_json::{Meter, of_body};
 use super::{ContentType, HeadersJson, Key};
 use crate::base::{Version, limits};
 
@@ -136,13 +140,36 @@ impl BatchOpKind {
 }
 
 /// A version as a number, or as an ETag.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub enum VersionJson {
     /// As in `"version":7`.
     Number(u64),
     /// As in `ETag: "7"`, with or without its quotes.
     Text(String),
+}
+
+// The derived code would build a tree of anything else before it refuses that.
+impl<'de> Deserialize<'de> for VersionJson {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct NumberOrText;
+        impl Visitor<'_> for NumberOrText {
+            type Value = VersionJson;
+
+            fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+                formatter.write_str("a version or an ETag")
+            }
+
+            fn visit_u64<E: de::Error>(self, number: u64) -> Result<VersionJson, E> {
+                Ok(VersionJson::Number(number))
+            }
+
+            fn visit_str<E: de::Error>(self, text: &str) -> Result<VersionJson, E> {
+                Ok(VersionJson::Text(text.to_owned()))
+            }
+        }
+        deserializer.deserialize_any(NumberOrText)
+    }
 }
 
 impl VersionJson {
@@ -258,36 +285,58 @@ pub fn read(body: &[u8]) -> Result<BatchRequest, String> {
 /// # Errors
 /// As for [`read`].
 pub fn read_keyed(body: &[u8], takes_binary: bool) -> Result<KeyedBatchRequest, String> {
-    let error = match read_body::<Body<BatchOpJson>>(body) {
-        Ok(Body { atomic, ops }) => {
-            return Ok(KeyedBatchRequest { atomic, ops: ops.into_iter().map(Keyed::text).map(Ok).collect() });
-        }
-        Err(error) => error,
-    };
-    let unread: Body<serde_json::Value> = read_body(body).map_err(|_| error)?;
-    let read = |(nth, mut op): (usize, serde_json::Value)| {
-        let is_operation = op.get("op").is_some();
-        let binary_key = if takes_binary { take_binary_key(&mut op) } else { Ok(None) };
-        match serde_json::from_value(op).map_err(|error| error.to_string()) {
-            Err(error) if !is_operation || error.starts_with("unknown ") => {
-                Err(format!("the body: ops[{nth}]: {error}"))
+    read_metered(body, takes_binary, &Meter::unlimited())
+}
+
+/// Like [`read_keyed`], and counts the memory of the result.
+///
+/// # Errors
+/// Also if the `meter` refuses that memory.
+pub fn read_metered(body: &[u8], takes_binary: bool, meter: &Meter<'_>) -> Result<KeyedBatchRequest, String> {
+    meter.with_body(body, |json| {
+        let error = match meter.parse::<Body<BatchOpJson>>(json) {
+            Ok(Body { atomic, ops }) => {
+                return Ok(KeyedBatchRequest { atomic, ops: ops.into_iter().map(Keyed::text).map(Ok).collect() });
             }
-            json => Ok(binary_key.and_then(|binary_key| Ok(Keyed { binary_key, json: json? }))),
-        }
-    };
-    let ops = unread.ops.into_iter().enumerate().map(read).collect::<Result<_, String>>()?;
-    Ok(KeyedBatchRequest { atomic: unread.atomic, ops })
+            Err(error) => error,
+        };
+        let unread: Body<&RawValue> = meter.parse(json).map_err(|_| of_body(error))?;
+        let read = |(nth, op)| read_op(op, takes_binary, meter).map_err(|why| format!("the body: ops[{nth}]: {why}"));
+        let ops = unread.ops.into_iter().enumerate().map(read).collect::<Result<_, String>>()?;
+        Ok(KeyedBatchRequest { atomic: unread.atomic, ops })
+    })
+}
+
+/// The fields of an operation, as they are written.
+type Fields<'a> = BTreeMap<String, &'a RawValue>;
+
+/// Reads one operation. The outer error refuses the whole batch, and the inner one only this operation.
+fn read_op(op: &RawValue, takes_binary: bool, meter: &Meter<'_>) -> Result<Result<Keyed<BatchOpJson>, String>, String> {
+    let mut fields: Fields<'_> = meter.read(op).map_err(without_place)?;
+    let is_operation = fields.contains_key("op");
+    let binary_key = if takes_binary { take_binary_key(&mut fields, meter) } else { Ok(None) };
+    match meter.read(MapDeserializer::new(fields.into_iter())).map_err(without_place) {
+        Err(error) if !is_operation || error.starts_with("unknown ") => Err(error),
+        json => Ok(binary_key.and_then(|binary_key| Ok(Keyed { binary_key, json: json? }))),
+    }
+}
+
+/// The text of an error in a part of the body. Its line and column would count from the start of that part.
+fn without_place(error: serde_json::Error) -> String {
+    let (text, place) = (error.to_string(), format!(" at line {} column {}", error.line(), error.column()));
+    text.strip_suffix(&place).unwrap_or(&text).to_owned()
 }
 
 /// Replaces `key_base64` by an empty `key`, and returns its bytes.
-fn take_binary_key(op: &mut serde_json::Value) -> Result<Option<Vec<u8>>, String> {
-    let Some(fields) = op.as_object_mut() else { return Ok(None) };
+fn take_binary_key(fields: &mut Fields<'_>, meter: &Meter<'_>) -> Result<Option<Vec<u8>>, String> {
+    const EMPTY: &str = r#""""#;
     let Some(encoded) = fields.remove("key_base64") else { return Ok(None) };
-    if fields.insert("key".to_owned(), "".into()).is_some_and(|key| key != "") {
+    let empty = serde_json::from_str(EMPTY).expect("it is JSON");
+    if fields.insert("key".to_owned(), empty).is_some_and(|key| key.get() != EMPTY) {
         return Err("it has key and key_base64; write one of them".to_owned());
     }
-    let encoded = encoded.as_str().ok_or("key_base64 is not a string")?;
-    from_base64(encoded).map(Some).map_err(|reason| format!("key_base64 is {reason}"))
+    let encoded: String = meter.read(encoded).map_err(|_| "key_base64 is not a string")?;
+    from_base64(&encoded).map(Some).map_err(|reason| format!("key_base64 is {reason}"))
 }
 
 /// Reads operations up to the limit, and names an invalid one. Operations beyond the limit aren't read.
@@ -335,14 +384,19 @@ mod tests {
     }
 
     #[test]
-    fn arrays_that_are_nested_through_strings_do_not_overflow_the_stack() {
-        // serde_json reads the string under this key as JSON. Its limit on nesting must count across those strings.
-        let wrap = |inner: String, _| {
-            let escaped = inner.replace('\\', r"\u005c").replace('"', r"\u0022");
-            format!(r#"{{"$serde_json::private::RawValue":"{}{escaped}{}"}}"#, "[".repeat(100), "]".repeat(100))
-        };
-        let op = (0..300).fold("0".to_owned(), wrap);
-        assert!(read(format!(r#"{{"ops":[{op}]}}"#).as_bytes()).is_err());
+    fn no_tree_is_built_of_what_a_batch_does_not_expect() {
+        let objects = r#"{"":0},"#.repeat(50_000);
+        // serde_json would read the string under this name as JSON.
+        let in_string = format!(r#"{{"$serde_json::private::RawValue":"[{}0]"}}"#, objects.replace('"', "\\\""));
+        let in_version = format!(r#"{{"op":"delete","key":"a","if_match":[{objects}0]}}"#);
+        for (op, words) in [(format!("[{objects}0]"), "ops[0]"), (in_string, "unknown field"), (in_version, "ETag")] {
+            let body = format!(r#"{{"ops":[{op}]}}"#);
+            let left = std::cell::Cell::new(2 * body.len() + (16 << 10));
+            let grant = |bytes| left.get().checked_sub(bytes).inspect(|rest| left.set(*rest)).is_some();
+            let read = read_metered(body.as_bytes(), true, &Meter::new(&grant));
+            let error = read.and_then(|mut batch| batch.ops.remove(0)).expect_err(words);
+            assert!(error.contains(words), "{error}");
+        }
     }
 
     #[test]

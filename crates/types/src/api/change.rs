@@ -13,8 +13,10 @@ use serde::de::{DeserializeOwned, Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
-use super::json::{from_base64, read_body, to_base64};
+use super::json::{from_base64, to_base64};
+use super::metered_json::{Meter, of_body};
 use super::{Change, Decimal};
+use crate::base::text::quoted;
 use crate::base::{Blob, parse_duration};
 
 /// The content type of the JSON form.
@@ -25,25 +27,30 @@ const FIELDS: &str = "exactly one of ttl, add, append and append_text";
 /// Numbers with larger exponents have more digits than a counter can hold.
 const EXPONENT_MAX: i32 = 40;
 
-/// The only field of an object: its name and its value as it is written.
-struct OnlyField(String, Box<RawValue>);
+/// A longer duration or number is refused before it is copied.
+const SHORT_BYTES_MAX: usize = 1000;
 
-impl<'de> Deserialize<'de> for OnlyField {
+/// The only field of an object: its name and its value as it is written.
+struct OnlyField<'a>(String, &'a RawValue);
+
+impl<'de> Deserialize<'de> for OnlyField<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Object;
         impl<'de> Visitor<'de> for Object {
-            type Value = OnlyField;
+            type Value = OnlyField<'de>;
 
             fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
                 write!(formatter, "an object with {FIELDS}")
             }
 
-            fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<OnlyField, A::Error> {
-                let (name, value) =
+            fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
+                let (name, value): (String, _) =
                     object.next_entry()?.ok_or_else(|| A::Error::custom(format!("a change has {FIELDS}")))?;
                 match object.next_key::<String>()? {
                     None => Ok(OnlyField(name, value)),
-                    Some(second) => Err(A::Error::custom(format!("{name} and {second}: a change has {FIELDS}"))),
+                    Some(second) => {
+                        Err(A::Error::custom(format!("{name:.100} and {second:.100}: a change has {FIELDS}")))
+                    }
                 }
             }
         }
@@ -56,20 +63,31 @@ impl<'de> Deserialize<'de> for OnlyField {
 /// # Errors
 /// If the body isn't one object with one known field and a valid value.
 pub fn read(body: &[u8]) -> Result<Change, String> {
-    let OnlyField(name, value) = read_body(body)?;
+    read_metered(body, &Meter::unlimited())
+}
+
+/// Like [`read`], and counts the memory for reading it.
+///
+/// # Errors
+/// Also if the `meter` refuses that memory.
+pub fn read_metered(body: &[u8], meter: &Meter<'_>) -> Result<Change, String> {
+    meter.with_body(body, |json| change_of(meter.parse(json).map_err(of_body)?))
+}
+
+fn change_of(OnlyField(name, value): OnlyField<'_>) -> Result<Change, String> {
     match name.as_str() {
-        "ttl" => ttl(&value).map(Change::Ttl),
+        "ttl" => ttl(value).map(Change::Ttl),
         "add" => number(value.get()).map(Change::Add),
         "append" => {
-            let text: String = parse(&value).ok_or("append is not a text in base64")?;
+            let text: String = parse(value).ok_or("append is not a text in base64")?;
             let bytes = from_base64(&text).map_err(|reason| format!("append is {reason}; append_text takes text"))?;
             Ok(Change::Append(Blob::from(bytes)))
         }
         "append_text" => {
-            let text: String = parse(&value).ok_or("append_text is not a text")?;
+            let text: String = parse(value).ok_or("append_text is not a text")?;
             Ok(Change::Append(Blob::from(text.into_bytes())))
         }
-        _ => Err(format!("unknown field {name:?}: a change has {FIELDS}")),
+        _ => Err(format!("unknown field {}: a change has {FIELDS}", quoted(&name))),
     }
 }
 
@@ -94,6 +112,9 @@ fn ttl(value: &RawValue) -> Result<Option<u64>, String> {
     let text: Option<String> =
         parse(value).ok_or(r#"ttl is not a text; write it like "30s" or "2h", or null for no expiry"#)?;
     let Some(text) = text else { return Ok(None) };
+    if text.len() > SHORT_BYTES_MAX {
+        return Err(format!("ttl {} is not a duration; write it like 250ms, 30s or 2h", quoted(&text)));
+    }
     match parse_duration(&text) {
         Ok(duration) if duration.is_zero() => Err(format!("ttl {text:?} is zero; it must be at least 1ms")),
         Ok(duration) => Ok(Some(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1))),
@@ -104,6 +125,7 @@ fn ttl(value: &RawValue) -> Result<Option<u64>, String> {
 /// Parses a JSON number exactly. Some programs write large and small ones with an exponent.
 fn number(text: &str) -> Result<Decimal, String> {
     let plain = match text.split_once(['e', 'E']) {
+        _ if text.len() > SHORT_BYTES_MAX => None,
         None => Some(text.to_owned()),
         Some((mantissa, exponent)) => exponent.parse().ok().and_then(|exponent| without_exponent(mantissa, exponent)),
     };

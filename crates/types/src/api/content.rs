@@ -103,7 +103,7 @@ impl ContentType {
         let is_kept = |given: &str| Self::header_names().any(|name| given.eq_ignore_ascii_case(name));
         if let Some(other) = headers.keys().find(|given| !is_kept(given)) {
             let names = Self::header_names().collect::<Vec<_>>().join(", ");
-            return Err(format!("headers has {other:?}; it can have {names}"));
+            return Err(format!("headers has {}; it can have {names}", crate::base::text::quoted(other)));
         }
         Self::with_headers(kind.as_ref(), |name| {
             headers.iter().find(|(given, _)| given.eq_ignore_ascii_case(name)).map(|(_, value)| value.clone())

@@ -8,10 +8,10 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::members::Member;
+use super::metered_json::{Meter, of_body};
 use super::{
     CollectionKind, ContentType, EventKind, FeedEvent, HeadersJson, Item, Key, Location, Page, collection_length,
 };
-use crate::base::text;
 
 /// A page of a listing: `{"items":[…],"cursor":…|null}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -252,10 +252,15 @@ pub struct RecordJson {
 /// # Errors
 /// If it is no JSON, or has another form.
 pub fn read_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
-    serde_json::from_slice(&text::unmarked(body)).map_err(|error| match body {
-        [0x1f, 0x8b, ..] => "the body is compressed with gzip; send it as it is".to_owned(),
-        _ => format!("the body: {error}"),
-    })
+    read_metered_body(body, &Meter::unlimited())
+}
+
+/// Like [`read_body`], and counts the memory of the result.
+///
+/// # Errors
+/// Also if the `meter` refuses that memory.
+pub fn read_metered_body<T: DeserializeOwned>(body: &[u8], meter: &Meter<'_>) -> Result<T, String> {
+    meter.with_body(body, |json| meter.parse(json).map_err(of_body))
 }
 
 /// Encodes bytes as base64.

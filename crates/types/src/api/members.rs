@@ -3,10 +3,12 @@
 //!
 //! Clients get these types as JSON. Between a gateway and a primary they travel encoded, as the argument or the reply of a run.
 
+use std::fmt;
 use std::iter::Peekable;
 
 use bincode::{Decode, Encode};
-use serde::{Deserialize, Serialize};
+use serde::de::{self, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::batch::BatchResultJson;
 use super::json::{from_base64, to_base64};
@@ -50,7 +52,7 @@ pub struct MemberJson {
     text: Option<String>,
     /// It is written as a string: JSON's numbers have no infinity, and many parsers round them.
     #[serde(skip_serializing_if = "Option::is_none")]
-    score: Option<serde_json::Value>,
+    score: Option<ScoreJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<StreamId>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -63,6 +65,47 @@ pub struct MemberJson {
     consumer: Option<Box<ConsumerMember>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pending: Option<Box<PendingMember>>,
+}
+
+/// A score. It is read from a string or a number.
+#[derive(Clone, Copy, Debug, Serialize)]
+#[serde(into = "String")]
+struct ScoreJson(f64);
+
+impl From<ScoreJson> for String {
+    fn from(ScoreJson(score): ScoreJson) -> Self {
+        score_text(score)
+    }
+}
+
+impl<'de> Deserialize<'de> for ScoreJson {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct NumberOrText;
+        impl Visitor<'_> for NumberOrText {
+            type Value = f64;
+
+            fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+                formatter.write_str("a score, as a number or a string")
+            }
+
+            fn visit_f64<E: de::Error>(self, number: f64) -> Result<f64, E> {
+                Ok(number)
+            }
+
+            fn visit_i64<E: de::Error>(self, number: i64) -> Result<f64, E> {
+                Ok(number as f64)
+            }
+
+            fn visit_u64<E: de::Error>(self, number: u64) -> Result<f64, E> {
+                Ok(number as f64)
+            }
+
+            fn visit_str<E: de::Error>(self, text: &str) -> Result<f64, E> {
+                Ok(text.parse().unwrap_or(f64::NAN))
+            }
+        }
+        deserializer.deserialize_any(NumberOrText).map(Self)
+    }
 }
 
 /// The order of a sorted set's pages. Other types have one order.
@@ -334,9 +377,7 @@ impl MemberJson {
         match member {
             Member::Plain(value) => Self::of_value(value, as_text),
             Member::Field(field, value) => Self::of_field(field, value, as_text),
-            Member::Scored(value, score) => {
-                Self { score: Some(score_text(*score).into()), ..Self::of_value(value, as_text) }
-            }
+            Member::Scored(value, score) => Self { score: Some(ScoreJson(*score)), ..Self::of_value(value, as_text) },
             Member::Stream(member) => Self::of_stream(member, as_text),
         }
     }
@@ -415,11 +456,8 @@ impl TryFrom<MemberJson> for Member {
         match (either(json.field, json.field_base64, ["field", "field_base64"])?, json.score) {
             (None, None) => Ok(Self::Plain(value)),
             (Some(field), None) => Ok(Self::Field(field, value)),
-            (None, Some(score)) => {
-                let number = score.as_str().map_or(score.as_f64(), |text| text.parse().ok());
-                let number = number.filter(|number| !number.is_nan()).ok_or("a score is not a number")?;
-                Ok(Self::Scored(value, number))
-            }
+            (None, Some(ScoreJson(score))) if score.is_nan() => Err("a score is not a number".to_owned()),
+            (None, Some(ScoreJson(score))) => Ok(Self::Scored(value, score)),
             (Some(_), Some(_)) => Err("a member has a field and a score".to_owned()),
         }
     }
@@ -478,12 +516,13 @@ mod tests {
             (r#"{"value":"?"}"#, "value is not base64"),
             (r#"{"text":"","value":""}"#, "one of them"),
             (r#"{"text":"","score":"nan"}"#, "not a number"),
+            (r#"{"text":"","score":[{"":0}]}"#, "expected a score"),
             (r#"{"text":"","score":1,"field":""}"#, "a field and a score"),
             (r#"{"id":"1-x","fields":[]}"#, "an ID is"),
             (r#"{"id":"1-0"}"#, "both an id and fields"),
             (r#"{"id":"1-0","fields":[{"text":""}]}"#, "has a field"),
             (r#"{"state":{},"text":""}"#, "just one of"),
-            (r#"{"group":{"name":7,"last_id":"0"}}"#, "a name is a string"),
+            (r#"{"group":{"name":7,"last_id":"0"}}"#, "expected a name"),
             (r#"{"txt":""}"#, "unknown field"),
         ] {
             let error = serde_json::from_str::<Member>(text).expect_err(text).to_string();

@@ -40,6 +40,7 @@
 //! | `hash_slot_map` | [`HashSlotMap`]: the nodes that serve hash slots, for clients of Redis Cluster |
 //! | `admin` | [`AdminRequest`], [`AdminReport`]: operations |
 //! | `json` | the JSON forms |
+//! | `metered_json` | reads a request's JSON into its types, and counts their memory meanwhile |
 //! | `batch`, `change` | the JSON forms of a batch and of a change |
 
 mod admin;
@@ -68,6 +69,7 @@ pub mod key_usage;
 mod layout;
 pub mod members;
 mod memory_limits;
+pub mod metered_json;
 mod node_question;
 pub mod redis;
 mod redis_question;

@@ -2,8 +2,12 @@
 //!
 //! Pages have the state, the entries, the groups, the consumers and the pending entries, in this order.
 
+use std::fmt;
+
 use bincode::{Decode, Encode};
-use serde::{Deserialize, Serialize};
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{self, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::StreamId;
 use super::json::{from_base64, to_base64};
@@ -86,11 +90,39 @@ pub struct PendingMember {
 #[serde(try_from = "NameJson", into = "NameJson")]
 pub struct Name(pub Blob);
 
-#[derive(Serialize, Deserialize)]
-#[serde(untagged, expecting = "a name is a string, or an object with base64")]
+#[derive(Serialize)]
+#[serde(untagged)]
 enum NameJson {
     Text(String),
     Bytes { base64: String },
+}
+
+// The derived code would build a tree of anything else before it refuses that.
+impl<'de> Deserialize<'de> for NameJson {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        #[derive(Deserialize)]
+        struct Bytes {
+            base64: String,
+        }
+        struct TextOrBytes;
+        impl<'de> Visitor<'de> for TextOrBytes {
+            type Value = NameJson;
+
+            fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+                formatter.write_str("a name: a string, or an object with base64")
+            }
+
+            fn visit_str<E: de::Error>(self, text: &str) -> Result<NameJson, E> {
+                Ok(NameJson::Text(text.to_owned()))
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, object: A) -> Result<NameJson, A::Error> {
+                Bytes::deserialize(MapAccessDeserializer::new(object))
+                    .map(|Bytes { base64 }| NameJson::Bytes { base64 })
+            }
+        }
+        deserializer.deserialize_any(TextOrBytes)
+    }
 }
 
 impl StreamMember {

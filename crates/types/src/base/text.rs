@@ -76,6 +76,18 @@ fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
     text.ok().filter(|_| rest.is_empty())
 }
 
+/// The first `chars_max` characters of a text that a client has chosen.
+#[must_use]
+pub fn shortened(text: &str, chars_max: usize) -> String {
+    text.char_indices().nth(chars_max).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
+}
+
+/// The start of a client's text in quotes, for an error.
+#[must_use]
+pub fn quoted(text: &str) -> String {
+    format!("{:?}", shortened(text, 100))
+}
+
 /// A file name for messages. If the user has given a secret instead of the name of its file, none of it is shown.
 #[must_use]
 pub fn file_name(path: &Path) -> String {

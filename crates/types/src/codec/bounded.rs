@@ -7,7 +7,7 @@
 
 use bincode::config::{Configuration, Limit, standard};
 use bincode::de::DecoderImpl;
-use bincode::de::read::{Reader as _, SliceReader};
+use bincode::de::read::{Reader, SliceReader};
 use bincode::de::{Decode, Decoder as _};
 use bincode::enc::write::Writer;
 use bincode::error::{DecodeError, EncodeError};
@@ -24,6 +24,9 @@ const DECODED_BYTES_PER_BYTE: usize = 64;
 
 /// The memory that the shortest input may use: a few elements of a large type.
 const DECODED_BYTES_MIN: usize = 16 << 10;
+
+/// The memory of a decoded number or string, beside the bytes of that string.
+const ITEM_BYTES: usize = 32;
 
 /// The memory that the input of one frame may use.
 const DECODED_BYTES_MAX: usize = 256 << 20;
@@ -118,6 +121,42 @@ pub fn decode<T: Decode<()>>(bytes: &[u8]) -> Result<T, CodecError> {
     decode_within(bytes, DECODED_BYTES_MAX)
 }
 
+/// Like [`decode`], for the bytes of a client. `grant` is asked for the memory of each number and string before it is read,
+/// apart from the bytes of a string, and can end the decoding.
+///
+/// # Errors
+/// Also if `grant` refuses.
+pub fn decode_metered<T: Decode<()>>(bytes: &[u8], grant: impl FnMut(usize) -> bool) -> Result<T, CodecError> {
+    if bytes.len() > limits::FRAME_BYTES_MAX {
+        return Err(CodecError::TooLarge { bytes_max: limits::FRAME_BYTES_MAX });
+    }
+    let reader = MeteredReader { inner: SliceReader::new(bytes), grant, is_refused: false };
+    decode_from(reader, bytes.len(), DECODED_BYTES_MAX)
+}
+
+struct MeteredReader<'a, F> {
+    inner: SliceReader<'a>,
+    grant: F,
+    is_refused: bool,
+}
+
+impl<F: FnMut(usize) -> bool> Reader for MeteredReader<'_, F> {
+    fn read(&mut self, bytes: &mut [u8]) -> Result<(), DecodeError> {
+        self.consume(0);
+        if self.is_refused { Err(DecodeError::Other("there is no memory for it")) } else { self.inner.read(bytes) }
+    }
+
+    fn peek_read(&mut self, count: usize) -> Option<&[u8]> {
+        // After a refusal the decoder has to call `read`, which can fail.
+        if self.is_refused { None } else { self.inner.peek_read(count) }
+    }
+
+    fn consume(&mut self, count: usize) {
+        self.is_refused = self.is_refused || !(self.grant)(ITEM_BYTES);
+        self.inner.consume(count);
+    }
+}
+
 /// Decodes a value of fixed size from the start of `bytes`, and doesn't read the rest.
 #[must_use]
 pub fn decode_start<T: Decode<()> + Copy>(bytes: &[u8]) -> Option<T> {
@@ -130,9 +169,14 @@ pub(super) fn decode_long<T: Decode<()>>(bytes: &[u8]) -> Result<T, CodecError> 
 }
 
 fn decode_within<T: Decode<()>>(bytes: &[u8], decoded_bytes_max: usize) -> Result<T, CodecError> {
+    decode_from(SliceReader::new(bytes), bytes.len(), decoded_bytes_max)
+}
+
+#[inline]
+fn decode_from<T: Decode<()>>(reader: impl Reader, length: usize, decoded_bytes_max: usize) -> Result<T, CodecError> {
     let config: DecodeConfig = standard().with_limit();
-    let mut decoder = DecoderImpl::new(SliceReader::new(bytes), config, ());
-    let allowed = bytes.len().saturating_mul(DECODED_BYTES_PER_BYTE).saturating_add(DECODED_BYTES_MIN);
+    let mut decoder = DecoderImpl::new(reader, config, ());
+    let allowed = length.saturating_mul(DECODED_BYTES_PER_BYTE).saturating_add(DECODED_BYTES_MIN);
     decoder
         .claim_bytes_read(LONG_DECODED_BYTES_MAX - allowed.min(decoded_bytes_max))
         .map_err(|error| malformed(&error))?;

@@ -53,8 +53,8 @@ mod header;
 mod keyring;
 mod payload;
 
-pub use bounded::decode_start;
 pub use bounded::{decode, encode_into, encoded_bytes};
+pub use bounded::{decode_metered, decode_start};
 pub use by_hand::{PartReader, PartWriter};
 pub use envelope::{Envelope, NameHash};
 pub use error::CodecError;

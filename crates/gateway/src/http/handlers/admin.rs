@@ -30,7 +30,7 @@ use warp::http::header::{CONTENT_TYPE, ORIGIN};
 use super::relay::{must_redirect, relay};
 use crate::http::answers::{HandlerResult, ONLY_POST, json, other_method};
 use crate::http::problem::Problem;
-use crate::http::request::body::Body;
+use crate::http::request::body::{Body, BodyLimit};
 use crate::http::request::call::Call;
 use crate::http::request::target::{Plus, percent_decode};
 use crate::shared::{GRACE, STATUS_TIMEOUT, Shared};
@@ -53,14 +53,8 @@ where
     let dry_run = call.query().switch("dry_run")?;
     let wait = call.timeout_or(shared.options.admin_timeout_default, &shared.options)?;
     refuse_forms(call)?;
-    let (bytes, _charge) = body.read(&shared.options, &shared.pool).await?;
+    let (bytes, _charge) = body.read_within(BodyLimit::Value(BODY_BYTES_MAX), &shared.options, &shared.pool).await?;
     call.confirm(shared)?;
-    if bytes.len() > BODY_BYTES_MAX {
-        return Err(Problem::from(Error::ValueTooLarge {
-            bytes: bytes.len() as u64,
-            bytes_max: BODY_BYTES_MAX as u64,
-        }));
-    }
     if !bytes.is_empty() && !call.headers.contains_key(CONTENT_TYPE) {
         return Err(Problem::not_json());
     }

@@ -9,6 +9,7 @@ use jumpgate_types::api::KeySpace;
 use jumpgate_types::api::follow::mark_key;
 use jumpgate_types::base::limits;
 use jumpgate_types::redis::{Failure, Reply};
+use memchr::memmem::find_iter;
 use tokio::task::spawn_blocking;
 use warp::Reply as _;
 
@@ -23,6 +24,9 @@ use crate::shared::Shared;
 
 /// The longest command, and the others of its batch.
 const BODY_BYTES_MAX: usize = limits::COMMAND_BYTES_MAX + (2 << 20);
+/// The memory of a parsed command and of one of its words, in lists that grow.
+const COMMAND_BYTES: usize = 256;
+const WORD_BYTES: usize = 32;
 
 pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> HandlerResult
 where
@@ -38,8 +42,9 @@ where
     // A batch may have `FLUSHDB`, which needs this role.
     call.may_below(shared, Role::Admin, b"")?;
     call.redirect(shared)?;
-    let (bytes, charge) = body.read_within(BodyLimit::Value(BODY_BYTES_MAX), &shared.options, &shared.pool).await?;
-    let step = spawn_blocking(move || step_in(&bytes)).await.map_err(|_| Problem::internal())?;
+    let (bytes, mut charge) = body.read_within(BodyLimit::Value(BODY_BYTES_MAX), &shared.options, &shared.pool).await?;
+    let parse = move || charge.add(parsed_bytes(&bytes)).map(|()| (step_in(&bytes), charge));
+    let (step, charge) = spawn_blocking(parse).await.map_err(|_| Problem::internal())??;
     let step = step.map_err(|why| Problem::bad_request(format!("the body is no batch: {why}")))?;
     // A batch has the commands' own names, so it would be a way around `rename-command`.
     let mut commands = step.calls().iter().map(|call| Args::of(&call.words, KeySpace::Main));
@@ -55,4 +60,9 @@ where
         Some(Reply::Error(failure)) => Err(failure.into()),
         _ => Err(Problem::internal()),
     }
+}
+
+/// The most memory that parsing a batch takes beside its two charged copies. Each command and word begins a line.
+fn parsed_bytes(batch: &[u8]) -> usize {
+    batch.len() + find_iter(batch, b"\n*").count() * COMMAND_BYTES + find_iter(batch, b"\n$").count() * WORD_BYTES
 }

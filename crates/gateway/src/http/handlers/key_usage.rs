@@ -16,6 +16,7 @@ use jumpgate_types::api::key_usage::{BusiestKeys, BusyKey, KeyUsage, LargeKey, P
 use jumpgate_types::api::{
     Consistency, Item, Key, NodeAnswer, NodeQuestion, Operation, Page, Response, Unanswered, collection_length,
 };
+use jumpgate_types::base::text::shortened;
 use jumpgate_types::base::{Blob, Level, expiry_size};
 use warp::http::Method;
 
@@ -29,7 +30,6 @@ use crate::http::request::body::Body;
 use crate::http::request::call::Call;
 use crate::http::request::target::Query;
 use crate::shared::Shared;
-use crate::shared::client_report::shortened;
 
 const ALLOWED: &str = "GET, HEAD, POST, OPTIONS";
 /// The keys of one request. The database's other commands wait about a millisecond for their listing.

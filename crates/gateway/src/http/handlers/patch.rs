@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Buf;
 use futures_util::Stream;
-use jumpgate_types::api::change::{MEDIA_TYPE, read};
+use jumpgate_types::api::change::{MEDIA_TYPE, read_metered};
 use jumpgate_types::api::{self, Change, Consistency, Key, Operation, Returns, Value};
 use jumpgate_types::base::Version;
 use jumpgate_types::base::limits::TTL_MS_MAX;
@@ -17,7 +17,7 @@ use crate::access::Role;
 use crate::http::answers::HandlerResult;
 use crate::http::answers::write::{self, replayed, returns};
 use crate::http::problem::Problem;
-use crate::http::request::body::{Body, BodyLimit};
+use crate::http::request::body::{Body, BodyLimit, parse};
 use crate::http::request::call::{Call, idempotency_of, key_of, ttl_too_long};
 use crate::http::request::conditional::{preconditions, refuse_content_range};
 use crate::shared::Shared;
@@ -42,9 +42,9 @@ where
     let precondition = preconditions(&call.headers)?;
     call.redirect(shared)?;
     let limit = BodyLimit::Value(body_bytes_max(shared));
-    let (bytes, _charge) = body.read_json(limit, &shared.options, &shared.pool).await?;
+    let (bytes, mut charge) = body.read_json(limit, &shared.options, &shared.pool).await?;
     call.confirm(shared)?;
-    let change = read(&bytes).map_err(Problem::bad_request)?;
+    let change = parse(&mut charge, |meter| read_metered(&bytes, meter))?;
     drop(bytes);
     if matches!(change, Change::Ttl(Some(ttl_ms)) if ttl_ms > TTL_MS_MAX) {
         return Err(ttl_too_long());

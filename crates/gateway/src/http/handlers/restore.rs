@@ -18,10 +18,11 @@ use jumpgate_commands::internal::{self, End};
 use jumpgate_requests::lane::{Client, Lane, Numbering, Queued};
 use jumpgate_requests::uploads::{LastPart, upload_number};
 use jumpgate_types::api::batch::BatchResultJson;
-use jumpgate_types::api::json::{from_base64, read_body};
+use jumpgate_types::api::json::{from_base64, read_metered_body};
 use jumpgate_types::api::members::{
     ENCODED_PART, ExpiringPart, Part, PartResult, PartResultsJson, STAGING, check_deadlines,
 };
+use jumpgate_types::api::metered_json::Meter;
 use jumpgate_types::api::string_parts::StringPart;
 use jumpgate_types::api::{CollectionKind, Key, KeySpace};
 use jumpgate_types::base::{Feature, limits};
@@ -35,7 +36,7 @@ use super::admin::refuse_forms_of_pages;
 use crate::access::Role;
 use crate::http::answers::{HandlerResult, ONLY_POST, json, other_method};
 use crate::http::problem::Problem;
-use crate::http::request::body::{Body, BodyLimit};
+use crate::http::request::body::{Body, BodyLimit, parse};
 use crate::http::request::call::{Call, key_named};
 use crate::shared::clock::{millis_now, now};
 use crate::shared::partition_keys::{NAMES_TRIED_MAX, PartitionKeys, partition_of};
@@ -108,14 +109,16 @@ where
     let member_bytes = (2 * shared.string_bytes_max()).min(limits::MEMBER_BYTES_MAX);
     let limit = BodyLimit::Batch(member_bytes * BODY_PERCENT / 100 + 2 * limits::BATCH_BYTES_MIN);
     let is_encoded = route != Route::Strings && call.headers.get(CONTENT_TYPE).is_some_and(|kind| kind == ENCODED_PART);
-    let (bytes, _charge) = match is_encoded {
+    let (bytes, mut charge) = match is_encoded {
         true => body.read_within(limit, &shared.options, &shared.pool).await?,
         false => body.read_json(limit, &shared.options, &shared.pool).await?,
     };
     // Parse on another thread: a million members would block the worker for too long.
-    let parse = move || if is_encoded { encoded_part_in(&bytes) } else { parts_in(&bytes, route) };
-    let parsed = spawn_blocking(parse).await.map_err(|_| Problem::internal())?;
-    let parts = parsed.map_err(Problem::bad_request)?;
+    let read = move |meter: &Meter<'_>| {
+        if is_encoded { encoded_part_in(&bytes, meter) } else { parts_in(&bytes, route, meter) }
+    };
+    let parsed = spawn_blocking(move || parse(&mut charge, read).map(|parts| (parts, charge)));
+    let (parts, _charge) = parsed.await.map_err(|_| Problem::internal())??;
     if parts.len() > limits::BATCH_OPS_MAX {
         return Err(Problem::batch_too_large(format!("at most {} parts are allowed", limits::BATCH_OPS_MAX)));
     }
@@ -128,19 +131,19 @@ where
     json(&PartResultsJson { results: results.buffered(at_once).collect().await })
 }
 
-fn parts_in(body: &[u8], route: Route) -> Result<Vec<AnyPart>, String> {
+fn parts_in(body: &[u8], route: Route, meter: &Meter<'_>) -> Result<Vec<AnyPart>, String> {
     if route == Route::Strings {
-        read_body(body).map(|PartsJson { parts }| parts.into_iter().map(AnyPart::String).collect())
+        read_metered_body(body, meter).map(|PartsJson { parts }| parts.into_iter().map(AnyPart::String).collect())
     } else {
-        read_body(body).map(|PartsJson { parts }| parts.into_iter().map(AnyPart::Collection).collect())
+        read_metered_body(body, meter).map(|PartsJson { parts }| parts.into_iter().map(AnyPart::Collection).collect())
     }
 }
 
 /// Reads a part in the binary encoding that nodes use. Such a part takes no more memory than the Redis command that
 /// wrote its member.
-fn encoded_part_in(body: &[u8]) -> Result<Vec<AnyPart>, String> {
-    let (part, deadlines): (Part, Vec<Option<u64>>) =
-        codec::decode(body).map_err(|error| format!("the part can't be read: {error}"))?;
+fn encoded_part_in(body: &[u8], meter: &Meter<'_>) -> Result<Vec<AnyPart>, String> {
+    let (part, deadlines): (Part, Vec<Option<u64>>) = codec::decode_metered(body, |bytes| meter.add(bytes))
+        .map_err(|error| format!("the part can't be read: {error}"))?;
     check_deadlines(part.kind, &part.members, &deadlines)?;
     Ok(vec![AnyPart::Collection(ExpiringPart::new(part, deadlines))])
 }

@@ -3,6 +3,7 @@
 //! The time limit grows with the received bytes. So a large value passes over a slow line, and one byte every nine
 //! seconds doesn't.
 
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,12 +12,12 @@ use futures_util::{Stream, StreamExt as _};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use jumpgate_types::api::Error;
+use jumpgate_types::api::metered_json::Meter;
 use jumpgate_types::base::Blob;
 use tokio::time::{Instant, timeout_at};
 use warp::http::header::{CONTENT_LENGTH, EXPECT, TRANSFER_ENCODING};
 use warp::http::{HeaderMap, Request};
 
-use super::json_size::structure_bytes;
 use crate::GatewayOptions;
 use crate::http::problem::Problem;
 use crate::pool::{Charge, Pool, Purpose};
@@ -80,16 +81,14 @@ where
         self.collect(Intake::new(limit, VALUE_PERCENT, options, pool)).await
     }
 
-    /// Reads a body of JSON. The charge includes the memory for parsing it.
+    /// Reads a body of JSON. The charge includes the memory for its strings, and [`parse`] adds the rest.
     pub(crate) async fn read_json(
         &mut self,
         limit: BodyLimit,
         options: &GatewayOptions,
         pool: &Arc<Pool>,
     ) -> Result<(Blob, Charge), Problem> {
-        let (json, mut charge) = self.collect(Intake::new(limit, JSON_PERCENT, options, pool)).await?;
-        charge.add(structure_bytes(&json))?;
-        Ok((json, charge))
+        self.collect(Intake::new(limit, JSON_PERCENT, options, pool)).await
     }
 
     async fn collect(&mut self, mut intake: Intake) -> Result<(Blob, Charge), Problem> {
@@ -206,6 +205,21 @@ where
                 }
             }
         });
+    }
+}
+
+/// Lets `read` turn a body into its types, and adds their memory to `charge` while they grow.
+pub(crate) fn parse<T>(charge: &mut Charge, read: impl FnOnce(&Meter<'_>) -> Result<T, String>) -> Result<T, Problem> {
+    let (charge, refusal) = (RefCell::new(charge), Cell::new(None));
+    let grant = |bytes| {
+        refusal.set(refusal.get().or_else(|| charge.borrow_mut().add(bytes).err()));
+        refusal.get().is_none()
+    };
+    let parsed = read(&Meter::new(&grant));
+    // A batch would blame the refusal on one of its operations, and go on.
+    match refusal.get() {
+        Some(refusal) => Err(refusal.into()),
+        None => parsed.map_err(Problem::bad_request),
     }
 }
 

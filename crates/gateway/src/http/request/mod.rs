@@ -6,10 +6,8 @@
 //! | `target` | percent-decoding and query parameters |
 //! | `conditional` | preconditions and ranges |
 //! | `body` | reads bodies within limits |
-//! | `json_size` | the memory that a body of JSON takes once it is parsed |
 
 pub(super) mod body;
 pub(super) mod call;
 pub(super) mod conditional;
-mod json_size;
 pub(super) mod target;

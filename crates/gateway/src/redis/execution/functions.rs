@@ -11,18 +11,18 @@ use jumpgate_commands::functions::{self, Change, LIBRARIES_BYTES_MAX, Library};
 use jumpgate_commands::glob::Pattern;
 use jumpgate_commands::level::needs_upgrade;
 use jumpgate_commands::loaded_scripts::Request;
-use jumpgate_lua::{LuaInterpreter, digest};
+use jumpgate_lua::digest;
 use jumpgate_requests::lane::TIMEOUT;
 use jumpgate_types::api::cause::needs_write_role;
 use jumpgate_types::base::{Blob, Feature};
 use jumpgate_types::redis::{ErrorCode, Failure, Reply, Script};
 use tokio::task::spawn_blocking;
-use tokio::time::Instant;
 
 use super::executor::Executor;
 use super::no_quorum;
 use crate::redis::Port;
 use crate::shared::Shared;
+use crate::shared::lua_checks::check_lua;
 
 /// The longest pattern for the names of libraries.
 const PATTERN_BYTES_MAX: usize = 1024;
@@ -212,7 +212,6 @@ impl Executor {
         if codes.iter().map(|code| code.len()).sum::<usize>() > LIBRARIES_BYTES_MAX {
             return Err(Failure::generic(format!("all libraries may have {} MiB together", LIBRARIES_BYTES_MAX >> 20)));
         }
-        let load = move |lua: &mut LuaInterpreter| codes.into_iter().map(|code| lua.load_library(code)).collect();
-        self.server.scripts.with_interpreter(Instant::now() + TIMEOUT, load).await?
+        check_lua(&shared.pool, move |lua| codes.into_iter().map(|code| lua.load_library(code)).collect()).await
     }
 }

@@ -19,7 +19,7 @@ use jumpgate_commands::flags::CommandFlags;
 use jumpgate_commands::loaded_scripts::{Request, SCRIPT_BYTES_MAX};
 use jumpgate_commands::script::ScriptOutcome;
 use jumpgate_lua::{LuaInterpreter, digest};
-use jumpgate_requests::lane::{Queued, TIMEOUT};
+use jumpgate_requests::lane::Queued;
 use jumpgate_types::api::RemoteCommand;
 use jumpgate_types::base::{Blob, Feature, Slot};
 use jumpgate_types::redis::{Digest, ErrorCode, Failure, Reply, Script};
@@ -31,6 +31,7 @@ use super::single_lane::SingleLane;
 use crate::access::Grant;
 use crate::redis::other_nodes::{self, ITEMS_MAX, OtherNodes, PAGE_BYTES};
 use crate::shared::Shared;
+use crate::shared::lua_checks::check_lua;
 
 /// The longest run of a script.
 const TIME_MAX: Duration = Duration::from_millis(500);
@@ -366,8 +367,7 @@ impl Executor {
             return Err(Failure::generic(format!("a script may have {} MiB", SCRIPT_BYTES_MAX >> 20)));
         }
         let (digest, copy) = (digest(text), text.clone());
-        let compile = move |lua: &mut LuaInterpreter| lua.compile(&copy, &digest);
-        self.server.scripts.with_interpreter(Instant::now() + TIMEOUT, compile).await??;
+        check_lua(&shared.pool, move |lua| lua.compile(&copy, &digest)).await?;
         // If the store is full or has no quorum, only this node knows it. Clients of the others load it again.
         self.await_quorum(shared).await;
         if !shared.core.is_degraded() {

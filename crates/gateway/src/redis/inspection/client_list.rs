@@ -13,12 +13,13 @@ use std::time::{Duration, Instant};
 
 use jumpgate_commands::number;
 use jumpgate_types::api::{ClientFilter, Database, KeySpace};
+use jumpgate_types::base::text::shortened;
 use jumpgate_types::base::{self, Blob};
 use jumpgate_types::redis::{Failure, Protocol, Reply};
 
 use crate::access::{Grant, Role};
 use crate::redis::pubsub::Invalidations;
-use crate::shared::client_report::{ClientGroup, ClientKind, shortened};
+use crate::shared::client_report::{ClientGroup, ClientKind};
 
 /// How much of a client's name and of its library's name the dashboard shows.
 pub(super) const NAME_CHARS_MAX: usize = 64;

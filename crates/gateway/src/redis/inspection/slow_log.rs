@@ -15,13 +15,14 @@ use jumpgate_commands::args::Args;
 use jumpgate_commands::number;
 use jumpgate_types::api::RedisAnswer;
 use jumpgate_types::base::Slot;
+use jumpgate_types::base::text::shortened;
 use jumpgate_types::redis::{Failure, Reply};
 
 use super::client_list::{Listed, NAME_CHARS_MAX};
 use super::excerpt::excerpt;
 use crate::redis::other_nodes::id_at;
 use crate::redis::protocol::Parser;
-use crate::shared::client_report::{SlowCommand, shortened};
+use crate::shared::client_report::SlowCommand;
 use crate::shared::clock::micros_now;
 
 /// An entry has as many words as in Redis, and as much of each.

@@ -35,7 +35,7 @@ use crate::access::Role;
 use crate::http::answers::value::unexpected;
 use crate::http::answers::{HandlerResult, ONLY_POST, compress, other_method};
 use crate::http::problem::Problem;
-use crate::http::request::body::{Body, BodyLimit};
+use crate::http::request::body::{Body, BodyLimit, parse};
 use crate::http::request::call::{Call, idempotency_key_of};
 use crate::pool::{Charge, Purpose};
 use crate::service::Answer;
@@ -68,9 +68,9 @@ where
     refuse_forms_of_pages(call)?;
     call.redirect(shared)?;
     let bytes_max = body_bytes_max(shared);
-    let (bytes, _charge) = body.read_json(BodyLimit::Batch(bytes_max), &shared.options, &shared.pool).await?;
+    let (bytes, mut charge) = body.read_json(BodyLimit::Batch(bytes_max), &shared.options, &shared.pool).await?;
     let scope = call.scope();
-    let request = batch::read_keyed(&bytes, scope != Scope::Text).map_err(Problem::bad_request)?;
+    let request = parse(&mut charge, |meter| batch::read_metered(&bytes, scope != Scope::Text, meter))?;
     drop(bytes);
     if request.atomic {
         return atomic::execute(shared, call, request.ops, timeout).await;
