@@ -68,14 +68,13 @@ pub(crate) mod fuzzing {
     use jumpgate_commands::edit::{Context, State};
     use jumpgate_commands::table::{Handler, find};
 
-    use super::protocol::{JsonCommands, Parser};
+    use super::protocol::{Parser, words_in};
     use crate::shared::json_commands::Form;
 
     /// The words of each command in the body of a request; `None` if it is refused.
     #[must_use]
     pub fn json_commands(json: &[u8], is_pipeline: bool) -> Option<Vec<Vec<String>>> {
-        let commands = JsonCommands::read(json, if is_pipeline { Form::Pipeline } else { Form::Single }).ok()?;
-        Some((0..commands.len()).map(|nth| commands.words(nth).iter().map(ToString::to_string).collect()).collect())
+        words_in(json, if is_pipeline { Form::Pipeline } else { Form::Single }).ok()
     }
 
     /// Parses a stream in pieces of `piece_bytes`. Returns each command, and its effect on a missing key.

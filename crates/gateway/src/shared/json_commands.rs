@@ -12,13 +12,19 @@ use jumpgate_types::redis::Failure;
 
 use super::{Arrival, Shared};
 use crate::access::Grant;
-use crate::pool::Charge;
+use crate::pool::{Charge, Refusal};
 use crate::service::BoxFuture;
 
 /// Executes the commands of requests.
 pub(crate) trait CommandRunner: Send + Sync {
     /// The JSON of the answer. If the future is dropped, commands stop waiting.
-    fn run(self: Arc<Self>, request: CommandRequest) -> BoxFuture<'static, Result<Bytes, CommandError>>;
+    fn run(self: Arc<Self>, request: CommandRequest) -> BoxFuture<'static, Result<JsonAnswer, CommandError>>;
+}
+
+/// The JSON of an answer. A long one stays charged until it is sent.
+pub(crate) enum JsonAnswer {
+    Whole(Bytes),
+    InPieces(Vec<Bytes>),
 }
 
 /// What the body of a request holds.
@@ -59,6 +65,8 @@ pub(crate) enum CommandError {
     Malformed(String),
     /// The body has more commands than this.
     TooMany(usize),
+    /// The pool has no room for the commands.
+    NoMemory(Refusal),
     /// The error of the only command, or of the transaction.
     Failed(Failure, Outcome),
 }

@@ -18,10 +18,12 @@
 //! | `guard` | the valid tokens, and the rate limit for unknown ones |
 //! | `password_checks` | passwords that wait for their slow hash, and the results |
 //! | `unread`, `pages` | charges to the pool: for answers that wait for their clients, and for pages of listings |
+//! | `pieces` | a long answer, built in pieces of a fixed size |
 //! | `file_store`, `collector` | run [`crate::files`] on the core; delete chunks that no file uses |
 //! | `waiting_clients` | the numbers of blocked and subscribed clients in each key space |
 //! | `client_report` | what the dashboard shows of a node's Redis clients |
 //! | `json_commands` | how HTTP's routes have Redis commands executed |
+//! | `lua_checks` | compiles scripts and libraries before they are stored |
 //! | `known_queues` | the queues that were found in each database |
 //! | `partition_keys` | a key in each partition |
 //! | `last_backup` | the record that says when the last backup was taken |
@@ -47,6 +49,7 @@ pub(crate) mod options;
 pub(crate) mod pages;
 pub(crate) mod partition_keys;
 mod password_checks;
+pub(crate) mod pieces;
 pub(crate) mod process;
 mod submit;
 pub(crate) mod subnets;

@@ -2,12 +2,14 @@
 //!
 //! A request acts as a new client of the standalone port, or of the cluster port. So no node redirects it.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
-use bytes::Buf;
-use futures_util::Stream;
+use bytes::{Buf, Bytes};
+use futures_util::{Stream, stream};
+use warp::Reply as _;
 use warp::http::Method;
-use warp::http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
+use warp::http::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue};
 use warp::reply::Response;
 
 use super::batch::body_bytes_max;
@@ -18,7 +20,7 @@ use crate::http::problem::Problem;
 use crate::http::request::body::{Body, BodyLimit};
 use crate::http::request::call::Call;
 use crate::shared::Shared;
-use crate::shared::json_commands::CommandRequest;
+use crate::shared::json_commands::{CommandRequest, JsonAnswer};
 use crate::telemetry::traffic::next_request_id;
 
 /// With the value `base64`, it asks for the strings of the answer in base64.
@@ -70,12 +72,22 @@ where
         wants_base64,
         answer_bytes_max: bytes_max,
     };
-    let mut response = Response::new(Arc::clone(runner).run(request).await?.into());
+    let mut response = match Arc::clone(runner).run(request).await? {
+        JsonAnswer::Whole(json) => Response::new(json.into()),
+        JsonAnswer::InPieces(pieces) => streamed(pieces),
+    };
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     if wants_base64 || call.unusual_headers().contains_key(SYNC_TOKEN) {
         response.headers_mut().insert(SYNC_TOKEN, HeaderValue::from(next_request_id()));
     }
     Ok(response)
+}
+
+fn streamed(pieces: Vec<Bytes>) -> Response {
+    let length: usize = pieces.iter().map(Bytes::len).sum();
+    let mut response = warp::reply::stream(stream::iter(pieces.into_iter().map(Ok::<_, Infallible>))).into_response();
+    response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(length));
+    response
 }
 
 /// Refuses the headers that make other writes conditional. Ignoring one would break its promise.

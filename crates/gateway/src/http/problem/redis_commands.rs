@@ -44,6 +44,7 @@ impl From<CommandError> for Problem {
                     "a request has at most {count_max} commands; send fewer at once"
                 ));
             }
+            CommandError::NoMemory(refusal) => return refusal.into(),
             CommandError::Failed(failure, outcome) => (failure, outcome),
         };
         let (status, extra) = match failure.code {

@@ -7,35 +7,72 @@
 //!
 //! A word is a string, a number, `true` or `false`. A number keeps its text, because a float would change its digits.
 //! Nothing nests deeper than these examples, so the reader needs no recursion.
-
-use std::borrow::Cow;
+//!
+//! The body is read twice: once to check and measure all commands, and again when a command has its turn. A list of the
+//! words would take twelve times the bytes of the shortest ones.
 
 use bytes::BytesMut;
 use smallvec::SmallVec;
 
+use super::ARGUMENTS_MAX;
+use super::json_replies::SHORT_ENTRY_BYTES;
 use crate::shared::json_commands::{CommandError, Form};
 
 /// The most commands of a request. Each may need room for an error in the answer.
 const COMMANDS_MAX: usize = 100_000;
 
+/// The memory of a word beyond its text: its head in RESP, in the command's buffer and in the message to its primary.
+const WORD_BYTES: usize = 16;
+
 /// The commands of a request.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct JsonCommands<'a> {
-    /// The words of all commands.
-    words: SmallVec<[Cow<'a, str>; 6]>,
-    /// Where the words of each command end.
-    ends: SmallVec<[usize; 2]>,
-    /// The numbers of the commands that have a `null`, in rising order.
-    with_null: Vec<usize>,
+    text: &'a str,
+    commands: SmallVec<[JsonCommand; 2]>,
+    /// The most words of a command that can be executed.
+    words_max: usize,
+}
+
+/// One command in the body.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct JsonCommand {
+    /// Where its first word is.
+    start: usize,
+    words: usize,
+    /// Its length in RESP.
+    pub(crate) resp_bytes: usize,
+    has_null: bool,
+}
+
+/// A word as the body has it.
+struct Word<'a> {
+    /// Without the quotes of a string.
+    written: &'a str,
+    /// The length of its text. Each escape makes that shorter than `written`.
+    length: usize,
+}
+
+impl JsonCommand {
+    /// Why it can't be executed. The other commands of its pipeline don't fail with it: Upstash's library joins unrelated
+    /// calls, and JavaScript writes `null` for `undefined`.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        if self.has_null {
+            Some("an argument is null or undefined, so the command wasn't executed".to_owned())
+        } else if self.words > ARGUMENTS_MAX {
+            Some(format!("a command has at most {ARGUMENTS_MAX} arguments; send fewer at once"))
+        } else {
+            None
+        }
+    }
 }
 
 impl<'a> JsonCommands<'a> {
-    /// Reads the body of a request. Each command has at least its name, or [a `null`](Self::has_null).
+    /// Reads the body of a request. Each command has at least its name, or a `null`.
     pub(crate) fn read(json: &'a [u8], form: Form) -> Result<Self, CommandError> {
         let text = std::str::from_utf8(json).map_err(|error| malformed(error.valid_up_to(), "JSON must be UTF-8"))?;
         // Editors on Windows begin their files with a byte order mark.
         let at = if text.starts_with('\u{feff}') { '\u{feff}'.len_utf8() } else { 0 };
-        let (mut reader, mut commands) = (Reader { text, at }, Self::default());
+        let (mut reader, mut commands) = (Reader { text, at }, Self { text, commands: SmallVec::new(), words_max: 0 });
         if form == Form::Single {
             commands.add(&mut reader, r#"send a command as an array, such as ["GET", "key"]"#)?;
         } else {
@@ -54,7 +91,7 @@ impl<'a> JsonCommands<'a> {
     }
 
     fn add(&mut self, reader: &mut Reader<'a>, expected: &str) -> Result<(), CommandError> {
-        if self.ends.len() == COMMANDS_MAX {
+        if self.commands.len() == COMMANDS_MAX {
             return Err(CommandError::TooMany(COMMANDS_MAX));
         }
         reader.expect(b'[', expected)?;
@@ -63,56 +100,80 @@ impl<'a> JsonCommands<'a> {
             Some(b'[') => return Err(reader.error("a command begins with its name; several go to /pipeline")),
             _ => {}
         }
+        let mut command = JsonCommand { start: reader.at, words: 0, resp_bytes: 0, has_null: false };
         loop {
-            if !reader.take_null() {
-                self.words.push(reader.word()?);
-            } else if self.with_null.last() != Some(&self.ends.len()) {
-                self.with_null.push(self.ends.len());
+            if reader.take_null() {
+                command.has_null = true;
+            } else {
+                let length = reader.word()?.length;
+                command.words += 1;
+                command.resp_bytes += head_bytes(length) + length + 2;
             }
             if !reader.has_next_element()? {
-                self.ends.push(self.words.len());
-                return Ok(());
+                break;
             }
         }
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.ends.len()
-    }
-
-    /// Whether the `nth` command has a `null`, so that it can't be executed. JavaScript writes that for `undefined`, and
-    /// Upstash's library joins unrelated calls in one pipeline. So the other commands must not fail with it.
-    pub(crate) fn has_null(&self, nth: usize) -> bool {
-        self.with_null.binary_search(&nth).is_ok()
-    }
-
-    /// The words of the `nth` command.
-    pub(crate) fn words(&self, nth: usize) -> &[Cow<'a, str>] {
-        &self.words[nth.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[nth]]
-    }
-}
-
-/// The length of a command in RESP.
-pub(crate) fn resp_bytes(words: &[Cow<'_, str>]) -> usize {
-    let head_bytes = |number: usize| number.checked_ilog10().unwrap_or(0) as usize + "*0\r\n".len();
-    head_bytes(words.len()) + words.iter().map(|word| head_bytes(word.len()) + word.len() + 2).sum::<usize>()
-}
-
-/// Appends a command in RESP.
-pub(crate) fn write_resp(words: &[Cow<'_, str>], buffer: &mut BytesMut) {
-    let write_head = |buffer: &mut BytesMut, kind: u8, number: usize| {
-        if number < 10 {
-            return buffer.extend_from_slice(&[kind, b'0' + number as u8, b'\r', b'\n']);
+        command.resp_bytes += head_bytes(command.words);
+        if command.words <= ARGUMENTS_MAX {
+            self.words_max = self.words_max.max(command.words);
         }
-        buffer.extend_from_slice(&[kind]);
-        buffer.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
-        buffer.extend_from_slice(b"\r\n");
+        self.commands.push(command);
+        Ok(())
+    }
+
+    pub(crate) fn all(&self) -> &[JsonCommand] {
+        &self.commands
+    }
+
+    /// The memory that executing the commands takes beside their texts. Each has a short entry in the answer.
+    pub(crate) fn overhead_bytes(&self) -> usize {
+        self.commands.len() * (size_of::<JsonCommand>() + SHORT_ENTRY_BYTES) + self.words_max * WORD_BYTES
+    }
+
+    /// Appends a `command` in RESP. It must have no [refusal](JsonCommand::refusal).
+    pub(crate) fn write_resp(&self, command: &JsonCommand, buffer: &mut BytesMut) {
+        let mut reader = Reader { text: self.text, at: command.start };
+        write_head(buffer, b'*', command.words);
+        for _ in 0..command.words {
+            let Word { written, length } = reader.word().expect("the command was read before");
+            reader.take(b',');
+            write_head(buffer, b'$', length);
+            if length == written.len() {
+                buffer.extend_from_slice(written.as_bytes());
+            } else {
+                unescape(written, |part| buffer.extend_from_slice(part.as_bytes()));
+            }
+            buffer.extend_from_slice(b"\r\n");
+        }
+    }
+}
+
+fn head_bytes(number: usize) -> usize {
+    number.checked_ilog10().unwrap_or(0) as usize + "*0\r\n".len()
+}
+
+fn write_head(buffer: &mut BytesMut, kind: u8, number: usize) {
+    if number < 10 {
+        return buffer.extend_from_slice(&[kind, b'0' + number as u8, b'\r', b'\n']);
+    }
+    buffer.extend_from_slice(&[kind]);
+    buffer.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+    buffer.extend_from_slice(b"\r\n");
+}
+
+/// The words of each command in `json`, by way of RESP.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn words_in(json: &[u8], form: Form) -> Result<Vec<Vec<String>>, CommandError> {
+    let commands = JsonCommands::read(json, form)?;
+    let words_of = |command: &JsonCommand| {
+        let (mut parser, mut buffer) = (super::Parser::new(usize::MAX), BytesMut::new());
+        commands.write_resp(command, &mut buffer);
+        assert_eq!((parser.next(&buffer), buffer.len()), (Ok(Some(command.resp_bytes)), command.resp_bytes));
+        parser.args(&buffer).iter_from(0).map(|word| String::from_utf8_lossy(word).into_owned()).collect()
     };
-    write_head(buffer, b'*', words.len());
-    for word in words {
-        write_head(buffer, b'$', word.len());
-        buffer.extend_from_slice(word.as_bytes());
-        buffer.extend_from_slice(b"\r\n");
+    match commands.all().iter().find_map(JsonCommand::refusal) {
+        Some(why) => Err(CommandError::Malformed(why)),
+        None => Ok(commands.all().iter().map(words_of).collect()),
     }
 }
 
@@ -156,7 +217,7 @@ impl<'a> Reader<'a> {
         if self.take(b',') { Ok(true) } else { self.expect(b']', "a comma or ] is missing").map(|()| false) }
     }
 
-    fn word(&mut self) -> Result<Cow<'a, str>, CommandError> {
+    fn word(&mut self) -> Result<Word<'a>, CommandError> {
         let length = match self.peek() {
             Some(b'"') => return self.string(),
             Some(b'-' | b'0'..=b'9') => number_length(self.rest()).ok_or_else(|| self.error("this is no number"))?,
@@ -165,11 +226,11 @@ impl<'a> Reader<'a> {
             _ => return Err(self.error("an argument is a string, a number, true or false; send JSON as a string")),
         };
         self.at += length;
-        Ok(Cow::Borrowed(&self.text[self.at - length..self.at]))
+        Ok(Word { written: &self.text[self.at - length..self.at], length })
     }
 
     /// The string whose opening quote comes next.
-    fn string(&mut self) -> Result<Cow<'a, str>, CommandError> {
+    fn string(&mut self) -> Result<Word<'a>, CommandError> {
         let (rest, mut end, mut has_escapes) = (self.rest(), 1, false);
         loop {
             let found = rest.get(end..).and_then(|after| memchr::memchr2(b'"', b'\\', after));
@@ -182,15 +243,17 @@ impl<'a> Reader<'a> {
         let quoted = &self.text[self.at..=self.at + end];
         // Without an early end, many bytes are compared at once.
         let has_controls = quoted.bytes().fold(false, |found, byte| found | (byte < b' '));
-        let string = if has_controls {
+        if has_controls {
             return Err(self.error("this string has a control character without an escape"));
-        } else if has_escapes {
-            Cow::Owned(unescape(&quoted[1..end]).ok_or_else(|| self.error("this string has an invalid escape"))?)
-        } else {
-            Cow::Borrowed(&quoted[1..end])
-        };
+        }
+        let mut word = Word { written: &quoted[1..end], length: end - 1 };
+        if has_escapes {
+            word.length = 0;
+            let counted = unescape(word.written, |part| word.length += part.len());
+            counted.ok_or_else(|| self.error("this string has an invalid escape"))?;
+        }
         self.at += quoted.len();
-        Ok(string)
+        Ok(word)
     }
 
     fn error(&self, what: &str) -> CommandError {
@@ -203,14 +266,13 @@ fn malformed(at: usize, what: &str) -> CommandError {
     CommandError::Malformed(format!("at byte {at} of the body: {what}"))
 }
 
-/// The text of a string with escapes; `None` if one is invalid.
+/// Passes the text of a string with escapes to `write`, in parts. `None` if an escape is invalid.
 ///
 /// Half of a surrogate pair becomes U+FFFD, as in Redis libraries for JavaScript. That language writes one whenever a
 /// program cuts a text inside an emoji.
-fn unescape(mut escaped: &str) -> Option<String> {
-    let mut text = String::with_capacity(escaped.len());
+fn unescape(mut escaped: &str, mut write: impl FnMut(&str)) -> Option<()> {
     while let Some((before, after)) = escaped.split_once('\\') {
-        text.push_str(before);
+        write(before);
         let (character, length) = match after.bytes().next()? {
             same @ (b'"' | b'\\' | b'/') => (char::from(same), 1),
             b'b' => ('\u{8}', 1),
@@ -226,11 +288,11 @@ fn unescape(mut escaped: &str) -> Option<String> {
                 (character, character.len_utf16() * "\\u0000".len() - 1)
             }
         };
-        text.push(character);
+        write(character.encode_utf8(&mut [0; 4]));
         escaped = &after[length..];
     }
-    text.push_str(escaped);
-    Some(text)
+    write(escaped);
+    Some(())
 }
 
 /// The number in the `u` and the four hexadecimal digits with which `escape` begins.
@@ -260,12 +322,19 @@ fn number_length(json: &[u8]) -> Option<usize> {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::Parser;
     use super::*;
 
     fn read(json: &str, form: Form) -> Result<Vec<String>, String> {
-        let commands = JsonCommands::read(json.as_bytes(), form).map_err(|error| format!("{error:?}"))?;
-        Ok((0..commands.len()).map(|nth| commands.words(nth).join("|")).collect())
+        let commands = words_in(json.as_bytes(), form).map_err(|error| format!("{error:?}"))?;
+        Ok(commands.iter().map(|words| words.join("|")).collect())
+    }
+
+    #[test]
+    fn a_command_with_too_many_arguments_takes_no_memory_and_fails_alone() {
+        let json = format!(r#"[["DEL"{}],["PING"]]"#, ",0".repeat(ARGUMENTS_MAX));
+        let commands = JsonCommands::read(json.as_bytes(), Form::Pipeline).expect("they are commands");
+        let refusals: Vec<bool> = commands.all().iter().map(|command| command.refusal().is_some()).collect();
+        assert_eq!((refusals, commands.overhead_bytes() < 1000), (vec![true, false], true));
     }
 
     #[test]
@@ -312,12 +381,7 @@ mod tests {
         #[test]
         fn the_parser_of_resp_gets_the_words_of_the_json(words in prop::collection::vec("(?s).{0,120}", 1..12)) {
             let json = serde_json::to_vec(&words).expect("strings are JSON");
-            let commands = JsonCommands::read(&json, Form::Single).expect("it is a command");
-            let (command, mut buffer) = (commands.words(0), BytesMut::new());
-            write_resp(command, &mut buffer);
-            let mut parser = Parser::new(usize::MAX);
-            prop_assert_eq!(parser.next(&buffer), Ok(Some(resp_bytes(command))));
-            prop_assert!(parser.args(&buffer).iter_from(0).eq(words.iter().map(String::as_bytes)));
+            prop_assert_eq!(words_in(&json, Form::Single).ok(), Some(vec![words]));
         }
     }
 }

@@ -7,16 +7,16 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 use jumpgate_types::redis::{ErrorCode, Failure, Reply};
 use smallvec::SmallVec;
 
 use crate::pool::{Charge, Pool, Purpose, Refusal};
-use crate::shared::json_commands::Form;
-use crate::shared::unread::UNCOUNTED_BYTES_MAX;
+use crate::shared::json_commands::{Form, JsonAnswer};
+use crate::shared::pieces::{PIECE_BYTES, Pieces};
+use crate::shared::unread::{UNCOUNTED_BYTES_MAX, tie};
 
 /// An entry of this length always gets room, because the error in its place would be hardly shorter.
-const SHORT_ENTRY_BYTES: usize = 256;
+pub(super) const SHORT_ENTRY_BYTES: usize = 256;
 /// Enough for a number, or for the punctuation around a string.
 const SLACK_BYTES: usize = 32;
 const NO_MEMORY: &str = "this node has too little memory for it; ask for less at once";
@@ -25,7 +25,7 @@ const IN_USE: &str = "the memory for long answers is in use";
 
 /// The answer to a request.
 pub(crate) struct JsonReplies {
-    json: Vec<u8>,
+    json: Pieces,
     bytes_max: usize,
     charge: Charge,
     is_base64: bool,
@@ -60,9 +60,9 @@ enum Stage {
 
 impl JsonReplies {
     pub(crate) fn new(form: Form, is_base64: bool, bytes_max: usize, pool: &Arc<Pool>) -> Self {
-        let mut json = Vec::with_capacity(SHORT_ENTRY_BYTES);
+        let mut json = Pieces::with_capacity(SHORT_ENTRY_BYTES);
         if form != Form::Single {
-            json.push(b'[');
+            json.push(b"[");
         }
         let stage = match form {
             Form::Single => Stage::Single,
@@ -113,7 +113,7 @@ impl JsonReplies {
             self.write_literal(b"[]");
         } else {
             if self.begin_value(0) {
-                self.json.push(b'[');
+                self.json.push(b"[");
             }
             self.open.push(count);
         }
@@ -158,19 +158,25 @@ impl JsonReplies {
     }
 
     /// The JSON, which stays charged until it is sent, or the error of the whole request.
-    pub(crate) fn finish(mut self) -> Result<Bytes, Failure> {
+    pub(crate) fn finish(mut self) -> Result<JsonAnswer, Failure> {
         if let Some(failure) = self.failure {
             return Err(failure);
         }
         if self.stage != Stage::Single {
-            self.json.push(b']');
+            self.json.push(b"]");
         }
-        if self.json.capacity() <= UNCOUNTED_BYTES_MAX {
-            return Ok(self.json.into());
+        let length = self.json.len();
+        let (full, last) = self.json.into_parts();
+        if length <= UNCOUNTED_BYTES_MAX {
+            return Ok(JsonAnswer::Whole(last.into()));
         }
-        self.json.shrink_to_fit();
-        self.charge.force(self.json.len());
-        Ok(self.charge.attach_to(self.json.into()))
+        self.charge.force(length);
+        if full.is_empty() {
+            return Ok(JsonAnswer::Whole(self.charge.attach_to(last.into())));
+        }
+        let charge = Arc::new(self.charge);
+        let pieces = full.into_iter().chain([last]).map(|piece| tie(piece.into(), Arc::clone(&charge)));
+        Ok(JsonAnswer::InPieces(pieces.collect()))
     }
 
     fn write_error_entry(&mut self, failure: &Failure) {
@@ -178,7 +184,7 @@ impl JsonReplies {
             self.begin_entry();
             let object = error_object(failure);
             if self.has_room(object.len()) {
-                self.json.extend_from_slice(&object);
+                self.json.push(&object);
             }
             self.end_entry();
         } else {
@@ -189,7 +195,7 @@ impl JsonReplies {
 
     fn write_literal(&mut self, json: &[u8]) {
         if self.begin_value(json.len()) {
-            self.json.extend_from_slice(json);
+            self.json.push(json);
         }
         self.end_value();
     }
@@ -201,17 +207,15 @@ impl JsonReplies {
         }
         let length = length.unwrap_or(0);
         if self.begin_value(length) {
-            self.json.push(b'"');
+            self.json.push(b"\"");
             if self.is_base64 {
-                let start = self.json.len();
-                self.json.resize(start + length, 0);
-                STANDARD.encode_slice(text, &mut self.json[start..]).expect("three bytes take four");
+                write_base64(text, &mut self.json);
             } else if length == text.len() {
-                self.json.extend_from_slice(text);
+                self.json.push(text);
             } else {
-                write_escaped(text, &mut self.json);
+                write_escaped(text, |part| self.json.push(part));
             }
-            self.json.push(b'"');
+            self.json.push(b"\"");
         }
         self.end_value();
     }
@@ -220,9 +224,9 @@ impl JsonReplies {
     fn begin_value(&mut self, bytes: usize) -> bool {
         if self.open.is_empty() {
             self.begin_entry();
-            self.json.extend_from_slice(b"{\"result\":");
-        } else if self.dropped.is_none() && self.json.last() != Some(&b'[') {
-            self.json.push(b',');
+            self.json.push(b"{\"result\":");
+        } else if self.dropped.is_none() && self.json.last_byte() != Some(b'[') {
+            self.json.push(b",");
         }
         self.has_room(bytes)
     }
@@ -236,16 +240,16 @@ impl JsonReplies {
             }
             self.open.pop();
             if self.dropped.is_none() {
-                self.json.push(b']');
+                self.json.push(b"]");
             }
         }
-        self.json.push(b'}');
+        self.json.push(b"}");
         self.end_entry();
     }
 
     fn begin_entry(&mut self) {
         if self.count > 0 {
-            self.json.push(b',');
+            self.json.push(b",");
         }
         self.entry_start = self.json.len();
     }
@@ -255,7 +259,9 @@ impl JsonReplies {
         let Some(failure) = self.dropped.take() else { return };
         self.has_dropped = true;
         self.json.truncate(self.entry_start);
-        self.json.extend_from_slice(&error_object(&failure));
+        // The later entries may need the room of this one.
+        self.charge.force(self.charge.bytes().min(self.json.len().next_multiple_of(PIECE_BYTES)));
+        self.json.push(&error_object(&failure));
         if self.stage == Stage::Single {
             self.failure = Some(failure);
         }
@@ -273,11 +279,11 @@ impl JsonReplies {
         if wanted > self.bytes_max {
             let why = format!("an answer has at most {} bytes; ask for less at once", self.bytes_max);
             self.dropped = Some(reply_left_out(&why));
-        } else if wanted > self.json.capacity() {
-            let spare_max = self.bytes_max.min(self.charge.pool().charge_bytes_max(Purpose::Unread));
-            let capacity = (2 * self.json.capacity()).min(spare_max).max(wanted);
-            match self.charge.resize(capacity.saturating_sub(UNCOUNTED_BYTES_MAX)) {
-                Ok(()) => self.json.reserve_exact(capacity - self.json.len()),
+        } else if wanted > self.charge.bytes().max(UNCOUNTED_BYTES_MAX) {
+            let bytes =
+                if wanted < PIECE_BYTES { wanted.next_power_of_two() } else { wanted.next_multiple_of(PIECE_BYTES) };
+            match self.charge.resize(bytes) {
+                Ok(()) => {}
                 Err(Refusal::TooLarge { .. }) => self.dropped = Some(reply_left_out(NO_MEMORY)),
                 Err(Refusal::InUse { .. }) if self.may_write => self.dropped = Some(reply_left_out(IN_USE)),
                 Err(Refusal::InUse { .. }) => self.dropped = Some(Failure::new(ErrorCode::Unavailable, IN_USE)),
@@ -294,7 +300,7 @@ fn reply_left_out(why: &str) -> Failure {
 fn error_object(failure: &Failure) -> Vec<u8> {
     let (text, mut json) = (failure.to_string(), b"{\"error\":\"".to_vec());
     // A script's error may be empty, which libraries would take for a success.
-    write_escaped(if text.is_empty() { b"ERR" } else { text.as_bytes() }, &mut json);
+    write_escaped(if text.is_empty() { b"ERR" } else { text.as_bytes() }, |part| json.extend_from_slice(part));
     json.extend_from_slice(b"\"}");
     json
 }
@@ -314,20 +320,32 @@ fn escaped_length_max(text: &[u8]) -> Option<usize> {
 }
 
 /// Writes the inside of a string. `text` is UTF-8.
-fn write_escaped(text: &[u8], json: &mut Vec<u8>) {
+fn write_escaped(text: &[u8], mut write: impl FnMut(&[u8])) {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    for &byte in text {
-        match byte {
-            b'"' | b'\\' => json.extend_from_slice(&[b'\\', byte]),
-            b'\n' => json.extend_from_slice(b"\\n"),
-            b'\r' => json.extend_from_slice(b"\\r"),
-            b'\t' => json.extend_from_slice(b"\\t"),
-            ..b' ' => {
-                json.extend_from_slice(b"\\u00");
-                json.extend_from_slice(&[DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]);
+    let is_special = |byte: &u8| matches!(byte, b'"' | b'\\' | ..b' ');
+    for part in text.split_inclusive(is_special) {
+        let Some((&special, plain)) = part.split_last().filter(|(last, _)| is_special(last)) else {
+            return write(part);
+        };
+        write(plain);
+        match special {
+            b'"' | b'\\' => write(&[b'\\', special]),
+            b'\n' => write(b"\\n"),
+            b'\r' => write(b"\\r"),
+            b'\t' => write(b"\\t"),
+            _ => {
+                write(b"\\u00");
+                write(&[DIGITS[usize::from(special >> 4)], DIGITS[usize::from(special & 15)]]);
             }
-            _ => json.push(byte),
         }
+    }
+}
+
+fn write_base64(bytes: &[u8], json: &mut Pieces) {
+    let mut encoded = [0; 512];
+    for part in bytes.chunks(encoded.len() / 4 * 3) {
+        let length = STANDARD.encode_slice(part, &mut encoded).expect("three bytes take four");
+        json.push(&encoded[..length]);
     }
 }
 
@@ -343,7 +361,11 @@ mod tests {
         let pool = Pool::new(pool_bytes);
         let mut answer = JsonReplies::new(Form::Pipeline, is_base64, bytes_max, &pool);
         replies.iter().for_each(|reply| answer.write(reply));
-        let value = serde_json::from_slice(&answer.finish().expect("a pipeline has entries")).expect("it is JSON");
+        let json = match answer.finish().expect("a pipeline has entries") {
+            JsonAnswer::Whole(json) => json.to_vec(),
+            JsonAnswer::InPieces(pieces) => pieces.concat(),
+        };
+        let value = serde_json::from_slice(&json).expect("it is JSON");
         assert_eq!(pool.used_bytes(), 0);
         value
     }
@@ -376,6 +398,17 @@ mod tests {
     }
 
     #[test]
+    fn a_long_answer_is_charged_by_its_pieces() {
+        let (pool, text) = (Pool::new(1 << 30), "\u{e4}\"x".repeat(250_000));
+        let mut long = JsonReplies::new(Form::Pipeline, false, 1 << 30, &pool);
+        (0..5).for_each(|_| long.write(&Reply::text(text.clone())));
+        assert!((6_250_000..6_250_000 + 2 * PIECE_BYTES).contains(&pool.used_bytes()), "{}", pool.used_bytes());
+        for (is_base64, result) in [(false, text.clone()), (true, STANDARD.encode(&text))] {
+            assert!(answer(&[Reply::text(text.clone())], is_base64, 1 << 30, 1 << 30) == json!([{"result": result}]));
+        }
+    }
+
+    #[test]
     fn only_a_read_is_worth_a_repeat_while_other_answers_use_the_memory() {
         let pool = Pool::new(1 << 20);
         let _others = pool.reserve(Purpose::Unread, pool.charge_bytes_max(Purpose::Unread)).expect("it is empty");
@@ -397,7 +430,7 @@ mod tests {
             };
             prop_assert_eq!(entries, json!([expected, {"result": 1}]));
             let mut escaped = Vec::new();
-            write_escaped(&bytes, &mut escaped);
+            write_escaped(&bytes, |part| escaped.extend_from_slice(part));
             prop_assert!(escaped_length_max(&bytes).is_none_or(|length| escaped.len() <= length));
         }
     }

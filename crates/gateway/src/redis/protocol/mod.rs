@@ -10,7 +10,9 @@ mod json_replies;
 mod output;
 mod parse;
 
-pub(super) use json_commands::{JsonCommands, resp_bytes, write_resp};
+#[cfg(fuzzing)]
+pub(super) use json_commands::words_in;
+pub(super) use json_commands::{JsonCommand, JsonCommands};
 pub(super) use json_replies::JsonReplies;
 pub(super) use output::Output;
 pub(super) use parse::{ARGUMENTS_MAX, OPTIONS_BYTES, Parser, ProtocolError};

@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use jumpgate_commands::args::Args;
 use jumpgate_commands::command::{self, Command};
 use jumpgate_commands::connection::{ConnectionCommand, LocalCommand, SessionCommand};
@@ -24,19 +24,19 @@ use tokio::runtime::Handle;
 
 use super::memory::READ_BYTES;
 use super::{Client, KeepOpen};
+use crate::pool::Charge;
 use crate::redis::connection::session::Admission;
 use crate::redis::execution::{GROUP_BYTES_MAX, ServerState};
 use crate::redis::inspection::Listed;
-use crate::redis::protocol::{JsonCommands, JsonReplies, resp_bytes, write_resp};
+use crate::redis::protocol::{JsonCommand, JsonCommands, JsonReplies};
 use crate::redis::{Port, Role};
 use crate::service::BoxFuture;
-use crate::shared::json_commands::{CommandError, CommandRequest, CommandRunner, Form};
+use crate::shared::json_commands::{CommandError, CommandRequest, CommandRunner, Form, JsonAnswer};
 
 /// Reading so many bytes of JSON counts as one part of long work.
 const JSON_BYTES_PER_PART: usize = 64;
-const NULL_ARGUMENT: &str = "an argument is null or undefined, so the command wasn't executed";
 
-type Answer = Result<Bytes, CommandError>;
+type Answer = Result<JsonAnswer, CommandError>;
 
 /// What a client has in the place of a socket.
 pub(super) struct HttpRequest {
@@ -67,10 +67,8 @@ impl CommandRunner for ServerState {
         executor.arrival = request.arrival;
         executor.patience.watch(request.socket, &listed);
         executor.patience.begin_request(request.timeout);
-        let work = executor.long_work.clone().drive(Box::pin(async move {
-            let _charge = charge;
-            client.answer_request(&json, form).await
-        }));
+        let work =
+            executor.long_work.clone().drive(Box::pin(async move { client.answer_request(&json, form, charge).await }));
         Box::pin(Running { work: Some(Box::pin(work)), listed })
     }
 }
@@ -140,9 +138,10 @@ fn why_refused(command: &ConnectionCommand) -> Option<&'static str> {
 }
 
 impl Client {
-    async fn answer_request(&mut self, json: &[u8], form: Form) -> Answer {
+    async fn answer_request(&mut self, json: &[u8], form: Form, mut charge: Charge) -> Answer {
         self.executor.long_work.begin_for(json.len() / JSON_BYTES_PER_PART).await;
         let commands = JsonCommands::read(json, form)?;
+        charge.add(commands.overhead_bytes()).map_err(CommandError::NoMemory)?;
         if form == Form::Transaction {
             Box::pin(self.run_transaction(&commands)).await?;
         } else {
@@ -169,14 +168,14 @@ impl Client {
     /// Executes `commands`, or queues them in the transaction. Each gets a reply, even if the client ends early: a library
     /// that got no answer would send them all again.
     async fn run_commands(&mut self, commands: &JsonCommands<'_>) {
-        let mut begun = 0;
-        while begun < commands.len() && !self.session.listed.is_killed() {
-            if commands.has_null(begun) {
+        let (all, mut begun) = (commands.all(), 0);
+        while begun < all.len() && !self.session.listed.is_killed() {
+            if let Some(why) = all[begun].refusal() {
                 begun += 1;
-                self.fail_up_to(begun, Failure::generic(NULL_ARGUMENT));
+                self.fail_up_to(begun, Failure::generic(why));
                 continue;
             }
-            begun += self.fill_buffer(commands, begun);
+            begun += self.fill_buffer(commands, &all[begun..]);
             match self.take_commands().await {
                 Ok(KeepOpen::Yes) => self.executor.long_work.end(),
                 // Each command that was executed has its reply.
@@ -187,7 +186,7 @@ impl Client {
                 }
             }
         }
-        if self.json_replies().count() < commands.len() {
+        if self.json_replies().count() < all.len() {
             let (code, why) = if self.is_sent_away {
                 (ErrorCode::Unavailable, "an earlier command of this request was refused")
             } else if self.shared.shutdown.is_cancelled() {
@@ -196,22 +195,22 @@ impl Client {
                 // Workers are stopped while they wait. That is no failure of the node, which the log would report.
                 (ErrorCode::Generic, "the client has closed its connection")
             };
-            self.fail_up_to(commands.len(), Failure::new(code, format!("{why}, so the command wasn't executed")));
+            self.fail_up_to(all.len(), Failure::new(code, format!("{why}, so the command wasn't executed")));
         }
     }
 
-    /// Puts commands from the `first` on into the buffer, and returns their number. A long one gets a buffer of its own,
+    /// Puts some of the `next` commands into the buffer, and returns their number. A long one gets a buffer of its own,
     /// because its value keeps that whole buffer in memory.
-    fn fill_buffer(&mut self, commands: &JsonCommands<'_>, first: usize) -> usize {
+    fn fill_buffer(&mut self, commands: &JsonCommands<'_>, next: &[JsonCommand]) -> usize {
         let mut count = 0;
         self.buffer = BytesMut::new();
-        for words in (first..commands.len()).take_while(|nth| !commands.has_null(*nth)).map(|nth| commands.words(nth)) {
-            let bytes = resp_bytes(words);
+        for command in next.iter().take_while(|command| command.refusal().is_none()) {
+            let bytes = command.resp_bytes;
             if count > 0 && (bytes >= READ_BYTES || self.buffer.len() + bytes > GROUP_BYTES_MAX) {
                 break;
             }
             self.buffer.reserve(bytes);
-            write_resp(words, &mut self.buffer);
+            commands.write_resp(command, &mut self.buffer);
             count += 1;
             if bytes >= READ_BYTES {
                 break;
