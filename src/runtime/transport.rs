@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::io;
+use std::time::Duration;
 
 use jumpgate_core::node::message::PeerMessage;
 use jumpgate_types::base::Slot;
@@ -16,6 +17,18 @@ pub trait StreamTransport: Send + Sync + 'static {
     /// Like [`Self::send`], but the message may wait for the next [`Self::flush`], so that it shares a write with others.
     fn queue(&self, envelope: &Envelope, message: &PeerMessage) -> bool {
         self.send(envelope, message)
+    }
+
+    /// Like [`Self::queue`], for the answer to a read, of about `bytes`, whose receiver waits for `time_left`. Other
+    /// messages may overtake it. Returns `None` if the link is too slow to bring it in time.
+    fn queue_answer(
+        &self,
+        envelope: &Envelope,
+        answer: &PeerMessage,
+        _bytes: usize,
+        _time_left: Duration,
+    ) -> Option<bool> {
+        Some(self.queue(envelope, answer))
     }
 
     /// Sends what [`Self::queue`] has left waiting. It may write to sockets, so the caller holds no lock. It never waits.

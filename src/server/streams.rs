@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use jumpgate_core::node::message::PeerMessage;
 use jumpgate_gateway::pool::Pool;
@@ -168,6 +169,14 @@ impl StreamTransport for PeerStreams {
             return self.send(envelope, message);
         }
         self.outbox(envelope.to.slot).is_some_and(|outbox| outbox.queue(message.priority(), envelope, message).is_ok())
+    }
+
+    fn queue_answer(&self, envelope: &Envelope, answer: &PeerMessage, bytes: usize, left: Duration) -> Option<bool> {
+        if answer.as_long().is_some() {
+            return Some(self.send(envelope, answer));
+        }
+        let Some(outbox) = self.outbox(envelope.to.slot) else { return Some(false) };
+        outbox.queue_answer(envelope, answer, bytes, left).map(|queued| queued.is_ok())
     }
 
     fn flush(&self) {

@@ -1,6 +1,7 @@
-"""Links between servers that can be delayed and reset. They are proxies, so they need no privileges."""
+"""Links between servers that can be delayed, slowed down and reset. They are proxies, so they need no privileges."""
 
 import contextlib
+import math
 import queue
 import re
 import socket
@@ -23,6 +24,8 @@ class Link:
         self.target = target
         self.delay = 0.0
         self.passed_bytes = 0
+        # The speed of each connection.
+        self.bytes_per_second = math.inf
         # The connection that takes `passed_bytes` beyond this is reset. Its receiver sees a plain end.
         self.reset_at: int | None = None
         self.listener = socket.create_server((HOST, 0))
@@ -53,8 +56,12 @@ class Link:
         under_way: queue.SimpleQueue[tuple[float, bytes] | None] = queue.SimpleQueue()
         writer = threading.Thread(target=deliver, args=(under_way, sink), daemon=True)
         writer.start()
+        free_at = 0.0
         with contextlib.suppress(OSError):
             while chunk := source.recv(1 << 20):
+                # A late wake-up is made up for, so a busy machine keeps the speed.
+                free_at = max(free_at, time.monotonic() - 0.05) + len(chunk) / self.bytes_per_second
+                time.sleep(max(0, free_at - time.monotonic()))
                 self.passed_bytes += len(chunk)
                 if self.reset_at is not None and self.passed_bytes > self.reset_at:
                     self.reset_at = None

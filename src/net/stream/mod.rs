@@ -15,6 +15,7 @@
 //! |---|---|
 //! | `chunk` | [`Chunk`]: the messages that form one frame |
 //! | `outbox` | [`Outbox`]: the bounded queue of messages for one peer |
+//! | `answer_pace` | whether the answer to a read would leave that queue in time |
 //! | `long_messages` | messages that travel in several frames, as bulk data |
 //! | `writer` | [`Link`]: connects, writes, and reconnects |
 //! | `direct` | how other threads write to an idle connection |
@@ -24,7 +25,7 @@
 //!
 //! There are three priorities ([`Priority`](jumpgate_types::base::Priority)): the cluster's log, other urgent messages, and bulk data
 //! such as tables. Over TCP they share a connection in turns. Over QUIC bulk data has its own stream, so neither
-//! waits for the other's lost packets or full window.
+//! waits for the other's lost packets or full window. Long answers to reads wait apart from these, and in no order with them.
 //!
 //! Messages on one connection and priority arrive in order, complete and unchanged, or the connection breaks. When it
 //! breaks, messages that were being written are lost. Data in the buffers of an old connection may arrive after the
@@ -36,6 +37,7 @@
 //! Invariant: an unauthenticated connection costs a few kilobytes and its socket over TCP, some tens of kilobytes
 //! over QUIC. It never takes the place of an authenticated one.
 
+mod answer_pace;
 mod chunk;
 mod connection_limits;
 mod direct;

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use bincode::Encode;
 use jumpgate_core::node::LongMessage;
@@ -14,6 +15,7 @@ use jumpgate_types::codec::{Envelope, Payload, frame};
 use tokio::sync::Notify;
 use tracing::error;
 
+use super::answer_pace::AnswerPace;
 use super::chunk::{Chunk, PushError};
 use super::direct::{DIRECT_BYTES_MAX, DirectWriter};
 use super::long_messages::Outgoing;
@@ -24,6 +26,10 @@ use crate::net::Counters;
 const CHUNK_BYTES: usize = 128 << 10;
 /// The most bytes of the live priority that a writer takes at once. Control messages wait behind no more than that.
 const TAKEN_BYTES_MAX: usize = 2 << 20;
+/// The same for the answers to reads. A short command waits behind no more than that, and one further answer.
+const TAKEN_ANSWER_BYTES_MAX: usize = 512 << 10;
+/// The place of the long answers to reads in [`Queue::chunks`], after the priorities.
+const ANSWERS: usize = Priority::ALL.len();
 /// Queued bytes are charged to the pool in steps of this size, so a link that keeps up never touches the pool.
 const CHARGED_STEP_BYTES: usize = 256 << 10;
 /// Buffers kept for reuse, about as many as a busy link uses.
@@ -49,6 +55,8 @@ pub(in crate::net) enum Priorities {
 ///
 /// The limit in bytes covers all priorities, including messages that are being written. A full queue refuses messages
 /// ([`PushError::Full`]). The sender repeats them later, like lost messages. Long messages have limits of their own.
+///
+/// Long answers to reads [wait apart](Self::queue_answer), because clients can ask for more of them than the link carries.
 ///
 /// Invariant: `bytes` is the sum over the chunks of all priorities and over what was taken and not yet released.
 #[derive(Debug)]
@@ -77,8 +85,9 @@ impl Drop for Lent<'_> {
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// The chunks of each priority.
-    chunks: [VecDeque<Chunk>; 3],
+    /// The chunks of each priority, and those of [`ANSWERS`].
+    chunks: [VecDeque<Chunk>; ANSWERS + 1],
+    answers: AnswerPace,
     bytes: usize,
     /// The two queues of long messages.
     long: [Outgoing; 2],
@@ -128,6 +137,39 @@ impl Outbox {
         Ok(())
     }
 
+    /// Like [`Self::queue`], for the answer to a read, of about `bytes`. Its receiver waits for `time_left`. Unless the
+    /// answer is modest and the link keeps up, all live messages overtake it. Returns `None` if the answers before it
+    /// would take too long.
+    pub(crate) fn queue_answer<T: Encode>(
+        &self,
+        envelope: &Envelope,
+        message: &T,
+        bytes: usize,
+        time_left: Duration,
+    ) -> Option<Result<(), PushError>> {
+        let mut queue = self.lock();
+        if bytes <= CHUNK_BYTES && queue.chunks[Priority::Live as usize].len() <= 1 {
+            drop(queue);
+            return Some(self.queue(Priority::Live, envelope, message));
+        }
+        if !queue.answers.is_in_time(time_left) {
+            return None;
+        }
+        let before = queue.bytes;
+        // They leave room for live messages.
+        if let Err(error) = queue.append(ANSWERS, envelope, message, self.bytes_max / 4 * 3) {
+            drop(queue);
+            self.report(envelope, error);
+            return Some(Err(error));
+        }
+        let added = queue.bytes - before;
+        queue.answers.on_queued(Instant::now(), added, time_left);
+        queue.update_charge();
+        drop(queue);
+        self.filled[0].notify_one();
+        Some(Ok(()))
+    }
+
     /// Sends the messages of [`Self::queue`]. If they are short and the connection is idle, the caller's thread writes
     /// them. Otherwise the writer's task is woken.
     #[inline]
@@ -145,7 +187,7 @@ impl Outbox {
         let mut idle = self.lock_idle();
         let Some(writer) = &*idle else { return false };
         let mut queue = self.lock();
-        let [control, live, _] = &queue.chunks;
+        let [control, live, ..] = &queue.chunks;
         if control.iter().chain(live).map(|chunk| chunk.payload.len()).sum::<usize>() > DIRECT_BYTES_MAX {
             return false;
         }
@@ -171,19 +213,30 @@ impl Outbox {
     fn append<T: Encode>(&self, priority: Priority, envelope: &Envelope, message: &T) -> Result<bool, PushError> {
         let mut queue = self.lock();
         let was_empty = queue.chunks[priority as usize].is_empty();
-        if let Err(error) = queue.append(priority, envelope, message, self.bytes_max) {
+        // Bulk data leaves room for live messages, and live messages leave room for the control priority.
+        let bytes_max = match priority {
+            Priority::Control => self.bytes_max + self.bytes_max / 4,
+            Priority::Live => self.bytes_max,
+            Priority::Bulk => self.bytes_max / 2,
+        };
+        if let Err(error) = queue.append(priority as usize, envelope, message, bytes_max) {
             drop(queue);
-            match error {
-                PushError::Full { .. } => self.counters.messages_refused.add(1),
-                // The limits of requests and effects are meant to rule this out.
-                PushError::Codec(error) => {
-                    error!(peer = %envelope.to.slot, "a message can't be sent, which is a bug: {error}");
-                }
-            }
+            self.report(envelope, error);
             return Err(error);
         }
         queue.update_charge();
         Ok(was_empty)
+    }
+
+    #[cold]
+    fn report(&self, envelope: &Envelope, error: PushError) {
+        match error {
+            PushError::Full { .. } => self.counters.messages_refused.add(1),
+            // The limits of requests and effects are meant to rule this out.
+            PushError::Codec(error) => {
+                error!(peer = %envelope.to.slot, "a message can't be sent, which is a bug: {error}");
+            }
+        }
     }
 
     /// Queues a long message, and starts a thread that encodes and drops it.
@@ -225,12 +278,13 @@ impl Outbox {
     }
 
     /// Moves queued chunks into `batch`, which must be empty. Takes all chunks of the control priority, and
-    /// [`TAKEN_BYTES_MAX`] of the live priority. Then takes one bulk chunk, or all if bulk data has its own writer, and
-    /// one fragment from each queue of long messages. The bytes count against the limit until [`Outbox::release`].
+    /// [`TAKEN_BYTES_MAX`] of the live priority. Then takes some answers to reads, one bulk chunk, or all if bulk data has
+    /// its own writer, and one fragment from each queue of long messages. The bytes count against the limit until
+    /// [`Outbox::release`].
     pub(in crate::net) fn take(&self, priorities: Priorities, batch: &mut VecDeque<Chunk>) {
         assert!(batch.is_empty(), "{} chunks are still to be written", batch.len());
         let mut queue = self.lock();
-        let [control, live, bulk] = &mut queue.chunks;
+        let [control, live, bulk, answers] = &mut queue.chunks;
         if priorities == Priorities::Bulk {
             std::mem::swap(bulk, batch);
             return queue.take_fragments(batch);
@@ -243,8 +297,11 @@ impl Outbox {
             bytes += chunk.payload.len();
             batch.push_back(chunk);
         }
+        if !answers.is_empty() {
+            self.counters.messages_discarded.add(queue.take_answers(batch));
+        }
         if priorities == Priorities::All {
-            batch.extend(bulk.pop_front());
+            batch.extend(queue.chunks[Priority::Bulk as usize].pop_front());
             queue.take_fragments(batch);
         }
     }
@@ -264,14 +321,16 @@ impl Outbox {
     pub fn discard(&self, keep: impl Fn(&Envelope) -> bool) -> u64 {
         let mut queue = self.lock();
         let mut messages = queue.long.iter_mut().map(|long| long.discard(&keep)).sum();
-        for priority in Priority::ALL {
-            let chunks = std::mem::take(&mut queue.chunks[priority as usize]);
+        for place in 0..queue.chunks.len() {
+            let chunks = std::mem::take(&mut queue.chunks[place]);
             let (kept, dropped): (VecDeque<_>, VecDeque<_>) =
                 chunks.into_iter().partition(|chunk| keep(&chunk.envelope));
-            queue.chunks[priority as usize] = kept;
+            queue.chunks[place] = kept;
             messages += dropped.iter().map(|chunk| chunk.messages).sum::<u64>();
             dropped.into_iter().for_each(|chunk| queue.release(chunk));
         }
+        let answer_bytes = queue.chunks[ANSWERS].iter().map(|chunk| chunk.payload.len()).sum();
+        queue.answers.on_discarded(answer_bytes);
         queue.update_charge();
         self.counters.messages_discarded.add(messages);
         // A long message may have waited behind one that was still being encoded.
@@ -334,41 +393,30 @@ impl Queue {
 
     fn append<T: Encode>(
         &mut self,
-        priority: Priority,
+        place: usize,
         envelope: &Envelope,
         message: &T,
         bytes_max: usize,
     ) -> Result<(), PushError> {
-        // Bulk data leaves room for live messages, and live messages leave room for the control priority.
-        let bytes_max = match priority {
-            Priority::Control => bytes_max + bytes_max / 4,
-            Priority::Live => bytes_max,
-            Priority::Bulk => bytes_max / 2,
-        };
         if self.bytes >= bytes_max {
             return Err(PushError::Full { bytes_max });
         }
-        let tail = self.chunks[priority as usize].back();
+        let tail = self.chunks[place].back();
         let open = tail.is_some_and(|tail| tail.envelope == *envelope && tail.payload.len() < CHUNK_BYTES);
         if !open {
-            self.open_chunk(priority, envelope);
+            self.open_chunk(place, envelope);
         }
-        let result = self.append_to_tail(priority, message, bytes_max);
-        if self.chunks[priority as usize].back().is_some_and(|tail| tail.messages == 0) {
+        let result = self.append_to_tail(place, message, bytes_max);
+        if self.chunks[place].back().is_some_and(|tail| tail.messages == 0) {
             // The message was refused, so its new chunk is empty.
-            self.close_empty_tail(priority);
+            self.close_empty_tail(place);
         }
         result
     }
 
-    /// Appends to the last chunk of a priority, or leaves it unchanged.
-    fn append_to_tail<T: Encode>(
-        &mut self,
-        priority: Priority,
-        message: &T,
-        bytes_max: usize,
-    ) -> Result<(), PushError> {
-        let chunks = &mut self.chunks[priority as usize];
+    /// Appends to the last chunk at a place, or leaves it unchanged.
+    fn append_to_tail<T: Encode>(&mut self, place: usize, message: &T, bytes_max: usize) -> Result<(), PushError> {
+        let chunks = &mut self.chunks[place];
         let tail = chunks.back_mut().expect("a chunk was opened");
         let (mark, start) = (tail.payload.mark(), tail.payload.len());
         tail.payload.append(message)?;
@@ -389,6 +437,29 @@ impl Queue {
         Ok(())
     }
 
+    /// Takes the next answers to reads. If their receivers have all given up, drops them instead and returns their number.
+    #[cold]
+    fn take_answers(&mut self, batch: &mut VecDeque<Chunk>) -> u64 {
+        let (now, mut bytes) = (Instant::now(), 0);
+        if self.answers.are_all_late(now) {
+            let late = std::mem::take(&mut self.chunks[ANSWERS]);
+            let messages = late.iter().map(|chunk| chunk.messages).sum();
+            for chunk in late {
+                self.release(chunk);
+            }
+            self.answers.on_discarded(0);
+            return messages;
+        }
+        while bytes < TAKEN_ANSWER_BYTES_MAX
+            && let Some(chunk) = self.chunks[ANSWERS].pop_front()
+        {
+            bytes += chunk.payload.len();
+            batch.push_back(chunk);
+        }
+        self.answers.on_taken(now, bytes);
+        0
+    }
+
     fn take_fragments(&mut self, batch: &mut VecDeque<Chunk>) {
         for queue in [LongQueue::Replication, LongQueue::Requests] {
             if let Some(fragment) = self.long[queue as usize].take(queue) {
@@ -400,13 +471,13 @@ impl Queue {
         self.update_charge();
     }
 
-    fn open_chunk(&mut self, priority: Priority, envelope: &Envelope) {
+    fn open_chunk(&mut self, place: usize, envelope: &Envelope) {
         let payload = self.spares.pop().unwrap_or_default();
-        self.chunks[priority as usize].push_back(Chunk { envelope: *envelope, payload, messages: 0 });
+        self.chunks[place].push_back(Chunk { envelope: *envelope, payload, messages: 0 });
     }
 
-    fn close_empty_tail(&mut self, priority: Priority) {
-        if let Some(tail) = self.chunks[priority as usize].pop_back() {
+    fn close_empty_tail(&mut self, place: usize) {
+        if let Some(tail) = self.chunks[place].pop_back() {
             self.release(tail);
         }
     }
@@ -562,6 +633,20 @@ mod tests {
         assert_eq!(lengths(&batch), [true]);
         outbox.push(Priority::Bulk, &envelope(1), &long).expect("there is room");
         assert_eq!(outbox.discard(|_| false), 1, "of either priority");
+    }
+
+    #[test]
+    fn live_messages_overtake_long_answers_and_late_answers_are_dropped() {
+        let (outbox, answer) = (outbox(64 << 20), vec![0_u8; 1 << 20]);
+        let queue = |time_left| outbox.queue_answer(&envelope(1), &answer, answer.len(), time_left);
+        for _ in 0..2 {
+            assert_eq!(queue(Duration::ZERO), Some(Ok(())), "nothing is known of the link");
+        }
+        assert!(take(&outbox).is_empty() && outbox.bytes() == 0);
+        while queue(Duration::from_secs(600)) == Some(Ok(())) {}
+        push(&outbox, 1, &vec![0_u8; 100]).expect("live messages have room of their own");
+        let lengths: Vec<usize> = take(&outbox).iter().map(|chunk| chunk.payload.len() >> 20).collect();
+        assert_eq!(lengths, [0, 1]);
     }
 
     /// Each encoder has a weak reference until it ends.

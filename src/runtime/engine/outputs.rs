@@ -9,6 +9,7 @@ use jumpgate_core::node::message::{AnswerMessage, NodeMessage, PeerMessage};
 use jumpgate_core::node::{Destination, ShardOutput, Turn, View};
 use jumpgate_gateway::pool::Charge;
 use jumpgate_gateway::service::{FeedItem, LongAnswer, ReceiverRoom};
+use jumpgate_types::api::cause::Cause;
 use jumpgate_types::base::{InSyncChange, Instant, NodeId, RequestId, ShardId};
 use jumpgate_types::codec::Envelope;
 use smallvec::SmallVec;
@@ -202,7 +203,7 @@ impl Engine {
     fn carry(&self, hold: &mut Hold<'_>, writes: Writes, deferred: &mut Deferred) {
         let reply_bytes = hold.state.shard.waiting_reply_bytes();
         if reply_bytes != hold.state.waiting_replies.bytes() {
-            hold.state.waiting_replies.set(reply_bytes);
+            hold.state.waiting_replies.force(reply_bytes);
         }
         while let Some(output) = match writes {
             Writes::Send => hold.state.shard.poll_output(),
@@ -218,8 +219,12 @@ impl Engine {
                 let charged = self.charge_answer(state, view, to, &mut message);
                 let envelope = Envelope { cluster: view.cluster, generation: view.generation, from: view.me, to };
                 deferred.has_queued = true;
-                if !self.count_dropped(self.transport.queue(&envelope, &message)) {
-                    state.unsent.extend(charged.map(|(id, charge)| ((to, id), (charge, until))));
+                let is_queued = match charged.as_ref().and_then(|(id, long, _)| Some((*id, long.bytes_of_read()?))) {
+                    Some((id, bytes)) => self.queue_answer(&envelope, id, &mut message, bytes, until),
+                    None => self.transport.queue(&envelope, &message),
+                };
+                if !self.count_dropped(is_queued) {
+                    state.unsent.extend(charged.map(|(id, _, charge)| ((to, id), (charge, until))));
                     state.shard.handle_unsent(to, message, until);
                 }
             }
@@ -263,6 +268,24 @@ impl Engine {
         }
     }
 
+    /// Queues the long `answer` to a read. If it would arrive after `until`, it becomes an error that a gateway repeats
+    /// without counting the time.
+    #[cold]
+    fn queue_answer(
+        &self,
+        envelope: &Envelope,
+        id: RequestId,
+        answer: &mut PeerMessage,
+        bytes: usize,
+        until: Instant,
+    ) -> bool {
+        self.transport.queue_answer(envelope, answer, bytes, until.since(self.now())).unwrap_or_else(|| {
+            let error = Cause::kept_busy("the link to this node busy with their replies");
+            *answer = PeerMessage::Answer(id, AnswerMessage::Forwarded(Err(error)));
+            self.transport.queue(envelope, answer)
+        })
+    }
+
     /// If `message` is a long answer, charges it to the pool. If the pool or the receiver has no room, the answer becomes an error.
     fn charge_answer(
         &self,
@@ -270,7 +293,7 @@ impl Engine {
         view: &View,
         to: NodeId,
         message: &mut PeerMessage,
-    ) -> Option<(RequestId, Charge)> {
+    ) -> Option<(RequestId, LongAnswer, Charge)> {
         let PeerMessage::Answer(id, AnswerMessage::Forwarded(result)) = message else { return None };
         let response = result.as_ref().ok()?;
         let long = LongAnswer::of(response)?;
@@ -292,7 +315,7 @@ impl Engine {
             long.check_receiver(room).map(|()| charge)
         };
         match earlier.map_or_else(admit, Ok) {
-            Ok(charge) => Some((*id, charge)),
+            Ok(charge) => Some((*id, long, charge)),
             Err(error) => {
                 *result = Err(error);
                 None
