@@ -9,14 +9,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from tests.drills.small_containers.answers import Kind, http_error
-from tests.drills.small_containers.trial import Trial
+from tests.drills.small_containers.trial import PATIENCE, Trial
 from tests.harness.resp import Connection, Reply
 
 
 class Caller:
-    def __init__(self, trial: Trial, who: str, nth: int = 0, patience: float | None = None) -> None:
+    def __init__(self, trial: Trial, who: str, nth: int = 0) -> None:
         """Callers with successive `nth` use successive nodes."""
-        self.patience = patience or trial.patience
         nodes = trial.cluster.present()
         self.trial, self.who, self.node, self.connection = trial, who, nodes[nth % len(nodes)], None
         # What the last call met.
@@ -45,17 +44,15 @@ class Caller:
 
     def note_break(self, error: Exception) -> None:
         self.close()
-        self.trial.note_break(self.who, self.node, error, self.patience)
+        self.trial.note_break(self.who, self.node, error)
 
 
 class Redis(Caller):
     """Uses database 0, or the main key space."""
 
-    def __init__(
-        self, trial: Trial, who: str, nth: int = 0, is_main: bool = False, patience: float | None = None
-    ) -> None:
-        super().__init__(trial, who, nth, patience)
-        self.is_main, self.was_refused = is_main, False
+    def __init__(self, trial: Trial, who: str, nth: int = 0, is_main: bool = False, patience: float = PATIENCE) -> None:
+        super().__init__(trial, who, nth)
+        self.is_main, self.was_refused, self.patience = is_main, False, patience
 
     def pipeline(self, commands: Sequence[Sequence[object]]) -> list[Reply | None]:
         """A reply for each command; None in place of an error, or if the connection has broken."""
@@ -101,7 +98,7 @@ class Http(Caller):
         self.begin()
         # A connection for each request, because nodes close idle ones.
         self.connection = http.client.HTTPConnection(
-            "127.0.0.1", self.trial.cluster.http_port(self.node), timeout=self.patience
+            "127.0.0.1", self.trial.cluster.http_port(self.node), timeout=PATIENCE
         )
         try:
             self.connection.connect()
@@ -124,7 +121,7 @@ class Http(Caller):
 class Ftp(Caller):
     def upload(self, name: str, content: bytes) -> Any:
         self.begin()
-        self.connection = ftplib.FTP(timeout=self.patience)
+        self.connection = ftplib.FTP(timeout=PATIENCE)
         try:
             self.connection.connect("127.0.0.1", self.trial.cluster.ftp_port(self.node))
             self.connection.login()

@@ -26,7 +26,7 @@ from tests.drills.small_containers.data_loads import (
 from tests.drills.small_containers.fragmenting_loads import FRAGMENTING
 from tests.drills.small_containers.load import MIB, Load, content
 from tests.drills.small_containers.served_loads import SERVED
-from tests.drills.small_containers.trial import OVERLOAD_PATIENCE, PATIENCE, Aborted, Trial
+from tests.drills.small_containers.trial import PATIENCE, Aborted, Trial
 from tests.drills.small_containers.unfinished_loads import UNFINISHED
 from tests.drills.small_containers.watchers import Application, Gauge
 
@@ -37,8 +37,6 @@ CLIENTS = [SlowReaders, BlockedClients, Subscribers, Scripts, SlowBodies]
 LOADS = {load.name: [[load]] for load in [*DATA, *FRAGMENTING, *CLIENTS, IdleConnections, *UNFINISHED, *SERVED]}
 LOADS["together"] = [DATA, CLIENTS, [IdleConnections]]
 LOADS["reversed"] = [[IdleConnections], CLIENTS, DATA]
-# These ask for more than the processors can do. Small commands and blocked clients must still be served in time.
-OVERLOADS = {"together", "reversed"}
 # These have journals, and end with a restart: what a node has held, it has to load in the same container.
 RESTARTED = {load.name for load in [*DATA, *FRAGMENTING]}
 # `[cluster] replace_after`. With more than two copies, the survivors take those of a dead node only then.
@@ -52,8 +50,7 @@ EMPTY_BYTES = 4 * MIB
 class Course:
     def __init__(self, cluster: Containers, name: str, victim_role: str | None) -> None:
         """`victim_role` says which of the database's nodes is killed: "primary", "backup" or None."""
-        patience = OVERLOAD_PATIENCE if name in OVERLOADS else PATIENCE
-        self.cluster, self.name, self.trial = cluster, name, Trial(cluster, patience)
+        self.cluster, self.name, self.trial = cluster, name, Trial(cluster)
         self.victim_role, self.has_kill = victim_role, victim_role is not None
         self.data_bytes = self.left_bytes = self.downs = None
         # The seconds of each phase that has begun. The last one is where a failure ended the load.

@@ -12,9 +12,6 @@ from tests.drills.small_containers.containers import Containers
 
 # Who waits for so many seconds hangs. It is far more than a busy machine needs.
 PATIENCE = 30
-# The same for the clients that overload a cluster. A command may wait a minute behind the work of others, and then take
-# 15 s if it is long (crates/requests/src/lane.rs).
-OVERLOAD_PATIENCE = 90
 
 
 class Aborted(Exception):
@@ -22,9 +19,8 @@ class Aborted(Exception):
 
 
 class Trial:
-    def __init__(self, cluster: Containers, patience: float) -> None:
-        """`patience` is for all callers and waits that have none of their own."""
-        self.cluster, self.patience, self.failures = cluster, patience, []
+    def __init__(self, cluster: Containers) -> None:
+        self.cluster, self.failures = cluster, []
         self.seen = collections.Counter()
         # For each acknowledged write or batch, a function that reads it and returns what is wrong.
         self.proofs = []
@@ -58,12 +54,12 @@ class Trial:
     def note_error(self, who: str, error: str, count: int = 1) -> Kind:
         return self.note(who, kind_of(error), error, count)
 
-    def note_break(self, who: str, node: int, error: Exception, patience: float = PATIENCE) -> None:
+    def note_break(self, who: str, node: int, error: Exception) -> None:
         """A connection of a client that sends and reads as it should has failed."""
         if node == self.victim:
             self.note(who, Kind.LATE, "its node was killed")
         elif isinstance(error, TimeoutError):
-            self.abort(f"{who}: a client of n{node} hangs: no answer for {patience:.0f} s")
+            self.abort(f"{who}: a client of n{node} hangs: no answer for {PATIENCE} s")
         else:
             self.note(who, Kind.UNCLEAR, f"disconnected without an answer ({type(error).__name__})")
 
@@ -83,10 +79,9 @@ class Trial:
         condition: Callable[[], Any],
         what: str,
         progress: Callable[[], Any] = lambda: None,
-        patience: float | None = None,
+        patience: float = PATIENCE,
     ) -> Any:
         """Returns the condition's first true value. The patience begins anew whenever `progress` changes."""
-        patience = patience or self.patience
         last, end = progress(), time.monotonic() + patience
         while not (value := condition()):
             if (now := progress()) != last:

@@ -6,7 +6,7 @@ from typing import Any
 
 from tests.drills.small_containers.answers import Kind
 from tests.drills.small_containers.callers import Redis
-from tests.drills.small_containers.trial import PATIENCE, Aborted, Threads, Trial
+from tests.drills.small_containers.trial import Aborted, Threads, Trial
 from tests.harness.cgroups import Usage
 
 
@@ -62,7 +62,7 @@ class Application:
 
     def __init__(self, trial: Trial) -> None:
         self.trial, self.threads = trial, Threads(trial)
-        self.workers = [Redis(trial, "small commands", nth, patience=PATIENCE) for nth in range(trial.cluster.size)]
+        self.workers = [Redis(trial, "small commands", nth) for nth in range(trial.cluster.size)]
         self.waiting = {b"%d" % number for number in range(self.JOBS)}
         self.rounds = {worker: 0 for worker in self.workers}
 
@@ -82,7 +82,7 @@ class Application:
                 self.trial.fail(f"a small {words[0]} was refused for lack of memory")
             return reply
 
-        return self.trial.wait_until(attempt, f"a small {words[0]} to be served", patience=PATIENCE)
+        return self.trial.wait_until(attempt, f"a small {words[0]} to be served")
 
     def step(self, worker: Redis) -> float:
         if (found := self.ask(worker, "GET", "greeting").value) != b"hello":
@@ -96,9 +96,7 @@ class Application:
         """At the peak of the load: each worker is served once more, and then the queue drains."""
         before = dict(self.rounds)
         self.trial.wait_until(
-            lambda: all(self.rounds[it] > before[it] for it in before),
-            "small commands at every node",
-            patience=PATIENCE,
+            lambda: all(self.rounds[it] > before[it] for it in before), "small commands at every node"
         )
         self.threads.stop()
 
