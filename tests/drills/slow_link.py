@@ -47,12 +47,14 @@ def read_through(cluster: LinkedCluster, node: int, readers: int) -> None:
     useful = served * VALUE_BYTES / (link.passed_bytes - bytes_before)
     print(f"{readers} readers: {served / seconds:.0f} MB/s, {useful:.0%} in time, {large.total()} errors", flush=True)
     check(f"the errors of small commands beside {readers} readers", [*filter(None, small.result())], [])
-    ensure(useful > 0.7, f"only {useful:.0%} of what the link has carried came in time")
+    ensure(0.7 < useful < 1.01, f"{useful:.0%} of what the link has carried came in time")
 
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as work, LinkedCluster(sys.argv[1], work, has_faults=False) as nodes:
-        primary, other = (int(name[1:]) for name in nodes.locate()["owners"])
+        primary, backup = (int(name[1:]) for name in nodes.locate()["owners"])
+        # A backup may answer from its own copy.
+        (other,) = nodes.nodes.keys() - {primary, backup}
         until("the primary to take its place", lambda: nodes.primary() == primary)
         ask(nodes.standalone_port(primary), "MSET", "small", "value", "large", bytes(VALUE_BYTES))
         nodes.links[other].bytes_per_second = BYTES_PER_SECOND
