@@ -2,7 +2,7 @@
 //!
 //! mimalloc has a heap for each thread, and only the owner can tidy it. A block that another thread frees stays
 //! unusable until the owner has collected it, and an empty page stays resident until the owner next needs or frees a
-//! page beside it. So a thread named "sweeps" announces rounds, in which the workers and the threads for turns call
+//! page beside it. So a thread named "sweeps" announces rounds, in which the workers and the threads for long work call
 //! [`answer`]:
 //!
 //! | when | each thread |
@@ -42,6 +42,7 @@ thread_local! {
 /// Starts the rounds of this process, whose workers have these `runtimes`.
 pub(crate) fn start(runtimes: Vec<Handle>) {
     if cfg!(feature = "mimalloc") {
+        jumpgate_gateway::workers::set_sweeper(answer);
         match thread::Builder::new().name("sweeps".to_owned()).spawn(move || drive_rounds(runtimes)) {
             Ok(sweeper) => _ = SWEEPER.set(sweeper.thread().clone()),
             Err(error) => tracing::warn!(%error, "the thread that gives memory back can't be started"),

@@ -45,6 +45,10 @@ pub(crate) static COMMANDS: &[Spec] = &[
         Handler::Draft(|args, draft| search(args, draft, Form::Search { stores: true }))),
 ];
 
+/// The memory of a geohash and of a point in a reply, beside their place in its list.
+const GEOHASH_BYTES: usize = 16;
+const POINT_BYTES: usize = 2 * (size_of::<Reply>() + 32);
+
 fn geoadd(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     let options = (2..args.count()).take_while(|nth| ["nx", "xx", "ch"].iter().any(|it| args.is(*nth, it))).count();
     let has = |option| (2..2 + options).any(|nth| args.is(nth, option));
@@ -83,11 +87,13 @@ fn geodist(args: Args<'_>, draft: &mut Draft<'_>) -> Result<Reply, Failure> {
     Ok(both.map_or(Reply::Null, |(one, other)| distance_reply(one.distance_to(other) / unit)))
 }
 
-fn geohash(_: &mut Draft<'_>, set: &SortedSet, member: &[u8]) -> Result<Reply, Failure> {
+fn geohash(draft: &mut Draft<'_>, set: &SortedSet, member: &[u8]) -> Result<Reply, Failure> {
+    draft.spend(0, GEOHASH_BYTES)?;
     Ok(place(set, member).map_or(Reply::Null, |point| Reply::text(point.standard_geohash())))
 }
 
-fn geopos(_: &mut Draft<'_>, set: &SortedSet, member: &[u8]) -> Result<Reply, Failure> {
+fn geopos(draft: &mut Draft<'_>, set: &SortedSet, member: &[u8]) -> Result<Reply, Failure> {
+    draft.spend(0, POINT_BYTES)?;
     Ok(place(set, member).map_or(Reply::NullList, point_reply))
 }
 

@@ -27,6 +27,8 @@ use crate::{double, number};
 pub(crate) const READ_PER_WORK: usize = 4;
 /// The work to add or remove a short member.
 const CHANGE_WORK: usize = 2;
+/// The memory that such a change takes in the draft's copy of the collection.
+const CHANGE_BYTES: usize = 64;
 /// A member is hashed to be found. That takes a unit of work for so many bytes.
 const HASHED_PER_WORK: usize = 1024;
 /// About what a changed row takes between nodes, besides its value.
@@ -194,9 +196,9 @@ pub(crate) fn spend_on_search(draft: &mut Draft<'_>, name: &[u8]) -> Result<(), 
     draft.spend(1 + name.len() / HASHED_PER_WORK, 0)
 }
 
-/// Spends the work to add or remove a member of `bytes`. The draft spends the memory when the collection is saved.
+/// Spends the cost to add or remove a member of `bytes`. The draft spends those bytes when the collection is saved.
 pub(crate) fn spend_on_change(draft: &mut Draft<'_>, bytes: usize) -> Result<(), Failure> {
-    draft.spend(CHANGE_WORK + 2 * bytes / HASHED_PER_WORK, 0)
+    draft.spend(CHANGE_WORK + 2 * bytes / HASHED_PER_WORK, CHANGE_BYTES)
 }
 
 /// [Foresees](Draft::foresee) that `count` short members are found, changed and saved.

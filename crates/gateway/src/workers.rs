@@ -187,6 +187,20 @@ pub(crate) fn spawn_connection(future: impl Future<Output = ()> + Send + 'static
     }
 }
 
+/// See [`set_sweeper`].
+static SWEEPER: OnceLock<fn()> = OnceLock::new();
+
+/// Sets how a thread gives its freed memory back. The threads for long work call it, because no worker can do that for them.
+pub fn set_sweeper(sweep: fn()) {
+    SWEEPER.get_or_init(|| sweep);
+}
+
+pub(crate) fn sweep() {
+    if let Some(sweep) = SWEEPER.get() {
+        sweep();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

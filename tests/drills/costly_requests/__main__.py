@@ -15,6 +15,7 @@ It needs the right to make cgroups below its own. Exit status: 0 passed, 1 faile
 
 import argparse
 import contextlib
+import math
 import os
 import pathlib
 import re
@@ -40,7 +41,7 @@ from tests.harness.table import Table
 EXAMPLES = """the table, in MiB, after one client and after 100:
   resident   the peak of the node's resident memory
   charged    the peak of its pool
-  excess     what is resident beside the empty node, its data and the charges
+  excess     the most that was resident beside the empty node, its data and the charges
 
 examples:
   python3 -m tests.drills.costly_requests target/debug/jumpgate
@@ -49,13 +50,18 @@ examples:
 """
 LIMIT = 256 * MIB
 CROWD = 100
-# What a node keeps free of data and charges: from 85 % of its container to the end, and the rest of the program's 48 MiB.
+# A node keeps about this free of data and charges: the last 15 % of its container, and a part of the program's 48 MiB.
 MARGIN = 64 * MIB
 # Allocators round and fragment.
 RESIDENT_PER_DATA = 1.25
-DIVISORS = [2**power for power in range(15)]
+DIVISORS = [1, 2, 4, *(2**power for power in range(3, 21, 2)), 2**20]
+# A request that waits longer for memory counts as refused. The node has had to hold it all the same.
+LONE_SECONDS = 8
+# The metrics show a write within so many seconds.
+METRICS_LAG = 0.15
 TOO_LARGE = re.compile(
-    r"HTTP (413|414)|at most|at once|too (large|long|many|much|big)|more than|exceeds|longer than|out of range|EXECABORT"
+    r"HTTP (413|414)|at most|at once|too (large|long|many|much|big)|(more|longer) than|as many|exceeds|out of range"
+    r"|EXECABORT"
 )
 
 
@@ -67,7 +73,7 @@ class Node:
         self.number = cluster.owners()[-1]
         self.redis_port = cluster.standalone_port(self.number)
         self.port = cluster.http_port(self.number) if row.is_http else self.redis_port
-        self.empty_bytes = self.resident_peak()
+        self.empty_bytes, self.excess_peak = self.resident_peak(), -math.inf
         self.complaints: list[str] = []
         self.is_done = threading.Event()
 
@@ -104,16 +110,16 @@ class Node:
                 while connection.socket.sendall(command) or (error := connection.read().error):
                     ensure(time.monotonic() < deadline, f"the data can't be stored: {error}")
                     time.sleep(0.1)
+        time.sleep(METRICS_LAG)
         self.loaded_bytes = self.metric("memory_bytes")
 
     def settle(self) -> None:
         """Waits until the clients' memory has come back, and restores the data."""
         deadline = time.monotonic() + PATIENCE
-        # The metrics follow a write within this time.
-        time.sleep(0.1)
         while (used := self.metric("pool_bytes")) > 8 * MIB:
             ensure(time.monotonic() < deadline, f"{used // MIB} MiB of the pool haven't come back")
             time.sleep(0.05)
+        time.sleep(METRICS_LAG)
         if abs(self.metric("memory_bytes") - self.loaded_bytes) > MIB:
             self.load()
 
@@ -121,24 +127,26 @@ class Node:
         self.check()
         resident, charged = self.resident_peak(), self.metric("pool_peak_bytes")
         excess = resident - self.empty_bytes - RESIDENT_PER_DATA * self.data_peak - charged
-        return [resident / MIB, charged / MIB, excess / MIB]
+        # Otherwise the charge of a later request would cover an earlier one.
+        self.excess_peak = max(self.excess_peak, excess)
+        return [resident / MIB, charged / MIB, self.excess_peak / MIB]
 
     def check(self) -> None:
         ensure(not (trouble := [*self.cluster.deaths(), *self.complaints]), "; ".join(trouble[:2]))
 
 
 def is_refusal(error: str) -> bool:
-    return kind_of(error) in (Kind.FULL, Kind.SHORT, Kind.LATE) or bool(TOO_LARGE.search(error))
+    is_for_memory = kind_of(error) in (Kind.FULL, Kind.SHORT, Kind.LATE)
+    return is_for_memory or error == "no answer" or bool(TOO_LARGE.search(error))
 
 
 def largest_taken(node: Node, request: Request, is_verbose: bool) -> int:
     """The divisor of the largest request that the node serves, or refuses as the row expects."""
     for divisor in DIVISORS:
         begun = time.monotonic()
-        error = exchange(node.port, [node.make(request, divisor)], PATIENCE)[0].error()
-        node.check()
+        error = exchange(node.port, [node.make(request, divisor)], LONE_SECONDS)[0].error()
+        seconds, figures = time.monotonic() - begun, [round(it) for it in node.figures()]
         if is_verbose:
-            seconds, figures = time.monotonic() - begun, [round(it) for it in node.figures()]
             print(f"    {request.name[:70]} / {divisor}: {seconds:.1f} s {figures} {error[:120]}", flush=True)
         if error.startswith(request.refusal) if request.refusal else not error:
             return divisor
@@ -160,11 +168,11 @@ def press(node: Node, is_verbose: bool, figures: list[float]) -> None:
     node.check()
     node.settle()
     figures += node.figures()
-    expected = ("no answer", "HTTP 40", *(request.refusal for request in row.requests if request.refusal))
+    expected = ("HTTP 40", *(request.refusal for request in row.requests if request.refusal))
     errors = {error for client in crowd if (error := client.error())}
     unclear = [error for error in errors if not is_refusal(error) and not error.startswith(expected)]
     ensure(not unclear, f"the crowd has got no clear refusal: {''.join(unclear[:1])[:200]}")
-    ensure(max(figures[2::3]) * MIB <= MARGIN, f"more than {MARGIN // MIB} MiB are resident without a charge")
+    ensure(node.excess_peak <= MARGIN, f"more than {MARGIN // MIB} MiB are resident without a charge")
 
 
 def run_row(options: argparse.Namespace, row: Row, work: pathlib.Path, groups: dict[int, Group], table: Table) -> bool:

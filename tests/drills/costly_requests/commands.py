@@ -33,7 +33,7 @@ TEMPLATES = [
     "KEYS * keys; SCAN 0 COUNT HUGE keys",
     "KEYS PATTERN; SCAN 0 MATCH PATTERN",
     "LCS text text IDX",
-    "RESTORE|RESTORE-ASKING new 0 COMPRESSED; RESTORE new 0 MEMBERS",
+    "RESTORE|RESTORE-ASKING new 0 COMPRESSED REPLACE; RESTORE new 0 MEMBERS REPLACE",
     "DUMP hash; COPY hash new",
     "PFADD new [#]; PFCOUNT [counted]; PFMERGE new [counted]",
     # Lists
@@ -50,7 +50,7 @@ TEMPLATES = [
     "HGETALL|HKEYS|HVALS hash; HSCAN hash 0 COUNT HUGE; HRANDFIELD hash -HUGE WITHVALUES",
     "HGET wide 0; HGETALL wide; HMGET wide [0]; HRANDFIELD wide -HUGE WITHVALUES",
     "HMGET|HDEL hash [#]; HGETDEL hash FIELDS N [#]; HGETEX hash EX 1000 FIELDS N [#]",
-    "HEXPIRE|HPEXPIRE hash 1000000 FIELDS N [#]; HEXPIREAT|HPEXPIREAT hash 9999999999999 FIELDS N [#]",
+    "HEXPIRE|HPEXPIRE hash 1000000 FIELDS N [#]; HEXPIREAT|HPEXPIREAT hash 9999999999 FIELDS N [#]",
     "HTTL|HPTTL|HEXPIRETIME|HPEXPIRETIME|HPERSIST hash FIELDS N [#]",
     # Sets
     "SADD new [#]; SADD new BIG",
@@ -69,8 +69,8 @@ TEMPLATES = [
     "ZUNION|ZINTER|ZDIFF|ZINTERCARD N [#]",
     "GEOADD new [1 1 #]",
     "GEOPOS|GEOHASH places [1]",
-    "GEORADIUS|GEORADIUS_RO places 0 1 99 km WITHCOORD WITHDIST WITHHASH ASC",
-    "GEORADIUSBYMEMBER|GEORADIUSBYMEMBER_RO places 1 99 km WITHCOORD WITHDIST WITHHASH",
+    "GEORADIUS|GEORADIUS_RO places 0 1 99 km WITHCOORD WITHDIST WITHHASH COUNT HUGE",
+    "GEORADIUSBYMEMBER|GEORADIUSBYMEMBER_RO places 1 99 km WITHCOORD WITHDIST WITHHASH COUNT HUGE",
     "GEOSEARCH places FROMMEMBER 1 BYRADIUS 99 km WITHCOORD; GEOSEARCHSTORE new places FROMMEMBER 1 BYRADIUS 99 km",
     # Streams
     "XADD new * [x x]; XADD new * field BIG",
@@ -146,7 +146,7 @@ def code(divisor: int) -> str:
 
 WORDS: dict[str, Callable[[int], object]] = {
     "BIG": lambda divisor: bytes(STRING_BYTES_MAX // divisor),
-    "HUGE": lambda divisor: (STRING_BYTES_MAX - 1) // divisor**2,
+    "HUGE": lambda divisor: max(1, (STRING_BYTES_MAX - 1) // divisor**2),
     "-HUGE": lambda divisor: -(STRING_BYTES_MAX // divisor**2),
     "PATTERN": lambda divisor: b"?" * (STRING_BYTES_MAX // divisor),
     "BUILD": lambda _: BUILD,
@@ -177,7 +177,7 @@ def repeated(group: str, count: int) -> bytes:
 
 def request_of(template: str, divisor: int) -> bytes:
     before, group, after = [*re.split(r"[\[\]]", template), "", ""][:3]
-    count = ARGUMENTS_MAX // len(group.split()) // divisor if group else 0
+    count = max(1, ARGUMENTS_MAX // len(group.split()) // divisor) if group else 0
 
     def words(part: str) -> list[object]:
         sent = (word for word in part.split() if word not in UNSENT)

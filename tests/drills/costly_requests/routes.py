@@ -44,7 +44,7 @@ def filled(
             each = filler.replace(b"#", b"%06x")
             middle = b"".join(each % number for number in range(max(1, room // len(each % 0))))
         else:
-            middle = filler * (room // len(filler))
+            middle = filler * max(1, room // len(filler))
         return sent(line, before + middle.removesuffix(b",") + after, kind)
 
     return Request(f"{line} {form.replace('...', repr(filler)[2:-1][:30] + '...')}", make, refusal)
@@ -73,7 +73,7 @@ def part(route: str, kind: str, members: str, filler: bytes, refusal: str | None
 
 def encoded_part(divisor: int) -> bytes:
     """A list of empty members, in bincode."""
-    count = 4_000_000 // divisor
+    count = 3_000_000 // divisor
     return b"\2YQ\1\0\xfc" + struct.pack("<I", count) + b"\0\0" * count + bytes(5)
 
 

@@ -5,7 +5,7 @@
 //! current.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use jumpgate_commands::functions::{self, Change, LIBRARIES_BYTES_MAX, Library};
 use jumpgate_commands::glob::Pattern;
@@ -20,6 +20,7 @@ use tokio::task::spawn_blocking;
 
 use super::executor::Executor;
 use super::no_quorum;
+use crate::pool::{Charge, Purpose};
 use crate::redis::Port;
 use crate::shared::Shared;
 use crate::shared::lua_checks::check_lua;
@@ -38,14 +39,42 @@ pub(crate) struct Libraries {
 
 /// The version that a node has seen last.
 #[derive(Default)]
-pub(super) struct KnownLibraries(Mutex<Arc<Libraries>>);
+pub(super) struct KnownLibraries {
+    last: Mutex<Arc<Libraries>>,
+    /// Held while a version is read. After a change, all clients would otherwise read it at once.
+    reading: tokio::sync::Mutex<()>,
+}
+
+impl KnownLibraries {
+    fn last(&self) -> MutexGuard<'_, Arc<Libraries>> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The libraries of this `version`, whose stored form is `record`.
+    async fn read(&self, shared: &Shared, version: u64, record: Blob) -> Result<Arc<Libraries>, Failure> {
+        let _reading = self.reading.lock().await;
+        let last = Arc::clone(&self.last());
+        if last.version == version {
+            return Ok(last);
+        }
+        let charge = shared.pool.reserve(Purpose::Request, record.len())?;
+        let read = spawn_blocking(move || Libraries::new(version, &record, charge)).await;
+        let libraries = Arc::new(read.map_err(|_| Failure::generic("internal error; see the node's log"))??);
+        *self.last() = Arc::clone(&libraries);
+        Ok(libraries)
+    }
+}
 
 impl Libraries {
-    fn new(version: u64, record: &[u8]) -> Result<Self, Failure> {
+    /// Adds the memory of the scripts to `charge`: a library has one for each set of flags that its functions use.
+    fn new(version: u64, record: &[u8], mut charge: Charge) -> Result<Self, Failure> {
         let (all, mut scripts) = (functions::libraries_in(record)?, HashMap::new());
         for library in &all {
             let mut by_flags = HashMap::new();
             for function in &library.functions {
+                if !by_flags.contains_key(&function.flags) {
+                    charge.add(library.code.len())?;
+                }
                 let script = by_flags.entry(function.flags).or_insert_with(|| {
                     let text = Library::script(&library.code, function.flags);
                     Arc::new(Script { digest: digest(&text), text })
@@ -108,14 +137,10 @@ impl Executor {
         }
         self.await_quorum(shared).await;
         let server = Arc::clone(&self.server);
-        let known = || server.libraries.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut libraries = Arc::clone(&known());
+        let mut libraries = Arc::clone(&server.libraries.last());
         match &self.ask_hidden(shared, Request::Libraries(libraries.version)).await?[..] {
             [Reply::Number(version), Reply::Text(record)] => {
-                let (version, record) = (version.cast_unsigned(), record.clone());
-                let read = spawn_blocking(move || Libraries::new(version, &record)).await;
-                libraries = Arc::new(read.map_err(|_| Failure::generic("internal error; see the node's log"))??);
-                *known() = Arc::clone(&libraries);
+                libraries = server.libraries.read(shared, version.cast_unsigned(), record.clone()).await?;
             }
             [] if self.port == Port::Standalone || libraries.version == 0 => return Err(no_quorum()),
             _ => {}
@@ -132,7 +157,7 @@ impl Executor {
         let (change, reply) = match (upper(0).as_slice(), &args[1..]) {
             (b"LIST", options) => return self.current_libraries(shared).await?.list(options),
             (b"STATS", []) => return Ok(self.current_libraries(shared).await?.stats()),
-            (b"DUMP", []) => return Ok(Reply::Text(functions::dump(&self.current_libraries(shared).await?.all))),
+            (b"DUMP", []) => return self.dump_libraries(shared).await,
             (b"KILL", []) => return Err(Failure::new(ErrorCode::NotBusy, "No scripts in execution right now.")),
             (b"FLUSH", mode)
                 if mode.is_empty() || mode.len() == 1 && matches!(upper(1).as_slice(), b"SYNC" | b"ASYNC") =>
@@ -188,6 +213,19 @@ impl Executor {
         let changed = self.ask_hidden(shared, request).await;
         self.has_written = has_written || changed.is_ok();
         changed.map(|_| reply)
+    }
+
+    async fn dump_libraries(&mut self, shared: &Shared) -> Result<Reply, Failure> {
+        let libraries = self.current_libraries(shared).await?;
+        let bytes: usize = libraries.all.iter().map(|library| library.code.len()).sum();
+        // The payload grows in a buffer that doubles.
+        let mut charge = shared.pool.reserve(Purpose::Request, 3 * bytes)?;
+        let dumped = spawn_blocking(move || {
+            let Blob(payload) = functions::dump(&libraries.all);
+            charge.force(payload.len());
+            Reply::Text(Blob(charge.attach_to(payload)))
+        });
+        dumped.await.map_err(|_| Failure::generic("internal error; see the node's log"))
     }
 
     /// For a change that finds nothing to do. Its answer tells of an earlier change, which may be on no disk yet.

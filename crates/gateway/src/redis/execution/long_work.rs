@@ -13,6 +13,8 @@ use std::time::Duration;
 use jumpgate_types::redis::Reply;
 use tokio::sync::{Notify, Semaphore};
 
+use crate::workers;
+
 /// More arguments or items are long work.
 const PARTS_MAX: usize = 10_000;
 /// `CLIENT KILL` wakes the connection's own task, and not the other thread. So that thread polls the connection this
@@ -75,6 +77,7 @@ where
     let polled = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
+        workers::sweep();
         (future, polled)
     });
     polled.await.map_err(|error| error.try_into_panic().map(std::panic::resume_unwind)).ok()

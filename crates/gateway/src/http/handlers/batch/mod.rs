@@ -16,16 +16,19 @@
 mod atomic;
 mod operation;
 
+use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Buf;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt as _};
 use jumpgate_types::api::batch::{self, BatchResultJson};
-use jumpgate_types::api::json::to_base64;
 use jumpgate_types::api::{ContentType, Done, Error, Key, Outcome, Request, Response, Scope};
-use jumpgate_types::base::{Version, limits};
+use jumpgate_types::base::{Blob, Version, limits};
+use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use self::operation::{Op, validate};
@@ -52,6 +55,8 @@ const READS_AT_FIRST: usize = 32;
 const BODY_VALUES: usize = 2;
 /// The usual JSON of a result, without its value.
 const RESULT_BYTES: usize = 128;
+/// An answer with more bytes of values is written on another thread, to keep the worker free for other requests.
+const AT_ONCE_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> HandlerResult
 where
@@ -90,12 +95,17 @@ where
         }
     }
     call.confirm(shared)?;
-    let mut values = ReadValues { charge: shared.pool.charge(Purpose::Unread), bytes: 0, largest: 0 };
+    let mut values = ReadValues { charge: shared.pool.charge(Purpose::Unread), bytes: 0, largest: 0, kept: Vec::new() };
     execute(shared, call, ops, timeout, &mut results, &mut values).await;
-    let json = results_json(results);
-    // The writes have happened, so the answer is charged even if the pool is full.
-    values.charge.force(json.len());
-    Ok(compress::page("application/json", json, values.charge))
+    let is_long = values.bytes > AT_ONCE_BYTES_MAX;
+    let answer = move || {
+        let ReadValues { mut charge, kept, .. } = values;
+        let json = results_json(results, kept);
+        // The writes have happened, so the answer is charged even if the pool is full.
+        charge.force(json.len());
+        compress::page("application/json", json, charge)
+    };
+    if is_long { spawn_blocking(answer).await.map_err(|_| Problem::internal()) } else { Ok(answer()) }
 }
 
 /// The values that a batch has read, and their memory in base64.
@@ -104,6 +114,8 @@ struct ReadValues {
     bytes: usize,
     /// The size of the largest value, even if that was dropped.
     largest: usize,
+    /// The values for the answer, each with the index of its result.
+    kept: Vec<(usize, Blob)>,
 }
 
 impl ReadValues {
@@ -142,16 +154,27 @@ impl ReadValues {
     }
 }
 
-/// Serializes [`batch::BatchResultsJson`]. Each value is dropped once it is written, to limit the memory.
-fn results_json(results: Vec<BatchResultJson>) -> Vec<u8> {
-    let bytes = results.iter().map(|result| RESULT_BYTES + result.value.as_ref().map_or(0, String::len));
-    let mut json = Vec::with_capacity(bytes.sum::<usize>() + RESULT_BYTES);
+/// Serializes [`batch::BatchResultsJson`], with `values` in their results. Each value is dropped once it is written, to
+/// limit the memory.
+fn results_json(results: Vec<BatchResultJson>, mut values: Vec<(usize, Blob)>) -> Vec<u8> {
+    let value_bytes: usize = values.iter().map(|(_, value)| value.len().div_ceil(3) * 4).sum();
+    let mut json = Vec::with_capacity(value_bytes + (results.len() + 1) * RESULT_BYTES);
+    values.sort_unstable_by_key(|(index, _)| Reverse(*index));
     json.extend_from_slice(b"{\"results\":[");
     for (nth, result) in results.into_iter().enumerate() {
         if nth > 0 {
             json.push(b',');
         }
         serde_json::to_writer(&mut json, &result).expect("strings and numbers are always JSON");
+        if let Some((_, value)) = values.pop_if(|(index, _)| *index == nth) {
+            // It takes the place of the closing brace. Base64 needs no escapes, so no string is made of it first.
+            json.pop();
+            json.extend_from_slice(b",\"value\":\"");
+            let start = json.len();
+            json.resize(start + value.len().div_ceil(3) * 4, 0);
+            STANDARD.encode_slice(&*value, &mut json[start..]).expect("three bytes take four");
+            json.extend_from_slice(b"\"}");
+        }
     }
     json.extend_from_slice(b"]}");
     json
@@ -236,7 +259,7 @@ async fn execute(
                 if op.is_write && answer.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown) {
                     stopped.insert(op.key.clone());
                 }
-                results[op.index] = result(answer, op, &mut bytes_left);
+                results[op.index] = result(answer, op, &mut bytes_left, &mut values.kept);
             }
             if has_reads {
                 reads_at_once = (body_bytes_max(shared) / values.largest.max(1)).clamp(1, OPS_AT_ONCE);
@@ -293,8 +316,13 @@ fn no_room_for_string(bytes: usize) -> Problem {
     Problem::batch_too_large(format!("the answer has no room for a string of {bytes} bytes; read it by /strings/read"))
 }
 
-/// The result of one operation. Values are included while they fit into `bytes_left`.
-fn result(answer: Result<Response, Error>, op: &Op, bytes_left: &mut usize) -> BatchResultJson {
+/// The result of one operation. Values are added to `kept` while they fit into `bytes_left`.
+fn result(
+    answer: Result<Response, Error>,
+    op: &Op,
+    bytes_left: &mut usize,
+    kept: &mut Vec<(usize, Blob)>,
+) -> BatchResultJson {
     let (is_write, version) = (op.is_write, |version: Version| Some(version.0));
     if let Ok(Response::Value(head)) = &answer
         && let Some(kind) = head.collection()
@@ -326,10 +354,10 @@ fn result(answer: Result<Response, Error>, op: &Op, bytes_left: &mut usize) -> B
         Ok(Response::Value(value)) => {
             *bytes_left -= value.bytes.len();
             let (content_type, headers) = ContentType::to_json(value.content_type.as_ref());
+            kept.push((op.index, value.bytes));
             BatchResultJson {
                 status: 200,
                 version: version(value.version),
-                value: Some(to_base64(&value.bytes)),
                 content_type,
                 headers,
                 expires_in_ms: value.expires_in_ms,
