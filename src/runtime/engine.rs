@@ -283,7 +283,9 @@ impl Engine {
 
     /// Whether this process is a member of its cluster.
     pub(crate) fn is_registered(&self) -> bool {
-        self.view.load().registered(self.options.me.slot) == Some(self.options.me)
+        // A process that has started over has another incarnation than its options.
+        let view = self.view.load();
+        view.registered(view.me.slot) == Some(view.me)
     }
 
     /// Raises the limit for data to at least `bytes`, until this is called with 0. The node must know its cluster.

@@ -99,6 +99,15 @@ fn lead_alone(engine: &Engine, level: Level) {
 }
 
 #[tokio::test]
+async fn a_process_that_has_started_over_is_registered_under_its_new_incarnation() {
+    let engine = engine();
+    assert!(!engine.is_registered());
+    let me = NodeId::new(Slot(0), jumpgate_types::base::Incarnation(7));
+    engine.handle_view(Arc::new(View { me, peers: vec![Some(me)], registered: vec![Some(me)], ..View::default() }));
+    assert!(engine.is_registered());
+}
+
+#[tokio::test]
 async fn messages_are_dropped_for_a_node_that_is_down_but_not_for_one_that_was_let_go() {
     for (let_go, dropped) in [(SlotSet::first(0), vec![Slot(0)]), (SlotSet::first(1), vec![])] {
         let transport = Arc::<NoTransport>::default();
