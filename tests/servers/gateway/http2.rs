@@ -13,7 +13,7 @@ use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use jumpgate_gateway::GatewayOptions;
 use jumpgate_gateway::files::CHUNK_BYTES;
-use jumpgate_gateway::pool::Pool;
+use jumpgate_gateway::pool::{Pool, Purpose};
 use jumpgate_testing::raw_http::{Served, soon};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -98,8 +98,7 @@ async fn streams_are_charged_and_those_that_do_not_fit_are_reset() {
     let waiting = sender.send_request(request(12_000));
     until(|| served.core.state().hanging.len() == 1).await;
     assert!(pool.used_bytes() > 12_000 + (16 << 10) + (20 << 10), "{}", pool.used_bytes());
-    let mut others = pool.charge(jumpgate_gateway::pool::Purpose::Request);
-    others.force(pool.bytes_max());
+    let others: Vec<_> = std::iter::from_fn(|| pool.reserve(Purpose::Request, 4096).ok()).collect();
     assert!(soon(sender.send_request(request(1))).await.is_err());
     assert_eq!(served.core.state().hanging.len(), 1, "a request that was reset has begun");
     drop((others, waiting));

@@ -180,8 +180,11 @@ async fn the_values_of_a_batch_are_charged_as_they_arrive() {
 #[tokio::test]
 async fn json_that_would_grow_when_it_is_parsed_is_refused() {
     let (served, pool) = small_node().await;
-    let batch = format!(r#"{{"ops":[{{"op":"put","key":"a","value":[{}0]}}]}}"#, "[],".repeat(MIB / 3));
+    let headers: String = (0..300_000).map(|nth| format!(r#""{nth}":"","#)).collect();
+    let batch = format!(r#"{{"ops":[{{"op":"put","key":"a","value":"","headers":{{{headers}"":""}}}}]}}"#);
     assert_eq!(served.ask("POST /v1/batch", batch.as_bytes()).await.status, 429);
+    let batch = format!(r#"{{"ops":[[{}0]]}}"#, r#"{"":0},"#.repeat(900_000));
+    assert_eq!(served.ask("POST /v1/batch", batch.as_bytes()).await.status, 400, "no tree is built of that");
     until(|| pool.used_bytes() == 0).await;
 }
 

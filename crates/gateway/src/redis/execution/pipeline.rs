@@ -282,7 +282,8 @@ impl Pipeline {
     /// The lanes for the next requests. The first is the one that the next answer waits for.
     fn choose(&mut self, pool: &Pool, executor: &Executor) -> Vec<usize> {
         // Values from other nodes are counted only when they arrive, so ask for few while the pool is used up.
-        let is_short = self.lanes.len() > 1 && !pool.has_room(Purpose::Unread, pool.small_bytes() + 1);
+        let is_beyond_share = || self.unread.bytes() > pool.charge_bytes_max(Purpose::Unread);
+        let is_short = self.lanes.len() > 1 && (!pool.has_room_to_spare(Purpose::Unread, 0) || is_beyond_share());
         let read_bytes = READ_BYTES.min(pool.bytes_max() / READ_PART_MAX);
         let next_bytes = self.unread.bytes() + self.largest;
         if self.folding_bytes > ANSWER_BYTES_MAX {

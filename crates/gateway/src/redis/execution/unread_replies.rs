@@ -227,7 +227,7 @@ mod tests {
             let flood = async {
                 for _ in 0..1000 {
                     tokio::time::sleep(PAUSE * 3 / 2).await;
-                    requests.pop();
+                    requests.remove(0);
                     requests.extend(fill());
                     pool.set_limits(limits(is_short));
                     assert!(pool.reserve(Purpose::Request, pool.small_bytes()).is_ok(), "small requests go on");
