@@ -199,7 +199,8 @@ def without_rows(program: str) -> list[str]:
         served = {name.value.decode().upper() for name in ask(cluster.standalone_port(1), "COMMAND", "LIST")}
     operations = (it for methods in paths.values() for it in methods.values() if "operationId" in it)
     served |= {re.sub("(InDatabase|Binary)$", "", operation["operationId"]) for operation in operations}
-    known = {name for row in [*routes.ROWS, *commands.ROWS] for name in row.covers} | {*routes.SHORT, *commands.SHORT}
+    known = {name for row in [*routes.ROWS, *commands.ROWS] for name in row.covers}
+    known |= {*routes.SHORT.split(), *commands.SHORT.split()}
     return sorted(name for name in served - known if "|" not in name)
 
 

@@ -78,7 +78,9 @@ def exchange(
     return clients
 
 
-def wait_for_next(selector: selectors.BaseSelector, connection: socket.socket, client: Client, is_reading: bool) -> None:
+def wait_for_next(
+    selector: selectors.BaseSelector, connection: socket.socket, client: Client, is_reading: bool
+) -> None:
     events = selectors.EVENT_WRITE * bool(client.unsent) | selectors.EVENT_READ * is_reading
     with contextlib.suppress(KeyError):
         selector.unregister(connection)

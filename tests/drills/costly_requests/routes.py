@@ -23,7 +23,7 @@ OBJECTS = b'{"":0},'
 SHORT = """
     deleteValue headValue headFile deleteFile cluster readMemoryUse listClients listQueues countCommands getSettings
     reload countKeys clusterMap listHeld limits locate metrics alive ready filled servesReads leads openapi dashboard
-""".split()
+"""
 ADMIN = "transferLeadership addNode drainNode removeNode init unsafeRecover acceptLoss deleteSetAside finishUpgrade"
 
 
@@ -150,7 +150,9 @@ ROWS = [
     row("restore", made("POST /v1/db/0/restore", "encoded", encoded_part, "application/vnd.jumpgate.part")),
     row(
         "restoreStringParts",
-        filled("POST /v1/db/0/strings/parts", '{"parts":[{"key_base64":"YQ","pieces":[...]}]}', b'{"value":""},', 44 * MIB),
+        filled(
+            "POST /v1/db/0/strings/parts", '{"parts":[{"key_base64":"YQ","pieces":[...]}]}', b'{"value":""},', 44 * MIB
+        ),
         filled("POST /v1/db/0/strings/parts", '{"parts":[...]}', b'["",0,[]],', PARTS_BYTES_MAX),
     ),
     row("followBatch", made("POST /v1/db/0/follow", "short commands", followed)),
@@ -160,7 +162,12 @@ ROWS = [
         commands("", '["RPUSH","new",...]', b'"\\n",'),
         commands("", '["SET","new","..."]', b"x" * 50 + b"\\n"),
     ),
-    row("runCommand", commands("", '["MGET",...]', b'"page",'), commands("", '["GET","string"...]', b" ", 99), data="page string"),
+    row(
+        "runCommand",
+        commands("", '["MGET",...]', b'"page",'),
+        commands("", '["GET","string"...]', b" ", 99),
+        data="page string",
+    ),
     row("runPipeline", commands("/pipeline", "[...]", b'["GET","page"],', 16 * 15), data="page ballast"),
     row(
         "runPipeline runTransaction",
