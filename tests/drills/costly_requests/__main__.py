@@ -120,7 +120,7 @@ class Node:
             ensure(time.monotonic() < deadline, f"{used // MIB} MiB of the pool haven't come back")
             time.sleep(0.05)
         time.sleep(METRICS_LAG)
-        if abs(self.metric("memory_bytes") - self.loaded_bytes) > MIB:
+        if not self.row.data or abs(self.metric("memory_bytes") - self.loaded_bytes) > MIB:
             self.load()
 
     def figures(self) -> list[float]:
