@@ -280,7 +280,7 @@ impl Engine {
         until: Instant,
     ) -> bool {
         self.transport.queue_answer(envelope, answer, bytes, until.since(self.now())).unwrap_or_else(|| {
-            let error = Cause::kept_busy("the link to this node busy with their replies");
+            let error = Cause::kept_busy("the link to this node busy, as reads of large values do");
             *answer = PeerMessage::Answer(id, AnswerMessage::Forwarded(Err(error)));
             self.transport.queue(envelope, answer)
         })

@@ -172,6 +172,7 @@ ROWS = [
     row(
         "runPipeline runTransaction",
         commands("/pipeline", "[...]", b"[0],"),
+        commands("/pipeline", "[...]", b'["PING"],'),
         commands("/pipeline", "[...]", b'["GET","text"],'),
         commands("/multi-exec", "[...]", b'["GET","text"],'),
         data="text",

@@ -55,6 +55,18 @@ async fn a_popped_job_arrives_although_others_hold_the_pool() {
 }
 
 #[tokio::test]
+async fn functions_are_called_although_uploads_hold_the_pool() {
+    let (served, pool) = small_gateway().await;
+    let mut client = served.connect().await;
+    let code =
+        format!("#!lua name=long\nredis.register_function('one', function() return 1 end) --{}", "x".repeat(200_000));
+    client.send_words(&[b"FUNCTION", b"LOAD", code.as_bytes()]).await;
+    assert_eq!(client.answer().await, "\"long\"");
+    let _uploads = pool.force(Purpose::Request, pool.charge_bytes_max(Purpose::Request));
+    assert_eq!(client.ask("FCALL one 0").await, ":1");
+}
+
+#[tokio::test]
 async fn large_commands_that_arrive_together_all_end() {
     let served = Served::start(GatewayOptions { pool: Some(Pool::new(10 * MIB)), ..Default::default() }).await;
     let value = vec![b'x'; MIB];

@@ -27,6 +27,8 @@ use crate::shared::lua_checks::check_lua;
 
 /// The longest pattern for the names of libraries.
 const PATTERN_BYTES_MAX: usize = 1024;
+/// The copies of the libraries that are made even if the pool is full: one to list them, and scripts for three sets of flags.
+const FORCED_COPIES: usize = 4;
 
 /// One version of the libraries.
 #[derive(Default)]
@@ -57,7 +59,8 @@ impl KnownLibraries {
         if last.version == version {
             return Ok(last);
         }
-        let charge = shared.pool.reserve(Purpose::Request, record.len())?;
+        // If this waited for room, slow uploads would stop all calls of functions.
+        let charge = shared.pool.force(Purpose::Request, FORCED_COPIES * record.len());
         let read = spawn_blocking(move || Libraries::new(version, &record, charge)).await;
         let libraries = Arc::new(read.map_err(|_| Failure::generic("internal error; see the node's log"))??);
         *self.last() = Arc::clone(&libraries);
@@ -66,14 +69,16 @@ impl KnownLibraries {
 }
 
 impl Libraries {
-    /// Adds the memory of the scripts to `charge`: a library has one for each set of flags that its functions use.
+    /// A library has a script for each set of flags that its functions use. If those exceed `charge`, it must grow.
     fn new(version: u64, record: &[u8], mut charge: Charge) -> Result<Self, Failure> {
         let (all, mut scripts) = (functions::libraries_in(record)?, HashMap::new());
+        let mut bytes = record.len();
         for library in &all {
             let mut by_flags = HashMap::new();
             for function in &library.functions {
                 if !by_flags.contains_key(&function.flags) {
-                    charge.add(library.code.len())?;
+                    bytes += library.code.len();
+                    charge.add(bytes.saturating_sub(charge.bytes()))?;
                 }
                 let script = by_flags.entry(function.flags).or_insert_with(|| {
                     let text = Library::script(&library.code, function.flags);

@@ -78,12 +78,18 @@ impl WindowPlace {
 }
 
 fn weight_of(commands: &[u8]) -> usize {
-    let counted = &commands[..commands.len().min(PLACE_WEIGHT_MAX)];
     // Sums of single bytes become vector instructions.
     let lines_in =
         |chunk: &[u8]| usize::from(chunk.iter().fold(0_u8, |sum, byte| sum.wrapping_add(u8::from(*byte == b'\n'))));
-    let lines: usize = counted.chunks(128).map(lines_in).sum();
-    (counted.len() + lines * LINE_WEIGHT).min(PLACE_WEIGHT_MAX)
+    let mut weight = commands.len();
+    // A pipeline of commands without keys is weighed again after each one, so this must end early.
+    for block in commands.chunks(8 << 10) {
+        if weight >= PLACE_WEIGHT_MAX {
+            break;
+        }
+        weight += LINE_WEIGHT * block.chunks(128).map(lines_in).sum::<usize>();
+    }
+    weight.min(PLACE_WEIGHT_MAX)
 }
 
 #[cfg(test)]

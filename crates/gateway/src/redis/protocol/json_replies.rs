@@ -201,12 +201,19 @@ impl JsonReplies {
     }
 
     fn write_string(&mut self, text: &[u8]) {
-        let length = if self.is_base64 { Some(text.len().div_ceil(3) * 4) } else { escaped_length_max(text) };
-        if length.is_none() {
-            self.dropped.get_or_insert_with(|| reply_left_out(NOT_TEXT));
+        // A string that has no room isn't searched for escapes.
+        let mut length = if self.is_base64 { text.len().div_ceil(3) * 4 } else { text.len() };
+        if self.begin_value(length) && !self.is_base64 {
+            match escaped_length_max(text) {
+                Some(escaped) if escaped == length => {}
+                Some(escaped) => {
+                    length = escaped;
+                    self.has_room(length);
+                }
+                None => self.dropped = Some(reply_left_out(NOT_TEXT)),
+            }
         }
-        let length = length.unwrap_or(0);
-        if self.begin_value(length) {
+        if self.dropped.is_none() {
             self.json.push(b"\"");
             if self.is_base64 {
                 write_base64(text, &mut self.json);
