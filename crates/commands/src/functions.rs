@@ -196,7 +196,7 @@ impl Change {
 }
 
 fn within_limit(value: &impl Encode) -> Result<Vec<u8>, Failure> {
-    let mut bytes = Vec::new();
+    let mut bytes = Vec::with_capacity(codec::encoded_bytes(value).unwrap_or(0));
     let fits = codec::encode_into(value, &mut bytes).is_ok() && bytes.len() <= LIBRARIES_BYTES_MAX;
     if fits {
         Ok(bytes)

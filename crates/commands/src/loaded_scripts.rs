@@ -158,7 +158,9 @@ fn change_libraries_at(draft: &mut Draft<'_>, change: Change, sender: &[u8]) -> 
 
 fn change_libraries(draft: &mut Draft<'_>, change: Change) -> Result<(), Failure> {
     let (key, before) = (Request::libraries_key(), read(draft, &Request::libraries_key())?.unwrap_or_default());
-    draft.spend(before.len() / 256, before.len())?;
+    // The libraries are read and written again. A flush must work however little memory is free.
+    let copies = if matches!(change, Change::Flush(_)) { 0 } else { 2 };
+    draft.spend(before.len() / 256, copies * before.len())?;
     let after = change.apply(&before)?;
     if after.len() > before.len() {
         draft.deny_oom();

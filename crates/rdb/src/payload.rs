@@ -18,8 +18,9 @@ pub fn write(value: Value<'_>) -> Vec<u8> {
 }
 
 /// The payload of the libraries with these codes.
-pub fn write_libraries<'a>(codes: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
-    let mut payload = Vec::new();
+pub fn write_libraries<'a>(codes: impl Iterator<Item = &'a [u8]> + Clone) -> Vec<u8> {
+    // Each has a type and a length, and the payload ends with a version and a checksum.
+    let mut payload = Vec::with_capacity(codes.clone().map(|code| code.len() + 10).sum::<usize>() + 10);
     codes.for_each(|code| writer::library(code, &mut payload));
     sealed(payload, writer::VERSION)
 }

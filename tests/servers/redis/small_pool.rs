@@ -58,12 +58,19 @@ async fn a_popped_job_arrives_although_others_hold_the_pool() {
 async fn functions_are_called_although_uploads_hold_the_pool() {
     let (served, pool) = small_gateway().await;
     let mut client = served.connect().await;
-    let code =
-        format!("#!lua name=long\nredis.register_function('one', function() return 1 end) --{}", "x".repeat(200_000));
+    let register = |(nth, flag)| {
+        format!(
+            "redis.register_function{{function_name='f{nth}', flags={{'{flag}'}}, callback=function() return 1 end}} "
+        )
+    };
+    let flags = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+    let functions: String = flags.into_iter().enumerate().map(register).collect();
+    let code = format!("#!lua name=long\n{functions}--{}", "x".repeat(200_000));
     client.send_words(&[b"FUNCTION", b"LOAD", code.as_bytes()]).await;
     assert_eq!(client.answer().await, "\"long\"");
     let _uploads = pool.force(Purpose::Request, pool.charge_bytes_max(Purpose::Request));
-    assert_eq!(client.ask("FCALL one 0").await, ":1");
+    assert_eq!(client.ask("FCALL f0 0").await, ":1");
+    assert!(client.ask("FUNCTION DUMP").await.len() > 200_000);
 }
 
 #[tokio::test]

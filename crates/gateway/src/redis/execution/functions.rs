@@ -5,7 +5,7 @@
 //! current.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use jumpgate_commands::functions::{self, Change, LIBRARIES_BYTES_MAX, Library};
 use jumpgate_commands::glob::Pattern;
@@ -15,20 +15,18 @@ use jumpgate_lua::digest;
 use jumpgate_requests::lane::TIMEOUT;
 use jumpgate_types::api::cause::needs_write_role;
 use jumpgate_types::base::{Blob, Feature};
-use jumpgate_types::redis::{ErrorCode, Failure, Reply, Script};
+use jumpgate_types::redis::{Digest, ErrorCode, Failure, Reply, Script};
 use tokio::task::spawn_blocking;
 
 use super::executor::Executor;
 use super::no_quorum;
-use crate::pool::{Charge, Purpose};
+use crate::pool::Purpose;
 use crate::redis::Port;
 use crate::shared::Shared;
 use crate::shared::lua_checks::check_lua;
 
 /// The longest pattern for the names of libraries.
 const PATTERN_BYTES_MAX: usize = 1024;
-/// The copies of the libraries that are made even if the pool is full: one to list them, and scripts for three sets of flags.
-const FORCED_COPIES: usize = 4;
 
 /// One version of the libraries.
 #[derive(Default)]
@@ -36,7 +34,17 @@ pub(crate) struct Libraries {
     version: u64,
     all: Vec<Library>,
     /// By the names of the functions, in lower case.
-    scripts: HashMap<Vec<u8>, Arc<Script>>,
+    scripts: HashMap<Vec<u8>, Arc<LibraryScript>>,
+}
+
+/// The script for those functions of a library that have the same flags. Each is a copy of the library's code, so only
+/// the node's cache of scripts and the running calls keep its text.
+struct LibraryScript {
+    /// The index in [`Libraries::all`].
+    library: usize,
+    flags: u8,
+    digest: Digest,
+    last: Mutex<Weak<Script>>,
 }
 
 /// The version that a node has seen last.
@@ -59,9 +67,9 @@ impl KnownLibraries {
         if last.version == version {
             return Ok(last);
         }
-        // If this waited for room, slow uploads would stop all calls of functions.
-        let charge = shared.pool.force(Purpose::Request, FORCED_COPIES * record.len());
-        let read = spawn_blocking(move || Libraries::new(version, &record, charge)).await;
+        // The libraries and one script at a time. If this waited for room, slow uploads would stop all calls of functions.
+        let charge = shared.pool.force(Purpose::Request, 2 * record.len());
+        let read = spawn_blocking(move || (Libraries::new(version, &record), charge).0).await;
         let libraries = Arc::new(read.map_err(|_| Failure::generic("internal error; see the node's log"))??);
         *self.last() = Arc::clone(&libraries);
         Ok(libraries)
@@ -69,20 +77,15 @@ impl KnownLibraries {
 }
 
 impl Libraries {
-    /// A library has a script for each set of flags that its functions use. If those exceed `charge`, it must grow.
-    fn new(version: u64, record: &[u8], mut charge: Charge) -> Result<Self, Failure> {
+    fn new(version: u64, record: &[u8]) -> Result<Self, Failure> {
         let (all, mut scripts) = (functions::libraries_in(record)?, HashMap::new());
-        let mut bytes = record.len();
-        for library in &all {
+        for (library, Library { code, functions, .. }) in all.iter().enumerate() {
             let mut by_flags = HashMap::new();
-            for function in &library.functions {
-                if !by_flags.contains_key(&function.flags) {
-                    bytes += library.code.len();
-                    charge.add(bytes.saturating_sub(charge.bytes()))?;
-                }
-                let script = by_flags.entry(function.flags).or_insert_with(|| {
-                    let text = Library::script(&library.code, function.flags);
-                    Arc::new(Script { digest: digest(&text), text })
+            for function in functions {
+                let flags = function.flags;
+                let script = by_flags.entry(flags).or_insert_with(|| {
+                    let digest = digest(&Library::script(code, flags));
+                    Arc::new(LibraryScript { library, flags, digest, last: Mutex::default() })
                 });
                 scripts.insert(function.name.to_ascii_lowercase().into_bytes(), Arc::clone(script));
             }
@@ -90,9 +93,21 @@ impl Libraries {
         Ok(Self { version, all, scripts })
     }
 
-    /// The script that has the function `name`.
-    pub(super) fn script(&self, name: &[u8]) -> Option<&Script> {
-        self.scripts.get(&name.to_ascii_lowercase()).map(|script| &**script)
+    /// Passes the script that has the function `name` to `cache`, and returns its entry there.
+    pub(super) fn script(
+        &self,
+        name: &[u8],
+        cache: impl FnOnce(Digest, Blob) -> (Arc<Script>, bool),
+    ) -> Option<(Arc<Script>, bool)> {
+        let script = self.scripts.get(&name.to_ascii_lowercase())?;
+        let mut last = script.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let text = match last.upgrade() {
+            Some(kept) => kept.text.clone(),
+            None => Library::script(&self.all[script.library].code, script.flags),
+        };
+        let entry = cache(script.digest, text);
+        *last = Arc::downgrade(&entry.0);
+        Some(entry)
     }
 
     /// `FUNCTION LIST`, with the arguments after these words.
@@ -223,8 +238,7 @@ impl Executor {
     async fn dump_libraries(&mut self, shared: &Shared) -> Result<Reply, Failure> {
         let libraries = self.current_libraries(shared).await?;
         let bytes: usize = libraries.all.iter().map(|library| library.code.len()).sum();
-        // The payload grows in a buffer that doubles.
-        let mut charge = shared.pool.reserve(Purpose::Request, 3 * bytes)?;
+        let mut charge = shared.pool.reserve(Purpose::Request, bytes)?;
         let dumped = spawn_blocking(move || {
             let Blob(payload) = functions::dump(&libraries.all);
             charge.force(payload.len());

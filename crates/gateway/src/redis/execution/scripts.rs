@@ -253,8 +253,9 @@ impl Executor {
         if !command.spec.has(CommandFlags::CALLS_FUNCTION) {
             return scripts.resolve(command, unproven, true);
         }
-        let script = self.libraries.as_ref().and_then(|libraries| libraries.script(command.args().get(1)));
-        attach(command, script.map(|it| scripts.known().add(it.digest, it.text.clone(), Origin::Evaluated)), unproven)
+        let cache = |digest, text| scripts.known().add(digest, text, Origin::Evaluated);
+        let script = self.libraries.as_ref().and_then(|libraries| libraries.script(command.args().get(1), cache));
+        attach(command, script, unproven)
     }
 
     /// Gives a command its script, if that is known anywhere. Returns the digest if no call of it has ever ended.
