@@ -69,7 +69,7 @@ async fn functions_are_called_although_uploads_hold_the_pool() {
     client.send_words(&[b"FUNCTION", b"LOAD", code.as_bytes()]).await;
     assert_eq!(client.answer().await, "\"long\"");
     let _uploads = pool.force(Purpose::Request, pool.charge_bytes_max(Purpose::Request));
-    assert_eq!(client.ask("FCALL f0 0").await, ":1");
+    assert_eq!(client.ask("FCALL f0 1 jobs").await, ":1");
     assert!(client.ask("FUNCTION DUMP").await.len() > 200_000);
 }
 
