@@ -243,7 +243,12 @@ impl Outgoing {
         if bytes <= half && self.overdraft.is_none() {
             self.overdraft = pool.overdraft(Purpose::Unread);
         }
-        self.is_short = bytes > half || self.overdraft.as_mut().is_none_or(|overdraft| overdraft.resize(more).is_err());
+        // It stays within the pool, or this client's next long reply would find no room and become an error.
+        let grow = |overdraft: &mut Charge| {
+            (more <= overdraft.bytes() || pool.has_room_to_spare(Purpose::Request, more - overdraft.bytes()))
+                && overdraft.resize(more).is_ok()
+        };
+        self.is_short = bytes > half || !self.overdraft.as_mut().is_some_and(grow);
         !self.is_short
     }
 }
