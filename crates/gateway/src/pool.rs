@@ -10,7 +10,7 @@
 //! - An [overdraft](Pool::overdraft) lets one client at a time go on, where all would otherwise wait for each other.
 //!
 //! No client waits for ever. Charges that wait to grow [give way](Charge::resize_by) to each other, and a reply can
-//! [claim](Charge::claim) its room against a flood of requests.
+//! claim its room against a flood of requests.
 
 mod decision;
 #[cfg(test)]

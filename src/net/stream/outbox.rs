@@ -56,7 +56,7 @@ pub(in crate::net) enum Priorities {
 /// The limit in bytes covers all priorities, including messages that are being written. A full queue refuses messages
 /// ([`PushError::Full`]). The sender repeats them later, like lost messages. Long messages have limits of their own.
 ///
-/// Long answers to reads [wait apart](Self::queue_answer), because clients can ask for more of them than the link carries.
+/// Long answers to reads wait apart, because clients can ask for more of them than the link carries.
 ///
 /// Invariant: `bytes` is the sum over the chunks of all priorities and over what was taken and not yet released.
 #[derive(Debug)]
