@@ -75,7 +75,7 @@ impl ServerState {
         Self {
             pool: Arc::clone(pool),
             cursors: Cursors::default(),
-            scripts: Scripts::default(),
+            scripts: Scripts::new(pool),
             libraries: KnownLibraries::default(),
             statistics: Statistics::default(),
             samples: CounterSamples::default(),

@@ -29,6 +29,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::executor::Executor;
 use super::single_lane::SingleLane;
 use crate::access::Grant;
+use crate::pool::Pool;
 use crate::redis::other_nodes::{self, ITEMS_MAX, OtherNodes, PAGE_BYTES};
 use crate::shared::Shared;
 use crate::shared::lua_checks::check_lua;
@@ -39,6 +40,8 @@ const TIME_MAX: Duration = Duration::from_millis(500);
 const RUNNING_MIN: usize = 16;
 /// The most scripts of one [`Origin`] that are known. The oldest are forgotten, and clients send them again.
 const KNOWN_MAX: usize = 10_000;
+/// The scripts of one [`Origin`] may take this much, even while the process is short of memory.
+const ASSURED_BYTES: usize = 1 << 20;
 /// How often a node that gets `EVALSHA` looks for a flush, and how long that may hold the command up.
 const CHECKED_EVERY: Duration = Duration::from_secs(1);
 const CHECK_TIMEOUT: Duration = Duration::from_millis(100);
@@ -60,8 +63,8 @@ enum Origin {
     Evaluated,
 }
 
-#[derive(Default)]
 struct Known {
+    pool: Arc<Pool>,
     /// By their [`Origin`].
     shelves: [Shelf; 3],
     /// The generation of the hidden database's scripts, and when this node last asked for it.
@@ -78,17 +81,6 @@ struct Shelf {
     bytes: usize,
 }
 
-impl Default for Scripts {
-    fn default() -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        Self {
-            known: Mutex::default(),
-            running: Arc::new(Semaphore::new(cores.max(RUNNING_MIN))),
-            interpreters: Arc::default(),
-        }
-    }
-}
-
 impl Shelf {
     fn remove(&mut self, digest: &Digest) {
         if let Some((script, _)) = self.by_digest.remove(digest) {
@@ -99,19 +91,25 @@ impl Shelf {
 }
 
 impl Known {
+    fn new(pool: &Arc<Pool>) -> Self {
+        Self { pool: Arc::clone(pool), shelves: Default::default(), generation: 0, checked_at: None }
+    }
+
     fn find(&self, digest: &Digest) -> Option<(Arc<Script>, bool)> {
         self.shelves.iter().find_map(|shelf| shelf.by_digest.get(digest)).cloned()
     }
 
-    /// Remembers a script, unless it is too long for that.
+    /// Remembers a script, unless it is too long for that. While the process is short of memory, the script takes the
+    /// place of older ones.
     fn add(&mut self, digest: Digest, text: Blob, origin: Origin) -> (Arc<Script>, bool) {
         let entry = self.find(&digest).unwrap_or_else(|| (Arc::new(Script { digest, text }), false));
         let (shelf, bytes) = (&mut self.shelves[origin as usize], entry.0.text.len());
+        let bytes_max = if self.pool.is_short() { shelf.bytes.max(ASSURED_BYTES) } else { SCRIPT_BYTES_MAX };
         if bytes <= SCRIPT_BYTES_MAX && shelf.by_digest.insert(digest, entry.clone()).is_none() {
             shelf.order.push_back(digest);
             shelf.bytes += bytes;
         }
-        while (shelf.order.len() > KNOWN_MAX || shelf.bytes > SCRIPT_BYTES_MAX)
+        while (shelf.order.len() > KNOWN_MAX || shelf.bytes > bytes_max && shelf.order.len() > 1)
             && let Some(oldest) = shelf.order.pop_front()
         {
             shelf.bytes -= shelf.by_digest.remove(&oldest).map_or(0, |(script, _)| script.text.len());
@@ -133,6 +131,15 @@ impl Known {
 }
 
 impl Scripts {
+    pub(super) fn new(pool: &Arc<Pool>) -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Self {
+            known: Mutex::new(Known::new(pool)),
+            running: Arc::new(Semaphore::new(cores.max(RUNNING_MIN))),
+            interpreters: Arc::default(),
+        }
+    }
+
     fn known(&self) -> MutexGuard<'_, Known> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -419,12 +426,34 @@ fn parse_digest(digits: &[u8]) -> Option<Digest> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pool::Limits;
+
+    const MIB: usize = 1 << 20;
+
+    fn add(known: &mut Known, text: String, origin: Origin) -> Digest {
+        known.add(digest(text.as_bytes()), text.into_bytes().into(), origin).0.digest
+    }
+
+    #[test]
+    fn scripts_take_no_further_memory_while_the_process_is_short() {
+        let pool = Pool::new(40 * MIB);
+        let mut known = Known::new(&pool);
+        let mut bytes_after = |letters: &str, bytes: usize| {
+            for letter in letters.chars() {
+                let added = add(&mut known, letter.to_string().repeat(bytes), Origin::Evaluated);
+                assert!(known.find(&added).is_some(), "the newest script stays");
+            }
+            known.shelves[Origin::Evaluated as usize].bytes
+        };
+        assert_eq!(bytes_after("abcd", MIB / 2), 2 * MIB);
+        pool.set_limits(Limits::without_loan(40 * MIB).when_short());
+        assert_eq!(bytes_after("efgh", MIB / 2), 2 * MIB);
+        assert_eq!(bytes_after("ij", 3 * MIB), 3 * MIB);
+    }
 
     #[test]
     fn a_script_pushes_out_only_the_oldest_of_its_origin() {
-        let (mut known, add) = (Known::default(), |known: &mut Known, text: String, origin| {
-            known.add(digest(text.as_bytes()), text.into_bytes().into(), origin).0.digest
-        });
+        let mut known = Known::new(&Pool::new(MIB));
         let (loaded, evaluated) =
             (add(&mut known, "a".to_owned(), Origin::Loaded), add(&mut known, "b".to_owned(), Origin::Evaluated));
         (0..KNOWN_MAX).for_each(|nth| _ = add(&mut known, nth.to_string(), Origin::Evaluated));
