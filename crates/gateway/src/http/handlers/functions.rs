@@ -1,16 +1,18 @@
 //! `/v1/functions`: lists and stores the libraries of `FUNCTION LOAD`, for exports and imports.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use base64::display::Base64Display;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Buf;
 use futures_util::Stream;
-use jumpgate_commands::functions::{self, Change, LIBRARIES_BYTES_MAX};
+use jumpgate_commands::functions::{self, Change, LIBRARIES_BYTES_MAX, Library};
 use jumpgate_commands::loaded_scripts::Request;
 use jumpgate_types::api::cause::ReplyCause;
-use jumpgate_types::api::json::to_base64;
 use jumpgate_types::api::{self, Error, Operation};
 use jumpgate_types::redis::{Access, Attempt, ErrorCode, Protocol, Reply, Run};
-use serde_json::json;
+use serde::{Serialize, Serializer};
 use warp::Reply as _;
 use warp::http::{Method, StatusCode};
 
@@ -18,7 +20,7 @@ use super::admin::refuse_forms_of_pages;
 use super::restore::execute;
 use crate::access::Role;
 use crate::http::answers::value::unexpected;
-use crate::http::answers::{self, HandlerResult, other_method};
+use crate::http::answers::{HandlerResult, compress, other_method};
 use crate::http::problem::Problem;
 use crate::http::request::body::{Body, BodyLimit};
 use crate::http::request::call::Call;
@@ -26,8 +28,8 @@ use crate::pool::Purpose;
 use crate::shared::Shared;
 use crate::shared::lua_checks::check_lua;
 
-/// A listing has the libraries as they are stored and as they are read, and three times in base64.
-const LISTED_COPIES: usize = 6;
+/// The JSON of a listed library, without its name and its code.
+const ENTRY_BYTES: usize = 32;
 
 pub(crate) async fn handle<S, B>(shared: &Shared, call: &Call, body: &mut Body<S>) -> HandlerResult
 where
@@ -74,19 +76,37 @@ async fn list(shared: &Shared, call: &Call) -> HandlerResult {
     let answer = shared.submit(Operation::Run(Attempt::Read, Arc::new(run)), call.timeout(&shared.options)?).await?;
     call.confirm(shared)?;
     let api::Response::Run(replies) = &answer else { return Err(unexpected(&answer)) };
-    let (libraries, charge) = match replies.replies.first() {
+    let record: &[u8] = match replies.replies.first() {
         Some(Reply::List(replies)) => match replies.last() {
-            Some(Reply::Text(record)) => {
-                let charge = shared.pool.reserve(Purpose::Request, LISTED_COPIES * record.len())?;
-                (functions::libraries_in(record)?, Some(charge))
-            }
-            _ => (Vec::new(), None),
+            Some(Reply::Text(record)) => record,
+            _ => &[],
         },
         Some(Reply::Error(failure)) => return Err(failure.clone().into()),
         _ => return Err(Error::NoQuorum("a surviving copy can't list the libraries".to_owned()).into()),
     };
-    let all: Vec<_> = libraries.iter().map(|it| json!({"library": it.name, "value": to_base64(&it.code)})).collect();
-    let answer = answers::json(&json!({"libraries": all}));
-    drop(charge);
-    answer
+    // The libraries as they are read, and in base64.
+    let _charge = shared.pool.reserve(Purpose::Request, record.len() + record.len() / 3 * 4)?;
+    let json = listing_json(&functions::libraries_in(record)?);
+    let charge = shared.pool.force(Purpose::Unread, json.len());
+    Ok(compress::page("application/json", json, charge))
+}
+
+/// Writes into a buffer that never has to grow.
+fn listing_json(libraries: &[Library]) -> Vec<u8> {
+    let bytes: usize = libraries.iter().map(|it| ENTRY_BYTES + it.name.len() + it.code.len() / 3 * 4).sum();
+    let mut json = Vec::with_capacity(ENTRY_BYTES + bytes);
+    let entries: Vec<_> = libraries.iter().map(|it| Entry { library: &it.name, value: &it.code }).collect();
+    serde_json::to_writer(&mut json, &BTreeMap::from([("libraries", entries)])).expect("strings are always JSON");
+    json
+}
+
+#[derive(Serialize)]
+struct Entry<'a> {
+    library: &'a str,
+    #[serde(serialize_with = "write_base64")]
+    value: &'a [u8],
+}
+
+fn write_base64<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(&Base64Display::new(bytes, &STANDARD))
 }
