@@ -44,13 +44,13 @@ impl AnswerPace {
             }
             *taken_bytes += bytes;
         }
-        self.on_discarded(self.queued_bytes - bytes);
+        self.set_queued_bytes(self.queued_bytes - bytes);
     }
 
-    /// Notes that only `left_bytes` are still queued.
-    pub(super) fn on_discarded(&mut self, left_bytes: usize) {
-        self.queued_bytes = left_bytes;
-        if left_bytes == 0 {
+    /// An empty queue forgets its speed.
+    pub(super) fn set_queued_bytes(&mut self, bytes: usize) {
+        self.queued_bytes = bytes;
+        if bytes == 0 {
             *self = Self::default();
         }
     }

@@ -330,7 +330,7 @@ impl Outbox {
             dropped.into_iter().for_each(|chunk| queue.release(chunk));
         }
         let answer_bytes = queue.chunks[ANSWERS].iter().map(|chunk| chunk.payload.len()).sum();
-        queue.answers.on_discarded(answer_bytes);
+        queue.answers.set_queued_bytes(answer_bytes);
         queue.update_charge();
         self.counters.messages_discarded.add(messages);
         // A long message may have waited behind one that was still being encoded.
@@ -447,7 +447,7 @@ impl Queue {
             for chunk in late {
                 self.release(chunk);
             }
-            self.answers.on_discarded(0);
+            self.answers.set_queued_bytes(0);
             return messages;
         }
         while bytes < TAKEN_ANSWER_BYTES_MAX

@@ -3,8 +3,6 @@
 //! A buffer that doubles leaves each outgrown block behind, and those stay resident for a while. Pieces are never moved,
 //! and the next answer can use the blocks of the last.
 
-use std::io;
-
 /// The size of each piece but the last.
 pub(crate) const PIECE_BYTES: usize = 64 << 10;
 
@@ -65,17 +63,6 @@ impl Pieces {
     /// The full pieces, and the last one.
     pub(crate) fn into_parts(self) -> (Vec<Vec<u8>>, Vec<u8>) {
         (self.full, self.last)
-    }
-}
-
-impl io::Write for Pieces {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.push(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 

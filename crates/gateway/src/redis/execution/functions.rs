@@ -69,8 +69,11 @@ impl KnownLibraries {
         }
         // The libraries and one script at a time. If this waited for room, slow uploads would stop all calls of functions.
         let charge = shared.pool.force(Purpose::Request, 2 * record.len());
-        let read = spawn_blocking(move || (Libraries::new(version, &record), charge).0).await;
-        let libraries = Arc::new(read.map_err(|_| Failure::generic("internal error; see the node's log"))??);
+        let read = spawn_blocking(move || {
+            let _charge = charge;
+            Libraries::new(version, &record)
+        });
+        let libraries = Arc::new(read.await.map_err(|_| Failure::generic("internal error; see the node's log"))??);
         *self.last() = Arc::clone(&libraries);
         Ok(libraries)
     }
