@@ -165,8 +165,8 @@ ROWS = [
     row(
         "runCommand",
         commands("", '["MGET",...]', b'"page",'),
-        commands("", '["GET","string"...]', b" ", 99),
-        data="page string",
+        commands("", '["GET","controls"...]', b" ", 99),
+        data="page controls",
     ),
     row("runPipeline", commands("/pipeline", "[...]", b'["GET","page"],', 16 * 15), data="page ballast"),
     row(

@@ -68,6 +68,8 @@ DATA: dict[str, Callable[[], Iterable[Sequence[object]]]] = {
     "keys": lambda: in_groups(["MSET"], lambda n: [f"{{k}}{n}", ""]),
     # JSON writes each of these bytes as six.
     "string": lambda: [("SET", "string", b"\1" * 4 * MIB)],
+    # As many of them as fit into an answer over HTTP.
+    "controls": lambda: [("SET", "controls", b"\1" * 2_700_000)],
     "page": lambda: [("SET", "page", "x" * 1_000_000)],
     "text": lambda: [("SET", "text", "ab" * 5000)],
     "long": lambda: [("APPEND", "long", b"\1" * MIB)] * 24,
