@@ -202,14 +202,9 @@ bincode::impl_borrow_decode!(Reply);
 /// Decodes a reply with at most `depth` levels. A derived decoder would follow any depth, until the stack overflows.
 fn decode_nested<D: Decoder>(decoder: &mut D, depth: usize) -> Result<Reply, DecodeError> {
     let inner = depth.checked_sub(1).ok_or(DecodeError::Other("a reply is nested too deeply"))?;
-    let item = |decoder: &mut D| {
-        decoder.claim_bytes_read(size_of::<Reply>())?;
-        decode_nested(decoder, inner)
-    };
-    let items = |decoder: &mut D| (0..u64::decode(decoder)?).map(|_| item(decoder)).collect::<Result<_, _>>();
-    let pairs = |decoder: &mut D| -> Result<_, DecodeError> {
-        (0..u64::decode(decoder)?).map(|_| Ok((item(decoder)?, item(decoder)?))).collect()
-    };
+    let item = |decoder: &mut D| decode_nested(decoder, inner);
+    let items = |decoder: &mut D| decode_list(decoder, item);
+    let pairs = |decoder: &mut D| decode_list(decoder, |decoder| Ok((item(decoder)?, item(decoder)?)));
     Ok(match u32::decode(decoder)? {
         0 => decode_bytes(decoder, status_of)?.map_err(|inner| DecodeError::Utf8 { inner })?,
         1 => Reply::Number(Decode::decode(decoder)?),
@@ -228,6 +223,20 @@ fn decode_nested<D: Decoder>(decoder: &mut D, depth: usize) -> Result<Reply, Dec
         14 => Reply::ByKey(pairs(decoder)?),
         _ => return Err(DecodeError::Other("not a reply")),
     })
+}
+
+/// Allocates no more than [`Reply::bytes`] counts. A list that grows would take up to twice that.
+fn decode_list<D: Decoder, T>(
+    decoder: &mut D,
+    decode_item: impl Fn(&mut D) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    let count = usize::decode(decoder)?;
+    decoder.claim_container_read::<T>(count)?;
+    let mut items = Vec::with_capacity(count);
+    for _ in 0..count {
+        items.push(decode_item(decoder)?);
+    }
+    Ok(items)
 }
 
 impl From<Failure> for Reply {
@@ -341,6 +350,19 @@ mod tests {
         assert_eq!(sent(&all), Some(all));
         let nested = |depth| (1..depth).fold(Reply::Null, |inner, _| Reply::List(vec![inner]));
         assert!(sent(&nested(REPLY_DEPTH_MAX)).is_some() && sent(&nested(REPLY_DEPTH_MAX + 1)).is_none());
+    }
+
+    #[test]
+    fn a_list_arrives_without_spare_room() {
+        for count in [1, 2, 5, 1025] {
+            let capacity_of = |reply| match sent(&reply) {
+                Some(Reply::List(items)) => items.capacity(),
+                Some(Reply::Map(pairs)) => pairs.capacity(),
+                other => panic!("{other:?} has arrived"),
+            };
+            let lists = [Reply::List(vec![Reply::Null; count]), Reply::Map(vec![(Reply::Null, Reply::Null); count])];
+            assert_eq!(lists.map(capacity_of), [count; 2]);
+        }
     }
 
     #[test]
